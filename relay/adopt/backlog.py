@@ -5,18 +5,25 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from psycopg.sql import SQL
 
 from relay.adopt import table_checks
+from relay.adopt.libraries.table import Table
+from relay.adopt.own_table.abandoned import Abandoned, find_abandoned, is_small
 from relay.adopt.transfer import filters
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings, usable_adoption
 from relay.config.settings import BaseSettings
 from relay.database.connection import Database
-from relay.errors import ConfigError, RelayError
+from relay.errors import ActionRequired, ConfigError, RelayError
+from relay.runtime.log import log
+from relay.runtime.timers import Interval, period_s
 from relay.telemetry.source_tables import MOST_COUNTED, SourceTable, read_source_tables
+
+SEARCH_TIME_FRACTION: Final = 0.0005
+"""The largest fraction of a relay's time that searches for abandoned rows may take, while they find none."""
 
 
 class Backlog(NamedTuple):
@@ -38,6 +45,23 @@ def count_backlog(database: Database, adoption: AdoptionSettings, share: int, le
     return Backlog(*row)
 
 
+def search_abandoned(
+    database: Database, adoption: AdoptionSettings, share: int, *, only_if_small: bool = False
+) -> Abandoned | None:
+    """Return the rows that a former poller has left unfinished; None if there are none, or workers may still run.
+
+    Raises:
+        RelayError: the table cannot be read, or is too large for `only_if_small`.
+    """
+    if adoption.native_workers != "none" or share < 100 or not isinstance(adoption.at, Table):
+        return None
+    with database.transaction() as conn:
+        conn.execute(statement("adopt/inventory/begin"))
+        if only_if_small and not is_small(conn, adoption.at):
+            raise ActionRequired("the table is too large for a quick search")
+        return find_abandoned(conn, adoption)
+
+
 def has_native_workers(adoption: AdoptionSettings, share: int) -> bool:
     """Return whether native workers are meant to run the skipped jobs, which are then no backlog of the relays."""
     return share < 100 or adoption.native_workers == "remain"
@@ -52,6 +76,8 @@ class BacklogWatch:
         self._adoption = adoption
         self._first_seen_at: dict[str | None, float] = {}
         """By id, the monotonic time of the first count that had a row whose own time is unknown."""
+        self._abandoned: Abandoned | None = None
+        self._search = Interval(0.0)
 
     def count(self, database: Database, share: int, skipped: Sequence[str]) -> None:
         """Count again. Raises as `Database.query` does."""
@@ -64,26 +90,45 @@ class BacklogWatch:
         # No statement reads the rows for which an expression fails, so they have no time either.
         unread = [] if has_workers else self._adoption.at.waiting_left_out()
         without_time = [*unread, found.first_id] if found.oldest_seconds is None else unread
+        # Abandoned rows count as due, so that they grow old and raise the alert for a late table.
+        abandoned = self._count_abandoned(database, share)
+        without_time = [*without_time, None] if abandoned else without_time
         now = time.monotonic()
         self._first_seen_at = {one: self._first_seen_at.get(one, now) for one in without_time}
         seen_s = now - min(self._first_seen_at.values(), default=now)
-        self.last = Backlog(found.rows + len(unread), max(found.oldest_seconds or 0.0, seen_s), found.first_id)
+        rows = found.rows + len(unread) + abandoned
+        self.last = Backlog(rows, max(found.oldest_seconds or 0.0, seen_s), found.first_id)
+
+    def _count_abandoned(self, database: Database, share: int) -> int:
+        if self._abandoned or self._search.is_due():
+            started, before = time.monotonic(), self._abandoned
+            with suppress(RelayError):
+                self._abandoned = search_abandoned(database, self._adoption, share)
+            self._search.restart(period_s(time.monotonic() - started, SEARCH_TIME_FRACTION))
+            if self._abandoned and not before:
+                name, reason = self._adoption.name, self._abandoned.text
+                log.warning("unfinished rows are not sent", code="rows_abandoned", adoption=name, reason=reason)
+        return self._abandoned.rows if self._abandoned else 0
 
     def shown(self) -> dict[str, Any]:
         """Return the fields of the adoption's report. Any thread may call this."""
-        last = self.last
-        return {"backlog": last.rows, "oldest_seconds": round(last.oldest_seconds or 0.0, 3)} if last else {}
+        last, abandoned = self.last, self._abandoned
+        counts = {"backlog": last.rows, "oldest_seconds": round(last.oldest_seconds or 0.0, 3)} if last else {}
+        return {**counts, "abandoned": abandoned.text} if abandoned else counts
 
 
-def current_source_tables(database: Database, settings: BaseSettings) -> list[SourceTable]:
+def current_source_tables(database: Database, settings: BaseSettings, *, thorough: bool = False) -> list[SourceTable]:
     """Return the source tables that the database knows, and those of this configuration.
 
     The latter are counted now, if this role may read them. So the result does not depend on a running relay.
+
+    Args:
+        thorough: also search large tables for abandoned rows. Otherwise, the relays' last search counts for those.
     """
     found = {(one.name, one.adoption): one for one in read_source_tables(database)}
     for adoption in _valid_adoptions(settings):
         name = ".".join(adoption.at.table)
-        if counted := _counted(database, adoption, found.get((name, adoption.name))):
+        if counted := _counted(database, adoption, found.get((name, adoption.name)), thorough=thorough):
             found[name, adoption.name] = counted
     return sorted(found.values(), key=lambda one: (one.name, one.adoption or ""))
 
@@ -95,7 +140,9 @@ def _valid_adoptions(settings: BaseSettings) -> Iterator[AdoptionSettings]:
             yield usable_adoption(settings.sources.copy(), name)
 
 
-def _counted(database: Database, adoption: AdoptionSettings, known: SourceTable | None) -> SourceTable | None:
+def _counted(
+    database: Database, adoption: AdoptionSettings, known: SourceTable | None, *, thorough: bool
+) -> SourceTable | None:
     """Return the adoption's table with a count of its backlog; None if relays are not meant to take its rows."""
     schema, name = adoption.at.table
     asked = {"adoption": adoption.name, "sink": adoption.sink, "schema": schema, "table": name}
@@ -115,6 +162,9 @@ def _counted(database: Database, adoption: AdoptionSettings, known: SourceTable 
         if table.problem and not (exists or has_relays):
             wrong = [f"the table does not exist; create it, or correct [adopt.{adoption.name}]"]
         return table.model_copy(update={"problem": "; ".join(wrong) or table.problem})
+    with suppress(RelayError):
+        abandoned = search_abandoned(database, adoption, share, only_if_small=not thorough)
+        table = table.model_copy(update={"abandoned": abandoned and abandoned.text})
     # A table without times has only the age for which a relay has seen its first row.
     oldest = table.oldest_seconds if backlog.oldest_seconds is None else backlog.oldest_seconds
     # As for the outbox, it is no problem that no relay runs while nothing is due.

@@ -16,7 +16,7 @@ from relay.adopt.libraries.table import Table
 from relay.adopt.library import identifier
 from relay.adopt.limits import message_of
 from relay.adopt.own_table.catalog import read_definition
-from relay.adopt.rows import UNREAD, read_facts
+from relay.adopt.rows import UNREAD, MessageIds, read_facts
 from relay.adopt.transfer import MOVE_ALL, SkippedJob, filters, message_headers, plan_move, read_jobs
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
@@ -58,7 +58,8 @@ def of_adoption(database: Database, adoption: AdoptionSettings, sink: str, rows:
             query = table.statement("newest", newest_first=NEWEST_FIRST)
             jobs = list(read_jobs(conn, adoption, query, {**filters(adoption), "limit": rows, "bytes": MOST_BYTES}))
             facts = read_facts(conn, adoption, [job.id for job in jobs], with_created_at=True)
-            planned = [plan_move(conn, adoption, job, facts.get(job.id, UNREAD), MOVE_ALL, None) for job in jobs]
+            ids = MessageIds(conn.info.dbname, adoption.at)
+            planned = [plan_move(ids, adoption, job, facts.get(job.id, UNREAD), MOVE_ALL, None) for job in jobs]
     except ActionRequired as error:
         raise ActionRequired(table_checks.explain(error, table)) from error
     for one in planned:

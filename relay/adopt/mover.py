@@ -144,7 +144,7 @@ class Mover:
         self._mode = MoveMode(share)
         self._share = share
         self._limits = SinkLimits(sink)
-        self._size = BatchSize(adoption)
+        self._size = BatchSize(adoption, [sink] if sink else routed_to)
         self._room = Room(floors)
         self._sql = BatchSql(adoption)
         self._floor = ScanFloor(adoption, keeps_order=bool(ordered))
@@ -427,6 +427,10 @@ class Mover:
             with suppress(ActionRequired):
                 self._database.run(statement("source_tables/note_adoption"), {**row, "is_permanent": is_permanent})
             self._is_noted = True
+            if self._floor.keeps_order and (doubt := adoption.at.order_doubt):
+                log.warning(
+                    "rows may move out of order", code="adoption_unordered", adoption=adoption.name, reason=doubt
+                )
 
     def _scan_sessions(self) -> None:
         if self._mode.may_return and self._session_scan.fire():

@@ -5,10 +5,12 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
+from relay.adopt.libraries.table import Table
 from relay.config.adoptions import AdoptionSettings
+from relay.config.settings import SinkSettings
 from relay.runtime.liveness import expect_progress_within
 
 LARGE_BATCH: Final = 2000
@@ -23,10 +25,12 @@ BUSY_FOR_S: Final = 1.0
 class BatchSize:
     """The number of jobs that a mover asks for. It doubles after each full batch."""
 
-    def __init__(self, adoption: AdoptionSettings) -> None:
+    def __init__(self, adoption: AdoptionSettings, sinks: Iterable[SinkSettings]) -> None:
         self.was_full = False
         self._jobs = self._usual = self._largest = adoption.batch_messages
-        if "batch_messages" not in adoption.model_fields_set:
+        # A strict sink and some libraries take an advisory lock for each job, and the server has room for only so many.
+        has_only_row_locks = isinstance(adoption.at, Table) and not any(one.strict for one in sinks)
+        if has_only_row_locks and "batch_messages" not in adoption.model_fields_set:
             # With room for two batches, the sink sends one while the next is moved.
             self._largest = max(self._usual, min(LARGE_BATCH, adoption.ahead // 2))
 

@@ -9,7 +9,6 @@ No floor is used while a full scan is cheap.
 
 from __future__ import annotations
 
-import re
 from typing import Any, Final
 
 import psycopg
@@ -18,7 +17,7 @@ from psycopg.sql import SQL, Composable, Identifier
 from relay.adopt.libraries.table import Table
 from relay.adopt.own_table.checks import TIMES
 from relay.adopt.own_table.fragments import LOCAL, TRUE, literal, part, raw
-from relay.adopt.own_table.options import columns_of
+from relay.adopt.own_table.options import can_change
 from relay.adopt.transfer import filters
 from relay.basics.statements import statement
 from relay.claims.commit_horizon import CommitHorizon
@@ -31,8 +30,6 @@ RAISE_INTERVAL_S: Final = 0.5
 FULL_SCAN_SHARE: Final = 0.01
 """The largest fraction of the time that full scans may take, unless they would be over `LONGEST_PAUSE_S` apart."""
 LONGEST_PAUSE_S: Final = 30.0
-_OUTSIDE_THE_ROW: Final = re.compile(r"select|now|age|localtime\w*|\w+_timestamp|(current|pg|txid)_\w+")
-"""Matches the words with which a condition can become true although its row has not changed."""
 
 
 class ScanFloor:
@@ -45,7 +42,7 @@ class ScanFloor:
 
     def __init__(self, adoption: AdoptionSettings, *, keeps_order: bool) -> None:
         self._adoption = adoption
-        self._keeps_order = keeps_order
+        self.keeps_order = keeps_order
         self._has_nulls = False
         self.forget()
 
@@ -78,8 +75,7 @@ class ScanFloor:
     def _usable_column(self, table: Table) -> str | None:
         if self._has_nulls or table.failing is not None:
             return None
-        words = (word for condition in table.options.conditions for word in columns_of(condition))
-        if self._keeps_order and (table.order_doubt or any(map(_OUTSIDE_THE_ROW.fullmatch, words))):
+        if self.keeps_order and (table.order_doubt or any(map(can_change, table.options.conditions))):
             return None
         return table.floor_column
 

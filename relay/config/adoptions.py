@@ -72,8 +72,8 @@ class AdoptKeys(Frozen):
     Jobs with a head start do not count. 0 means no limit.
     """
     batch_messages: Count = 200
-    """The maximum number of jobs that one transaction moves. If you do not set it, batches grow to 2,000 jobs while no
-    native workers run.
+    """The maximum number of jobs that one transaction moves. If you do not set it, the batches of a custom table grow
+    to as many as 2,000 jobs while no native workers run.
     """
     batch_bytes: Size = 4 * 2**20
     """The most bytes that one transaction moves."""

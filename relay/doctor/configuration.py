@@ -11,6 +11,8 @@ from relay.adopt import table_checks
 from relay.adopt.backlog import current_source_tables
 from relay.adopt.cutover import faults
 from relay.adopt.inventory import kind_warnings, read_kinds, read_unknown
+from relay.adopt.libraries.table import Table
+from relay.adopt.own_table.indexes import missing_indexes
 from relay.basics.statements import statement
 from relay.config.schedule_checks import objections
 from relay.config.settings import Settings
@@ -47,6 +49,13 @@ def adopted_tables(database: Database, settings: Settings) -> Iterator[Finding]:
         with suppress(ActionRequired):
             for warning in read_unknown(database, adoption):
                 yield KINDS["adoption_unknown"].found(f'adoption "{name}": {warning}', f"relay adopt inventory {name}")
+            if not isinstance(table := adoption.at, Table):
+                continue
+            for warning in missing_indexes(table):
+                yield KINDS["adoption_unindexed"].found(f'adoption "{name}": {warning}', f"relay adopt plan {name}")
+            sinks = [sink for sink in settings.sinks.values() if adoption.sink in (None, sink.name)]
+            if (doubt := table.order_doubt) and any(sink.ordered for sink in sinks):
+                yield KINDS["adoption_unordered"].found(f'adoption "{name}": {doubt}', f"relay adopt plan {name}")
 
 
 def cutovers(database: Database, settings: Settings) -> Iterator[Finding]:
@@ -61,7 +70,7 @@ def cutovers(database: Database, settings: Settings) -> Iterator[Finding]:
 
 def source_tables(database: Database, settings: Settings, known: Sequence[Finding]) -> Iterator[Finding]:
     """Yield a finding for each table that has stopped feeding the relay, unless one of `known` has the cause."""
-    for one in current_source_tables(database, settings):
+    for one in current_source_tables(database, settings, thorough=True):
         if (fault := one.fault(LATE_S)) and not (one.problem and any(one.problem in other.what for other in known)):
             yield KINDS["source_table_stopped"].found(fault, "relay status")
 

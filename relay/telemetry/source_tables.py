@@ -33,6 +33,8 @@ class SourceTable(BaseModel):
     """True if an operator keeps its rows from moving: its sink is paused, or its cut-over has a share of 0."""
     problem: str | None = None
     """The reason why its rows do not reach the relay, with the remedy."""
+    abandoned: str | None = None
+    """A description of the rows that a former poller has left unfinished, with the remedy."""
 
     @classmethod
     def without_relay(cls, name: str, adoption: str, sink: str | None, is_paused: bool) -> Self:
@@ -52,7 +54,10 @@ class SourceTable(BaseModel):
         """Return a line for an operator if the table has stopped, or a row has been due for over `max_age` seconds."""
         rows = f"; rows that are due: {self.backlog:,}" if self.backlog else ""
         if self.problem:
-            return f"{self.title} does not feed the relay{rows}: {self.problem}"
+            reasons = (self.problem, self.abandoned)
+            return f"{self.title} does not feed the relay{rows}: " + "; ".join(filter(None, reasons))
+        if self.abandoned:
+            return f"{self.title}: {self.abandoned}"
         if not self.is_paused and (self.oldest_seconds or 0.0) > max_age:
             return (
                 f"{self.title} has a row that is due for {self.oldest_seconds:,.0f} seconds{rows}. Its sink may be "
@@ -94,7 +99,7 @@ def _adopted(name: str, adoption: str, sink: str | None, is_paused: bool, report
         return SourceTable.without_relay(name, adoption, sink, is_paused)
     # One relay that works is enough. Those of earlier releases report no backlog.
     best = min(reports, key=lambda one: (one.get("waits") is not None, "backlog" not in one))
-    counts = {field: best.get(field) for field in ("backlog", "oldest_seconds") if best.get("share")}
+    counts = {field: best.get(field) for field in ("backlog", "oldest_seconds", "abandoned") if best.get("share")}
     is_paused = is_paused or best.get("share") == 0
     problem = best.get("waits")
     return SourceTable(name=name, adoption=adoption, sink=sink, is_paused=is_paused, problem=problem, **counts)

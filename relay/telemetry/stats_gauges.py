@@ -61,6 +61,7 @@ METRICS: Final = {
         "adoption",
     ),
     "relay_source_table_oldest_seconds": ("Time for which the oldest of them has been due, or 0.", "table", "adoption"),
+    "relay_sink_source_table_rows": ("Due rows of the adopted tables that feed the sink, up to 10,000 each.", "sink"),
     "relay_sink_paused": ("1 while the sink is paused.", "sink"),
     "relay_sink_circuit_open": ("1 while a relay finds the sink unavailable.", "sink"),
     "relay_sink_circuit_open_seconds": ("Time for which the sink has been unavailable.", "sink"),
@@ -175,6 +176,10 @@ def _samples(stats: StoredStats) -> Iterator[Sample]:
     yield "relay_backlog_estimated", (UNROUTED,), unrouted.estimated or None
     for sink in snapshot.sinks:
         yield from _sink_samples(sink, stats.at)
+        # The rows of an adoption that uses routes have no sink yet, unless there is only one.
+        names = {sink.name, None} if len(snapshot.sinks) == 1 else {sink.name}
+        rows = [one.backlog or 0 for one in snapshot.source_tables if one.sink in names and one.state == "feeding"]
+        yield "relay_sink_source_table_rows", (sink.name,), sum(rows) if rows else None
     for ramp in snapshot.ramps:
         yield "relay_ramp_state", ramp, 1
     for source in snapshot.source_tables:

@@ -22,6 +22,10 @@ WORLDS = {
     "jobs": ["--seed", "74795", "--snapshot", *JOBS],
     "changed messages": ["--seed", "15", *BROKERS],
     "brokers": ["--seed", "17", "--snapshot", *BROKERS],
+    "source tables": [
+        *("--seed", "2", "--snapshot", "--sinks", "stream_keys,jobs,local_block"),
+        *("--parts", "source tables,waiting,pooler", "--all-parts"),
+    ],
 }
 CONSUMERS = [
     *("--sinks", "stream_consumer,stream_consumer_skip", "--parts", "moves", "--all-parts"),

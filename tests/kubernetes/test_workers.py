@@ -131,6 +131,7 @@ def test_each_autoscaler_sees_its_own_sinks_and_holds_while_a_lag_is_unknown(obj
     given = [
         series("relay_figures_timestamp_seconds", "1x40"),
         series("relay_source_lag_unknown", "0x20 1x20", "billing"),
+        series("relay_sink_source_table_rows", "9000x40", "events"),
     ]
     for sink, due in (("events", "5x40"), ("billing", "20000x20"), ("emails", "1x40"), ("reports", "70x40")):
         given += [
@@ -142,7 +143,7 @@ def test_each_autoscaler_sees_its_own_sinks_and_holds_while_a_lag_is_unknown(obj
         for name in ("relay-shop", "relay-shop-jobs")
     )
     reports = 'sum(relay_scaling_backlog_messages{deployment="relay-shop-reports"})'
-    expected = [(jobs, "4m", [20001]), (jobs, "9m", []), (relays, "9m", [5]), (reports, "9m", [70])]
+    expected = [(jobs, "4m", [20001]), (jobs, "9m", []), (relays, "9m", [9005]), (reports, "9m", [70])]
     checks = [
         {"expr": query, "eval_time": at, "exp_samples": [{"labels": "{}", "value": one} for one in result]}
         for query, at, result in expected

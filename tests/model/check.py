@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from tests.crash.brokers import Copy
-from tests.model import audit, duplicates, jobs, overlaps, replays, schedules, turns, waiting
+from tests.model import audit, duplicates, jobs, overlaps, replays, schedules, source_tables, turns, waiting
 from tests.model.audit import Committed
 from tests.model.sinks import SEEDED, Destination, source_of
 from tests.model.world import World
@@ -48,6 +48,9 @@ def check(world: World, drained: bool) -> Iterator[Violation]:
         yield from _stranded(world)
     for sink in world.sinks:
         yield from _check_sink(world, sink, committed[sink.name], changed)
+        if drained and source_tables.PART in world.plan.parts:
+            found = source_tables.wrong(world, sink, committed[sink.name])
+            yield from (Violation(name, f"source tables, {sink.name}", tuple(rows)) for name, rows in found if rows)
     if wrong := list(duplicates.wrong(world.url, {sink.name: sink.entry.name for sink in world.sinks})):
         yield Violation("duplicates", "dedupe_key", tuple(wrong))
     if too_deep := tuple(world.consumers.wrong()):

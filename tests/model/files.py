@@ -7,6 +7,7 @@ import threading
 from pathlib import Path
 
 from tests.crash.brokers import section
+from tests.model import source_tables
 from tests.model.plan import Plan
 from tests.model.sinks import SEEDED, Destination, source_of, with_brokers
 
@@ -32,6 +33,7 @@ def configure(plan: Plan, sinks: list[Destination], folder: Path) -> None:
         section(name, cron=f"*/{one.every_s} * * * * *", **one.keys).replace("[sinks.", "[schedules.")
         for name, one in ({} if (folder / UNSCHEDULED).exists() else plan.schedules).items()
     )
+    adoption = source_tables.ADOPTION if source_tables.PART in plan.parts else ""
     for number, own in enumerate(plan.relays):
         sections = "".join(
             section(sink.name, **{**sink.keys(), **history, **own, **sink.at_least, **plan.jobs.get(sink.name, {})})
@@ -40,5 +42,5 @@ def configure(plan: Plan, sinks: list[Destination], folder: Path) -> None:
         head = '[database]\ntimeout = "5s"\n[log]\nformat = "json"\n'
         # A relay may be reading its file, and another operator writing it.
         new = folder / f"new-{threading.get_ident()}"
-        new.write_text(head + sections + routes + schedules, encoding="utf-8")
+        new.write_text(head + sections + routes + schedules + adoption, encoding="utf-8")
         new.replace(folder / f"relay-{number}.toml")

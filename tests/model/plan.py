@@ -39,12 +39,14 @@ PARTS: Mapping[str, frozenset[str]] = {
     "stops": LOCAL_SINKS,
     "schedules": frozenset(),
     "moves": CONSUMERS,
+    "source tables": frozenset(),
 }
 """What a world may have besides: messages with a dedupe_key; keys that all writers write; a pooler in transaction mode
 before the database of some relays; messages that are changed while they wait;
 a window before slow consumers; a history, and replays of it; priorities and tenants; messages that a
 broker refuses as in an outage; jobs that snooze, time out and hang; schedules; routes that move a consumer's keys
-between its broker and its table. Each with the sinks of which it needs one; none: it fits any."""
+between its broker and its table; a table with the capture trigger, and an adopted one.
+Each with the sinks of which it needs one; none: it fits any."""
 IN_ONE_SINK = frozenset({"duplicates", "waiting", "turns"})
 """The parts whose promises hold only while a kind stays with one sink."""
 MOST_DEFAULTS = 3

@@ -71,6 +71,13 @@ PLANTS: Mapping[str, Plant] = {
         ("stream_keys", "jobs_keys"),
         ("hold snapshot", "look"),
     ),
+    "a table's floor ignores open transactions": Plant(
+        [("relay/adopt/scan_floor.py", "self._commits.next, writing)", "self._commits.next, ())")],
+        frozenset({"out of order"}),
+        ("stream_keys", "jobs_keys"),
+        ("hold snapshot",),
+        parts=("source tables",),
+    ),
     "forgotten answer": Plant(
         [("sinks/redis/fence.lua", "if before then", "if false then")],
         frozenset({"second copies"}),

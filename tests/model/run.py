@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.harness.snapshots import snapshot_held
-from tests.model import evidence, liveness, replays, schedules, stops, turns
+from tests.model import evidence, liveness, replays, schedules, source_tables, stops, turns
 from tests.model.check import Violation, check
 from tests.model.plan import Plan
 from tests.model.stage import Stage
@@ -152,7 +152,8 @@ def left(world: World) -> float:
     """The number of all that has yet to end, in the tables and in consumed brokers. Infinite without an answer."""
 
     def in_tables() -> float:
-        return min((count for (count,) in world.sql(LEFT)), default=math.inf)
+        query = LEFT + source_tables.LEFT * (source_tables.PART in world.plan.parts)
+        return min((count for (count,) in world.sql(query)), default=math.inf)
 
     # A message passes from the tables to a broker, and may come back.
     return in_tables() + world.lag() or in_tables()

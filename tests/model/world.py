@@ -21,7 +21,7 @@ import psycopg
 from psycopg.sql import SQL, Identifier, Literal
 
 from tests.crash.relays import Launch, Relays
-from tests.model import audit, jobs, waiting
+from tests.model import audit, jobs, source_tables, waiting
 from tests.model.files import configure
 from tests.model.plan import Plan
 from tests.model.sinks import SINKS, Destination, consumers_of
@@ -225,6 +225,8 @@ def new_world(plan: Plan, stage: Stage, folder: Path, tree: Path | None, patienc
         audit.install(url)
         if "waiting" in plan.parts:
             waiting.install(url)
+        if source_tables.PART in plan.parts:
+            source_tables.install(url)
         _set_defaults(url, plan)
         pooler = _pooler(url)
         stack.callback(pooler.stop)

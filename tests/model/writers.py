@@ -17,7 +17,7 @@ from typing import Any, Self
 
 import psycopg
 
-from tests.model import waiting
+from tests.model import source_tables, waiting
 from tests.model.plan import Plan
 from tests.servers.profile import Profile
 
@@ -154,6 +154,9 @@ class Writers:
             what = chance.choice(STOPS)
         if "refusals" in self._plan.parts and chance.random() < REFUSED:
             what = ["refused"]
+        if source_tables.PART in self._plan.parts and key != shared and chance.random() < source_tables.SHARE:
+            source_tables.write(conn, chance, self._plan, number, kind, key, what)
+            return
         payload = self._profile.padded(json.dumps([number, key or "", *what]))
         delay = chance.uniform(0, 3) if chance.random() < (0.3 if job else 0.05) else None
         if job:

@@ -18,6 +18,7 @@ from relay.adopt.own_table.checks import NUMBERS, TIMES, Checks, wrong_types
 from relay.adopt.own_table.delay_column import DelayColumn, find_deferred_check, find_delay_column
 from relay.adopt.own_table.failing_rows import FailingRow
 from relay.adopt.own_table.fragments import LOCAL, TRUE, Fragments, literal_array, part
+from relay.adopt.own_table.large_objects import unread_large_objects
 from relay.adopt.own_table.options import Expression, Source, columns_of
 from relay.adopt.own_table.options import TableOptions as TableOptions  # noqa: PLC0414 - its released name
 from relay.adopt.own_table.versions import next_version, version_columns
@@ -70,6 +71,7 @@ class Table(Library):
         """The order column for which a mover can keep a floor; None if there is none. See `relay.adopt.scan_floor`."""
         self.has_side_effects = True
         """True if finishing a job can run a trigger or a rule."""
+        self.is_partitioned = False
         self._sorted = options
         """The options, with the default `order` that suits the table."""
 
@@ -118,13 +120,15 @@ class Table(Library):
             return ["id: expected SQL that names a column, got none"]
         plain = Checks(conn, self.table, Fragments(self.options, self._types))
         wrong = wrong_types(self.options, ".".join(self.table), self._types) or list(plain.wrong_constants())
+        if not wrong and self.definition:
+            wrong = unread_large_objects(conn, self.table, self.definition, self.options)
         if not wrong:
             self._delay = find_delay_column(conn, self.table, plain.sql)
             self._deferred_check = find_deferred_check(conn, self.table)
             self._choose_order()
             asked = {"schema": self.table[0], "table": self.table[1]}
             found = conn.execute(statement("adopt/libraries/table/has_side_effects"), asked)
-            self.has_side_effects = found.fetchone() != (False,)
+            self.has_side_effects, self.is_partitioned = found.fetchone() or (True, False)
         return wrong
 
     def _choose_order(self) -> None:

@@ -53,7 +53,7 @@ class Fragments:
             "waiting": self.waiting(),
             "due": self._moment("past", given.run_at) if given.run_at else TRUE,
             "running": self.running(),
-            "failed": self._among(given.failed),
+            "failed": self.among(given.failed),
             "order": COMMA.join(
                 part("falling" if is_falling else "plain", self._sorted(one))
                 for one, is_falling in given.sorting.items()
@@ -86,31 +86,35 @@ class Fragments:
 
     def waiting(self) -> Composable:
         """Return the condition that a row is a job that waits, whether or not it is due."""
-        parts = [self._guarded(sql) if is_computed else sql for sql, is_computed in self._waiting_parts()]
+        parts = [sql if isinstance(source, str) else self._guarded(sql) for sql, source in self._waiting_parts()]
         parts += [part("is_set", self._value(self.given.id))] if isinstance(self.given.id, Expression) else []
         parts += [] if self.failing is None else [self._works()]
         return AND.join(parts or [TRUE])
 
+    def waiting_by_source(self) -> dict[Source, Composable]:
+        """Return the conditions that a waiting job meets, without guards, by their column or expression."""
+        return {source: sql for sql, source in self._waiting_parts()}
+
     def running(self) -> Composable:
         given = self.given
         if given.running:
-            return self._among(given.running)
+            return self.among(given.running)
         return self._moment("future", given.locked_until) if given.locked_until else SQL("false")
 
     def candidates(self) -> Composable:
         """Return a condition that every unfinished job meets. It evaluates no expression, so it cannot fail."""
         given, plain = self.given, Fragments(self.given, self.types)
-        waiting = AND.join([sql for sql, is_computed in self._waiting_parts() if not is_computed] or [TRUE])
+        waiting = AND.join([sql for sql, source in self._waiting_parts() if isinstance(source, str)] or [TRUE])
         marks = (given.state, given.running, given.failed, None if given.running else given.locked_until)
         if any(isinstance(one, Expression) for one in marks):
             return TRUE
-        return part("unfinished", waiting=waiting, running=plain.running(), failed=plain._among(given.failed))
+        return part("unfinished", waiting=waiting, running=plain.running(), failed=plain.among(given.failed))
 
     def unfinished(self) -> Composable:
         """Return the condition that a row is a job that waits, runs or has failed, without any guard."""
         plain = Fragments(self.given, self.types)
         waiting = AND.join([sql for sql, _ in self._waiting_parts()] or [TRUE])
-        return part("unfinished", waiting=waiting, running=plain.running(), failed=plain._among(self.given.failed))
+        return part("unfinished", waiting=waiting, running=plain.running(), failed=plain.among(self.given.failed))
 
     def id_columns(self) -> list[str]:
         """Return the columns that a job's id is made of."""
@@ -141,15 +145,15 @@ class Fragments:
     def _id(self) -> Composable:
         return _as_one_text([self._value(one) for one in self.given.id_parts])
 
-    def _waiting_parts(self) -> Iterator[tuple[Composable, bool]]:
-        """Yield the conditions that a waiting job meets, without guards, each with True if it has an expression."""
+    def _waiting_parts(self) -> Iterator[tuple[Composable, Source]]:
+        """Yield the conditions that a waiting job meets, without guards, each with its column or expression."""
         given, plain = self.given, Fragments(self.given, self.types)
         if given.state and isinstance(given.waiting, tuple):
-            yield plain._among(given.waiting), isinstance(given.state, Expression)
-        yield from ((part("empty", raw(one)), isinstance(one, Expression)) for one in given.empty)
+            yield plain.among(given.waiting), given.state
+        yield from ((part("empty", raw(one)), one) for one in given.empty)
         if given.locked_until:
-            yield plain._moment("past", given.locked_until), isinstance(given.locked_until, Expression)
-        yield from ((raw(one), True) for one in given.conditions)
+            yield plain._moment("past", given.locked_until), given.locked_until
+        yield from ((raw(one), one) for one in given.conditions)
 
     def _works(self) -> Composable:
         failing = literal_array(sorted(self.failing or ()))
@@ -183,7 +187,8 @@ class Fragments:
     def _moment(self, name: LiteralString, source: Source) -> Composable:
         return part(f"{name}_local" if self.types.get(source) == LOCAL else name, self._value(source))
 
-    def _among(self, states: States) -> Composable:
+    def among(self, states: States) -> Composable:
+        """Return the condition that a row has one of these states."""
         if isinstance(states, Expression):
             return self._value(states)
         if self.given.state is None or not states:

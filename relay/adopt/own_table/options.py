@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Annotated, Any, Final, Literal
 
@@ -13,6 +14,10 @@ from sinks.base import BadOption
 
 NOW: Final = "now()"
 NULL: Final = "null()"
+_OUTSIDE_THE_ROW: Final = re.compile(
+    r"select|now|age|localtime(stamp)?|(clock|statement|transaction)_timestamp|"
+    r"current_(date|time|timestamp)|(pg|txid)_\w+"
+)
 
 
 class Expression(BaseModel):
@@ -198,6 +203,11 @@ def columns_of(source: Source | None) -> set[str]:
     if isinstance(source, Expression):
         return names_in(source.sql)
     return set() if source is None else {source}
+
+
+def can_change(source: Source) -> bool:
+    """Return whether an expression visibly depends on the clock, on transactions or on other rows."""
+    return isinstance(source, Expression) and any(map(_OUTSIDE_THE_ROW.fullmatch, names_in(source.sql)))
 
 
 def _direction(source: Source) -> tuple[Source, bool]:

@@ -103,10 +103,12 @@ case when {created_at} between 'epoch' and now() then greatest({created_at}, cas
 , times, stays_by, message_id, written_at
 
 -- name: has_side_effects
--- Whether an update or a delete can run a trigger or a rule. Deferrable constraints and foreign keys are triggers too.
+-- Whether an update or a delete can run a trigger or a rule, and whether the table is partitioned.
+-- Deferrable constraints and foreign keys are triggers too.
 select c.relhasrules or c.relkind not in ('r', 'p') or c.relkind = 'r' and c.relhassubclass
        or exists (select from pg_trigger g
-                   where g.tgrelid = any (c.oid || array(select relid::oid from pg_partition_tree(c.oid))) and g.tgtype & (8 | 16) > 0)
+                   where g.tgrelid = any (c.oid || array(select relid::oid from pg_partition_tree(c.oid))) and g.tgtype & (8 | 16) > 0),
+       c.relkind = 'p'
   from pg_class c join pg_namespace n on n.oid = c.relnamespace
  where n.nspname = %(schema)s and c.relname = %(table)s
 

@@ -104,3 +104,6 @@ now() at time zone %(time_zone)s
 
 -- name: key_of_failing
 coalesce({key}, ({keys}::text[])[array_position({failing}::text[], {value})])
+
+-- name: create_index
+create index {how}on {table} ({columns}){where}

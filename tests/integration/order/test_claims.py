@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from relay.claims.claim import Claim
 from relay.claims.queue import SharedState
 from relay.claims.shard_queue import ShardQueue
+from sinks.base import DELIVERED
 from tests.harness.ordered import OrderedSink
 
 MakeSink = Callable[..., OrderedSink]
@@ -128,3 +130,19 @@ def test_what_comes_back_does_not_wait_behind_the_line(ordered: MakeSink) -> Non
         sink.round(worker)
     sink.sql("update relay.outbox set run_at = null, due_at = now() where id = %s", back)
     assert back in sink.round(worker)
+
+
+def test_concurrent_workers_never_claim_a_message_twice(ordered):
+    sink = ordered(shards=4)
+    ids = sink.insert(*[f"key-{number % 40}" for number in range(900)])
+    claimed = []
+
+    def work(worker):
+        while len(set(claimed)) < len(ids):
+            if claim := worker.claim(3):
+                claimed.extend(claim.ids)
+                worker.settle(claim, worker.decide(claim, [DELIVERED] * len(claim.messages)))
+
+    with ThreadPoolExecutor(6) as pool:
+        list(pool.map(work, [sink.worker() for _ in range(6)]))
+    assert sorted(claimed) == sorted(ids)

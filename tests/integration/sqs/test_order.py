@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import random
 from collections import defaultdict
+from contextlib import suppress
 
 import pytest
 
-from sinks.base import DELIVERED, Message
+from sinks.base import DELIVERED, Message, SinkUnavailable
 from sinks.testing import message
 from tests.servers.sqs_answers import Answer, Call, Cut, Failures, Fault, Slow
 from tests.servers.sqs_stub import SqsStub
@@ -112,3 +113,10 @@ def test_second_copy_into_a_fifo_queue_is_no_second_message(sqs_stub: SqsStub) -
             assert send(sink, messages) == [DELIVERED] * 20
     assert len(sqs_stub.taken) == 40
     assert len(sqs_stub.sent) == 20
+
+
+def test_fifo_group_does_not_pass_an_unanswered_call(sqs_stub):
+    sqs_stub.on_send = lambda call: Cut() if call.entries[0]["MessageBody"].startswith("[10,") else None
+    with opened(sqs_stub.client, queue="orders.fifo", in_flight=1) as sink, suppress(SinkUnavailable):
+        send(sink, [message(number, key="k") for number in range(30)])
+    assert len(sqs_stub.bodies()) == 10

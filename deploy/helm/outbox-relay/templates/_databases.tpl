@@ -188,7 +188,10 @@ The result is empty, not 0, while no relay reports figures or a sink's backlog i
   sum(
     max by (sink, state) (last_over_time(relay_backlog_messages{ {{- $own }}, state="claimed"}[1m]))
     or (
-      {{ $due }}
+      (
+        {{ $due }} + max by (sink) (last_over_time(relay_sink_source_table_rows{ {{- $own -}} }[1m]))
+        or {{ $due }}
+      )
       and {{ $needsPods }}
       unless sum by (sink) (rate(relay_paced_seconds_total{ {{- $own -}} }[2m])) > 0.1
     )

@@ -166,6 +166,7 @@ def test_a_row_that_a_transaction_locks_is_late_beside_a_healthy_relay(outbox):
         with outbox.relay() as relay:
             wait_until(lambda: relay.metric("relay_source_table_oldest_seconds") >= 3600, timeout=60)
             assert relay.metric("relay_source_table_backlog_rows", adoption="jobs") == 1
+            assert relay.metric("relay_sink_source_table_rows", sink="main") == 1
             assert checked(outbox.run_relay)[0] == 3
             stuck.commit()
             wait_until(outbox.broker.deliveries)

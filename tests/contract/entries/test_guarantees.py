@@ -1,0 +1,135 @@
+"""Each test runs for each way in. docs/start/guarantees.md lists where the ways differ."""
+
+import json
+import random
+import time
+
+import psycopg
+import pytest
+
+from tests.harness.snapshots import snapshot_held
+from tests.servers.base import wait_until
+
+ALWAYS_A_FLOOR = """
+from relay.adopt import scan_floor
+scan_floor.CHEAP_S, scan_floor.RAISE_INTERVAL_S = 0.0, 0.0
+scan_floor.period_s = lambda *_, **limits: 3600.0 if "longest_s" in limits else 0.0
+"""
+"""A relay behaves as behind a very old snapshot, and no full scan makes up for a floor that is too high."""
+
+
+def test_two_relays_keep_the_order_of_each_key(entry, many):
+    entry.configure(workers=2)
+    entry.write(many)
+    with entry.outbox.relay(), entry.outbox.relay():
+        for _ in range(20):
+            entry.write(many // 20)
+        entry.expect("good")
+
+
+@pytest.mark.parametrize(
+    ("answer", "keys", "settings"),
+    [
+        pytest.param({"do": "hold", "destination": "bad"}, 500, {"destinations": {"bad": "bad"}}, id="destination"),
+        pytest.param("retry", 1, {"max_attempts": 10_000}, id="failing key"),
+        pytest.param("reject", 1, {"after_dead": "block"}, id="blocked key"),
+    ],
+)
+def test_events_that_must_wait_stop_no_others(entry, many, answer, keys, settings):
+    entry.configure(**settings)
+    entry.outbox.broker.script(kinds={"bad": answer})
+    entry.write(many, "bad", keys)
+    entry.write(100)
+    with entry.outbox.relay():
+        entry.expect("good")
+        entry.outbox.broker.script()
+        if answer == "reject":
+            assert entry.outbox.run_relay("dead", "requeue", "--sink", "main", "--yes").returncode == 0
+        entry.expect("good", "bad")
+
+
+def test_retries_of_an_unordered_sink_stop_no_others(entry, many):
+    entry.configure(order="none", backoff={"base": "1h", "max": "1h"})
+    entry.outbox.broker.script(kinds={"bad": "retry"})
+    entry.write(many, "bad")
+    entry.write(100, keys=100)
+    with entry.outbox.relay():
+        entry.expect("good")
+
+
+def test_a_hold_stops_only_its_events(entry, many):
+    entry.configure()
+    assert entry.outbox.run_relay("hold", "--kind", "held", "--reason", "a test").returncode == 0
+    entry.write(many, "held")
+    entry.write(100)
+    with entry.outbox.relay():
+        entry.expect("good")
+        assert entry.outbox.run_relay("release-hold", "--all").returncode == 0
+        entry.expect("good", "held")
+
+
+def test_a_stopped_sink_stops_no_other_sink(entry, many):
+    entry.configure({"main": {}, "other": {}}, [{"kind": "good", "sink": "main"}, {"kind": "bad", "sink": "other"}])
+    entry.write(many, "bad")
+    entry.write(100)
+    assert entry.outbox.run_relay("pause", "other").returncode == 0
+    with entry.outbox.relay():
+        entry.expect("good")
+        assert entry.outbox.run_relay("resume", "other").returncode == 0
+        entry.expect("good", "bad")
+
+
+def test_refusals_that_look_like_an_outage_stop_no_others(entry):
+    entry.configure(ahead=None)
+    entry.outbox.broker.script(kinds={"bad": "unavailable"})
+    entry.write(1200, "bad", keys=1)
+    entry.write(1)
+    with entry.outbox.relay():
+        entry.expect("good")
+
+
+def test_an_outage_loses_nothing_and_uses_no_attempts(entry, many):
+    entry.configure(max_attempts=1)
+    entry.outbox.broker.script(batch="unavailable")
+    entry.write(many)
+    with entry.outbox.relay():
+        wait_until(lambda: len(entry.outbox.broker.calls()) >= 3)
+        entry.write(100)
+        entry.outbox.end_sessions("adopt")
+        entry.outbox.broker.script()
+        entry.expect("good")
+
+
+def test_random_kills_lose_repeat_and_reorder_nothing(entry, many, redis_url, redis_client):
+    sink = {"type": "redis-stream", "url": redis_url, "stream": "events"}
+    entry.configure({"main": sink}, lease="2s", send_timeout="1s", batch_messages=100)
+    chance = random.Random(many)
+
+    def arrived():
+        return [(one[b"key"].decode(), json.loads(one[b"payload"])) for _, one in redis_client.xrange("events")]
+
+    for _ in range(4):
+        with entry.outbox.relay() as relay:
+            entry.write(many // 2)
+            time.sleep(chance.uniform(0, 0.3))
+            relay.kill()
+    with entry.outbox.relay():
+        entry.expect("good", arrived=arrived)
+
+
+def test_a_long_transaction_delays_no_others_and_its_events_keep_their_place(entry, many):
+    entry.configure()
+    entry.outbox.patch_relays(ALWAYS_A_FLOOR)
+    url = entry.outbox.url
+    with snapshot_held(url), entry.outbox.relay(), psycopg.connect(url) as late, psycopg.connect(url) as undone:
+        entry.write(many)
+        entry.expect("good")
+        entry.write(10, "late", keys=5, conn=late)
+        entry.write(10, "undone", conn=undone)
+        for count in (many, 10, 10):
+            entry.write(count)
+            entry.expect("good")
+        undone.rollback()
+        late.commit()
+        entry.write(10, "late", keys=5)
+        entry.expect("good", "late")

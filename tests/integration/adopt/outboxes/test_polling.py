@@ -1,0 +1,341 @@
+"""What a mover reads and counts, the rows that it must not miss, and the checks of a polled table."""
+
+import hashlib
+import json
+import re
+from contextlib import ExitStack, closing
+from uuid import uuid5
+
+import psycopg
+import pytest
+
+from relay.adopt import backlog, room, scan_floor
+from relay.adopt.mover import Mover
+from relay.adopt.own_table import abandoned
+from relay.adopt.rows import NAMESPACE
+from relay.basics.statements import statement
+from relay.config.load import load
+from relay.database.connection import Database
+from relay.maintenance.floors import Floors
+from tests.contract.entries.conftest import ADOPTION
+from tests.integration.adopt.own_table.conftest import drain
+from tests.servers.base import autocommit, wait_until
+
+TABLE = """
+create table events (id bigserial primary key, kind text default 'paid', key text, payload jsonb default '1',
+                     status text default 'NEW', locked_by text, run_at timestamptz not null default now(),
+                     created_at timestamptz default now(), published_at timestamptz) with (autovacuum_enabled = off)
+"""
+INDEX = "create index on events (id) where published_at is null"
+WRITE = "insert into events (key) select n %% 20 from generate_series(1, %s) n"
+BY_STATUS = {"state": "status", "waiting": ["NEW"], "empty": [], "done": {"status": "SENT"}}
+JOBS = BY_STATUS | {"key": None, "run_at": "run_at"}
+PAGES = "select sum(pg_stat_get_blocks_fetched(oid))::int from pg_class where relname ~ '^(events|outbox)'"
+
+
+def configure(outbox, **keys):
+    adoption = {key: value for key, value in (ADOPTION | keys).items() if value is not None}
+    outbox.configure(adopt={"events": adoption}, order="key")
+    return load(None, outbox.environment)
+
+
+@pytest.fixture
+def start(outbox):
+    """Create the table, and return a function that starts a mover."""
+    outbox.sql(TABLE)
+    with ExitStack() as stack:
+
+        def start(share=100, sink=None, **keys):
+            settings = configure(outbox, **keys)
+            database, other = (stack.enter_context(closing(Database(outbox.url, brief=one))) for one in (True, False))
+            floors, sink = Floors(other), settings.sinks["main"].model_copy(update=sink or {})
+            mover = Mover(
+                settings.adopt["events"], database, wait=bool, share=share, sink=sink, floors=lambda: floors.params
+            )
+            mover.database, mover.floors = database, floors
+            return mover
+
+        yield start
+
+
+@pytest.fixture
+def floors(monkeypatch):
+    """Each round raises the floor, and none makes a full scan unless the test asks for one."""
+    monkeypatch.setattr(scan_floor, "CHEAP_S", 0.0)
+    monkeypatch.setattr(scan_floor, "period_s", lambda *_, **limits: 3600.0 if "longest_s" in limits else 0.0)
+
+
+def trickle(outbox, mover, rows=4):
+    for _ in range(rows):
+        outbox.sql(WRITE, 1)
+        drain(mover)
+
+
+def pages_read(mover, work):
+    def so_far():
+        mover.database.query("select pg_stat_force_next_flush() is null")
+        return mover.database.query(PAGES)[0][0]
+
+    before = so_far()
+    work()
+    return so_far() - before
+
+
+def only_session(outbox, others):
+    """Wait until closed sessions have reported their pages."""
+    sessions = "select from pg_stat_activity where datname = current_database()"
+    wait_until(lambda: len(outbox.sql(sessions)) <= others + 1)
+
+
+def findings(outbox, code):
+    found = json.loads(outbox.run_relay("doctor", "--json").stdout)["findings"]
+    return [one["what"] for one in found if one["code"] == code]
+
+
+@pytest.mark.usefixtures("floors")
+@pytest.mark.parametrize(
+    ("keys", "index"), [({}, INDEX), (JOBS, "create index on events (run_at, id) where status = 'NEW'")]
+)
+def test_a_poll_reads_no_dead_or_scheduled_rows_behind_a_snapshot(outbox, start, monkeypatch, keys, index):
+    monkeypatch.setattr(room, "COUNT_INTERVAL_S", 0.0)
+    outbox.sql(f"{index}; alter table events alter payload set default to_json(repeat('x', 1500))")
+    outbox.sql("alter table relay.outbox set (autovacuum_enabled = off)")
+    mover = start(**keys)
+    with autocommit(outbox.url) as holder:
+        holder.execute("begin isolation level repeatable read; select")
+        for days in (-1, 1):
+            outbox.sql(
+                "insert into events (run_at) select now() + %s * interval '1d' from generate_series(1, 3000)", days
+            )
+        drain(mover)
+        trickle(outbox, mover)
+        outbox.sql("delete from relay.outbox")
+        for _ in range(3):
+            mover.floors.run()
+        mover.floors.database.close()
+        only_session(outbox, others=2)
+        assert pages_read(mover, mover.round) < 300, "either table has 600 pages or more of such rows"
+
+
+@pytest.mark.usefixtures("floors")
+@pytest.mark.parametrize(
+    ("keys", "change"),
+    [
+        ({}, "update events set published_at = null where id = 1"),
+        ({}, "insert into events (id) values (-1)"),
+        (JOBS, "insert into events (run_at) values (now() - interval '1 day')"),
+    ],
+)
+def test_a_full_scan_finds_a_row_below_the_floor(outbox, start, keys, change):
+    mover = start(**keys)
+    trickle(outbox, mover)
+    outbox.sql(change)
+    drain(mover)
+    assert outbox.count() == 4, "the floor is in use"
+    mover._floor._full_scan.restart(0)
+    drain(mover)
+    assert outbox.count() == 5
+
+
+@pytest.mark.usefixtures("floors")
+@pytest.mark.parametrize(
+    ("keys", "first", "last"),
+    [
+        ({}, "insert into events (key) values ('late')", ""),
+        ({}, "select nextval('events_id_seq')", "insert into events (id, key) values (lastval(), 'late')"),
+        ({"order": ["created_at"]}, "select", "insert into events (key, created_at) values ('late', '2020-01-01')"),
+        (
+            {"run_at": "run_at", "order": ["id"]},
+            "insert into events (key, run_at) values ('late', '2999-01-01'); commit",
+            "update events set run_at = now() where key = 'late'",
+        ),
+        (
+            BY_STATUS | {"running": ["BUSY"]},
+            "insert into events (key, status) values ('late', 'BUSY'); commit",
+            "update events set status = 'NEW' where key = 'late'",
+        ),
+        (
+            {"where": "run_at <= now()"},
+            "insert into events (key, run_at) values ('late', '2999-01-01'); commit",
+            "update events set run_at = now() where key = 'late'",
+        ),
+    ],
+    ids=["late commit", "early id", "old time", "scheduled", "running", "condition"],
+)
+def test_the_floor_lets_no_row_of_a_key_be_overtaken(outbox, start, keys, first, last):
+    mover = start(**keys)
+    trickle(outbox, mover)
+    with psycopg.connect(outbox.url) as late:
+        late.execute(first)
+        trickle(outbox, mover)
+        late.execute(last)
+    outbox.sql("insert into events (key, payload) values ('late', '2')")
+    drain(mover)
+    assert outbox.sql("select payload from relay.outbox where key = 'late' order by id") == [(1,), (2,)]
+
+
+@pytest.mark.usefixtures("floors")
+def test_a_job_without_a_time_does_not_wait_for_a_full_scan(outbox, start):
+    outbox.sql("alter table events alter run_at drop not null")
+    mover = start(**JOBS)
+    trickle(outbox, mover)
+    outbox.sql("insert into events (run_at) values (null)")
+    drain(mover)
+    assert outbox.count() == 5
+
+
+def fill(mover):
+    wait_until(lambda: mover.round() and (mover.is_blocked or mover.idle), interval=0)
+    assert mover.trouble is None
+
+
+def test_other_messages_neither_stop_the_table_nor_lift_its_limit(outbox, start, monkeypatch):
+    monkeypatch.setattr(room, "PAUSE_PER_ROW_S", 0.0)
+    mover = start(ahead=50)
+    outbox.insert(12_000, key="0")
+    outbox.sql("insert into events (key) select '0' from generate_series(1, 80)")
+    fill(mover)
+    assert mover.moved == 50
+
+
+@pytest.mark.parametrize(("workers", "share", "moved"), [("stop", 100, 100), ("stop", 99, 50), ("remain", 100, 50)])
+def test_parked_messages_count_only_while_native_workers_can_run_the_rest(outbox, start, workers, share, moved):
+    mover = start(share, ahead=50, native_workers=workers)
+    outbox.sql(WRITE, 200)
+    fill(mover)
+    outbox.sql("update relay.outbox set run_at = 'infinity'")
+    fill(mover)
+    assert mover.moved == moved
+
+
+@pytest.mark.parametrize(
+    ("keys", "largest"),
+    [
+        ({}, 1600),
+        ({"batch_messages": 200}, 200),
+        ({"share": 99, "shared_rate": 0}, 200),
+        ({"sink": {"strict": True}}, 200),
+    ],
+)
+def test_batches_grow_only_where_their_locks_are_in_nobodys_way(outbox, start, keys, largest):
+    mover = start(**keys)
+    outbox.sql(WRITE, 3000)
+    drain(mover)
+    assert outbox.sql("select count(*) from relay.outbox group by xmin::text order by 1 desc limit 1") == [(largest,)]
+
+
+@pytest.mark.parametrize("own_id", [None, "id"])
+def test_message_ids_are_those_of_earlier_releases(outbox, start, own_id):
+    kind, time = 'é"\\\n😀', "2026-01-02 03:04:05+00"
+    outbox.sql(
+        "insert into events (kind, run_at, created_at) select %s, %s, null from generate_series(1, 64)", kind, time
+    )
+    drain(start(message_id=own_id))
+    body = hashlib.blake2b(b"1", digest_size=16).hexdigest()
+    for database, row, got in outbox.sql(
+        "select current_catalog, headers ->> 'native_id', message_id from relay.outbox"
+    ):
+        parts = ["public", "events", row] if own_id else ["table", "public", "events", row, kind, body, f",,{time}"]
+        assert got == uuid5(NAMESPACE, json.dumps([database, *parts]))
+    assert outbox.count() == 64
+
+
+@pytest.mark.parametrize(("column", "is_exact"), [("seq bigserial", True), ("other text", False)])
+def test_uuid_rows_move_by_a_sequence_or_else_by_their_time_with_a_warning(outbox, column, is_exact):
+    outbox.sql(TABLE.replace("id bigserial", f"{column}, id uuid default gen_random_uuid()"))
+    configure(outbox)
+    outbox.sql(
+        "insert into events (key, payload, created_at)"
+        " select 'a', to_json(n), now() + %s * n * interval '1 ms' from generate_series(1, 300) n",
+        0 if is_exact else 1,
+    )
+    assert len(findings(outbox, "adoption_unordered")) == (not is_exact)
+    done = outbox.run_relay("run", "--drain")
+    assert ("adoption_unordered" in done.stdout + done.stderr) != is_exact
+    assert [int(one.data) for one in outbox.broker.deliveries()] == list(range(1, 301))
+
+
+@pytest.mark.parametrize(
+    ("keys", "existing"),
+    [
+        ({}, "(created_at) where published_at is null"),
+        (BY_STATUS | {"running": ["BUSY"]}, "(id) where status = 'SENT'"),
+        (JOBS | {"waiting": ["NEW", "it's 100%"]}, "(status)"),
+        ({"empty": [], "where": "published_at is null"}, "(key)"),
+    ],
+)
+def test_the_plan_and_the_doctor_print_the_indexes_that_make_polls_cheap(outbox, start, keys, existing):
+    outbox.sql(f"create index on events {existing}")
+    outbox.sql("insert into events (status, published_at) select 'SENT', now() from generate_series(1, 30000)")
+    mover = start(**keys)
+    statements = re.findall(r"create index .*?;", " ".join(findings(outbox, "adoption_unindexed")))
+    (plan,) = json.loads(outbox.run_relay("adopt", "plan", "events", "--json").stdout)["plans"]
+    assert statements == re.findall(r"create index .*?;", " ".join(plan["questions"]))
+    for one in [*statements, "analyze events"]:
+        outbox.sql(one)
+    assert findings(outbox, "adoption_unindexed") == []
+    drain(mover)
+    only_session(outbox, others=1)
+    assert pages_read(mover, mover.round) < 200, "the table has over 300 pages"
+
+
+@pytest.mark.parametrize(
+    ("keys", "claim", "named"),
+    [
+        (BY_STATUS | {"running": ["PROCESSING"]}, "status = 'PROCESSING'", "PROCESSING"),
+        (BY_STATUS, "status = 'PROCESSING'", "PROCESSING"),
+        (BY_STATUS | {"done": "delete"}, "status = '7'", "status 7"),
+        ({"empty": ["published_at", "locked_by"]}, "locked_by = 'pod-1'", "locked_by"),
+        ({"where": "locked_by is null"}, "locked_by = 'pod-1'", "locked_by"),
+    ],
+)
+def test_checks_name_the_rows_that_a_former_poller_has_left(outbox, start, keys, claim, named):
+    start(**keys)
+    outbox.sql(WRITE, 105)
+    outbox.sql(f"update events set {claim} where id <= 5")
+    outbox.sql(
+        "insert into events (status, published_at, locked_by) values ('FAILED', now(), 'a'), ('Done', now(), 'a')"
+    )
+    assert outbox.run_relay("run", "--drain").returncode == 0
+    check = outbox.run_relay("status", "--check")
+    assert check.returncode == 3
+    (finding,) = findings(outbox, "source_table_stopped")
+    for text in (check.stdout, finding):
+        assert (named in text, "1, 2, 3, 4, 5" in text) == (True, True), text
+    outbox.sql("update events set status = 'NEW', locked_by = null where id <= 5")
+    assert outbox.run_relay("run", "--drain").returncode == 0
+    assert (outbox.run_relay("status", "--check").returncode, len(outbox.broker.deliveries())) == (0, 105)
+
+
+def test_a_check_takes_the_abandoned_rows_of_a_large_table_from_a_relay(outbox, start, monkeypatch):
+    monkeypatch.setattr(abandoned, "SMALL_TABLE_BYTES", 0)
+    database, settings = start(**BY_STATUS).database, load(None, outbox.environment)
+    outbox.sql("insert into events (status) values ('PROCESSING')")
+
+    def found(**options):
+        return backlog.current_source_tables(database, settings, **options)[0].abandoned
+
+    assert (found(), bool(found(thorough=True))) == (None, True)
+    with outbox.relay() as relay:
+        wait_until(found, timeout=60, interval=0.5)
+        assert len(relay.events("rows_abandoned")) == 1
+
+
+def test_running_jobs_of_native_workers_are_not_abandoned(outbox, start):
+    start(**BY_STATUS, native_workers="stop")
+    outbox.sql("insert into events (status) values ('PROCESSING')")
+    assert outbox.run_relay("status", "--check").returncode == 0
+
+
+def test_one_mover_at_a_time_serves_an_adoption_that_uses_routes(outbox):
+    outbox.sql(TABLE)
+    adoption = configure(outbox, sink=None).adopt["events"]
+    outbox.sql(WRITE, 3)
+    with closing(Database(outbox.url, brief=True)) as database, psycopg.connect(outbox.url) as other:
+        mover = Mover(adoption, database, wait=bool)
+        other.execute(statement("adopt/transfer/lock_order"), {"adoption": "events", "sink": None})
+        mover.round()
+        assert mover.moved == 0
+        other.commit()
+        mover.round()
+        assert mover.moved == 3
