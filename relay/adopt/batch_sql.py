@@ -51,6 +51,11 @@ class BatchSql:
 
         return self._text(conn, ("take", has_floor), compose)
 
+    def locked_keys(self, conn: psycopg.Connection[Any], *, has_floor: bool) -> bytes:
+        table: Table = self._adoption.at
+        above_floor = table.above_floor() if has_floor else SQL("true")
+        return self._text(conn, ("locked", has_floor), lambda: table.statement("locked_keys", above_floor=above_floor))
+
     def insert(self, conn: psycopg.Connection[Any], saved: Sequence[Column], *, and_finish: bool) -> bytes:
         """Return the statement that inserts messages.
 

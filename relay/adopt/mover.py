@@ -48,6 +48,8 @@ from relay.runtime.timers import Interval
 
 STEPWISE_S: Final = 60.0
 """Seconds for which batches use separate statements, after the database has refused a combined one."""
+LOCK_SEARCH_INTERVAL_S: Final = 3.0
+"""Seconds between checks whether a poll finds nothing only because its first rows all wait for a locked one."""
 MAX_IDLE_PAUSE_S: Final = 2.0
 MAX_SLOW_POLL_PAUSE_S: Final = 30.0
 MAX_FULL_PAUSE_S: Final = 0.25
@@ -133,8 +135,8 @@ class Mover:
         self.sleep = Sleep(wait)
         self.ended = threading.Event()
         """It is set once `run` has left all jobs to native workers and to other relays."""
-        has_keys = isinstance(adoption.at, Table) and adoption.at.options.key is not None
-        ordered = [one for one in ([sink] if sink else routed_to) if one.ordered and has_keys]
+        self._has_keys = isinstance(adoption.at, Table) and adoption.at.options.key is not None
+        ordered = [one for one in ([sink] if sink else routed_to) if one.ordered and self._has_keys]
         # Skipping a job for workers that stop would let the later jobs of its key pass it for good.
         self._is_outbox = adoption.native_workers == "none" or (adoption.native_workers == "stop" and bool(ordered))
         self._blocks_keys = any(one.after_dead == "block" for one in ordered)
@@ -148,7 +150,7 @@ class Mover:
         self._room = Room(floors)
         self._sql = BatchSql(adoption)
         self._floor = ScanFloor(adoption, keeps_order=bool(ordered))
-        self._stepwise = Interval(STEPWISE_S)
+        self._stepwise, self._lock_search = Interval(STEPWISE_S), Interval(LOCK_SEARCH_INTERVAL_S)
         self.skip_list = SkipList(adoption.name)
         self._head_start = HeadStart(adoption, database)
         self._reservations = Reservations(adoption, self._limits)
@@ -399,7 +401,10 @@ class Mover:
         )  # fmt: skip
         batch = attempt(spare=3 * limit, rehearse=self._rehearse) if self._size.was_full else Batch()
         if not (batch.moved or batch.skipped):
-            batch = attempt(rehearse=self._rehearse)
+            # Native workers lock rows all the time, and take the jobs behind them too.
+            may_search = self._has_keys and self._throttle.is_alone
+            searches = may_search and (self._size.was_full or self._lock_search.fire())
+            batch = attempt(rehearse=self._rehearse, pass_locked_keys=searches)
         if blocks_keys and any(one.key is not None for one in batch.skipped):
             raise _Overtaking(batch.skipped)
         hidden = batch.moved if method_of(self.adoption) == "condition" else batch.reserved + ended.jobs

@@ -34,6 +34,7 @@ from sinks.shared.attempts import attempt_headers
 
 MAX_KIND_LENGTH: Final = 255
 MAX_ATTEMPTS: Final = 2**31 - 2
+MAX_LOCK_SEARCHES: Final = 10
 UNFINISHABLE: Final = "the database refuses to finish it"
 """The beginning of the reason for which a job is skipped if its table does not let it be marked as done."""
 
@@ -139,6 +140,7 @@ def move(
     sql: BatchSql | None = None,
     floor: str | None = None,
     at_once: bool = False,
+    pass_locked_keys: bool = False,
 ) -> Batch:
     """Move up to `limit` jobs to the outbox, and finish them in the native table, in the open transaction of `conn`.
 
@@ -152,6 +154,8 @@ def move(
         sql: the adoption's statements, if the caller keeps them.
         floor: the lower bound of the scan; see `relay.adopt.scan_floor`.
         at_once: write and finish in one statement, without a savepoint. Only for a custom table without triggers.
+        pass_locked_keys: if no job is found, look behind the keys that wait for a locked row, however many rows they
+            have. Only for a custom table with keys.
 
     Raises:
         psycopg.Error, FinishRefused, BatchRefused: the caller must roll the transaction back.
@@ -161,7 +165,7 @@ def move(
     sql = sql or BatchSql(adoption)
     asked = {"limit": limit, "spare": spare, "staying": list(staying), "share": mode.share, "floor": floor}
     asked |= {"blocked_keys": list(blocked_keys), **_take_settings(adoption)}
-    rows = _read_rows(conn, adoption, sql.take(conn, has_floor=floor is not None), asked)
+    rows = _take_rows(conn, adoption, sql, asked, MAX_LOCK_SEARCHES if pass_locked_keys else 0)
     jobs = list(_jobs_of(adoption, rows))
     # In a cut-over of jobs, the gates and the ramp measure the time since the move.
     is_dated = mode.is_outbox or not mode.may_return
@@ -243,6 +247,20 @@ def take(
     return read_jobs(conn, adoption, adoption.at.statement("take"), {**asked, **_take_settings(adoption)})
 
 
+def _take_rows(
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, sql: BatchSql, asked: Mapping[str, Any], searches: int
+) -> list[tuple[Any, ...]]:
+    """Lock and read jobs. While there are none, leave out further keys with a locked row, up to `searches` times."""
+    has_floor, locked = asked["floor"] is not None, list[str]()
+    asked = {**asked, "locked_keys": locked}
+    while not (rows := _read_rows(conn, adoption, sql.take(conn, has_floor=has_floor), asked)) and searches:
+        if not (found := _read_rows(conn, adoption, sql.locked_keys(conn, has_floor=has_floor), asked)):
+            break
+        locked.extend(key for (key,) in found)
+        searches -= 1
+    return rows
+
+
 def _take_settings(adoption: AdoptionSettings) -> dict[str, Any]:
     # Statements of released plug-ins may name `lead`: the number of first jobs to leave out.
     return {"scheduled": adoption.scheduled == "now", "bytes": adoption.batch_bytes, "lead": 0}
@@ -262,7 +280,7 @@ def read_jobs(
 def _read_rows(
     conn: psycopg.Connection[Any], adoption: AdoptionSettings, query: Composed | bytes, asked: Mapping[str, Any]
 ) -> list[tuple[Any, ...]]:
-    """Run a `reading` statement. Each row has the fields of `Job`, the size of its body, and possibly its facts."""
+    """Run a statement on the native table, with the adoption's parameters and those in `asked`."""
     cursor = conn.cursor(row_factory=tuple_row)
     if conn.info.parameter_status("server_encoding") == "SQL_ASCII":
         cursor.adapters.register_loader("text", LenientText)
@@ -271,6 +289,7 @@ def _read_rows(
 
 
 def _jobs_of(adoption: AdoptionSettings, rows: Sequence[tuple[Any, ...]]) -> Iterator[Job | SkippedJob]:
+    """Yield the jobs of a `reading` statement, whose rows start with the fields of `Job` and the body's size."""
     fields, body_at = len(Job._fields), Job._fields.index("body")
     for row in rows:
         if row[body_at] is not None:

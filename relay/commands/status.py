@@ -216,7 +216,7 @@ def _lag_lines(lags: Mapping[str, SourceStats]) -> Iterator[str]:
 def _table_line(one: SourceTable) -> str:
     backlog = "" if one.backlog is None else f", {counted(one.backlog, 'row')} due"
     oldest = f", the oldest for {age(one.oldest_seconds)}" if one.oldest_seconds else ""
-    return ": ".join(filter(None, [one.title, f"{one.state}{backlog}{oldest}", one.problem or one.abandoned]))
+    return f"{one.title}: {one.state}{backlog}{oldest}" + (f": {one.reasons}" if one.reasons else "")
 
 
 def _schedule_line(one: ScheduleStatus) -> str:

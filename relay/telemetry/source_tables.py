@@ -50,12 +50,16 @@ class SourceTable(BaseModel):
         way = "trigger" if self.adoption is None else f'adoption "{self.adoption}"'
         return f"table {self.name} ({way})"
 
+    @property
+    def reasons(self) -> str:
+        """All known reasons why rows do not reach the relay; empty if there are none."""
+        return "; ".join(filter(None, (self.abandoned, self.problem)))
+
     def fault(self, max_age: float) -> str | None:
         """Return a line for an operator if the table has stopped, or a row has been due for over `max_age` seconds."""
         rows = f"; rows that are due: {self.backlog:,}" if self.backlog else ""
         if self.problem:
-            reasons = (self.problem, self.abandoned)
-            return f"{self.title} does not feed the relay{rows}: " + "; ".join(filter(None, reasons))
+            return f"{self.title} does not feed the relay{rows}: {self.reasons}"
         if self.abandoned:
             return f"{self.title}: {self.abandoned}"
         if not self.is_paused and (self.oldest_seconds or 0.0) > max_age:

@@ -196,7 +196,7 @@ class Table(Library):
         return plain
 
     def values(self) -> Mapping[str, Any]:
-        return {"time_zone": self.options.time_zone, "blocked_keys": []}
+        return {"time_zone": self.options.time_zone, "blocked_keys": [], "locked_keys": []}
 
     def identity(self) -> Mapping[str, LiteralString]:
         return {column: self.sql.id_type(column) for column in self.sql.id_columns()}

@@ -21,6 +21,30 @@
 -- Like `take`, for a table with keys: no job passes one of its key that a worker has, as that may fail and wait again. Either
 -- the table says that it runs, or its row could not be locked. A lease that is only a head start does not count. Nor does
 -- a job pass a skipped one, if its key is among `blocked_keys`: of those keys, only the jobs in `ahead` move.
+{adopt/libraries/table/first_rows}, locked as materialized (
+  -- Evaluated lazily, so that only the rows that are examined get locked.
+  select f.key as of_key, j.*
+    from first f
+    left join lateral (
+      select {id} as id, {queue} as queue, {kind} as kind, {body} as body, {key} as key, {run_at} as run_at,
+             {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, {headers} as headers,
+             ({waiting}) and ({due} or {is_due}) as waits {facts}
+        from {jobs} t where {same_id} offset 0 for update skip locked) j on true
+)
+select l.id, l.queue, l.kind, l.body, l.key, l.run_at, l.attempts, l.max_attempts, l.priority, l.headers {fact_names}
+  from (select l.*, array_agg(l.of_key) filter (where l.waits is not true) over (rows unbounded preceding) as held
+          from locked l) l
+ where l.waits and (l.key = any (l.held)) is not true
+ limit %(limit)s
+
+-- name: locked_keys
+-- The keys of the rows that `take_keys` would examine, and that another transaction has locked.
+{adopt/libraries/table/first_rows}
+select distinct f.key
+  from first f
+ where f.key is not null and not exists (select from {jobs} t where {same_id} offset 0 for update skip locked)
+
+-- name: first_rows
 with ahead as materialized (
   select a.id
     from (select {id} as id,
@@ -41,25 +65,12 @@ with ahead as materialized (
      and (%(share)s = 100 or relay.bucket_of({key}, {id}, null) < %(share)s)
      and ({key} is null
           or ({key} <> all (%(blocked_keys)s::text[]) or {id} in (select a.id from ahead a))
+             and {key} <> all (%(locked_keys)s::text[])
              and {key} <> all (array(select {key} from {stored} t
                                       where {running} and {above_floor} and {key} is not null and {is_noted} is not true)))
    order by {order}
    limit %(limit)s + %(spare)s  -- others may hold the first ones
-), locked as materialized (
-  -- Evaluated lazily, so that only the rows that are examined get locked.
-  select f.key as of_key, j.*
-    from first f
-    left join lateral (
-      select {id} as id, {queue} as queue, {kind} as kind, {body} as body, {key} as key, {run_at} as run_at,
-             {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, {headers} as headers,
-             ({waiting}) and ({due} or {is_due}) as waits {facts}
-        from {jobs} t where {same_id} offset 0 for update skip locked) j on true
 )
-select l.id, l.queue, l.kind, l.body, l.key, l.run_at, l.attempts, l.max_attempts, l.priority, l.headers {fact_names}
-  from (select l.*, array_agg(l.of_key) filter (where l.waits is not true) over (rows unbounded preceding) as held
-          from locked l) l
- where l.waits and (l.key = any (l.held)) is not true
- limit %(limit)s
 
 -- name: take_reserved
 -- Like `take`, for jobs that the trigger has reserved. A job is left out if the table has an unfinished job of its key, which it

@@ -71,5 +71,5 @@ def entry(request, outbox):
 
 @pytest.fixture(params=[2500, pytest.param(25_000, marks=pytest.mark.long)])
 def many(request):
-    """A backlog above `ahead`, each batch size and a poll's spare rows. The long one is above each count's limit too."""
+    """A backlog above `ahead`, each batch size and a poll's spare rows. The long one exceeds the counts' limits."""
     return request.param

@@ -72,7 +72,7 @@ def test_a_stopped_sink_stops_no_other_sink(entry, many):
     entry.configure({"main": {}, "other": {}}, [{"kind": "good", "sink": "main"}, {"kind": "bad", "sink": "other"}])
     entry.write(many, "bad")
     entry.write(100)
-    assert entry.outbox.run_relay("pause", "other").returncode == 0
+    assert entry.outbox.run_relay("pause", "other", "--reason", "a test").returncode == 0
     with entry.outbox.relay():
         entry.expect("good")
         assert entry.outbox.run_relay("resume", "other").returncode == 0

@@ -88,8 +88,8 @@ def only_session(outbox, others):
 
 
 def findings(outbox, code):
-    found = json.loads(outbox.run_relay("doctor", "--json").stdout)["findings"]
-    return [one["what"] for one in found if one["code"] == code]
+    found = json.loads(outbox.run_relay("doctor", "--json").stdout)
+    return [one["what"] for one in found["findings"] + found["advice"] if one["code"] == code]
 
 
 @pytest.mark.usefixtures("floors")
@@ -182,6 +182,18 @@ def test_a_job_without_a_time_does_not_wait_for_a_full_scan(outbox, start):
     outbox.sql("insert into events (run_at) values (null)")
     drain(mover)
     assert outbox.count() == 5
+
+
+def test_keys_that_wait_for_a_locked_row_stop_no_others(outbox, start):
+    mover = start()
+    outbox.sql("insert into events (key) select 'locked ' || n / 2000 from generate_series(0, 3999) n")
+    outbox.sql(WRITE, 500)
+    with psycopg.connect(outbox.url) as other:
+        other.execute("select from events where id in (1, 2001) for update")
+        drain(mover)
+        assert (outbox.count(), outbox.count("key ~ 'locked'")) == (500, 0)
+    drain(mover)
+    assert outbox.count() == 4500
 
 
 def fill(mover):
