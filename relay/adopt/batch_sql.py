@@ -21,22 +21,22 @@ class BatchSql:
     def __init__(self, adoption: AdoptionSettings) -> None:
         self._adoption = adoption
         self._library: Library = adoption.at
-        self._texts: dict[Hashable, bytes] = {}
+        self._texts: dict[Hashable, SQL] = {}
         self._revision: object = None
 
     def forget(self) -> None:
         """Compose all statements again. Call this after the library's tables were checked."""
         self._texts.clear()
 
-    def of_library(self, conn: psycopg.Connection[Any], name: str) -> bytes:
+    def of_library(self, conn: psycopg.Connection[Any], name: str) -> SQL:
         """Return the library's own statement `name`."""
         return self._text(conn, ("library", name), lambda: self._library.statement(name))
 
-    def state(self, conn: psycopg.Connection[Any]) -> bytes:
+    def state(self, conn: psycopg.Connection[Any]) -> SQL:
         notes = _sql("has_head_starts") if isinstance(self._library, Table) else SQL("false")
         return self._text(conn, "state", lambda: _sql("state", has_head_starts=notes))
 
-    def take(self, conn: psycopg.Connection[Any], *, has_floor: bool) -> bytes:
+    def take(self, conn: psycopg.Connection[Any], *, has_floor: bool) -> SQL:
         """Return the statement that locks and reads jobs. For a custom table, it also returns their `RowFacts`."""
         library = self._library
 
@@ -51,12 +51,12 @@ class BatchSql:
 
         return self._text(conn, ("take", has_floor), compose)
 
-    def locked_keys(self, conn: psycopg.Connection[Any], *, has_floor: bool) -> bytes:
+    def locked_keys(self, conn: psycopg.Connection[Any], *, has_floor: bool) -> SQL:
         table: Table = self._adoption.at
         above_floor = table.above_floor() if has_floor else SQL("true")
         return self._text(conn, ("locked", has_floor), lambda: table.statement("locked_keys", above_floor=above_floor))
 
-    def insert(self, conn: psycopg.Connection[Any], saved: Sequence[Column], *, and_finish: bool) -> bytes:
+    def insert(self, conn: psycopg.Connection[Any], saved: Sequence[Column], *, and_finish: bool) -> SQL:
         """Return the statement that inserts messages.
 
         Args:
@@ -70,14 +70,15 @@ class BatchSql:
 
         return self._text(conn, ("insert", and_finish, *saved), compose)
 
-    def _text(self, conn: psycopg.Connection[Any], key: Hashable, compose: Callable[[], Composable]) -> bytes:
+    def _text(self, conn: psycopg.Connection[Any], key: Hashable, compose: Callable[[], Composable]) -> SQL:
         # The thread that counts skipped jobs shares the adapter, and can change the rows that it leaves out.
         revision = self._library.failing if isinstance(self._library, Table) else None
         if revision is not self._revision:
             self._revision = revision
             self.forget()
         if key not in self._texts:
-            self._texts[key] = compose().as_bytes(conn)
+            text: Any = compose().as_string(conn)
+            self._texts[key] = SQL(text)
         return self._texts[key]
 
 

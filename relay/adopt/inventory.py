@@ -20,7 +20,6 @@ from relay.adopt.examples import Example, examples
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import Library
 from relay.adopt.own_table.definers import definer_warnings
-from relay.adopt.own_table.indexes import missing_indexes
 from relay.adopt.own_table.sample import Spread
 from relay.adopt.ruby.base import RubyLibrary
 from relay.adopt.skipped import SAMPLE, Skipped, list_skipped, sampled
@@ -137,9 +136,8 @@ def read_inventory(
     shown = examples(adoption, sink, jobs, payload=payload)
     warnings = kind_warnings(adoption, sink, (count.kind for count in counts))
     warnings += [*definers, *_key_warnings(jobs)] if has_own_share else []
-    if isinstance(library, Table):
-        warnings += missing_indexes(library)
-        warnings += [library.order_doubt] if library.order_doubt and sink and sink.ordered else []
+    if isinstance(library, Table) and library.order_doubt and sink and sink.ordered:
+        warnings.append(library.order_doubt)
     known = {one.reason for one in skipped}
     warnings += [
         f"job {one.id} of {one.kind} would move, and then be dead: {one.refusal}"

@@ -24,6 +24,7 @@ from relay.adopt.own_table.catalog import read_definition
 from relay.adopt.own_table.contents import draft_contents, draft_id, draft_topic
 from relay.adopt.own_table.discovery import is_queue
 from relay.adopt.own_table.draft import Draft
+from relay.adopt.own_table.indexes import missing_indexes
 from relay.adopt.own_table.outbox import IS_CAPTURED, draft_outbox, first_warning
 from relay.adopt.own_table.sample import Sample
 from relay.adopt.own_table.waiting_rows import draft_waiting
@@ -91,6 +92,8 @@ class Plan:
     """The SQL condition to add to the workers' claim; None unless `head_start_by` chooses it."""
     warning: str | None = None
     """What the user must know before reading on."""
+    indexes: list[str] = field(default_factory=list)
+    """The statements for the indexes that polling needs, and the table lacks."""
     capture: Capture | None = None
     """The alternative to adopting an outbox in which no column records the order of writing."""
 
@@ -270,6 +273,8 @@ class Planner:
         if adoption.native_workers == "none":
             wake = SQL(statement("adopt/transfer/wake_trigger").strip()).format(jobs=Identifier(*library.table))
             plan.changes.append(f"A new row waits up to 2 s for an idle relay, unless you run: {wake.as_string()};")
+        if isinstance(library, Table) and not plan.problem:
+            plan.indexes = list(missing_indexes(library))
         doubts = dict.fromkeys([*self._check_order(plan, adoption), *library.cautions(), *warnings, *withheld])
         plan.questions = [f"{one[0].upper()}{one[1:]}." for one in doubts]
         plan.questions += head_start.questions(adoption)

@@ -42,7 +42,7 @@ class Room:
         """Return the number of jobs that may move now."""
         is_filling = self._added > adoption.ahead / 10 or self._counted + self._added > adoption.ahead / 2
         if (is_filling or self._recount.is_due()) and self._pause.is_due():
-            limits = {"most": adoption.ahead, "others": MAX_OTHERS, **self._floors()}
+            limits = {"most": adoption.ahead, "others": min(10 * adoption.ahead, MAX_OTHERS), **self._floors()}
             asked = {"sink": adoption.sink, "adoption": adoption.name, **limits}
             counts = conn.execute(statement("adopt/transfer/waiting"), asked).fetchall()
             if has_native_workers:

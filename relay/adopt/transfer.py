@@ -16,7 +16,7 @@ import psycopg
 from psycopg import errors as pg
 from psycopg.adapt import Buffer, Loader
 from psycopg.rows import tuple_row
-from psycopg.sql import Composed
+from psycopg.sql import SQL, Composed
 
 from relay.adopt.batch_sql import BatchSql, reading
 from relay.adopt.jobs import Content, Job, Untranslatable, raw
@@ -278,7 +278,7 @@ def read_jobs(
 
 
 def _read_rows(
-    conn: psycopg.Connection[Any], adoption: AdoptionSettings, query: Composed | bytes, asked: Mapping[str, Any]
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, query: Composed | SQL, asked: Mapping[str, Any]
 ) -> list[tuple[Any, ...]]:
     """Run a statement on the native table, with the adoption's parameters and those in `asked`."""
     cursor = conn.cursor(row_factory=tuple_row)

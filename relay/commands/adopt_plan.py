@@ -61,7 +61,9 @@ def plan(
     for one in [] if as_json else plans:
         if as_sql or as_toml:
             click.echo("\n".join(one.grants) if as_sql else one.configuration)
-            for line in [one.problem] if as_sql else [one.warning, one.problem, *one.existing, *one.questions]:
+            notices = [one.warning, one.problem, *one.existing, *one.questions]
+            notices += [f"Polling needs an index: {index}" for index in one.indexes]
+            for line in [one.problem] if as_sql else notices:
                 if line:
                     print_notice(one_line(f"{one.table}: {line}"))
         else:
@@ -120,6 +122,7 @@ def _print_plan(found: Plan, *, is_one_of_several: bool) -> None:
         "Add to relay.toml": found.configuration.splitlines(),
         "Check": [*(guesses if found.guesses else []), *found.questions],
         "Columns that stay behind": [", ".join(found.left_behind)] if found.left_behind else [],
+        "Create, so that polls do not read the whole table": found.indexes,
         "After relay migrate, grant": [
             *(one for one in found.grants if one not in found.trigger),
             *(trigger if found.trigger else []),

@@ -51,7 +51,8 @@ def adopted_tables(database: Database, settings: Settings) -> Iterator[Finding]:
                 yield KINDS["adoption_unknown"].found(f'adoption "{name}": {warning}', f"relay adopt inventory {name}")
             if not isinstance(table := adoption.at, Table):
                 continue
-            for warning in missing_indexes(table):
+            for index in missing_indexes(table):
+                warning = f"its table lacks an index: {index}"
                 yield KINDS["adoption_unindexed"].found(f'adoption "{name}": {warning}', f"relay adopt plan {name}")
             sinks = [sink for sink in settings.sinks.values() if adoption.sink in (None, sink.name)]
             if (doubt := table.order_doubt) and any(sink.ordered for sink in sinks):

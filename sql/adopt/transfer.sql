@@ -50,11 +50,11 @@ select count(*) filter (where o.headers ->> 'adopted_from' = %(adoption)s), coun
   from ((select w.headers from relay.outbox w
           where w.sink = any (array(select s.name from relay.sinks s where %(sink)s::text is null or s.name = %(sink)s))
             and w.run_at = 'infinity'
-          limit %(most)s::bigint + 10 * %(others)s::bigint)
+          limit 10 * %(most)s::bigint)
         union all
         (select case when w.last_error is not null then w.headers end from relay.outbox w
           where w.run_at >= {floors/due_from} and w.run_at < 'infinity'
-          order by w.run_at limit %(most)s::bigint + %(others)s)) o
+          order by w.run_at limit 10 * %(most)s::bigint)) o
 
 -- name: lock_order
 -- Returns whether this relay may move jobs now. If a sink keeps order, only one relay may: a second one would skip the locked

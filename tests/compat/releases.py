@@ -33,7 +33,7 @@ COMMITS = {
     41: "9832afc",
     42: "2d82842",
     43: "fd8538b",
-    45: "75133a1",
+    45: "8377b74",
 }
 """The commit of each release, by its schema version."""
 PREVIOUS = max(COMMITS)

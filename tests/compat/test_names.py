@@ -116,7 +116,14 @@ KINDS = {
 def test_nothing_is_gone(release, offered, kind):
     before, after = (set(one[kind]) for one in offered)
     assert len(before) > 10 or release.schema < KINDS[kind]
-    assert unexplained(release, {line for line in before - after if not is_local_batch_size(line, before)}) == []
+    lost = {line for line in before - after if not (is_local_batch_size(line, before) or is_outbox_ahead(line, before))}
+    assert unexplained(release, lost) == []
+
+
+def is_outbox_ahead(line, settings):
+    """An adopted outbox has a larger default for `ahead`, so that a slow key cannot stop it. The changelog says so."""
+    adoption = line.removesuffix(".ahead = 1000")
+    return f'{adoption}.native_workers = "none"' in settings
 
 
 def is_local_batch_size(line, settings):

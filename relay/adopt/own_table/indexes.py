@@ -14,14 +14,14 @@ from relay.basics.statements import statement
 
 
 def missing_indexes(table: Table) -> Iterator[str]:
-    """Yield a warning with the statement for each missing index. Call `table_checks.problems` first."""
+    """Yield the statement for each missing index, with a comment. Call `table_checks.problems` first."""
     given, definition = table.sql.given, table.definition
     if definition is None or not definition.is_table:
         return
     order = {one: is_falling for one, is_falling in given.sorting.items() if isinstance(one, str)}
     order = order or dict.fromkeys(table.sql.id_columns(), False)
 
-    def warning(rows: str, order: Mapping[str, bool], conditions: Sequence[str]) -> str:
+    def index_of(rows: str, order: Mapping[str, bool], conditions: Sequence[str]) -> str:
         create = statement("adopt/own_table/parts/create_index").strip().format(
             # PostgreSQL cannot build a partitioned table's index concurrently.
             how="" if table.is_partitioned else "concurrently ",
@@ -29,25 +29,22 @@ def missing_indexes(table: Table) -> Iterator[str]:
             columns=", ".join(_text(definition, one) + " desc" * is_falling for one, is_falling in order.items()),
             where=f" where {' and '.join(conditions)}" if conditions else "",
         )  # fmt: skip
-        remark = "it blocks writes, unless you first index each partition concurrently" if table.is_partitioned else ""
-        return (
-            f"no index finds the {rows}, so a poll can read all of {'.'.join(table.table)}. Run: {create}; "
-            f"({remark or 'as its owner, outside a transaction'})"
-        )
+        caution = " It blocks writes, unless you first index each partition concurrently." * table.is_partitioned
+        return f"{create};  -- Finds the {rows}.{caution}"
 
     marks = _marks(definition, given) if given.changes else {}
     # No index provides the order of an expression such as a cast, so any index of the waiting rows has to do.
     first = next(iter(given.sorting))
     if not any(_serves(one, given, marks, first) for one in definition.indexes) and (marks or isinstance(first, str)):
-        yield warning("waiting rows in their order", order, list(marks.values()))
+        yield index_of("waiting rows in their order", order, list(marks.values()))
     # With a key, each poll also looks for the rows that workers have.
     state, running, lease = given.state, given.running, given.locked_until
     leading = {one.columns[0] for one in definition.indexes}
     if given.key and isinstance(state, str) and isinstance(running, tuple) and running:
         if not any(_finds_states(one, state, running) for one in definition.indexes):
-            yield warning("running rows", order, [_among(definition, state, running)])
+            yield index_of("running rows", order, [_among(definition, state, running)])
     elif given.key and not running and isinstance(lease, str) and lease not in leading:
-        yield warning("leased rows", {lease: False}, [f"{_text(definition, lease)} is not null"])
+        yield index_of("leased rows", {lease: False}, [f"{_text(definition, lease)} is not null"])
 
 
 def _marks(definition: Definition, given: TableOptions) -> dict[Source, str]:
@@ -77,7 +74,7 @@ def _serves(index: Index, given: TableOptions, marks: Collection[Source], first:
 def _finds_states(index: Index, column: str, states: Sequence[Scalar]) -> bool:
     if index.predicate is None:
         return index.columns[0] == column
-    has_states = all(isinstance(one, bool) or str(one) in index.predicate for one in states)
+    has_states = all(isinstance(one, bool) or str(one).replace("'", "''") in index.predicate for one in states)
     return column in names_in(index.predicate) and (has_states or "<" in index.predicate)
 
 

@@ -256,7 +256,8 @@ class Work:
         self.stage.sql("insert into jobs (kind, payload) select 'job', '1' from generate_series(1, 5)")
         for line in ("start jobs", "shadow jobs", "shadow jobs --off", "set jobs 100"):
             self.command(f"cutover {line}")
-        Mover(adoption, self.database, wait=lambda _: False).round()
+        for workers in ("stop", "remain"):
+            Mover(adoption.model_copy(update={"native_workers": workers}), self.database, wait=lambda _: False).round()
         add_sample(self.database, adoption)
         self.command("cutover status jobs")
         self.command("verify jobs", exits=(0, 3))

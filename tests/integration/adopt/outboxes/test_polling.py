@@ -282,7 +282,7 @@ def test_the_plan_and_the_doctor_print_the_indexes_that_make_polls_cheap(outbox,
     mover = start(**keys)
     statements = re.findall(r"create index .*?;", " ".join(findings(outbox, "adoption_unindexed")))
     (plan,) = json.loads(outbox.run_relay("adopt", "plan", "events", "--json").stdout)["plans"]
-    assert statements == re.findall(r"create index .*?;", " ".join(plan["questions"]))
+    assert statements == re.findall(r"create index .*?;", " ".join(plan["indexes"]))
     for one in [*statements, "analyze events"]:
         outbox.sql(one)
     assert findings(outbox, "adoption_unindexed") == []
