@@ -71,11 +71,11 @@ PLANTS: Mapping[str, Plant] = {
         ("stream_keys", "jobs_keys"),
         ("hold snapshot", "look"),
     ),
-    "a table's floor ignores open transactions": Plant(
-        [("relay/adopt/scan_floor.py", "self._commits.next, writing)", "self._commits.next, ())")],
+    "a mover reverses its batch": Plant(
+        [("sql/adopt/transfer.sql", "order by given.nth", "order by given.nth desc")],
         frozenset({"out of order"}),
         ("stream_keys", "jobs_keys"),
-        ("hold snapshot",),
+        ("look",),
         parts=("source tables",),
     ),
     "forgotten answer": Plant(
