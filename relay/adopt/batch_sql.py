@@ -72,8 +72,9 @@ class BatchSql:
 
     def _text(self, conn: psycopg.Connection[Any], key: Hashable, compose: Callable[[], Composable]) -> SQL:
         # The thread that counts skipped jobs shares the adapter, and can change the rows that it leaves out.
-        revision = self._library.failing if isinstance(self._library, Table) else None
-        if revision is not self._revision:
+        table = self._library
+        revision = (table.failing, table.floor_column) if isinstance(table, Table) else None
+        if revision != self._revision:
             self._revision = revision
             self.forget()
         if key not in self._texts:

@@ -30,6 +30,8 @@ RAISE_INTERVAL_S: Final = 0.5
 FULL_SCAN_SHARE: Final = 0.01
 """The largest fraction of the time that full scans may take, unless they would be over `LONGEST_PAUSE_S` apart."""
 LONGEST_PAUSE_S: Final = 30.0
+MAX_ROWS: Final = 10_000
+"""If a priority comes first in the order, any waiting row may be the lowest. With this many, no floor is used."""
 
 
 class ScanFloor:
@@ -92,9 +94,12 @@ class ScanFloor:
             is_nullable=literal(not (definition and definition.columns[column].not_null)),
         )  # fmt: skip
         asked = {"floor": self._floor, "horizon": self._horizon, "table": Identifier(*table.table).as_string(conn)}
-        ((first, self._floor, self._has_nulls, seconds, writing),) = conn.execute(
-            query, {**table.values(), **filters(self._adoption), **asked}
+        limit = 1 if next(iter(sql.given.sorting)) == column else MAX_ROWS
+        ((first, self._floor, rows, self._has_nulls, seconds, writing),) = conn.execute(
+            query, {**table.values(), **filters(self._adoption), **asked, "limit": limit}
         )
+        if rows == MAX_ROWS:
+            first = self._floor = None
         self._horizon = self._commits.saw(first or self._commits.next, writing) or self._horizon
         self._raise_timer.restart(period_s(seconds, 10 * FULL_SCAN_SHARE, shortest_s=RAISE_INTERVAL_S))
         if is_full:

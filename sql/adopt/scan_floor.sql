@@ -8,18 +8,22 @@
 ({now} - interval '2 seconds')
 
 -- name: raise
--- Returns the value of the first unfinished row, the new floor, whether a waiting row has no value, the seconds that the scan took,
--- and the transactions that may still add a lower value. Those hold a lock on the table, a partition, or the column's sequence.
+-- Returns the lowest value of an unfinished row, the new floor, the number of waiting rows read, whether one has no value, the seconds
+-- that the scan took, and the transactions that may still add a lower value. Those have locked the table, a partition or a sequence.
 with recursive began as materialized (
   select clock_timestamp() as at
+), waiting as materialized (
+  -- Any other order than the mover's might make the planner read the whole table through its primary key.
+  select {column} as value from {jobs} t
+   where {waiting} and {above_floor}
+     and (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
+     and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
+   order by {order} limit %(limit)s
+), running as materialized (
+  select {column} as value from {jobs} t where {has_keys} and {running} and {above_floor}
 ), scanned as materialized (
-  select least((select {column} from {jobs} t
-                 where {waiting} and {above_floor}
-                   and (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
-                   and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
-                 order by {column} limit 1),
-               (select {column} from {jobs} t where {has_keys} and {running} and {above_floor} order by {column} limit 1),
-               {latest}) as first,
+  select least((select min(value) from waiting), (select min(value) from running), {latest}) as first,
+         (select count(*) from waiting) as rows,
          {is_nullable} and exists (select from {jobs} t where {waiting} and {column} is null) as has_null,
          date_part('epoch', clock_timestamp() - began.at) as seconds
     from began
@@ -29,7 +33,7 @@ with recursive began as materialized (
   select i.inhrelid from family f join pg_inherits i on i.inhparent = f.relid
 )
 select s.first::text, case when %(horizon)s::text is not null then least(s.first, %(horizon)s::text::{type})::text end,
-       s.has_null, s.seconds,
+       s.rows, s.has_null, s.seconds,
        array(select l.virtualtransaction from pg_locks l
               where l.locktype = 'relation' and l.mode = 'RowExclusiveLock' and l.pid is distinct from pg_backend_pid()
                 and l.database = (select d.oid from pg_database d where d.datname = current_database())

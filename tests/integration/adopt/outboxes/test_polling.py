@@ -184,6 +184,16 @@ def test_a_job_without_a_time_does_not_wait_for_a_full_scan(outbox, start):
     assert outbox.count() == 5
 
 
+@pytest.mark.usefixtures("floors")
+@pytest.mark.parametrize("max_rows", [3, 100])
+def test_the_floor_does_not_pass_a_job_of_low_priority(outbox, start, monkeypatch, max_rows):
+    monkeypatch.setattr(scan_floor, "MAX_ROWS", max_rows)
+    outbox.sql("alter table events add rank integer default 0; insert into events (rank) values (1)")
+    outbox.sql(WRITE, 10)
+    drain(start(key=None, priority="rank", order=["rank", "id"], batch_messages=1))
+    assert outbox.count() == 11
+
+
 def test_keys_that_wait_for_a_locked_row_stop_no_others(outbox, start):
     mover = start()
     outbox.sql("insert into events (key) select 'locked ' || n / 2000 from generate_series(0, 3999) n")
