@@ -74,6 +74,15 @@ def of_adoption(database: Database, adoption: AdoptionSettings, sink: str, rows:
     return sample
 
 
+def find_table(database: Database, name: str) -> tuple[str, str, bool]:
+    """Return a table's schema and name, and whether its types could run their owner's code. Raises `UsageError`."""
+    found = database.query(statement("adopt/compare/find_table"), {"name": name.replace('"', "")})
+    if len(found) != 1:
+        choice = f": choose {' or '.join(f'{schema}.{table}' for schema, table, _ in found)}" if found else ""
+        raise UsageError(f'expected an adoption or one table, got "{name}"{choice}')
+    return found[0]
+
+
 def of_table(database: Database, name: str, columns: Sequence[str], rows: int) -> Sample:
     """Return the newest rows of a table as the trigger `relay.accept_debezium` and the routes would write them.
 
@@ -84,11 +93,7 @@ def of_table(database: Database, name: str, columns: Sequence[str], rows: int) -
         UsageError: no table has this name, or several have.
         ActionRequired: the trigger refuses the rows, or converting them could run code of the table's owner.
     """
-    found = database.query(statement("adopt/compare/find_table"), {"name": name.replace('"', "")})
-    if len(found) != 1:
-        choice = f": choose {' or '.join(f'{schema}.{table}' for schema, table, _ in found)}" if found else ""
-        raise UsageError(f'expected an adoption or one table, got "{name}"{choice}')
-    ((schema, table, has_own_types),) = found
+    schema, table, has_own_types = find_table(database, name)
     with database.transaction() as conn:
         conn.execute(statement("adopt/compare/isolate"), prepare=False)
         definition = read_definition(conn, (schema, table))

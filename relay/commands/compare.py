@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import textwrap
 import time
 from collections.abc import Sequence
 from contextlib import closing
@@ -12,11 +13,11 @@ import click
 
 from relay.commands import Globals
 from relay.commands.adoptions import STATEMENT_TIMEOUT_S, sink_settings
-from relay.commands.connection import check_sink, database_of
+from relay.commands.connection import check_sink, database_of, open_database
 from relay.commands.options import duration, single_option
 from relay.commands.output import print_json
 from relay.errors import ActionRequired, CheckFailed, UsageError
-from relay.runtime.terminal import counted, one_line
+from relay.runtime.terminal import counted, one_line, shown
 
 if TYPE_CHECKING:
     from relay.adopt.comparison import Sample
@@ -36,6 +37,9 @@ RETRY_S = 1.0
 @click.option("--wait", type=duration, default="10s", metavar="TIME", help="Time for the producer to send them.")
 @click.option("--accept", multiple=True, metavar="CODE", help="A difference that consumers do not mind.")
 @click.option("--payload", is_flag=True, help="Show the keys, headers and values of the examples.")
+@click.option("--switch-steps", is_flag=True, help="Only print the steps that replace Debezium in this database.")
+@single_option("--slot", metavar="NAME", help="With --switch-steps: the connector's slot.name.")
+@single_option("--publication", metavar="NAME", help="With --switch-steps: the connector's publication.name.")
 @click.option("--json", "as_json", is_flag=True, help="One JSON document.")
 @click.pass_obj
 def compare(
@@ -49,6 +53,9 @@ def compare(
     wait: float,
     accept: tuple[str, ...],
     payload: bool,
+    switch_steps: bool,
+    slot: str | None,
+    publication: str | None,
     as_json: bool,
 ) -> None:
     """Compare the records that the relay would send with those that the present producer has written to Kafka.
@@ -63,6 +70,11 @@ def compare(
 
     if pending == (name is not None) or (pending and sink is None):
         raise UsageError("expected an adoption or a table, or else --pending with --sink")
+    if switch_steps and name:
+        _print_steps(options, name, columns, sink, slot, publication, as_json=as_json)
+        return
+    if switch_steps or slot or publication:
+        raise UsageError("expected a table with --switch-steps, and --slot or --publication only with both")
     sample = _read(options, name, columns, sink, rows)
     sink = sink or _only_kafka_sink(options, list(sample.by_sink))
     ours = sample.by_sink[sink] if sink else []
@@ -85,6 +97,37 @@ def compare(
         raise CheckFailed(f"the records differ: {', '.join(dict.fromkeys(left))}")
     if not as_json:
         click.echo("the records are equal")
+
+
+def _print_steps(
+    options: Globals,
+    name: str,
+    columns: Sequence[str],
+    sink: str | None,
+    slot: str | None,
+    publication: str | None,
+    *,
+    as_json: bool,
+) -> None:
+    from relay.adopt import comparison, debezium
+
+    settings = options.base()
+    sink = _only_kafka_sink(options, [one for one in settings.sources.at("sinks") or () if sink in (None, one)])
+    if sink is None:
+        raise UsageError("expected a configured Kafka sink: see relay docs guides/debezium.md")
+    with closing(open_database(settings, name="relay compare")) as database:
+        setup = debezium.inspect(database, comparison.find_table(database, name)[:2], slot, publication)
+    checks = list(debezium.checks(setup, sink))
+    *steps, rollback = debezium.steps(setup, sink, columns)
+    if as_json:
+        print_json({"checks": checks, "steps": [one._asdict() for one in steps], "rollback": rollback._asdict()})
+        return
+    click.echo("Nothing was changed or compared. Save these steps: they cannot be printed after the switch.\n")
+    click.echo("\n- ".join(["Check first:", *map(one_line, checks)]))
+    for label, step in (*enumerate(steps, 1), ("Rollback", rollback)):
+        click.echo(f"\n{textwrap.fill(one_line(f'{label}. {step.text}'), 110)}\n")
+        for line in (*step.properties, *step.sql.splitlines(), *step.commands):
+            click.echo(f"    {shown(line)}")
 
 
 def _read(options: Globals, name: str | None, columns: Sequence[str], sink: str | None, rows: int) -> Sample:

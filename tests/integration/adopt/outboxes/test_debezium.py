@@ -19,7 +19,7 @@ from tests.command import Command
 from tests.harness.examples import BLOCK, ROOT, commands
 from tests.servers.base import autocommit, run_server, wait_until
 from tests.servers.debezium import connect
-from tests.servers.postgres import new_cluster, new_database
+from tests.servers.postgres import DEFAULT_VERSION, OLDEST_VERSION, new_cluster, new_database
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(600)]
 
@@ -40,12 +40,21 @@ def blocks(section, language):
     return [text for found, text in BLOCK.findall(GUIDE[section]) if found == language]
 
 
-OPTIONS = dict(line.split("=") for line in blocks("1. Set up beside Debezium", "properties")[0].splitlines())
+INSTALL = "2. Install the relay and compare"
+OPTIONS = dict(line.split("=") for line in blocks(INSTALL, "properties")[0].splitlines())
+(TRIGGER,) = blocks("What the trigger writes", "sql")
+PARTITIONED = """
+    alter table outbox rename to model;
+    create table outbox (like model including all) partition by hash (id);
+    create table outbox_0 partition of outbox for values with (modulus 2, remainder 0);
+    create table outbox_1 partition of outbox for values with (modulus 2, remainder 1);
+    drop table model; drop publication dbz_publication
+"""
 
 
 @pytest.fixture(scope="module")
-def logical_postgres():
-    with new_cluster() as cluster, cluster.run(wal_level="logical"):
+def logical_postgres(request):
+    with new_cluster(getattr(request, "param", DEFAULT_VERSION)) as cluster, cluster.run(wal_level="logical"):
         yield cluster.url()
 
 
@@ -63,6 +72,7 @@ class Team:
         self.name, self.aggregate = None, f"order{uuid4().hex[:8]}"
         self.topic = kafka.new_topic(f"outbox.event.{self.aggregate}", partitions=6)
         kafka.new_topic(f"__debezium-heartbeat.{self.aggregate}")
+        self.options = OPTIONS | {"topic.prefix": self.aggregate, "table.include.list": "public.outbox"}
         self.numbers = itertools.count()
         self.configure()
 
@@ -75,19 +85,24 @@ class Team:
         self.sql(TABLE.format(**USUAL | types) + f"create publication dbz_publication {publication}")
 
     def configure(self, lines=()):
-        (text,) = blocks("1. Set up beside Debezium", "toml")
+        (text,) = blocks("1. Print the steps for your database", "toml")
         text = text.replace("localhost:9092", self.kafka.bootstrap)
         self.relay.configure(text.replace("[[routes]]", "\n".join([*lines, "[[routes]]"])))
 
     def start_connector(self, options=None):
         self.name = self.name or uuid4().hex
-        self.worker.start(self.name, self.url, OPTIONS | {"topic.prefix": self.aggregate} | (options or {}))
+        self.worker.start(self.name, self.url, self.options | (options or {}))
+
+    def pause_connector(self):
+        self.worker.call("PUT", f"{self.name}/pause")
+        wait_until(lambda: self.worker.states(self.name) == ["PAUSED"])
 
     def delete_connector(self):
         if self.name:
             self.worker.call("DELETE", self.name)
         self.name = None
-        wait_until(lambda: not self.sql("select from pg_replication_slots where active"), timeout=120)
+        active = "select from pg_replication_slots where active and slot_name <> 'audit'"
+        wait_until(lambda: not self.sql(active), timeout=120)
 
     def type_commands(self, section):
         for line in commands(GUIDE[section]):
@@ -130,12 +145,21 @@ class Team:
         """Run a transaction of the guide. On a busy machine it can time out, and the guide says to repeat it."""
         wait_until(lambda: self.sql(text) or True, timeout=60)
 
-    def unsent(self):
+    def follow(self, step):
+        """Do what a printed step says."""
+        if step["properties"]:
+            self.options |= dict(line.split("=") for line in step["properties"])
+            self.start_connector()
+        if step["code"] == "is_copy_usable":  # A checkpoint lets the slot advance sooner.
+            wait_until(lambda: self.sql("checkpoint") or self.sql(step["sql"])[0][0], timeout=120, interval=0.5)
+        elif step["sql"]:
+            self.in_one_go(step["sql"])
+        for line in step["commands"]:
+            self.relay(*shlex.split(line)[1:])
+
+    def unsent(self, step):
         with psycopg.connect(self.url, autocommit=True) as conn:
-            results = [
-                conn.execute(line).fetchone() for line in blocks("3. Let Debezium finish", "sql")[0].splitlines()
-            ]
-        return results[1][0]
+            return [conn.execute(one).fetchone() for one in step["sql"].split(";")[:3]][1][0]
 
     def run_relay(self):
         argv, env = [sys.executable, "-m", "relay", "run"], {"RELAY_DATABASE_URL": self.url}
@@ -167,40 +191,67 @@ def more(written, events=30):
 @pytest.mark.parametrize("publication", [ONLY_OUTBOX, ALL_TABLES])
 def test_the_guide_switches_there_and_back_under_load(team, publication):
     team.create(publication)
-    team.start_connector()
-    switch, for_all_tables = blocks("2. Switch", "sql")
     if publication == ALL_TABLES:
-        switch = re.sub("alter publication .*", for_all_tables, switch)
+        team.sql("alter table orders set unlogged")  # The event router fails on the rows of any other table.
+        team.options |= {"table.include.list": None, "schema.exclude.list": "relay"}
+    switch_and_roll_back(team)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("logical_postgres", [OLDEST_VERSION], indirect=True)
+@pytest.mark.parametrize("mode", ["filtered", "all_tables"])
+def test_partitions_that_a_pattern_matches_are_switched_on_the_oldest_postgres(team, logical_postgres, mode):
+    team.create()
+    team.sql(PARTITIONED)
+    team.options |= {"table.include.list": "public.outbox_.*", "publication.autocreate.mode": mode}
+    switch_and_roll_back(team)
+
+
+@pytest.mark.long
+def test_a_second_connector_on_the_same_publication_loses_nothing(team):
+    team.create(ALL_TABLES)
+    name = uuid4().hex
+    topics = [team.kafka.new_topic(f"{name}.public.{table}") for table in ("orders", "outbox")]
+    options = {"slot.name": "audit", "topic.prefix": name, "transforms": None, "schema.exclude.list": "relay"}
+    team.worker.start(name, team.url, options)
+    try:
+        events = switch_and_roll_back(team, "--slot", "debezium", is_shared=True)
+        wait_until(lambda: [len(team.kafka.read(one)) for one in topics] == [events, events], timeout=120)
+    finally:
+        team.worker.call("DELETE", name)
+        wait_until(lambda: team.sql("select pg_drop_replication_slot('audit')"), timeout=120)
+
+
+def switch_and_roll_back(team, *arguments, is_shared=False):
+    """Follow the guide and the printed steps under load, check every record, and return their number."""
+    team.start_connector()
+    printed = team.relay.json("compare", "outbox", "--switch-steps", *arguments)
     with team.load() as written:
         more(written)
-        team.type_commands("1. Set up beside Debezium")
+        team.type_commands(INSTALL)
         with team.run_relay():
-            # Debezium is behind at the switch, so a relay that went on at once would overtake it.
-            team.worker.call("PUT", f"{team.name}/pause")
-            wait_until(lambda: team.worker.states(team.name) == ["PAUSED"])
-            more(written)
-            team.type_commands("2. Switch")
-            team.in_one_go(switch)
-            more(written)
-            assert team.unsent() > 0
-            team.worker.call("PUT", f"{team.name}/resume")
-            wait_until(lambda: team.unsent() == 0, timeout=120, interval=0.5)
-            team.delete_connector()
-            team.type_commands("3. Let Debezium finish")
-            team.sql(*blocks("4. Drop the slot", "sql"))
-            assert team.sql("select from pg_replication_slots") == []
-            team.relay("migrate")
-            more(written)
-            wait_until(lambda: team.relay.run("status", "--check").returncode == 0, timeout=60)
+            for step in printed["steps"]:
+                if step["code"] == "pause":
+                    # Debezium is behind at the switch, so a relay that went on at once would overtake it.
+                    team.pause_connector()
+                elif step["code"] == "drop_slot":
+                    team.delete_connector()
+                if step["code"] == "count_unsent":
+                    assert team.unsent(step) > 0
+                    team.worker.call("PUT", f"{team.name}/resume")
+                    wait_until(lambda step=step: team.unsent(step) == 0, timeout=120, interval=0.5)
+                else:
+                    team.follow(step)
+                more(written)
+            assert len(team.sql("select from pg_replication_slots")) == is_shared
+            wait_until(lambda: is_shared or team.relay.run("status", "--check").returncode == 0, timeout=60)
 
             team.start_connector()
-            team.worker.call("PUT", f"{team.name}/pause")
-            wait_until(lambda: team.worker.states(team.name) == ["PAUSED"])
-            team.in_one_go(*blocks("The way back", "sql"))
+            team.pause_connector()
+            team.follow(printed["rollback"])
             more(written)
             wait_until(lambda: not team.sql("select from relay.outbox"), timeout=60)
             team.worker.call("PUT", f"{team.name}/resume")
-            team.relay("adopt", "forget", "outbox")
         more(written)
     team.wait_for(sum(written.values()))
     by_key, places, senders = defaultdict(list), set(), []
@@ -210,6 +261,7 @@ def test_the_guide_switches_there_and_back_under_load(team, publication):
         senders += ["Debezium" if len(record.headers) > 1 else "relay"] if record.key == b"0" else []
     assert by_key == {key: list(range(events)) for key, events in written.items()}
     assert (len(places), [name for name, _ in itertools.groupby(senders)]) == (KEYS, ["Debezium", "relay", "Debezium"])
+    return sum(written.values())
 
 
 def test_a_connector_without_a_list_of_tables_restarts_beside_our_schema(team):
@@ -290,9 +342,7 @@ def test_compare_finds_each_difference_and_none_once_its_advice_is_followed(team
     # The records that the relay really sends are those that it has compared.
     theirs = team.kafka.read(team.topic)
     team.delete_connector()
-    team.sql(
-        "create table again (like outbox); " + blocks("2. Switch", "sql")[0].splitlines()[2].replace("outbox", "again")
-    )
+    team.sql("create table again (like outbox); " + TRIGGER.replace("outbox", "again"))
     team.sql("insert into again table outbox")
     team.relay("run", "--drain")
 
@@ -310,8 +360,8 @@ def test_rows_that_are_deleted_at_once_are_compared_while_they_wait(team):
     team.relay("apply")
     done = team.relay.run("compare", "outbox")
     assert (done.returncode, "--pending" in done.stderr) == (3, True)
-    team.type_commands("2. Switch")
-    team.sql(blocks("2. Switch", "sql")[0].splitlines()[2])
+    team.relay("pause", "events", "--reason", "comparing")
+    team.sql(TRIGGER)
     team.write(20)
     team.sql("delete from outbox")
     assert team.differences("--pending", "--sink", "events") == {}
@@ -325,7 +375,7 @@ def test_the_backfill_leaves_no_key_on_an_old_state(relay_database_url):
          where (m.payload ->> 'version')::integer <> o.version
     """
     with autocommit(relay_database_url) as conn, psycopg.connect(relay_database_url) as app:
-        conn.execute(TABLE.format(**USUAL) + blocks("2. Switch", "sql")[0].splitlines()[2])
+        conn.execute(TABLE.format(**USUAL) + TRIGGER)
         conn.execute("insert into orders select generate_series(1, 1000)")
         app.execute("update orders set version = 1 where id = 700")
         app.execute(INSERT, ["order", "700", '{"version": 1}'])
