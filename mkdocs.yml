@@ -87,6 +87,7 @@ nav:
       - Erase messages: guides/erase.md
       - Idempotent consumers: guides/idempotent-consumers.md
       - Take over an outbox: guides/existing-outbox.md
+      - Compare the records: guides/compare.md
       - Replace Debezium: guides/debezium.md
       - Take over from Eventuate Tram or Watermill: guides/outbox-recipes.md
   - Operations:

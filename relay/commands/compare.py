@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import shlex
 import textwrap
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import asdict
 from typing import TYPE_CHECKING
@@ -21,8 +22,9 @@ from relay.runtime.terminal import counted, one_line, shown
 
 if TYPE_CHECKING:
     from relay.adopt.comparison import Sample
-    from relay.config.settings import SinkSettings
-    from sinks.contract.takeover import Comparison, Difference, SampleRow
+    from relay.config.settings import BaseSettings, SinkSettings
+    from relay.database.connection import Database
+    from sinks.contract.takeover import Comparison, Difference
 
 RETRY_S = 1.0
 
@@ -34,6 +36,7 @@ RETRY_S = 1.0
 @single_option("--sink", metavar="NAME", help="The Kafka sink. Default: that of the adoption or the routes.")
 @click.option("--topic", "topics", multiple=True, metavar="NAME", help="A further topic of the present producer.")
 @click.option("--rows", type=click.IntRange(1, 100_000), default=1000, help="The number of newest rows.")
+@click.option("--records", type=click.IntRange(1), default=200_000, help="The most records to search in a topic.")
 @click.option("--wait", type=duration, default="10s", metavar="TIME", help="Time for the producer to send them.")
 @click.option("--accept", multiple=True, metavar="CODE", help="A difference that consumers do not mind.")
 @click.option("--payload", is_flag=True, help="Show the keys, headers and values of the examples.")
@@ -50,6 +53,7 @@ def compare(
     sink: str | None,
     topics: tuple[str, ...],
     rows: int,
+    records: int,
     wait: float,
     accept: tuple[str, ...],
     payload: bool,
@@ -60,14 +64,12 @@ def compare(
 ) -> None:
     """Compare the records that the relay would send with those that the present producer has written to Kafka.
 
-    It takes the newest rows of an adopted table, or of a table for the trigger relay.accept_debezium, which need not
-    exist yet. It compares their topics, partitions, keys, headers and values, and names the setting that removes a
-    difference. It sends nothing, and joins no consumer group.
+    It samples the newest rows and the rare event types of an adopted table, or of a table for the capture trigger,
+    which need not exist yet. It compares topics, partitions, keys, headers, values and each key's order, and names the
+    setting that removes a difference. The last lines say what was not checked. It sends nothing, and joins no group.
 
-    Exit code 3 if a record differs or is missing, or if there was nothing to compare.
+    Exit code 3 if a record differs, is missing or would be sent again, or if there was nothing to compare.
     """
-    from sinks.contract.takeover import Difference
-
     if pending == (name is not None) or (pending and sink is None):
         raise UsageError("expected an adoption or a table, or else --pending with --sink")
     if switch_steps and name:
@@ -75,28 +77,57 @@ def compare(
         return
     if switch_steps or slot or publication:
         raise UsageError("expected a table with --switch-steps, and --slot or --publication only with both")
-    sample = _read(options, name, columns, sink, rows)
-    sink = sink or _only_kafka_sink(options, list(sample.by_sink))
-    ours = sample.by_sink[sink] if sink else []
-    found = _compared(sink_settings(options, sink) if sink else None, ours, topics, wait, with_values=payload)
-    found.differences += [Difference("unsent", reason, len(ids), ids[0]) for reason, ids in sample.unsent.items()]
-    for one in found.differences:
-        one.is_accepted |= one.code in accept
+    with database_of(options, "relay compare", timeout=STATEMENT_TIMEOUT_S) as (database, settings):
+        sample = _read(database, settings, name, columns, sink, rows, wait)
+        sink = sink or _only_kafka_sink(options, list(sample.by_sink))
+        chosen, deadline = sink_settings(options, sink) if sink else None, time.monotonic() + wait
+        while True:
+            is_last = time.monotonic() >= deadline
+            sample.refresh(database)
+            found = _compared(chosen, sample, topics, records, with_values=payload)
+            _accept(found, accept)
+            if is_last or not found.may_change or _is_complete(found):
+                break
+            time.sleep(RETRY_S)
+    sampled = sum(row.scope != "excluded" for row in sample.by_sink[sink or ""])
     left = [one.code for one in found.differences if not one.is_accepted]
+    is_equal = bool(found.compared and not left)
     if as_json:
-        print_json({"sink": sink, "rows": len(ours), "equal": bool(found.compared and not left), **asdict(found)})
+        print_json({"sink": sink, "rows": sampled, "equal": is_equal, **asdict(found)})
     else:
         places = f" in {', '.join(found.topics)}" if found.topics else ""
-        click.echo(one_line(f"{counted(len(ours), 'row')}, and {counted(found.compared, 'record')} of them{places}"))
+        click.echo(one_line(f"{counted(sampled, 'row')}, and {counted(found.compared, 'record')} of them{places}"))
         for one in sorted(found.differences, key=lambda one: one.is_accepted):
             _print(one, sink)
-    if not found.compared:
-        hint = "" if ours or left or pending else "; if the application deletes its rows, use --pending"
-        raise CheckFailed(f"found nothing to compare{hint}")
+        if is_equal:
+            click.echo("the records are equal in this sample")
+        for limit in found.not_checked.values() if found.compared else ():
+            click.echo(one_line(f"not checked: {limit}"))
     if left:
         raise CheckFailed(f"the records differ: {', '.join(dict.fromkeys(left))}")
-    if not as_json:
-        click.echo("the records are equal")
+    if not found.compared:
+        remedy = "stop the producer, run this with --wait 5m, and restart it" if sample.table else "use --pending"
+        hint = "" if sampled or pending else f"; if rows are deleted at once, {remedy}"
+        raise CheckFailed(f"found nothing to compare{hint}")
+
+
+def _accept(found: Comparison, accept: Sequence[str]) -> None:
+    codes = {*accept, *(("formatting", "nulls") if "value" in accept else ())}
+    for one in found.differences:
+        one.is_accepted |= one.code in codes or bool(one.names and codes.issuperset(_narrow_codes(one)))
+    if accept:
+        found.not_checked["accepted"] = f"anything that --accept hides: {', '.join(accept)}"
+
+
+def _narrow_codes(one: Difference) -> Iterator[str]:
+    return (f"{one.code}:{name}" for name in one.names)
+
+
+def _is_complete(found: Comparison) -> bool:
+    """Return whether the records are equal, and waiting could bring no further ones."""
+    return "expired" not in found.not_checked and all(
+        one.is_accepted and one.code != "missing" for one in found.differences
+    )
 
 
 def _print_steps(
@@ -130,23 +161,30 @@ def _print_steps(
             click.echo(f"    {shown(line)}")
 
 
-def _read(options: Globals, name: str | None, columns: Sequence[str], sink: str | None, rows: int) -> Sample:
+def _read(
+    database: Database,
+    settings: BaseSettings,
+    name: str | None,
+    columns: Sequence[str],
+    sink: str | None,
+    rows: int,
+    wait_s: float,
+) -> Sample:
     from relay.adopt import comparison
     from relay.config.adoptions import usable_adoption
 
-    with database_of(options, "relay compare", timeout=STATEMENT_TIMEOUT_S) as (database, settings):
-        if name is not None and name in (settings.sources.at("adopt") or ()):
-            adoption = usable_adoption(settings.sources, name)
-            if columns or not (sink := sink or adoption.sink):
-                raise UsageError(
-                    f'expected a sink in [adopt.{name}] or by --sink, and no --column: "{name}" is an adoption'
-                )
-            return comparison.of_adoption(database, adoption, sink, rows)
-        if sink is not None:
-            check_sink(database, sink)
-        if name is None:
-            return comparison.pending(database, str(sink), rows)
-        return comparison.of_table(database, name, columns, rows)
+    if name is not None and name in (settings.sources.at("adopt") or ()):
+        adoption = usable_adoption(settings.sources, name)
+        if columns or not (sink := sink or adoption.sink):
+            raise UsageError(
+                f'expected a sink in [adopt.{name}] or by --sink, and no --column: "{name}" is an adoption'
+            )
+        return comparison.of_adoption(database, adoption, sink, rows, wait_s)
+    if sink is not None:
+        check_sink(database, sink)
+    if name is None:
+        return comparison.pending(database, str(sink), rows)
+    return comparison.of_table(database, name, columns, rows)
 
 
 def _only_kafka_sink(options: Globals, names: Sequence[str]) -> str | None:
@@ -160,26 +198,29 @@ def _only_kafka_sink(options: Globals, names: Sequence[str]) -> str | None:
 
 
 def _compared(
-    settings: SinkSettings | None, rows: Sequence[SampleRow], topics: Sequence[str], wait_s: float, *, with_values: bool
+    settings: SinkSettings | None, sample: Sample, topics: Sequence[str], max_records: int, *, with_values: bool
 ) -> Comparison:
-    """Compare until every row has its record, for at most `wait_s` seconds."""
     from sinks.base import SinkUnavailable
-    from sinks.contract.takeover import Comparable, Comparison
+    from sinks.contract.takeover import Comparable, Comparison, Difference
 
-    if settings is None:
-        return Comparison()
-    deadline = time.monotonic() + wait_s
-    with closing(settings.sink_class(settings.config)) as sink:
-        if not isinstance(sink, Comparable):
-            raise UsageError(f'expected a Kafka sink, got "{settings.name}" of the type {settings.type}')
-        while True:
+    found = Comparison()
+    if settings is not None:
+        rows = sample.by_sink[settings.name]
+        with closing(settings.sink_class(settings.config)) as sink:
+            if not isinstance(sink, Comparable):
+                raise UsageError(f'expected a Kafka sink, got "{settings.name}" of the type {settings.type}')
             try:
-                found = sink.compare(rows, topics, with_values=with_values)
+                found = sink.compare(rows, topics, with_values=with_values, max_records=max_records)
             except SinkUnavailable as error:
                 raise ActionRequired(f'sink "{settings.name}" cannot be read: {error.reason}') from error
-            if all(one.code != "missing" for one in found.differences) or time.monotonic() >= deadline:
-                return found
-            time.sleep(RETRY_S)
+        if not settings.ordered and (keyed := [row.id for row in rows if row.message.key]):
+            what = "the sink does not keep the order of their keys"
+            found.differences.append(Difference("unordered", what, len(keyed), keyed[0], setting='order = "key"'))
+        if others := sorted(sample.by_sink.keys() - {settings.name}):
+            found.not_checked["other_sinks"] = f"the rows that are routed to {', '.join(others)}"
+    found.differences += [Difference("unsent", reason, len(ids), ids[0]) for reason, ids in sample.unsent.items()]
+    found.not_checked = sample.not_checked | found.not_checked
+    return found
 
 
 def _print(one: Difference, sink: str | None) -> None:
@@ -188,6 +229,8 @@ def _print(one: Difference, sink: str | None) -> None:
     ]
     lines += [f"  relay:    {one.ours}", f"  producer: {one.theirs}"] if one.ours is not None else []
     lines += [f"  {one.advice}"] if one.advice and not one.is_accepted else []
+    if one.names and not one.is_accepted:
+        lines.append(f"  to allow only this, pass {shlex.join(f'--accept={code}' for code in _narrow_codes(one))}")
     lines += [f"  set in [sinks.{sink}]: {line}" for line in (one.setting or "").splitlines()]
     for line in lines:
         click.echo(line[:2] + one_line(line[2:]))

@@ -68,7 +68,11 @@ EXAMPLES: Final[dict[str, list[str]]] = {
     "adopt plan": ["relay adopt plan", "relay adopt plan solid_queue"],
     "adopt inventory": ["relay adopt inventory good_job", "relay adopt inventory jobs --payload"],
     "adopt forget": ["relay adopt forget outbox --reason 'back to Debezium'"],
-    "compare": ["relay compare outbox", "relay compare events --column aggregateid=aggregate_id --payload"],
+    "compare": [
+        "relay compare outbox",
+        "relay compare outbox --switch-steps",
+        "relay compare events --column aggregateid=aggregate_id --payload",
+    ],
     "cutover status": ["relay cutover status", "relay cutover status jobs"],
     "cutover start": ["relay cutover start jobs"],
     "cutover shadow": ["relay cutover shadow jobs", "relay cutover shadow jobs --off"],

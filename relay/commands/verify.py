@@ -52,13 +52,18 @@ def verify(
     from relay.adopt.cutover import faults, steps, stranded
     from relay.adopt.cutover import verify as work
     from relay.adopt.inventory import delivered_kind_warnings
+    from relay.adopt.libraries.table import Table
 
     with adoption_of(options, name) as (database, adoption, sink):
         first, last = resolve_time(database, since), resolve_time(database, until)
         settings = sink_settings(options, sink)
-        report = work.verify(database, name, settings, since=first, until=last, max_age=max_age, limit=limit)
-        warnings = delivered_kind_warnings(database, name, settings)
         refusals = table_checks.refusals(database, adoption, reading_jobs=False)
+        doubt = adoption.at.order_doubt if settings.ordered and isinstance(adoption.at, Table) else None
+        report = work.verify(
+            database, name, settings, since=first, until=last, max_age=max_age, limit=limit, moves_in_order=not doubt
+        )
+        warnings = delivered_kind_warnings(database, name, settings)
+        warnings += [f"the order was checked only from the outbox to the broker: {doubt}"] if doubt else []
         warnings += [f"jobs may be left in the native table: {one}" for one in refusals]
         state = steps.running_state(database, name)
         broken = [] if refusals else faults.of_table(database, adoption, state.share, has_shadow=state.shadow)

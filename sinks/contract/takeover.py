@@ -5,9 +5,25 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from sinks.base import Message
+
+MAX_RECORDS: Final = 200_000
+"""The default number of records that a comparison searches in each topic."""
+
+
+class Position(NamedTuple):
+    """A row's place in the order in which the relay would send."""
+
+    group: tuple[int, ...]
+    """Only rows of the same group can be compared, such as those of one snapshot."""
+    ranks: tuple[int, ...]
+    """A row is sent after another if all its ranks are higher. Rows with equal ranks are sent in any order."""
+
+    def may_follow(self, other: Position) -> bool:
+        is_later = all(mine > theirs for mine, theirs in zip(self.ranks, other.ranks, strict=True))
+        return self.group == other.group and (is_later or self.ranks == other.ranks)
 
 
 class SampleRow(NamedTuple):
@@ -16,6 +32,15 @@ class SampleRow(NamedTuple):
     id: str
     """The row's id in its table."""
     message: Message
+    position: Position | None = None
+    is_recent: bool = True
+    """False for an older row, which was sampled for its rare type or because it still waits."""
+    is_waiting: bool = False
+    """True if the relay would send this very row after a switch."""
+    scope: Literal["included", "unknown", "excluded"] = "included"
+    """Whether the adoption's `where` selects the row. It is unknown if sending the row may have changed that."""
+    may_be_relayed: bool = False
+    """True if the table has already fed a relay."""
 
 
 @dataclass
@@ -37,6 +62,10 @@ class Difference:
     ours: str | None = None
     theirs: str | None = None
     """This and `ours` are the example's values. Keys, headers and payloads are given only on request."""
+    names: list[str] = field(default_factory=list)
+    """The fields or kinds that differ. The difference is also accepted if each is accepted, as `CODE:NAME`."""
+    cause: str | None = None
+    """What the evidence says about missing records or a partitioner, such as `unsent`."""
 
 
 @dataclass
@@ -48,18 +77,25 @@ class Comparison:
     topics: list[str] = field(default_factory=list)
     """The topics that were read, without the unnamed ones in which no record was found."""
     differences: list[Difference] = field(default_factory=list)
+    not_checked: dict[str, str] = field(default_factory=dict)
+    """The limits of this comparison, each as a code and a text."""
+    may_change: bool = False
+    """True if the result may improve when the producer catches up."""
 
 
 class Comparable(ABC):
     """A mixin for a sink that can compare what it would send with what another producer has sent."""
 
     @abstractmethod
-    def compare(self, rows: Sequence[SampleRow], topics: Sequence[str], *, with_values: bool) -> Comparison:
+    def compare(
+        self, rows: Sequence[SampleRow], topics: Sequence[str], *, with_values: bool, max_records: int = MAX_RECORDS
+    ) -> Comparison:
         """Find the records of these rows, the newest row first, and compare them with ours. It only reads.
 
         Args:
             topics: further places in which to look for the records.
             with_values: give the keys, headers and payloads of the examples.
+            max_records: the number of records to search in each topic.
 
         Raises:
             SinkUnavailable: the broker did not answer, or refused.

@@ -21,6 +21,7 @@ from sinks.kafka.records import topic_problem
 from sinks.kafka.schema_registry.options import RegistryOptions
 from sinks.shared.envelopes.cloudevents import CloudEvents, Source
 from sinks.shared.envelopes.debezium import TOPIC, Converter, Debezium
+from sinks.shared.envelopes.debezium_headers import ColumnType
 from sinks.template import Template
 
 # Alias → canonical option name, from CONFIGURATION.md of librdkafka 2.16.
@@ -91,6 +92,10 @@ class KafkaOptions(SinkOptions):
     """With the Debezium envelope, send a message with an empty body as a record without a value."""
     headers: Annotated[Mapping[str, Template], AfterValidator(_only_debezium)] = {}
     """With the Debezium envelope, further headers of the record, by name. One named `id` replaces the usual one."""
+    header_types: Annotated[Mapping[str, ColumnType], AfterValidator(_only_debezium)] = {}
+    """With the Debezium envelope, the types of the columns that `headers` uses, so that they are encoded as Debezium
+    encodes them. See docs/sinks/envelopes.md.
+    """
     topic: Template = Field(default=None, validate_default=True)
     """The template of the topic name. Default: `{kind}`, or `outbox.event.{header.aggregatetype}` with the Debezium
     envelope.
@@ -166,7 +171,7 @@ def envelope_of(config: SinkConfig[KafkaOptions]) -> CloudEvents | Debezium | No
     if options.envelope == "debezium":
         return Debezium(
             config.name, options.headers, options.key_converter, options.value_converter,
-            options.key_schema, options.value_schema, options.tombstone_on_empty_payload,
+            options.key_schema, options.value_schema, options.tombstone_on_empty_payload, options.header_types,
         )  # fmt: skip
     return CloudEvents(config.name, options.source, structured=options.envelope == "cloudevents-structured")
 

@@ -94,7 +94,7 @@ class TopicReader:
             times = [TopicPartition(*where, max(since_ms, 0)) for where in ends]
             found = consumer.offsets_for_times(times, self._timeout) if times else []
         starts = {where: offset for where, offset in offsets_of(found).items() if offset >= 0}
-        for record in self._between(starts, ends):
+        for record in self.between(starts, ends):
             value, partition = record.value(), record.partition()
             message_id = dict(record.headers() or ()).get(header) or _structured_id(value)
             yield Stored(message_id, digest(value), partition, f"{partition}:{record.offset()}")
@@ -105,11 +105,11 @@ class TopicReader:
             topics = consumer.list_topics(timeout=self._timeout).topics
         return {name: len(topic.partitions) for name, topic in topics.items() if topic.error is None}
 
-    def newest(self, topic: str, offsets: int) -> Iterator[Any]:
-        """Yield the committed records within the last `offsets` offsets of each partition of a topic."""
+    def ranges(self, topic: str) -> dict[tuple[str, int], tuple[int, int]]:
+        """Return the first offset of each partition of a topic, and the end of its committed records."""
         with self._consumer("read_committed") as consumer:
-            ends = self._ends(consumer, topic)
-        return self._between({where: max(end - offsets, 0) for where, end in ends.items()}, ends)
+            places = [(topic, one) for one in _partitions(consumer, topic, self._timeout)]
+            return {where: watermarks(consumer, TopicPartition(*where), self._timeout) for where in places}
 
     def checkpoint(self) -> Callable[[], bool]:
         """Note the present end of the sink's topic. Return a function that tells whether all `consumer_groups` have
@@ -160,7 +160,7 @@ class TopicReader:
             found = self._committed(consumer, group, ends)
         starts = {where: OFFSET_BEGINNING if offset < 0 else offset for where, offset in found.items()}
         # Comparing offsets is not enough: a consumer does not commit past the marker that ends a transaction.
-        return next(self._between(starts, ends), None) is None
+        return next(self.between(starts, ends), None) is None
 
     def _ends(self, consumer: Consumer, topic: str) -> Offsets:
         """Return the end offset of each non-empty partition of the topic. With a read_uncommitted `consumer`, the ends
@@ -173,7 +173,7 @@ class TopicReader:
                 ends[topic, partition] = high
         return ends
 
-    def _between(self, starts: Offsets, ends: Offsets) -> Iterator[Any]:
+    def between(self, starts: Offsets, ends: Offsets) -> Iterator[Any]:
         """Yield the committed records of each partition in `starts`, from that offset to just before the one in
         `ends`.
         """
@@ -253,7 +253,7 @@ class LagReader(TopicReader):
         """
         last, empty = self._last.get(group), None
         if last is not None and last[:2] == (starts, ends):
-            empty = next(self._between(starts, ends), None) is None if last[2] is None else last[2]
+            empty = next(self.between(starts, ends), None) is None if last[2] is None else last[2]
         self._last[group] = (starts, ends, empty)
         return bool(empty)
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
+from functools import cache
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID, uuid4
@@ -31,7 +32,7 @@ from sinks.base import (
     never,
 )
 from sinks.contract.sources import Consumable, Owner, Source, Subscription
-from sinks.contract.takeover import Comparable, Comparison, Overwriting, SampleRow
+from sinks.contract.takeover import MAX_RECORDS, Comparable, Comparison, Overwriting, SampleRow
 from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
 from sinks.kafka.batch_state import BatchState
 from sinks.kafka.classifier import ReportClassifier
@@ -209,7 +210,9 @@ class KafkaSink(
             if self.fenced:
                 yield from cluster.transactions(self.config.name, self._claims)
 
-    def compare(self, rows: Sequence[SampleRow], topics: Sequence[str], *, with_values: bool) -> Comparison:
+    def compare(
+        self, rows: Sequence[SampleRow], topics: Sequence[str], *, with_values: bool, max_records: int = MAX_RECORDS
+    ) -> Comparison:
         def record_of(message: Message, options: KafkaOptions) -> KafkaRecord:
             envelope = envelope_of(replace(self.config, options=options))
             record = self._record(message, options.topic, None, envelope)
@@ -217,11 +220,18 @@ class KafkaSink(
                 raise SinkUnavailable(record.reason, unknown=False)
             return record
 
+        @cache
+        def is_compacted(topic: str) -> bool:
+            try:
+                return any(self.overwritten([topic]))
+            except SinkUnavailable:
+                return False
+
         if self._encoder is not None:
             self._encoder.begin_send()
         with naming_unreachable_listener(self.options):
-            ours = Sending(self.config.options, str(self.options["partitioner"]), record_of)
-            return compare(self._reader(), ours, rows, topics, with_values=with_values)
+            ours = Sending(self.config.options, str(self.options["partitioner"]), record_of, is_compacted)
+            return compare(self._reader(), ours, rows, topics, max_records, with_values=with_values)
 
     def overwritten(self, destinations: Collection[str]) -> Iterator[str]:
         self._check_credentials()

@@ -90,6 +90,7 @@ def verify(
     until: str | None = None,
     max_age: float = 60.0,
     limit: int = 20,
+    moves_in_order: bool = True,
 ) -> VerifyReport:
     """Compare the moved jobs with the ledger and the broker, and write the result to the cut-over's log.
 
@@ -97,6 +98,8 @@ def verify(
         since, until: the period, as times that PostgreSQL can parse; default: the whole cut-over.
         max_age: seconds that a due message may wait in the outbox before it counts as never sent.
         limit: the maximum number of messages to list for each problem.
+        moves_in_order: False if jobs may leave their table in another order than they were written in. The ledger
+            begins after that move, so it can then show a wrong order, but cannot confirm the right one.
 
     Raises:
         RelayError: no cut-over runs, the broker cannot be read, or the temporary file cannot be written.
@@ -126,6 +129,8 @@ def verify(
     except sqlite3.OperationalError as error:
         raise RelayError(f"nothing was verified: {error}; set TMPDIR to a folder with free space") from error
     known = {*TOTALS, *checked, "never_sent"}
+    if not (moves_in_order or found.get("out_of_order")):
+        known.discard("out_of_order")
     counts = {name: found.get(name, 0) if name in known else None for name in (*TOTALS, *PROBLEMS)}
     report = VerifyReport(
         time_of(first), time_of(last), method, counts, findings, stranded.count_left(database, adoption)

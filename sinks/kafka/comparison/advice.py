@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple, get_args
 
 from confluent_kafka import consistent, fnv1a, murmur2
@@ -14,6 +15,7 @@ from sinks.kafka.client import KafkaRecord
 from sinks.kafka.comparison.pairing import Pair, Seen
 from sinks.kafka.options import KafkaOptions
 from sinks.shared.envelopes.debezium import Converter
+from sinks.shared.envelopes.debezium_headers import ColumnType, encode
 from sinks.template import Template
 
 PARTITIONERS: Final[Mapping[str, Callable[[bytes, int], int]]] = {
@@ -35,6 +37,7 @@ class Sending(NamedTuple):
     options: KafkaOptions
     partitioner: str
     record_of: Callable[[Message, KafkaOptions], KafkaRecord]
+    is_compacted: Callable[[str], bool]
 
     def seen(self, message: Message, changes: Changes | None = None) -> Seen:
         """Return a message's record, without its partition. Raises `Unsendable`."""
@@ -66,16 +69,48 @@ def their_partitioner(pairs: Sequence[Pair], partitions: Mapping[str, int], ours
     return None
 
 
-def setting_for(sending: Sending, code: str, pairs: Sequence[Pair], example: Pair) -> str | None:
-    """Return the lines of TOML with which all pairs agree in the part `code`, or None. `example` differs now."""
+def kafkajs_legacy_partition(key: bytes, partitions: int) -> int:
+    """Return the partition that kafkajs's `LegacyPartitioner` chooses.
+
+    Its hash is MurmurHash2, except that products are rounded to doubles, and a last partial word is mixed twice.
+    """
+
+    def times_m(word: int) -> int:
+        return int(float(word - (word >> 31 << 32)) * 0x5BD1E995) & 0xFFFFFFFF
+
+    state = 0x9747B28C ^ len(key)
+    words = [int.from_bytes(key[at : at + 4], "little") for at in range(0, len(key), 4)]
+    for word in map(times_m, words):
+        state = times_m(state) ^ times_m(word ^ word >> 24)
+    if len(key) % 4:
+        state = times_m(state ^ words[-1])
+    state = times_m(state ^ state >> 13)
+    return ((state ^ state >> 15) & 0x7FFFFFFF) % partitions
+
+
+def columns_with(message: Message, text: str) -> Iterator[tuple[str, ColumnType]]:
+    """Yield each header of the message that Debezium would encode as `text`, with the column type that does so."""
+    for name, value in message.headers.items():
+        for column_type in get_args(ColumnType):
+            with suppress(ValueError, ArithmeticError):
+                is_possible = column_type != "text" or isinstance(value, str)
+                if is_possible and re.fullmatch("[^{}:]+", name) and encode(value, column_type) == text:
+                    yield name, column_type
+
+
+def changes_for(sending: Sending, code: str, pairs: Sequence[Pair], example: Pair) -> Changes:
+    """Return the settings with which all pairs agree in the part `code`, if there are any. `example` differs now."""
     for changes in _candidates(sending.options, code, pairs, example):
         try:
             if all(part_of(sending.seen(one.row.message, changes), code) == part_of(one.theirs, code) for one in pairs):
-                changed = {name: value for name, value in changes.items() if value != getattr(sending.options, name)}
-                return "\n".join(f"{name} = {_toml(value)}" for name, value in changed.items())
+                return {name: value for name, value in changes.items() if value != getattr(sending.options, name)}
         except Unsendable:
             continue
-    return None
+    return {}
+
+
+def as_toml(changes: Changes) -> str | None:
+    return "\n".join(f"{name} = {_toml(value)}" for name, value in changes.items()) or None
 
 
 def _candidates(options: KafkaOptions, code: str, pairs: Sequence[Pair], example: Pair) -> Iterator[Changes]:
@@ -96,6 +131,11 @@ def _candidates(options: KafkaOptions, code: str, pairs: Sequence[Pair], example
         for pair in [one for one in pairs if any(part_of(one.theirs, code))][:1]:
             text = b"".join(filter(None, part_of(pair.theirs, code))).decode(errors="replace")
             yield from ({"headers": {**options.headers, name: one}} for one in _templates(pair.row.message, text, 0))
+            for column, column_type in columns_with(pair.row.message, text):
+                yield {
+                    "headers": {**options.headers, name: Template(f"{{header.{column}}}")},
+                    "header_types": {**options.header_types, column: column_type},
+                }
     elif options.schema_registry is None or (code == "key" and not options.schema_registry.key_subject):
         found = next(filter(None, (_SCHEMA.match(part_of(one.theirs, code) or b"") for one in pairs)), None)
         schemas = (

@@ -13,13 +13,14 @@ import base64
 import json
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache
 from typing import Final, Literal
 
-from sinks.base import Message
+from sinks.base import Message, Unsendable
 from sinks.references import REFERENCE, reference_of
 from sinks.shared.envelopes import Enveloped
+from sinks.shared.envelopes.debezium_headers import ColumnType, encode
 from sinks.template import Template, TemplateError
 from sinks.wire import json_text
 
@@ -47,6 +48,8 @@ class Debezium:
     value_schema: str | None = None
     """Kafka Connect's schemas of the two columns, as JSON. None stands for the table of Debezium's documentation."""
     tombstone_on_empty_payload: bool = False
+    header_types: Mapping[str, ColumnType] = field(default_factory=dict)
+    """The type of the column behind a header of the message, by the name of that column."""
 
     def wrap(self, message: Message, *, tombstone: bool = False) -> Enveloped:
         """Return the message as a Debezium record. A `tombstone` has no value, which makes a compacted topic drop its
@@ -54,14 +57,27 @@ class Debezium:
         tombstone = tombstone or (self.tombstone_on_empty_payload and not message.data)
         key = None if message.key is None else _convert(self.key_converter, message.key, self.key_schema or _KEY_SCHEMA)
         headers: list[tuple[str, str | None]] = [] if "id" in self.headers else [("id", str(message.message_id))]
-        headers += [(name, self._render(template, message)) for name, template in self.headers.items()]
+        encoded = self._with_encoded_headers(message) if self.header_types else message
+        headers += [(name, self._render(template, encoded)) for name, template in self.headers.items()]
         if reference := reference_of(message):
             headers.append((REFERENCE, reference))
         return Enveloped(key, None if tombstone else self._value(message), headers)
 
+    def _with_encoded_headers(self, message: Message) -> Message:
+        headers = dict(message.headers)
+        for name, column_type in self.header_types.items():
+            try:
+                if headers.get(name) is not None:
+                    headers[name] = encode(headers[name], column_type)
+            except (ValueError, ArithmeticError, RecursionError):
+                raise Unsendable(f'header "{name}" is not a valid {column_type}, as header_types says') from None
+        return message._replace(headers=headers)
+
     def _render(self, template: Template, message: Message) -> str | None:
         try:
-            return template.render(message, self.sink)
+            text = "".join(piece for piece, _ in template.pieces(message, self.sink))
+            # An empty text is null unless its column has a type, so that existing sinks keep their records.
+            return text if text or any(f"header.{name}" in template.places for name in self.header_types) else None
         except TemplateError:
             return None
 

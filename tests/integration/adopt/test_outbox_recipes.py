@@ -116,10 +116,11 @@ def test_eventuate_tram(mode, relay_database_url, tmp_path, kafka):
         code, differences = site.compare(site.draft("eventuate.message"))
         assert code == 3
         assert differences >= {"key", "partition", "value"}
+        if mode == "wal":
+            assert site.compare(site.recipe) == (3, {"resend"})
+            site.sql(site.switch)
         assert site.compare(site.recipe) == (0, set())
 
-        if mode == "wal":
-            site.sql(site.switch)
         write(list(events(25)))
         with site.running("select from eventuate.message where published = 0"):
             for _ in range(10):
@@ -156,8 +157,11 @@ def test_watermill(relay_database_url, tmp_path, kafka):
             code, differences = site.compare(draft, *(f"--topic={topic}" for topic in site.topics))
             assert code == 3
             assert differences >= {"topic", "key", "value", "header:_watermill_message_uuid"}
-            assert site.compare(site.recipe.replace(', partitioner = "fnv1a_random"', "")) == (3, {"partition"})
-            assert site.compare(site.recipe) == (0, set())
+            assert site.compare(site.recipe.replace(', partitioner = "fnv1a_random"', "")) == (
+                3,
+                {"partition", "resend"},
+            )
+            assert site.compare(site.recipe) == (3, {"resend"})
 
             # The forwarder goes by transactions, so an unsent row can have a lower offset than the last sent one.
             write(KEYS[:1], "older", commit=False)
@@ -191,7 +195,7 @@ def test_watermill_without_keys(relay_database_url, tmp_path, kafka):
         with watermill.forwarder(kafka.bootstrap, has_keys=False):
             send({"events": events[:20], "commit": True})
             wait_until(lambda: site.sql(FORWARDED), timeout=120, what="the forwarder's offset")
-        assert site.compare(recipe) == (0, set())
+        assert site.compare(recipe) == (3, {"resend"})
         send({"events": events[20:], "commit": True})
     site.sql(site.switch)
     with site.running("select from watermill_forwarder_topic"):

@@ -73,6 +73,7 @@ NOT_RUN = {
     **_each(
         "It only names relay.accept_debezium, or the view of the tables with that trigger.",
         *("adopt/compare/arguments", "adopt/compare/scratch_table", "source_tables/forget"),
+        *("adopt/compare/has_fed_relay", "adopt/debezium/switch"),
     ),
     **_each(
         "It is one scan, for a command that a person runs once before a switch or a replay.",

@@ -11,7 +11,7 @@ import pytest
 from confluent_kafka import Producer
 
 from tests.facts import Facts
-from tests.harness.cutover import Cutover
+from tests.harness.cutover import TABLE, Cutover
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 from tests.servers.kafka import KafkaCluster, new_name
@@ -56,6 +56,16 @@ def test_stream(outbox: Outbox, redis_url: str, redis_client: Any) -> None:
     told = outbox.run_relay("verify", "jobs").stdout
     assert told == Facts("missing: 1 ... duplicated: 1 ... altered: 1 ... order: 1 ... never sent: 0")
     assert entries[1][1][b"message_id"].decode() in told
+
+
+def test_the_order_is_not_confirmed_for_a_table_that_does_not_record_it(outbox: Outbox, redis_url: str) -> None:
+    outbox.sql(TABLE.replace("bigint generated always as identity", "uuid default gen_random_uuid()"))
+    cutover = Cutover(outbox, {"type": "redis-stream", "url": redis_url, "order": "key"})
+    cutover.add(12)
+    cutover.drain()
+    report = cutover.verify()
+    assert (report["delivered"], report["out_of_order"]) == (12, None)
+    assert any("order of writing" in one for one in report["warnings"])
 
 
 def test_streams_of_a_cluster_in_an_envelope(outbox: Outbox) -> None:

@@ -3,16 +3,18 @@
 import json
 import re
 import time
+from random import Random
 from uuid import uuid4
 
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import Producer, TopicPartition, murmur2
 
 from tests.command import Command
+from tests.facts import Facts
 from tests.harness.examples import BLOCK, ROOT
-from tests.servers.base import autocommit
+from tests.servers.base import autocommit, wait_until
 
-(CONFIGURATION,) = [
+CONFIGURATION, *_ = [
     text
     for language, text in BLOCK.findall((ROOT / "docs/guides/existing-outbox.md").read_text())
     if language == "toml"
@@ -44,17 +46,19 @@ class Team:
             cursor = conn.execute(text, values or None)
             return None if cursor.description is None else cursor.fetchall()
 
-    def configure(self, sink="", adoption=""):
+    def configure(self, sink="", adoption="", without="$^"):
         """The manual's configuration, with further lines. A table that is written inline takes no further keys."""
         client = f'client."bootstrap.servers" = "{self.kafka.bootstrap}"\n{sink}'
-        self.relay.configure(re.sub("(?m)^client = .*", lambda _: client, CONFIGURATION) + adoption)
+        self.relay.configure(
+            re.sub("(?m)^client = .*", lambda _: client, re.sub(without, "", CONFIGURATION)) + adoption
+        )
 
     def write(self, rows=60):
         self.sql(WRITE, self.topic, self.topic, rows)
 
-    def poll(self, change=lambda record, number: {}, partitioner="murmur2_random"):
+    def poll(self, change=lambda record, number: {}, partitioner="murmur2_random", query=POLL):
         producer = Producer({**self.kafka.client, "partitioner": partitioner, "enable.idempotence": True})
-        for number, topic, key, value in self.sql(POLL):
+        for number, topic, key, value in self.sql(query):
             record = {"topic": topic, "key": key, "value": value}
             producer.produce(**(record | change(record, number)))
         assert producer.flush(60) == 0
@@ -178,7 +182,7 @@ def test_nothing_to_compare_and_rows_without_a_record_fail(team):
     team.write(30)
     team.poll()
     code, found = team.compare()
-    assert (code, found["missing"]["rows"], "--rows 30" in found["missing"]["advice"]) == (3, 60, True)
+    assert (code, found["missing"]["rows"], found["missing"]["cause"]) == (3, 60, "absent")
     assert team.compare("--rows", "30") == (0, {})
 
 
@@ -204,6 +208,218 @@ def test_wrong_arguments_are_explained(team):
         "compare", "events", *(f"--column={one}" for one in ("aggregateid=", "type=id", "payload=data"))
     )
     assert (done.returncode, "no route" in done.stdout) == (3, True)
+
+
+def test_wrong_columns_are_found_in_an_empty_table(team):
+    team.sql("create table events (id int, data jsonb)")
+    done = team.relay.run("compare", "events")
+    assert (done.returncode, "--column" in done.stderr) == (2, True)
+
+
+def with_value(change):
+    return lambda record, n: {"value": json.dumps(change(json.loads(record["value"])))}
+
+
+def causes(team, *arguments):
+    return {code: one["cause"] for code, one in team.compare(*arguments)[1].items()}
+
+
+@pytest.mark.one_case
+@pytest.mark.parametrize("order", ["uuid", "created_at"])
+def test_an_order_that_shuffles_keys_or_leaves_ties_fails(team, order):
+    team.sql("alter table outbox add uuid uuid default gen_random_uuid()")
+    team.write()
+    team.poll()
+    team.configure(adoption=f'order = ["{order}"]')
+    assert (causes(team), "write_order" in team.result["not_checked"]) == ({"order": None}, True)
+    team.configure(without='order = "key"')
+    assert team.compare()[1]["unordered"]["setting"] == 'order = "key"'
+
+
+def test_rows_that_a_cursor_has_passed_fail_until_all_are_marked(team):
+    team.write()
+    team.poll(query="select id, topic, aggregate_id, payload::text from outbox order by id")
+    assert team.compare()[1]["resend"]["rows"] == 60
+    team.sql("update outbox set published_at = now() where id > 5")
+    assert team.compare("--rows", "10")[1]["resend"]["rows"] == 5
+    team.sql("update outbox set published_at = now()")
+    team.write(4)  # These have the same values as the first four.
+    assert causes(team) == {"missing": "unsent"}
+    assert team.compare("--accept", "missing:unsent") == (0, {})
+
+
+def test_a_misrouted_rare_type_is_found_behind_the_newest_rows(team, kafka):
+    other = kafka.new_topic(f"{team.topic}.refunds", partitions=6)
+    team.sql("alter table outbox add event_type text generated always as (case id when 2 then 'Refund' end) stored")
+    team.write(1100)
+    team.poll(lambda _, n: {"topic": other} if n == 2 else {})
+    team.sql("update outbox set published_at = now() where id > 50")
+    code, found = team.compare()
+    assert (code, list(found), found["topic"]["example"], team.result["rows"]) == (3, ["topic"], "2", 1001)
+
+
+def test_the_last_lines_state_the_limits(team):
+    team.write()
+    team.poll()
+    limits = team.relay("compare", "outbox").partition("the records are equal")[2]
+    assert limits == Facts("500,000 ... second topic")
+
+
+def test_the_relays_own_records_in_the_debezium_envelope_are_no_proof(team):
+    team.configure('envelope = "debezium"\ntopic = "{kind}"', 'message_id = "id"')
+    team.write()
+    team.relay("run", "--drain")
+    assert (causes(team), team.compare("--accept", "relayed")[0]) == ({"relayed": None}, 3)
+
+
+def test_accepting_one_field_hides_no_other(team):
+    team.write()
+    team.poll(with_value(lambda value: value | {"sent_at": time.time()}))
+    assert team.compare("--accept", "value:sent_at") == (0, {})
+    team.configure(adoption="""body.sql = "payload::jsonb - 'card'" """)
+    assert team.compare("--accept", "value:sent_at")[1]["value"]["names"] == ["card", "sent_at"]
+
+
+def test_rows_are_collected_while_a_poller_deletes_them(team):
+    team.configure(without="(?m)^(done|empty) = .*")
+    team.sql("create sequence numbers")
+    process = team.relay.start("compare", "outbox", "--rows", "30", "--wait", "60s", "--json")
+
+    def is_done():
+        team.sql(WRITE.replace("'number', n", "'number', nextval('numbers')"), team.topic, team.topic, 5)
+        time.sleep(0.1)
+        team.poll(query=re.sub("update .* null", "delete from outbox", POLL))
+        return process.poll() is not None
+
+    wait_until(is_done, timeout=120)
+    assert (json.loads(process.communicate()[0])["compared"] > 5, process.returncode) == (True, 0)
+
+
+def test_a_busy_topic_is_searched_up_to_the_limit(team):
+    team.topic = team.kafka.new_topic()
+    team.write()
+    team.poll()
+    team.poll(query=f"select n, '{team.topic}', 'other', n::text from generate_series(1, 6000) n")
+    assert team.compare() == (0, {})
+    assert causes(team, "--records", "6030") == {"missing": "unread"}
+
+
+def test_rows_outside_where_count_only_if_the_producer_sends_them(team):
+    team.configure(adoption='where = "id % 2 = 0"')
+    team.write()
+    team.poll(query=POLL.replace("is null", "is null and id % 2 = 0"))
+    assert (team.compare(), team.result["compared"]) == ((0, {}), 30)
+    team.configure(adoption='where = "id % 2 = 0 and published_at is null"', without="empty = .*")
+    assert (team.compare(), team.result["compared"]) == ((0, {}), 30)
+    team.configure(adoption='where = "id % 4 = 0"')
+    assert causes(team) == {"excluded": None}
+    team.configure(adoption='where = "id % 2 = 0"\nbody.sql = "left(payload::text, (999 / (1 - id % 2))::int)"')
+    assert (team.compare(), "rare_types" in team.result["not_checked"]) == ((0, {}), True)
+
+
+def test_a_wrong_topic_or_column_is_not_blamed_on_the_producer(team):
+    team.write()
+    team.poll(lambda *_: {"value": "something else"})
+    assert causes(team) == {"missing": "other_values"}
+    team.configure('topic = "nowhere"')
+    assert causes(team) == {"topic": "no_topic"}
+
+
+def test_records_that_kafka_has_deleted_are_a_limit_unless_their_rows_wait(team, kafka):
+    team.topic, admin = kafka.new_topic(), kafka.admin()
+    team.write()
+    team.poll()
+    (deleted,) = admin.delete_records([TopicPartition(team.topic, 0, 20)]).values()
+    deleted.result(60)
+    assert (team.compare(), "expired" in team.result["not_checked"]) == ((0, {}), True)
+    team.sql("update outbox set published_at = null where id = 1")
+    assert causes(team) == {"resend": "expired"}
+
+
+@pytest.mark.long
+def test_retention_in_a_disused_topic_does_not_excuse_new_rows(team, kafka):
+    team.write()
+    team.poll()
+    team.topic, admin = kafka.new_topic(), kafka.admin()
+    team.write(5)
+    team.poll()
+    (deleted,) = admin.delete_records([TopicPartition(team.topic, 0, 5)]).values()
+    deleted.result(60)
+    assert causes(team) == {"missing": "absent"}
+
+
+@pytest.mark.long
+def test_a_compacted_topic_need_not_have_a_keys_older_records(team, kafka):
+    team.topic = kafka.new_topic(**{"cleanup.policy": "compact"})
+    team.write()
+    team.poll(query=POLL.replace("from sent", "from sent where id > 40"))
+    assert (team.compare(), team.result["compared"]) == ((0, {}), 20)
+
+
+@pytest.mark.one_case
+@pytest.mark.parametrize("cause", ["kafkajs_legacy", "grown"])
+def test_a_partitioner_without_a_setting_is_diagnosed(team, cause):
+    by_kafkajs = [5, 1, 5, 2, 1, 2, 3, 1, 2, 0, 0, 2, 2, 1, 4, 5, 2, 1, 1, 4]  # From kafkajs 2.2.4.
+    team.write()
+    team.poll(lambda one, n: {"partition": murmur2(one["key"].encode(), 4) if cause == "grown" else by_kafkajs[n % 20]})
+    assert causes(team) == {"partition": cause}
+
+
+ASPECTS = [
+    # The codes that must be reported, and the change of one record.
+    ([], lambda record, n: {}),
+    (["topic"], lambda record, n: {"topic": f"{record['topic']}.other"}),
+    (["key"], lambda record, n: {"key": "other"}),
+    (["partition"], lambda record, n: {"partition": 1 - record["partition"]}),
+    (["header:more"], lambda record, n: {"headers": record["headers"] | {"more": "1"}}),
+    (["header:tenant"], lambda record, n: {"headers": record["headers"] | {"tenant": None}}),
+    (["formatting"], lambda record, n: {"value": record["value"].replace(".00", "")}),
+    (["nulls"], with_value(lambda value: {name: one for name, one in value.items() if one is not None})),
+    (["value"], with_value(lambda value: value | {"sent_at": 1})),
+    (["value"], with_value(lambda value: value | {"paid": 1})),
+    (["value"], with_value(lambda value: {"data": value})),
+    *(([code], None) for code in ("order", "missing", "resend", "timestamp")),
+]
+
+
+@pytest.mark.one_case
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("seed", range(4))
+def test_each_changed_aspect_is_reported_and_nothing_else(team, kafka, seed):
+    random, has_ids = Random(seed), seed % 2
+    team.configure(adoption="""headers.sql = "jsonb_build_object('tenant', 'a')" """)
+    producer = Producer({**kafka.client, "enable.idempotence": True})
+    kafka.new_topic(f"{team.topic}.2.other", partitions=2)
+    topic = kafka.new_topic(f"{team.topic}.2", partitions=2)
+    insert = "insert into outbox values (default, %s, %s, %s, to_timestamp(%s), now()) returning id"
+    for codes, change in ASPECTS:
+        team.sql("truncate outbox")
+        records, keys, written_s = [], [f"{random.getrandbits(64):x}" for _ in range(3)], int(time.time()) - 5
+        for key in random.sample(keys * 5, 15):
+            value = f'{{"n": {random.getrandbits(40)}, "price": {random.randrange(3)}.00, "paid": true, "note": null}}'
+            ((number,),) = team.sql(insert, topic, key, value, written_s)
+            headers = {"tenant": "a"} | ({"native_id": str(number)} if has_ids else {})
+            records.append(
+                {"topic": topic, "key": key, "value": value, "headers": headers, "partition": murmur2(key.encode(), 2)}
+            )
+        first, second = random.sample([nth for nth, one in enumerate(records) if one["key"] == keys[0]], 2)
+        if codes == ["order"]:
+            records[first], records[second] = records[second], records[first]
+        elif codes == ["missing"]:
+            del records[first]
+        elif codes == ["resend"]:
+            team.sql("update outbox set published_at = null where id = %s", number - first)
+        elif codes == ["timestamp"]:
+            records = [one | {"timestamp": written_s * 1000} for one in records]
+        else:
+            for nth in random.choice([[first], range(15)]):
+                records[nth] |= change(records[nth], nth)
+        # A producer may repeat a record, which changes no order.
+        for record in records if codes else [*records, records[0]]:
+            producer.produce(**record)
+        assert producer.flush(60) == 0
+        code, found = team.compare()
+        assert (code, list(found)) == (3 if codes else 0, codes)
 
 
 def test_no_code_of_the_tables_owner_runs(team):

@@ -192,7 +192,7 @@ def more(written, events=30):
 def test_the_guide_switches_there_and_back_under_load(team, publication):
     team.create(publication)
     if publication == ALL_TABLES:
-        team.sql("alter table orders set unlogged")  # The event router fails on the rows of any other table.
+        team.sql("alter table orders set unlogged")  # So the outbox is the only published table.
         team.options |= {"table.include.list": None, "schema.exclude.list": "relay"}
     switch_and_roll_back(team)
 
@@ -365,6 +365,90 @@ def test_rows_that_are_deleted_at_once_are_compared_while_they_wait(team):
     team.write(20)
     team.sql("delete from outbox")
     assert team.differences("--pending", "--sink", "events") == {}
+
+
+def prepare(team, options=None):
+    team.start_connector(options)
+    team.relay("migrate")
+    team.relay("apply")
+
+
+@pytest.mark.long
+def test_expanded_json_passes_without_hiding_a_wrong_column(team):
+    team.create()
+    team.sql("""alter table outbox add before jsonb default '{"price": 9}'""")
+    prepare(team, converters(key=False) | {"transforms.outbox.table.expand.json.payload": "true"})
+    team.write(20)
+    team.sql(INSERT, team.aggregate, "1", '{"price": 10.00, "note": null, "tags": [], "to": {"a": 1, "b": null}}')
+    assert {code: one["rows"] for code, one in team.differences().items()} == {"formatting": 20, "nulls": 1}
+    accepting = ("outbox", "--accept=formatting", "--accept=nulls")
+    assert team.differences(*accepting) == {}
+    assert list(team.differences(*accepting, "--column", "payload=before")) == ["value"]
+
+
+@pytest.mark.long
+def test_the_advised_header_types_match_debezium(team):
+    times = ["2024-01-02 03:04:05.1234+02", "1960-01-01 00:00:00+00", "infinity"]
+    values = {
+        "jsonb": ['{"bb": 1.50, "a": [1, null, "é\\n"]}', '"x"', None],
+        **dict.fromkeys(["timestamp", "timestamp(3)", "timestamptz", "timestamptz(3)", "timestamptz(0)"], times),
+        **{name: ["03:04:05.12", "00:00", "24:00"] for name in ("time", "time(3)")},
+        "date": ["2024-01-02", "1960-01-01", None],
+        "float": ["10", "1e10", "-0.000015"],
+        "bytea": ["\\xff00", "", None],
+        "text[]": ['{a,"b c"}', "{}", "{NULL}"],
+        "text": ["a", "", None],
+        "numeric(10, 2)": ["10", "0", "-1.5"],
+    }
+    team.create()
+    team.sql("alter table outbox " + ", ".join(f"add c{nth} {name}" for nth, name in enumerate(values)))
+    placement = ",".join(f"c{nth}:header" for nth in range(len(values)))
+    prepare(team, {"transforms.outbox.table.fields.additional.placement": placement})
+    for row in zip(*values.values(), strict=True):
+        team.sql(
+            f"insert into outbox values (default, %s, '1', 'Paid', '1', null{', %s' * len(row)})", team.aggregate, *row
+        )
+    advised = [line for one in team.differences().values() for line in one["setting"].splitlines()]
+    team.configure({line.partition(" ")[0]: line for line in advised}.values())
+    assert team.differences() == {}
+
+
+@pytest.mark.long
+def test_inverted_commits_are_reported_and_strict_keeps_debeziums_order(team):
+    team.create()
+    prepare(team)
+
+    def race(key):
+        """The first request to insert commits last, unless the second has to wait for it."""
+        with ThreadPoolExecutor(1) as pool, psycopg.connect(team.url) as first:
+            first.execute(INSERT, [team.aggregate, key, "1"])
+            second = pool.submit(team.sql, INSERT, team.aggregate, key, "2")
+            wait_until(lambda: second.done() or team.sql("select from pg_locks where not granted"), timeout=60)
+
+    race("a")
+    assert list(team.differences()) == ["order"]
+    team.relay("pause", "events", "--reason", "comparing")
+    team.sql(TRIGGER)
+    race("b")
+    assert list(team.differences("--pending", "--sink", "events")) == ["order"]
+    team.relay("messages", "cancel", "--sink", "events", "--yes")
+    team.configure(["strict = true"])
+    team.relay("apply")
+    race("c")
+    assert team.differences("--pending", "--sink", "events") == {}
+    done = team.relay.run("compare", "outbox", "--wait", "0s")
+    assert (done.returncode, done.stderr.split()[-1]) == (3, "resend")
+
+
+@pytest.mark.long
+def test_records_from_the_trigger_are_no_proof(team):
+    team.create()
+    team.relay("migrate")
+    team.relay("apply")
+    team.sql(TRIGGER)
+    team.write(5)
+    team.relay("run", "--drain")
+    assert list(team.differences()) == ["relayed"]
 
 
 def test_the_backfill_leaves_no_key_on_an_old_state(relay_database_url):
