@@ -131,7 +131,11 @@ def _candidates(options: KafkaOptions, code: str, pairs: Sequence[Pair], example
         for pair in [one for one in pairs if any(part_of(one.theirs, code))][:1]:
             text = b"".join(filter(None, part_of(pair.theirs, code))).decode(errors="replace")
             yield from ({"headers": {**options.headers, name: one}} for one in _templates(pair.row.message, text, 0))
-            for column, column_type in columns_with(pair.row.message, text):
+            # Columns may have equal values, and another header may depend on the type that one has already.
+            columns = sorted(
+                columns_with(pair.row.message, text), key=lambda one: (one[0] != name, one[0] in options.header_types)
+            )
+            for column, column_type in columns:
                 yield {
                     "headers": {**options.headers, name: Template(f"{{header.{column}}}")},
                     "header_types": {**options.header_types, column: column_type},

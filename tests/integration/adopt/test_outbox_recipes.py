@@ -67,7 +67,7 @@ class Takeover:
         self.relay("apply", "--yes")
         (name,) = tomllib.loads(configuration)["adopt"]
         done = self.relay.run("compare", name, "--wait", "0s", "--json", *arguments)
-        assert done.stdout, done.stderr
+        assert done.returncode in (0, 3), done.stderr
         found = json.loads(done.stdout)["differences"]
         return done.returncode, {one["code"] for one in found if not one["is_accepted"]}
 

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sinks.base import Message
+from sinks.base import Message, Unsendable
 from sinks.shared.envelopes import Enveloped
 from sinks.shared.envelopes.debezium import Debezium
 from sinks.template import Template
@@ -40,6 +40,19 @@ def test_json_converter_with_schemas() -> None:
     wrapped = wrap(ONE, "json-schema", "json-schema")
     assert wrapped.key == b'{"schema":{"type":"string","optional":false},"payload":"42"}'
     assert wrapped.value == rb'{"schema":%b,"payload":"{\"total\": 9.90}"}' % VALUE_SCHEMA.encode()
+
+
+def test_headers_change_only_if_their_column_has_a_type() -> None:
+    one = ONE._replace(headers={"meta": {"a": [1]}, "at": "2024-01-02T03:04:05+02:00", "note": ""})
+    templates = {name: Template(f"{{header.{name}}}") for name in one.headers}
+
+    def headers(**types: Any) -> list[str | None]:
+        return [text for _, text in Debezium("orders", templates, header_types=types).wrap(one).headers[1:]]
+
+    assert headers() == [None, "2024-01-02T03:04:05+02:00", None]
+    assert headers(meta="jsonb", at="timestamptz", note="text") == ['{"a": [1]}', "2024-01-02T01:04:05.000000Z", ""]
+    with pytest.raises(Unsendable, match="meta"):
+        headers(meta="date")
 
 
 def test_further_headers() -> None:
