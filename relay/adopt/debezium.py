@@ -178,7 +178,7 @@ def steps(setup: Setup, sink: str, columns: Sequence[str]) -> Iterator[Step]:
         )
     yield with_sql("drop_slot", retire)
     if private != original.name and not setup.other_slots:
-        unused = "Drop the original publication, which no other slot reads. That makes deliveries write less WAL."
+        unused = "Unless it has gained another reader, drop the original publication, so deliveries write less WAL."
         yield with_sql("drop_original", unused, "relay migrate")
     yield with_sql(
         "roll_back",

@@ -157,7 +157,7 @@ def _print_steps(
     click.echo("\n- ".join(["Check first:", *map(one_line, checks)]))
     for label, step in (*enumerate(steps, 1), ("Rollback", rollback)):
         click.echo(f"\n{textwrap.fill(one_line(f'{label}. {step.text}'), 110)}\n")
-        for line in (*step.properties, *step.sql.splitlines(), *step.commands):
+        for line in (*step.properties, *step.sql.splitlines(), *(f"$ {one}" for one in step.commands)):
             click.echo(f"    {shown(line)}")
 
 

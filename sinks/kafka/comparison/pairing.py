@@ -11,8 +11,9 @@ import base64
 import json
 import re
 from collections import Counter, defaultdict, deque
-from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterator, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from itertools import count, islice
 from typing import Any, Final, NamedTuple
 
@@ -37,6 +38,7 @@ RAREST_FIELDS: Final = 5
 SPARE_CANDIDATES: Final = 10
 """A similar record is sought by a row's `RAREST_FIELDS`, among this many candidates for each."""
 
+_ENCODER: Final = json.JSONEncoder(sort_keys=True)
 _DECODER: Final = json.JSONDecoder(parse_float=lambda text: int(one) if (one := float(text)).is_integer() else one)
 """Reads `10.00` as `10`, so that both have the same signatures."""
 
@@ -77,14 +79,14 @@ class Pairing:
         counts = Counter(one for _, record in ours for one in _fields(record))
         self._rarest = [sorted(_fields(record), key=counts.__getitem__)[:RAREST_FIELDS] for _, record in ours]
         self._wanted.update({one: counts[one] for fields in self._rarest for one in fields})
-        self._latest_us: dict[str, dict[str, int]] = {_key(record): {} for _, record in ours}
+        self._latest_us: dict[str, dict[str, int]] = {_key(record.key): {} for _, record in ours}
         self._candidates: dict[Signature, deque[tuple[int, Seen]]] = {}
         self._numbers = count()
 
     def add(self, record: Seen) -> None:
         """Note a record. Those of one partition must be added in their order."""
         item, signatures = (next(self._numbers), record), list(_signatures(record))
-        if (topics := self._latest_us.get(_key(record))) is not None:
+        if (topics := self._latest_us.get(_key(record.key))) is not None:
             topics[record.topic] = max(topics.get(record.topic, 0), record.created_us or 0)
             signatures += _fields(record)
         for one in self._wanted.keys() & signatures:
@@ -97,7 +99,7 @@ class Pairing:
 
     def latest_us(self, ours: Seen) -> int | None:
         """Return the time of the latest record with this topic and key; None if there is none."""
-        return self._latest_us[_key(ours)].get(ours.topic)
+        return self._latest_us[_key(ours.key)].get(ours.topic)
 
     def pairs(self) -> list[Pair]:
         """Return the rows that have a record. No record is paired twice."""
@@ -160,12 +162,13 @@ class Pairing:
         return bool(matches)
 
 
-def _key(record: Seen) -> str:
-    return _text(list(_layers(record.key))[-1])
+@lru_cache(maxsize=4096)
+def _key(key: bytes | None) -> str:
+    return _text(list(_layers(key))[-1])
 
 
 def _fields(record: Seen) -> list[Signature]:
-    key = _key(record)
+    key = _key(record.key)
     return [(BY_FIELD, key, *one) for one in dict.fromkeys(leaves(meaning(record.value)))]
 
 
@@ -189,7 +192,7 @@ def _signatures(record: Seen, known_ids: Sequence[str] = ()) -> Iterator[Signatu
     objects += [one[name] for one in objects for name in ("headers", "metadata") if isinstance(one.get(name), dict)]
     objects += [{name: text.decode(errors="replace")} for name, text in record.headers if text]
     ids = {*known_ids, *(str(one) for fields in objects for name, one in fields.items() if ID_NAME.fullmatch(name))}
-    key, values = _key(record), {_text(without_nulls(one)) for one in layers}
+    key, values = _key(record.key), {_text(without_nulls(one)) for one in layers}
     yield from ((0, record.topic, one, key, value) for one in ids for value in values)
     yield from ((1, one, value) for one in ids for value in values if len(value) >= DISTINCT_LENGTH)
     yield from ((2, one) for one in ids if len(one) >= DISTINCT_LENGTH)
@@ -205,7 +208,7 @@ def _layers(data: bytes | None) -> Iterator[Any]:
     value = parsed(data)
     yield value
     for _ in range(LAYERS):
-        if isinstance(value, Mapping) and "payload" in value:
+        if isinstance(value, dict) and "payload" in value:
             value = value["payload"]
         elif isinstance(value, str) and (inner := _inside(value)) != value:
             value = inner
@@ -232,4 +235,4 @@ def parsed(data: bytes | None) -> Any:
 
 
 def _text(value: Any) -> str:
-    return json.dumps(value, sort_keys=True)
+    return _ENCODER.encode(value)

@@ -12,8 +12,8 @@ from sinks.kafka.comparison.advice import Sending, partition_of
 from sinks.kafka.comparison.pairing import CLOCK_SKEW_US, Pair, Pairing, Seen
 from sinks.kafka.reader import TopicReader
 
-FIRST_OFFSETS: Final = 5000
-"""The offsets that are first read from each partition. Each further pass reads ten times as many."""
+FIRST_OFFSETS: Final = 2000
+"""The fewest offsets that are first read from each partition. Each further pass reads ten times as many."""
 SIMILAR_TOPICS: Final = 10
 """The number of topics with names like ours that are searched for missing records. They share one topic's limit."""
 
@@ -54,7 +54,7 @@ class Search:
         return [(row, record) for row, record in self._ours if id(row) not in found and row.scope != "excluded"]
 
     def _read(self, topic: str, max_records: int, *, for_all_rows: bool) -> None:
-        depth = min(FIRST_OFFSETS, max(max_records // self.partitions[topic], 1))
+        depth = min(max(FIRST_OFFSETS, len(self._ours)), max(max_records // self.partitions[topic], 1))
         while True:
             ranges = self._reader.ranges(topic)
             starts = {where: max(low, high - depth) for where, (low, high) in ranges.items()}
@@ -68,8 +68,9 @@ class Search:
                 place = (one.partition(), time_us or None, one.offset())
                 self._pairing.add(Seen(topic, one.key(), one.value(), one.headers() or (), *place))
             self.pairs = self._pairing.pairs()
-            # A record that only resembles its row may belong to another one.
-            unsure = [*self.missing(), *((pair.row, pair.ours) for pair in self.pairs if pair.is_similar)]
+            # A record that only resembles its row may belong to another one, unless that is true of most.
+            similar = [(pair.row, pair.ours) for pair in self.pairs if pair.is_similar]
+            unsure = [*self.missing(), *(similar if 2 * len(similar) < len(self.pairs) else ())]
             times = [row.message.created_us for row, record in unsure if for_all_rows or record.topic == topic]
             unread = [where for where in ranges if self._truncated[where] == "unread"]
             if not (times and any(self._may_precede(min(times) - CLOCK_SKEW_US, where) for where in unread)):

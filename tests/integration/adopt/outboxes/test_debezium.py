@@ -191,6 +191,7 @@ def more(written, events=30):
 @pytest.mark.parametrize("publication", [ONLY_OUTBOX, ALL_TABLES])
 def test_the_guide_switches_there_and_back_under_load(team, publication):
     team.create(publication)
+    team.sql("create publication unused for table outbox")  # The command sees which one the connector reads.
     if publication == ALL_TABLES:
         team.sql("alter table orders set unlogged")  # So the outbox is the only published table.
         team.options |= {"table.include.list": None, "schema.exclude.list": "relay"}
