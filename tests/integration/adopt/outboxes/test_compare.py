@@ -10,7 +10,6 @@ import pytest
 from confluent_kafka import Producer, TopicPartition, murmur2
 
 from tests.command import Command
-from tests.facts import Facts
 from tests.harness.examples import BLOCK, ROOT
 from tests.servers.base import autocommit, wait_until
 
@@ -262,7 +261,7 @@ def test_the_last_lines_state_the_limits(team):
     team.write()
     team.poll()
     limits = team.relay("compare", "outbox").partition("the records are equal")[2]
-    assert limits == Facts("500,000 ... second topic")
+    assert ("500,000" in limits, "second topic" in limits) == (True, True)
 
 
 def test_the_relays_own_records_in_the_debezium_envelope_are_no_proof(team):
