@@ -26,6 +26,10 @@ TESTS = {
     ),
     "no revoke": ("integration/redis/test_fence.py", "test_silent_claim_is_revoked_for_all_its_messages"),
     "edge too far": ("unit/claims/test_watermarks.py", "test_writers_of_the_former_server_say_nothing_of_the_next"),
+    "a mover reverses its batch": (
+        "contract/entries/test_guarantees.py",
+        "test_two_relays_keep_the_order_of_each_key",
+    ),
     "forgotten answer": (
         "integration/redis/test_fence.py",
         "test_failures_are_in_the_mark_and_come_back_when_asked_again",

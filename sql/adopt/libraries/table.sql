@@ -156,16 +156,6 @@ select {id} as id, {queue} as queue, {kind} as kind, {body} as body, {key} as ke
  order by {order}
  limit %(limit)s
 
--- name: newest
--- For `relay compare`: the rows that were last written or changed, whether or not they still wait.
-select {id} as id, {queue} as queue, {kind} as kind, {body} as body, {key} as key, null::timestamptz as run_at,
-       {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, {headers} as headers
-  from (select t.* from {jobs} t
-         where (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
-           and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
-         order by {newest_first}
-         limit %(limit)s) t
-
 -- name: inventory
 select {kind} as kind, {queue} as queue,
        count(*) filter (where ({waiting}) and ({due})) as due,
