@@ -45,9 +45,11 @@ def forget(database: Database, table: str) -> str:
     known: list[str] = [name for (name,) in database.query(statement("source_tables/names"))]
     given = table.replace('"', "")
     found = [name for name in known if given in (plain := name.replace('"', ""), plain.partition(".")[2])]
-    if len(found) != 1:
+    # A name with capitals is stored with quotes for a trigger, and without them for an adoption.
+    if len({name.replace('"', "") for name in found}) != 1:
         raise UsageError(f'expected one source table ({nearest(table, found or known)}), got "{table}"')
-    if not audit.change(database, statement("source_tables/forget"), {"table": found[0]}):
+    forgotten = [audit.change(database, statement("source_tables/forget"), {"table": name}) for name in found]
+    if not any(forgotten):
         raise ActionRequired(
             f"{found[0]} is still in use: drop its trigger, or restart the relays without its adoption"
         )

@@ -19,6 +19,7 @@ from relay.adopt import obstacles, table_checks
 from relay.adopt.examples import Example, examples
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import Library
+from relay.adopt.own_table.abandoned import find_abandoned
 from relay.adopt.own_table.definers import definer_warnings
 from relay.adopt.own_table.sample import Spread
 from relay.adopt.ruby.base import RubyLibrary
@@ -131,6 +132,8 @@ def read_inventory(
         has_own_share = adoption.cutover is not None and isinstance(library, Table)
         has_trigger = has_own_share and adoption.head_start and library.options.head_start_by != "condition"
         definers = definer_warnings(conn, library.table, library.options.head_start_by) if has_trigger else []
+        is_outbox = adoption.native_workers == "none" and isinstance(library, Table) and library.failing is None
+        abandoned = find_abandoned(conn, adoption) if is_outbox else None
     jobs = [job for page in pages for job in page]
     _describe(counts, jobs)
     shown = examples(adoption, sink, jobs, payload=payload)
@@ -138,6 +141,7 @@ def read_inventory(
     warnings += [*definers, *_key_warnings(jobs)] if has_own_share else []
     if isinstance(library, Table) and library.order_doubt and sink and sink.ordered:
         warnings.append(library.order_doubt)
+    warnings += [abandoned.text] if abandoned else []
     known = {one.reason for one in skipped}
     warnings += [
         f"job {one.id} of {one.kind} would move, and then be dead: {one.refusal}"

@@ -11,6 +11,7 @@ import psycopg
 from psycopg import errors as pg
 
 from relay.adopt.library import Library, Tables
+from relay.adopt.own_table import large_objects
 from relay.adopt.transfer import filters
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
@@ -200,6 +201,8 @@ def explain(error: RelayError, library: Library) -> str:
         # The database's own text would quote the value.
         return f"the database cannot handle a value of some job: {type(cause).__name__} ({cause.sqlstate})"
     text = (cause.diag.message_primary if isinstance(cause, psycopg.Error) else None) or str(error)
+    if isinstance(cause, pg.InsufficientPrivilege) and cause.diag.source_function == "inv_open":
+        return f"{text}: grants on the table do not cover its large objects; see {large_objects.GUIDE}"
     if isinstance(cause, pg.InsufficientPrivilege):
         return f"{text}: the relay's role needs rights on the tables of {library.title}; see: relay adopt plan"
     if isinstance(cause, pg.UndefinedTable | pg.UndefinedColumn | pg.UndefinedFunction):

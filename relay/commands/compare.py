@@ -177,7 +177,8 @@ def _read(
         adoption = usable_adoption(settings.sources, name)
         if columns or not (sink := sink or adoption.sink):
             raise UsageError(
-                f'expected a sink in [adopt.{name}] or by --sink, and no --column: "{name}" is an adoption'
+                f'expected a sink in [adopt.{name}] or by --sink, and no --column: "{name}" is an adoption; '
+                f"for the trigger, name the table with its schema: {'.'.join(adoption.at.table)}"
             )
         return comparison.of_adoption(database, adoption, sink, rows, wait_s)
     if sink is not None:

@@ -75,11 +75,12 @@ def find_abandoned(conn: psycopg.Connection[Any], adoption: AdoptionSettings) ->
         return None
     marks = [f"{given.state} {one}" if isinstance(given.state, str) else "a running state" for one in states if one]
     marks += [f"{name} set" for columns in locks.values() for name in columns if is_locked]
+    if_final = f". If such a state is final, list it in failed of [adopt.{adoption.name}]" if any(states) else ""
     return Abandoned(
         rows,
-        f"rows with {' or '.join(marks)} are never sent, and later rows of their keys may wait for them: {rows:,}, "
-        f"such as {', '.join(ids)}. A former poller may have left them. Once it has stopped, reset them so that they "
-        f"wait again, or mark them as sent. If a state is final, list it in failed of [adopt.{adoption.name}]",
+        f"rows with {' or '.join(marks)} are never sent: {rows:,}, such as {', '.join(ids)}. Later rows of their keys "
+        "wait for them if the setting running matches them, and otherwise overtake them. Once their poller "
+        f"has stopped, reset them so that they wait again, or mark them as sent{if_final}",
     )
 
 

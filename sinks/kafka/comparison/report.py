@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
@@ -81,7 +82,7 @@ TEXTS: Final = {
     ),
     "absent": (
         "their topic has no record with their id or a similar value",
-        "check whether the producer sends them, and where; name its topics with --topic",
+        "check whether a poller has claimed them without sending them, or sends them to another --topic",
     ),
 }
 """The description and the advice, by the code of a difference or the cause of a missing record."""
@@ -253,7 +254,9 @@ def _described(code: str, differing: Sequence[Pair]) -> Difference:
         found.what = "the header has another value"
         if not any(theirs):
             found.what, found.is_accepted = "only the relay sends this header", name in OUR_HEADERS
-            found.advice = None if found.is_accepted else "leave it out of the adoption's headers, or accept it"
+            found.advice = (
+                None if found.is_accepted else f"leave it out if you can, or pass --accept {shlex.quote(code)}"
+            )
         elif not any(ours):
             found.what, found.is_accepted = "the relay lacks this header", name.startswith(CONNECTORS_HEADERS)
     elif code == "value" and all(one is None for one in theirs):

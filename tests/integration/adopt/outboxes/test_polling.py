@@ -18,7 +18,7 @@ from relay.config.load import load
 from relay.database.connection import Database
 from relay.maintenance.floors import Floors
 from tests.contract.entries.conftest import ADOPTION
-from tests.integration.adopt.own_table.conftest import drain
+from tests.integration.adopt.own_table.conftest import SINK, drain
 from tests.servers.base import autocommit, wait_until
 
 TABLE = """
@@ -318,11 +318,12 @@ def test_checks_name_the_rows_that_a_former_poller_has_left(outbox, start, keys,
     outbox.sql(
         "insert into events (status, published_at, locked_by) values ('FAILED', now(), 'a'), ('Done', now(), 'a')"
     )
+    beforehand = outbox.run_relay("adopt", "inventory", "events")
     assert outbox.run_relay("run", "--drain").returncode == 0
     check = outbox.run_relay("status", "--check")
     assert check.returncode == 3
     (finding,) = findings(outbox, "source_table_stopped")
-    for text in (check.stdout, finding):
+    for text in (beforehand.stdout, check.stdout, finding):
         assert (named in text, "1, 2, 3, 4, 5" in text) == (True, True), text
     outbox.sql("update events set status = 'NEW', locked_by = null where id <= 5")
     assert outbox.run_relay("run", "--drain").returncode == 0
@@ -361,3 +362,27 @@ def test_one_mover_at_a_time_serves_an_adoption_that_uses_routes(outbox):
         other.commit()
         mover.round()
         assert mover.moved == 3
+
+
+@pytest.mark.parametrize("body", ['"payload"', '{ sql = "lo_get(payload::oid)" }'])
+def test_a_large_object_that_is_not_read_stops_the_adoption_and_names_the_guide(shop, body):
+    shop.create("create table jobs (id bigserial primary key, payload text); grant all on jobs to relay_worker")
+    shop.app.execute("insert into jobs (payload) values (lo_from_bytea(0, '[1]'))")
+    adoption = f'[adopt.jobs]\nlibrary = "table"\ntable = "jobs"\nsink = "main"\nkind_is = "a"\nbody = {body}'
+    shop.owner("apply")
+    shop.owner.configure(SINK + adoption)
+    done = shop.relay.run("run", "--drain")
+    assert (done.returncode, "#large-objects" in done.stderr, shop.value("select count(*) from jobs")) == (1, True, 1)
+
+
+def test_an_adoption_can_be_forgotten_while_the_trigger_feeds_the_relay(outbox, start):
+    outbox.sql('alter table events rename to "Events"')
+    drain(start(table="Events"))
+    outbox.sql(
+        'create trigger r after insert on "Events" for each row'
+        " execute function relay.capture('kind=kind', 'key='); select relay.note_source_tables()"
+    )
+    outbox.configure(order="key")
+    assert outbox.run_relay("adopt", "forget", "Events").returncode == 0
+    (table,) = json.loads(outbox.run_relay("status", "--json").stdout)["source_tables"]
+    assert (table["adoption"], table["state"]) == (None, "feeding")
