@@ -98,7 +98,7 @@ demo: $(VENV)/demo-installed
 # Downloads mostly wait for the network, so the checks run meanwhile.
 test: venv
 	@$(MAKE) --no-print-directory --jobs 3 downloads-core check compiled
-	$(BIN)/pytest $(AT_ONCE) $(DURATIONS) -m core
+	$(BIN)/pytest $(AT_ONCE) $(DURATIONS) --timeout 300 -m core
 
 # Each of these tests runs several relays with short leases. Beside more processes, they would mostly test starvation.
 test-promises: needs downloads-promises

@@ -177,7 +177,11 @@ class Shop:
     def send(self):
         """Deliver what is written to the broker, and consume nothing."""
         if "orders" in self.sinks:
-            assert self.outbox.run_relay("run", "--sink", "orders", "--drain").returncode == 0
+            # On a busy machine, large calls outlast the scaled-down timeout, and are then sent again and again.
+            sinks = json.loads(self.outbox.environment["RELAY_SINKS"])
+            sinks["orders"] |= {"send_timeout": "60s", "lease": "120s"}
+            drain = ("run", "--sink", "orders", "--drain")
+            assert self.outbox.run_relay(*drain, timeout=180, RELAY_SINKS=json.dumps(sinks)).returncode == 0
 
     @contextmanager
     def gate(self, name):

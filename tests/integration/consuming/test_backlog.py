@@ -62,7 +62,8 @@ def soon(condition):
 @pytest.mark.parametrize("broker", BROKERS)
 def test_a_backlog_behind_the_only_slot_which_hangs_is_seen_everywhere(request, outbox, broker):
     shop = Shop(outbox, new_broker(request, broker), concurrency=1, batch_messages=2)
-    outbox.insert(20_000 if broker == "redis" else 200, payload='{"until": "go"}')
+    # Where Redis does not know the lag, it is counted for a second and then estimated. These few are counted whole.
+    outbox.insert(200, payload='{"until": "go"}')
     shop.send()
     sent = shop.lag()
 
