@@ -23,7 +23,11 @@ POLL_INTERVAL_S: Final = 0.1
 full time even if an event arrives.
 """
 METADATA_TIMEOUT_S: Final = 0.5
-"""Seconds to wait for a metadata response before checking the connections for errors."""
+"""The shortest wait for a metadata response, in seconds, before the connections are checked for errors."""
+METADATA_GROWTH: Final = 4
+"""A metadata request may take this many times as long as the previous one. librdkafka cannot resume the wait for a
+request, so a fixed limit would never see the response of a slow broker.
+"""
 FINAL_FLUSH_S: Final = 1.0
 """Seconds to wait for the remaining delivery reports after a fatal producer error."""
 
@@ -104,6 +108,7 @@ class KafkaClient:
         """
         self.down = False
         """True if librdkafka reported that all brokers are down. Each request resets it."""
+        self._metadata_timeout_s = METADATA_TIMEOUT_S
         try:
             self.producer = Producer({**options, "error_cb": self._on_error, "logger": library_log})
         except KafkaException as error:
@@ -206,13 +211,16 @@ class KafkaClient:
 
     def _request(self, request: Callable[[float], Any], deadline: Deadline) -> Any:
         self.denied = self.down = False
+        started = time.monotonic()
         while True:
             try:
-                return request(min(METADATA_TIMEOUT_S, max(0.01, deadline.left)))
+                return request(min(self._metadata_timeout_s, max(0.01, deadline.left)))
             except KafkaException as error:
                 self._serve(self.producer.poll, 0)
                 if self.denied or self.down or deadline.over:
                     raise SinkUnavailable(self.last_error or describe(error_of(error)), unknown=False) from error
+            finally:
+                self._metadata_timeout_s = max(METADATA_TIMEOUT_S, METADATA_GROWTH * (time.monotonic() - started))
 
     def _on_error(self, error: Any) -> None:
         self.last_error = (

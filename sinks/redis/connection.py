@@ -23,7 +23,7 @@ with private_parts("redis"):
 Argument = bytes | str | int
 
 SENTINEL_TIMEOUT_S: Final = 1.0
-"""The longest wait for a sentinel's reply, in seconds."""
+"""The wait for a sentinel's reply, in seconds, as long as enough of the sentinels are that fast."""
 
 
 class RedisConnection:
@@ -164,7 +164,9 @@ def _pool_at(place: Location, config: SinkConfig, address: Address | None) -> re
     return _checked(lambda: redis.ConnectionPool(**options, redis_connect_func=_greet, decode_responses=False))
 
 
-def sentinel_pools(place: Location, config: SinkConfig) -> list[redis.ConnectionPool]:
+def sentinel_pools(
+    place: Location, config: SinkConfig, longest_s: float = SENTINEL_TIMEOUT_S
+) -> list[redis.ConnectionPool]:
     """Return a connection pool for each of a URL's sentinels. Their login and TLS options are in
     `client.sentinel_kwargs`. Raises `ValueError` if redis-py does not know an option."""
     given = _given_options(place, config)
@@ -172,7 +174,7 @@ def sentinel_pools(place: Location, config: SinkConfig) -> list[redis.Connection
     if "connection_class" in place.options:
         tls["ssl"] = True
     # All of them together must leave time for the primary itself.
-    timeouts = _timeout_options(min(SENTINEL_TIMEOUT_S, config.send_timeout / (len(place.addresses) + 1)))
+    timeouts = _timeout_options(min(longest_s, config.send_timeout / (len(place.addresses) + 1)))
     options = {"protocol": 2, **tls, **given.get("sentinel_kwargs", {}), **timeouts, "decode_responses": False}
 
     def pool(host: str, port: int) -> redis.ConnectionPool:

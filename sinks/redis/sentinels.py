@@ -18,7 +18,7 @@ from typing import Final
 import redis
 
 from sinks.base import SinkConfig, SinkUnavailable
-from sinks.redis.connection import RedisConnection, pairs, pool_at, request, sentinel_pools
+from sinks.redis.connection import SENTINEL_TIMEOUT_S, RedisConnection, pairs, pool_at, request, sentinel_pools
 from sinks.redis.errors import describe
 from sinks.redis.server import ServerFence, log
 from sinks.redis.url import Address, Location, RedisOptions
@@ -127,6 +127,8 @@ class SentinelFence(ServerFence):
             else:
                 self._silent_until.pop(connection, None)
         if len(views) < needed:
+            if time.monotonic() - now >= SENTINEL_TIMEOUT_S:
+                self._wait_longer()
             summary = f"{len(views)} of {len(self._sentinels)} sentinels confirm a primary of {self._service!r}"
             raise SinkUnavailable(f"{summary}, {needed} must: {reason}", unknown=False)
         if any(view.replacing for view in views):
@@ -134,6 +136,13 @@ class SentinelFence(ServerFence):
         newest = max(views, key=lambda view: view.epoch)
         candidates = max(view.candidates for view in views if view.primary == newest.primary)
         return SentinelView(newest.primary, newest.epoch, candidates)
+
+    def _wait_longer(self) -> None:
+        """Give each sentinel its whole share of `send_timeout` from now on, because the network may only be slow."""
+        pools = sentinel_pools(self._place, self._config, self._config.send_timeout)
+        for connection, pool in zip(self._sentinels, pools, strict=True):
+            connection.drop()
+            connection.pool = pool
 
     def _ask_one(self, connection: RedisConnection) -> SentinelView:
         words = ("GET-MASTER-ADDR-BY-NAME", "MASTER", "REPLICAS")

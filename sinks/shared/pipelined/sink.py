@@ -53,6 +53,10 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
         config.options.tls_context()
         self._link: tuple[ConnectionLoop, ConnectionT] | None = None
         self._connected_at = 0.0
+        self._may_be_slow = False
+        """True if no server could be connected last time, and one ran out of its share of the time. A handshake takes
+        several round trips, so the next attempt lets one server use all of `send_timeout`.
+        """
         addresses = config.options.location.addresses
         self._addresses = deque(random.sample(addresses, len(addresses)))
         """The servers in the order in which they are tried. The one that was tried last is at the end."""
@@ -137,9 +141,12 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
         if self._link is not None and self._link[1].failure is None:
             return self._link
         self.close()
-        seconds = self.config.send_timeout / 2 / len(self._addresses)
+        is_patient, self._may_be_slow = self._may_be_slow, False
+        share_s, end = self.config.send_timeout / 2 / len(self._addresses), time.monotonic() + self.config.send_timeout
         reasons = []
         for address in list(self._addresses):
+            if (seconds := end - time.monotonic() if is_patient else share_s) <= 0:
+                break
             self._addresses.rotate(-1)
             try:
                 connection = self.new_connection(address)
@@ -149,8 +156,10 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
             try:
                 loop.submit(connection.open()).result(seconds)
                 self._link, self._connected_at = (loop, connection), time.monotonic()
+                self._may_be_slow = False
                 return self._link
             except TimeoutError:
+                self._may_be_slow = not is_patient
                 reasons.append(f"{address}: no answer within {seconds:.2g} s")
             except SinkUnavailable as error:
                 reasons.append(f"{address}: {error.reason}")
