@@ -28,6 +28,7 @@ NAMES = (
     "fairness",
     "wal",
     "peers",
+    "scaling",
     "footprint",
     "brokers",
     "sinks",

@@ -14,12 +14,13 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from benchmarks.peers.contestants import CONTESTANTS, WITH_BACKLOG, WITH_STEADY_FLOW, Contestant, Servers
-from benchmarks.peers.destinations import PARTITIONS, Topic
+from benchmarks.peers.contestants import CONTESTANTS, OVER_NETWORK, WITH_BACKLOG, WITH_STEADY_FLOW, Contestant, Servers
+from benchmarks.peers.destinations import PARTITIONS, PAYLOAD_BYTES, Topic
 from benchmarks.peers.meters import resume, suspend
-from benchmarks.peers.results import Results
+from benchmarks.peers.results import NETWORK_TARGETS, TARGETS, Results
 from benchmarks.peers.rounds import Backlog, Steady, backlog_round, steady_round
 from benchmarks.report import RESULTS, Report, arguments
+from tests.servers.profile import LOCAL, NETWORK
 
 WAKE_UP_MESSAGES = 1000
 """The size of an untimed round after each suspension, in which a contestant can renew what has timed out."""
@@ -35,7 +36,7 @@ Result = TypeVar("Result", Backlog, Steady)
 def main() -> None:
     options = parse()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # Leave no suspended process behind.
-    report = Report("peers", check=options.check)
+    report = Report("peers-network" if options.network else "peers", check=options.check)
     report.versions["postgresql"] = str(options.postgres)
     with_backlog = [one for one in WITH_BACKLOG if one.name in options.only and options.messages]
     by_rate = {rate: [one for one in WITH_STEADY_FLOW[rate] if one.name in options.only] for rate in options.rates}
@@ -43,7 +44,8 @@ def main() -> None:
     messages = {one.name: max(1, round(options.messages * one.share)) for one in with_backlog}
     steady: dict[int, dict[str, Steady]] = {}
     with tempfile.TemporaryDirectory(prefix="relay-peers-") as folder, ExitStack() as stack:
-        servers = Servers(stack, Path(folder), options.postgres, options.partitions)
+        profile = NETWORK if options.network else LOCAL
+        servers = Servers(stack, Path(folder), options.postgres, options.partitions, profile, options.bytes)
         running = {}
         for kind in dict.fromkeys((*with_backlog, *with_flow)):
             running[kind] = contestant = kind(servers)
@@ -61,7 +63,7 @@ def main() -> None:
         for rate, kinds in by_rate.items() if options.seconds else ():
             measure = partial(steady_round, seconds=options.seconds, rate=rate)
             steady[rate] = medians([running[kind] for kind in kinds], options.rounds, measure)
-    results = Results(messages, backlog, steady)
+    results = Results(messages, backlog, steady, NETWORK_TARGETS if options.network else TARGETS)
     results.add_to(report)
     try:
         report.finish()
@@ -69,13 +71,16 @@ def main() -> None:
         print(f"\n{results.markdown()}")
         (RESULTS / "peers.md").write_text(results.markdown(), encoding="utf-8")
         if backlog:
-            results.draw(options.picture)
+            results.draw(options.picture, options.bytes)
 
 
 def parse() -> argparse.Namespace:
     parser = arguments("peers")
     add = parser.add_argument
     add("--only", nargs="+", choices=CONTESTANTS, default=CONTESTANTS, metavar="NAME", help=", ".join(CONTESTANTS))
+    network = "run only Debezium and one relay process: 1 ms from the database, 5 ms from Kafka, with commits of 2 ms"
+    add("--network", action="store_true", help=network)
+    add("--bytes", type=int, default=PAYLOAD_BYTES, help=f"size of a payload (default and minimum: {PAYLOAD_BYTES})")
     add("--rounds", type=int, default=3, help="rounds of each contestant (default: 3)")
     add("--messages", type=int, default=300_000, help="size of the backlog; 0 omits it (default: 300000)")
     add("--rates", type=int, nargs="+", choices=WITH_STEADY_FLOW, default=WITH_STEADY_FLOW, help="steady rates")
@@ -86,6 +91,10 @@ def parse() -> argparse.Namespace:
     options = parser.parse_args()
     if options.rounds < 1 or options.messages < 0 or options.seconds < 0:
         parser.error("expected --rounds of at least 1, and --messages and --seconds of at least 0")
+    if options.bytes < PAYLOAD_BYTES:
+        parser.error(f"expected --bytes of at least {PAYLOAD_BYTES}")
+    if options.network:
+        options.only = [name for name in options.only if name in OVER_NETWORK]
     return options
 
 

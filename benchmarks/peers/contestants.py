@@ -9,12 +9,23 @@ from dataclasses import dataclass
 from functools import cached_property
 from importlib.metadata import version
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import psutil
 import psycopg
 import requests
 
-from benchmarks.peers.destinations import KEY, PARTITIONS, PAYLOAD, Destination, Journal, RedisKey, Topic
+from benchmarks.peers.destinations import (
+    KEY,
+    PARTITIONS,
+    PAYLOAD,
+    PAYLOAD_BYTES,
+    Destination,
+    Journal,
+    RedisKey,
+    Topic,
+    padded_payload,
+)
 from benchmarks.peers.meters import tree
 from benchmarks.stage import SERVER
 from tests.servers import debezium, kafka
@@ -23,6 +34,7 @@ from tests.servers.kubernetes import conda_program
 from tests.servers.node import npm_package
 from tests.servers.packages import run_quietly
 from tests.servers.postgres import new_cluster
+from tests.servers.profile import LOCAL, Profile
 from tests.servers.redis import RedisServer, run_redis
 
 HERE = Path(__file__).parent
@@ -46,10 +58,18 @@ class Servers:
     folder: Path
     postgres: int
     partitions: int = PARTITIONS
+    profile: Profile = LOCAL
+    payload_bytes: int = PAYLOAD_BYTES
 
     @cached_property
     def kafka(self) -> kafka.KafkaCluster:
         return self.stack.enter_context(kafka.new_cluster(jvm=("-Xms1G", "-Xmx1G", *JVM)))
+
+    @cached_property
+    def bootstrap(self) -> str:
+        """The address by which contestants reach Kafka."""
+        self.kafka.set_round_trip(self.profile.broker_s)
+        return self.kafka.proxied_client["bootstrap.servers"] if self.profile.broker_s else self.kafka.bootstrap
 
     @cached_property
     def redis(self) -> RedisServer:
@@ -82,11 +102,14 @@ class Contestant:
         self.versions: dict[str, str] = {}
         self._programs: list[Server] = []
         cluster = servers.stack.enter_context(new_cluster(servers.postgres))
-        self.postgres = servers.stack.enter_context(cluster.run(**SERVER, **self.postgres_settings))
-        self.url, self.port = cluster.url(), cluster.port
+        settings = {**SERVER, **servers.profile.postgres, **self.postgres_settings}
+        self.postgres = servers.stack.enter_context(cluster.run(**settings))
+        self.url = cluster.url()
+        self.distant_url = servers.stack.enter_context(servers.profile.to_database(self.url))
         self.conn = servers.stack.enter_context(psycopg.connect(self.url, autocommit=True))
         self.conn.execute("set statement_timeout = '5min'")
         self.start()
+        self.insert = self.insert.replace(PAYLOAD, padded_payload(servers.payload_bytes))
 
     def start(self) -> None:
         """Create its tables, set `destination`, and start its programs with `run`."""
@@ -134,7 +157,7 @@ class Relay(Contestant):
         run_quietly(*relay, "migrate", RELAY_DATABASE_URL=self.url)
         run_quietly(*relay, "apply", RELAY_DATABASE_URL=self.url)
         self._run, self._brokers = [*relay, "run", "--sink", self.sink], brokers
-        self._start()
+        self._start(*([] if self.servers.profile is LOCAL else ["--processes", "1"]))
 
     def tune_for_latency(self) -> None:
         self._programs.pop().stop()
@@ -147,7 +170,7 @@ class Relay(Contestant):
             return requests.get(f"http://{LOCALHOST}:{port}/readyz", timeout=5).ok
 
         argv = [*self._run, *options, "--http", f"{LOCALHOST}:{port}"]
-        self.run(*argv, ready=ready, RELAY_DATABASE_URL=self.url, **self._brokers | env)
+        self.run(*argv, ready=ready, RELAY_DATABASE_URL=self.distant_url, **self._brokers | env)
 
 
 class RelayToKafka(Relay):
@@ -156,7 +179,7 @@ class RelayToKafka(Relay):
     def start(self) -> None:
         self.destination = Topic(self.servers.kafka, self.name, self.servers.partitions)
         self.versions["kafka"] = kafka.VERSION
-        self.serve(KAFKA_SERVERS=self.servers.kafka.bootstrap, KAFKA_COMPRESSION="lz4", KAFKA_TOPIC=self.name)
+        self.serve(KAFKA_SERVERS=self.servers.bootstrap, KAFKA_COMPRESSION="lz4", KAFKA_TOPIC=self.name)
 
 
 class LingeringRelay(RelayToKafka):
@@ -256,7 +279,7 @@ class Debezium(Contestant):
             " aggregateid text not null, type text not null, payload json)"
         )
         self._rest = f"http://{LOCALHOST}:{free_port()}"
-        folder, bootstrap = self.servers.folder, self.servers.kafka.bootstrap
+        folder, bootstrap = self.servers.folder, self.servers.bootstrap
         argv = debezium.worker_command(folder, bootstrap, self._rest, "-Xms256M", "-Xmx2G", *JVM, more={})
         self.run(*argv, ready=lambda: requests.get(f"{self._rest}/connectors", timeout=5).ok)
         self._configure(self.THROUGHPUT)
@@ -269,7 +292,7 @@ class Debezium(Contestant):
         connector = {
             "connector.class": "io.debezium.connector.postgresql.PostgresConnector",
             "database.hostname": LOCALHOST,
-            "database.port": str(self.port),
+            "database.port": str(urlsplit(self.distant_url).port),
             "database.user": "postgres",
             "database.dbname": "postgres",
             "topic.prefix": "app",
@@ -352,4 +375,6 @@ WITH_BACKLOG = (RelayToKafka, Debezium, BareLoop, RelayToStream, RelayToSidekiq,
 _TO_STREAM = (Floor, RelayToStream, RelayToOrderedStream)
 WITH_STEADY_FLOW = {20: _TO_STREAM, 200: (*_TO_STREAM, Debezium, RelayToKafka, LingeringRelay), 1000: _TO_STREAM}
 """The contestants of each steady rate, in messages a second."""
+OVER_NETWORK = (RelayToKafka.name, Debezium.name)
+"""The contestants of `--network`."""
 CONTESTANTS = {one.name: one for one in (*WITH_BACKLOG, *_TO_STREAM, LingeringRelay)}

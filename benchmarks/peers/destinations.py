@@ -22,6 +22,16 @@ PAYLOAD = f"""'{{"n":' || n || ',"text":"' || repeat('x', {PAYLOAD_BYTES - 16} -
 KEY = f"mod(n, {KEYS})::text"
 """The SQL expression for the key of message number `n`."""
 
+
+def padded_payload(size: int) -> str:
+    """Return `PAYLOAD`, extended to `size` bytes with hexadecimal digits that differ in every message."""
+    if not (more := size - PAYLOAD_BYTES):
+        return PAYLOAD
+    digits = "select string_agg(encode(sha512(int8send(n * 65536::bigint + part)), 'hex'), '')"
+    digits += f" from generate_series(0, {more // 128}) part"
+    return f"overlay({PAYLOAD} placing left(({digits}), {more}) from {PAYLOAD_BYTES - 1} for 0)"
+
+
 READ_STREAM = """
 local numbers, entries = {}, redis.call('XRANGE', KEYS[1], '-', '+', 'COUNT', 10000)
 for i, entry in ipairs(entries) do numbers[i] = string.match(table.concat(entry[2]), '"n":(%d+)') end
@@ -96,7 +106,7 @@ def number_of(record: Message) -> int:
 
 
 def _number(value: bytes) -> int:
-    assert len(value) == PAYLOAD_BYTES, value
+    assert len(value) >= PAYLOAD_BYTES, value
     return int(value[5 : value.index(b",")])
 
 

@@ -13,7 +13,6 @@ import pygal
 from pygal.style import Style
 
 from benchmarks.peers.contestants import CONTESTANTS, Relay
-from benchmarks.peers.destinations import PAYLOAD_BYTES
 from benchmarks.peers.rounds import Backlog, Steady
 from benchmarks.report import Report
 
@@ -75,6 +74,10 @@ TARGETS = (
 """The pass marks, which find a regression. Most are a quarter worse than the figures of `docs/reference/benchmarks.md`,
 because runs differ by nearly that much.
 """
+NETWORK_TARGETS = (
+    Target("throughput to Kafka in order, against Debezium", *_THROUGHPUT, *_KAFKA, at_least=1.1),
+    Target("200 a second to Kafka: latency, p50, against Debezium", 200, "p50_ms", *_KAFKA, at_most=1.6),
+)
 
 
 @dataclass(frozen=True)
@@ -85,10 +88,11 @@ class Results:
     backlog: Mapping[str, Backlog]
     steady: Mapping[int, Mapping[str, Steady]]
     """By the rate."""
+    targets: Sequence[Target] = TARGETS
 
     def ratios(self) -> Iterator[tuple[Target, float]]:
         """Yield each target whose two contestants have run, with its ratio."""
-        for target in TARGETS:
+        for target in self.targets:
             found = self.backlog if target.rate is None else self.steady.get(target.rate, {})
             if target.ours in found and target.theirs in found:
                 yield target, getattr(found[target.ours], target.field) / getattr(found[target.theirs], target.field)
@@ -134,7 +138,7 @@ class Results:
         )
         return "\n".join(_table(head, rows) for head, rows in tables if rows)
 
-    def draw(self, file: Path) -> None:
+    def draw(self, file: Path, payload_bytes: int) -> None:
         """Write the throughput as an SVG bar chart. Its own white background suits light and dark pages."""
         style = Style(
             background="#ffffff", plot_background="#ffffff", foreground="#1f2328", foreground_strong="#1f2328",
@@ -151,7 +155,7 @@ class Results:
                 labels.append(CONTESTANTS[name].title)
                 bars.append({"value": round(self.backlog[name].messages_per_s), "color": color})
         chart = pygal.HorizontalBar(
-            title=f"Messages a second from a backlog in PostgreSQL ({PAYLOAD_BYTES} bytes each; more is better)",
+            title=f"Messages a second from a backlog in PostgreSQL ({payload_bytes} bytes each; more is better)",
             width=820, height=70 + 32 * len(bars), style=style, js=[], no_prefix=True, show_legend=False,
             show_x_labels=False, print_values=True, print_values_position="top", truncate_label=-1,
             range=(0, 1.15 * max(one.messages_per_s for one in self.backlog.values())),

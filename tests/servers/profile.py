@@ -44,6 +44,8 @@ def _at_distance(url, round_trip_s):
 
 LOCAL = Profile("local")
 CLOUD = Profile("cloud", {"fsync": "on", "commit_delay": 2000, "commit_siblings": 0}, 0.001, 0.02, 4096)
+NETWORK = Profile("network", CLOUD.postgres, 0.001, 0.005)
+"""A database and a broker in the relay's region."""
 
 
 def add_option(parser):
