@@ -84,6 +84,12 @@ select least((select o.id - 1
   from unnest(%(watermarks)s::bigint[]) with ordinality as slice (watermark, nth)
  order by slice.nth
 
+-- name: registered_workers
+-- The sink's workers in all relays that can deliver it. A relay of an earlier release registers no number.
+select coalesce(sum(coalesce((r.sinks -> %(sink)s ->> 'workers')::integer, 1)), 0)
+  from relay.relays r
+ where case when r.sinks ? %(sink)s and r.sinks -> %(sink)s ->> 'waits' is null and not r.circuits ? %(sink)s then {process/is_live} end
+
 -- name: lock_shards
 -- Lock shards until the transaction ends, as relay.take_shards does. The start time identifies the server.
 select shard, pg_try_advisory_xact_lock(hashtext('relay shard of ' || %(sink)s), shard) as is_locked,

@@ -31,6 +31,7 @@ from relay.claims.priority.overtaking import Overtaking
 from relay.claims.priority.shares import Candidate
 from relay.claims.queue import Queue, SharedState
 from relay.claims.settlement import Settlement
+from relay.claims.shard_share import ShardShare
 from relay.claims.watermarks import Snapshot
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
@@ -52,7 +53,10 @@ class ShardQueue(Queue):
         self, database: Database, settings: SinkSettings, worker: str, shared: SharedState | None = None
     ) -> None:
         super().__init__(database, settings, worker, shared)
-        self._overtaking = Overtaking(settings, self._chooser, self._watermarks)
+        self._share = ShardShare(database, settings, self._watermarks)
+        self._must_share = False
+        """True if the last claim of the oldest messages left a backlog."""
+        self._overtaking = Overtaking(settings, self._chooser, self._watermarks, self._share)
         self._shards_per_claim = settings.shards
         self._busy_shards: set[int] = set()
         """The shards that other workers had at the last choice by priority. The next claim of the oldest messages skips
@@ -114,6 +118,7 @@ class ShardQueue(Queue):
             self._busy_shards = choice.view.busy_shards if choice else set()
             if not (choice and choice.messages):
                 break
+            self._share.recount()
             with self._database.transaction() as conn:
                 answer = self._overtaking.claim(conn, choice, claim_ids)
             if answer is not None:
@@ -122,6 +127,9 @@ class ShardQueue(Queue):
 
     def _claim_oldest(self, limit: int, token: UUID, settle: dict[str, Any], delivered: Claim | None) -> ClaimResult:
         self._watermarks.follow(self._database)
+        if self._must_share:
+            self._share.recount()
+            self._shards_per_claim = min(self._shards_per_claim, self._share.limit)
         # Take the watermarks before the read, which may or may not see what commits from here on.
         self._asked_at, snapshot = time.monotonic(), self._watermarks.snapshot
         if delivered is not None and delivered.snapshot is not None:
@@ -152,6 +160,7 @@ class ShardQueue(Queue):
                 share(self._settings.shards, self._settings.workers) if 2 * len(answer.rows) > limit else deep
             )
         self._chooser.claimed_oldest(answer.rows, limit, more=deep > 0 or has_left_shards)
+        self._must_share = deep > 0 or (self.has_backlog and not has_left_shards)
         return answer._replace(snapshot=None if shared else snapshot)
 
     def _running(self, delivered: Claim | None) -> dict[UUID, list[_Claimed]]:
@@ -197,9 +206,9 @@ class ShardQueue(Queue):
 
 
 def share(shards: int, workers: int) -> int:
-    """Return the number of shards that a claim takes of a large backlog.
+    """Return the number of shards that a claim takes of a large backlog, unless `ShardShare` allows fewer.
 
-    It is small enough that other relays find free shards, and large enough that few claims read each heap page. Of 64
+    It is small enough that a new relay finds free shards, and large enough that few claims read each heap page. Of 64
     shards, one worker takes 16, each of four workers 8, and each of sixteen 2.
     """
     return max(1, shards // (4 * workers), min(8, shards // (2 * workers)))

@@ -208,7 +208,8 @@ def _sink(sources: Sources, name: str, *, brokers: bool = True) -> SinkSettings 
     values = {**dict(keys), **{key: value for key, value in defaults.items() if key not in keys.model_fields_set}}
     sources.deprecate(path, {**keys.ignored_keys(), **(options.ignored_keys() if options else {})})
     if keys.order != "key":
-        values |= {"shards": 0, "strict": False, "after_dead": "skip"}
+        # One worker sends an unordered backlog roughly in id order. Overlapping batches would end that unasked.
+        values |= {"shards": 0, "strict": False, "after_dead": "skip", "overlap": keys.overlap}
     elif issubclass(sink_class, Consumable):
         values["ordered_consumers"] = ordered_consumers(sources, name)
     if options is None:

@@ -132,6 +132,12 @@ class SinkKeys(Frozen):
     """With `"key"`, the sink is ordered: it delivers the messages of each key in order. See docs/guides/ordering.md."""
     workers: Count = 1
     """The number of threads in each process that claim and send for this sink."""
+    overlap: bool = False
+    """If true, a second worker helps with a backlog, so that the CPU is not idle while a batch is on the network.
+
+    The default is true for ordered Kafka and Redis sinks, except `bullmq`. It has no effect with several `workers`,
+    with `rate`, `window` or `large_payloads`, or in sinks that make single calls. See docs/operations/tuning.md.
+    """
     batch_messages: Count = 1000
     """The most messages in one batch.
 
@@ -273,6 +279,12 @@ class SinkSettings(SinkKeys):
             raise ValueError(f'sink "{self.name}" consumes nothing')
         what = (consume.group or self.name, consume.destinations, consume.kinds)
         return Subscription(*what, self.ordered, self.lease, consume.foreign_kind, self.batch_bytes)
+
+    @property
+    def most_workers(self) -> int:
+        """The number of workers in one process during a backlog."""
+        is_unsuited = self.rate or self.window or self.large_payloads or issubclass(self.sink_class, Concurrent)
+        return max(self.workers, 2 if self.overlap and not is_unsuited else 1)
 
     @property
     def ordered(self) -> bool:

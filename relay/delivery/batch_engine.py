@@ -10,11 +10,14 @@ class BatchEngine(Engine):
     """Claims a batch, sends it, and settles it. The settle usually makes the next round's claim in the same call."""
 
     def run_once(self) -> float | None:
-        active = self._claim(self._settings.batch_messages)
+        active = self._claim(self._batch_messages())
         if not isinstance(active, ActiveClaim):
             return active
         self._work_on(active, self._check_and_start)
         return 0.0
 
     def _room(self) -> int:
-        return 0 if self._shutdown.is_set() else self._settings.batch_messages
+        return 0 if self._shutdown.is_set() else self._batch_messages()
+
+    def _batch_messages(self) -> int:
+        return self._settings.batch_messages

@@ -127,6 +127,13 @@ class Claimer:
         self._queue.in_flight.pop(active.claim.token, None)
         active.context.run(active.resources.close)
 
+    def stand_down(self) -> bool:
+        """Release whatever would block other workers while this one makes no claims. Return False if that failed."""
+        self._shared.circuit.resign(self._sender)
+        with suppress(RelayError):
+            self._abandon_unconfirmed()
+        return self._unconfirmed is None
+
     def expect_nothing(self) -> None:
         """Let the next `claim` return None at once, because the last one has left nothing."""
         self.knows_next = True

@@ -31,7 +31,9 @@ def warn_of_small_container(settings: Settings, only: Collection[str], processes
     sinks = [sink for sink in settings.sinks.values() if not only or sink.name in only]
     adoptions = [one for one in settings.adopt.values() if not only or one.sink in only]
     batches = sum(sink.workers * sink.batch_bytes for sink in sinks) + sum(one.batch_bytes for one in adoptions)
-    largest = max([0, *(sink.message_bytes for sink in sinks), *(one.message_bytes for one in adoptions)])
+    # The rule has room for one largest message, which usually covers the second batches of `overlap` too.
+    overlapping = sum(sink.batch_bytes for sink in sinks if sink.most_workers > sink.workers)
+    largest = max([overlapping, *(sink.message_bytes for sink in sinks), *(one.message_bytes for one in adoptions)])
     for_batches = processes * (IDLE_BYTES + COPIES * batches)
     needed, limit = for_batches + COPIES * largest, min(_memory_limits(root), default=None)
     if limit is None or needed <= limit:

@@ -49,6 +49,8 @@ class SinkRegistration(NamedTuple):
     """True if this relay's leases of the sink keep running out, so that work is repeated."""
     channel: str | None = None
     """If the sink runs jobs, the channel on which a full relay can call this one for help."""
+    workers: int = 1
+    """The number of this relay's workers that take part in a backlog of the sink."""
 
 
 class Registration(NamedTuple):
@@ -156,7 +158,10 @@ class Registrar(MaintenanceJob):
             watch, shared = watches.get(name, Watch.POLLS), self._context.sinks.get(name)
             is_on_call = watch != Watch.POLLS and shared is not None and shared.settings.runs_jobs
             sinks[name] = one._replace(
-                watch=watch, loses_leases=name in losing, channel=self._channel if is_on_call else None
+                watch=watch,
+                loses_leases=name in losing,
+                channel=self._channel if is_on_call else None,
+                workers=shared.settings.most_workers if shared else 1,
             )
         idle = not {Watch.LISTENS, Watch.STANDS_BY}.isdisjoint(watches.values())
         # Every fetcher's age changes all the time, so it waits for the renewal.

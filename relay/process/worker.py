@@ -14,8 +14,9 @@ from relay.database.connection import Database
 from relay.delivery.batch_engine import BatchEngine
 from relay.delivery.call_engine import CallEngine
 from relay.delivery.engine import Engine
+from relay.delivery.overlap import SecondEngine
 from relay.delivery.upload_engine import UploadEngine
-from relay.process.sleep import LONGEST_S, Sleep, Watch
+from relay.process.sleep import LONGEST_S, LONGEST_SILENCE_S, Sleep, Watch
 from relay.runtime.log import log
 from relay.runtime.shutdown import Shutdown
 from sinks.base import Sink
@@ -87,3 +88,28 @@ class Worker:
             self.sleep.until_work(min((one for one in limits if one is not None), default=None), self.engine.ping)
         elif woken_at < started:
             self.sleep.wait(wait if due_s is None else min(wait, due_s))
+
+
+class SecondWorker(Worker):
+    """The second worker of a sink with `overlap`. It never polls, and has connections only around a backlog."""
+
+    engine: SecondEngine
+
+    def __init__(self, engine: SecondEngine, shutdown: Shutdown, first: Worker) -> None:
+        super().__init__(engine, shutdown)
+        self._first = first
+        self._may_be_connected = False
+
+    def round(self) -> None:
+        self.sleep.begin()
+        if self.engine.run_once() == 0.0:
+            self._may_be_connected = True
+            return
+        is_done = self.engine.stand_down()
+        if self._may_be_connected:
+            self._first.wake()  # It may have found every remaining message in this worker's shards.
+        if self._shutdown.is_set() or self.sleep.wait(LONGEST_SILENCE_S if is_done else LONGEST_S):
+            self._may_be_connected = True
+        elif self._may_be_connected and is_done:
+            self.engine.close()
+            self._may_be_connected = False

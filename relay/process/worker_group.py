@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import TypeVar
 
 from relay.admin.connections import pool_size
 from relay.claims.queue import SharedState
@@ -12,13 +13,17 @@ from relay.config.load import reload_sink
 from relay.config.settings import Settings, SinkSettings
 from relay.delivery.call_engine import CallEngine
 from relay.delivery.consuming.fetcher import Fetcher
+from relay.delivery.engine import Engine
+from relay.delivery.overlap import FirstEngine, Overlap, SecondEngine
 from relay.maintenance.sink_switches import follow_consumers
 from relay.process.call_for_help import CallForHelp
 from relay.process.context import Context
-from relay.process.worker import Worker, new_engine, new_queue
+from relay.process.worker import SecondWorker, Worker, new_engine, new_queue
 from relay.rate_limits.window import WindowPoller
 from relay.runtime.shutdown import Shutdown
 from sinks.base import Sink
+
+EngineT = TypeVar("EngineT", bound=Engine)
 
 
 class WorkerGroup:
@@ -27,9 +32,17 @@ class WorkerGroup:
     Args:
         destination: the sink's `fingerprint`.
         lease: the length of its claims' leases, in seconds.
+        second: the worker that `overlap` adds. It is not among `workers`, because notifications must not wake it.
     """
 
-    def __init__(self, destination: str, workers: Sequence[Worker], shutdown: Shutdown, lease: float) -> None:
+    def __init__(
+        self,
+        destination: str,
+        workers: Sequence[Worker],
+        shutdown: Shutdown,
+        lease: float,
+        second: Worker | None = None,
+    ) -> None:
         self.destination = destination
         self.lease = lease
         self.workers = workers
@@ -41,6 +54,9 @@ class WorkerGroup:
         self._shutdown = shutdown
         # A worker may wait for the broker for as long as a lease, so `/livez` allows it that much more time.
         self._threads = [shutdown.thread(f"sink {worker.engine.name}", worker.run, slack=lease) for worker in workers]
+        self._second = second
+        if second is not None:
+            self.add(f"sink {second.engine.name}", second.run)
 
     def add(self, name: str, run: Callable[[], None]) -> None:
         """Add a thread that calls `run`, to be started by `start`. `run` must return at the group's shutdown signal."""
@@ -60,6 +76,8 @@ class WorkerGroup:
         self._shutdown.stop()
         for worker in self.workers:
             worker.wake()
+        if self._second is not None:
+            self._second.wake()
 
     def ended(self, within: float = 0.0) -> bool:
         """Return whether all threads have ended, after waiting up to `within` seconds for them."""
@@ -117,20 +135,32 @@ def new_worker_group(
     context.pool.size = max(context.pool.size, pool_size(settings))
     database = partial(context.pooled_database, sink=sink.name)
 
-    def new_worker(name: str) -> Worker:
-        engine = (new_engine if sink.source is None else CallEngine)(
+    def build(make: Callable[..., EngineT], number: int, own: Sink) -> EngineT:
+        name = f"{sink.name}/{number}{mark}"
+        return make(
             new_queue(database(name), sink, f"{context.relay_name}:{name}", shared),
-            sink.new_sink(),
+            own,
             leases=context.leases,
             shutdown=shutdown,
             metrics=context.metrics,
             renew=SecretRenewal(settings, sink),
         )
+
+    def new_worker(number: int) -> Worker:
+        engine = build(new_engine if sink.source is None else CallEngine, number, sink.new_sink())
         call = CallForHelp(engine.queue.database, context.relay_name, sink.name) if sink.runs_jobs else None
         return Worker(engine, shutdown, call)
 
-    workers = [new_worker(f"{sink.name}/{number}{mark}") for number in range(sink.workers)]
-    group = WorkerGroup(destination, workers, shutdown, sink.lease)
+    second = None
+    if sink.most_workers > sink.workers:
+        own = sink.new_sink()
+        overlap = Overlap(sink.batch_messages, fenced=own.fenced)
+        workers = [Worker(build(partial(FirstEngine, overlap), 0, own), shutdown)]
+        second = SecondWorker(build(partial(SecondEngine, overlap), 1, sink.new_sink()), shutdown, workers[0])
+        overlap.wake_second = second.wake
+    else:
+        workers = [new_worker(number) for number in range(sink.workers)]
+    group = WorkerGroup(destination, workers, shutdown, sink.lease, second)
     for number, worker in enumerate(workers):
         if isinstance(worker.engine, CallEngine) and (source := sink.source) is not None:
             name = f"{sink.name}/{number}{mark}"

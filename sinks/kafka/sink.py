@@ -107,7 +107,7 @@ class KafkaSink(
     @classmethod
     def defaults(cls, options: KafkaOptions) -> Mapping[str, Any]:
         # A batch is one request for each partition, and Kafka's CPU time goes by requests more than by records.
-        return {"batch_messages": 5000}
+        return {"batch_messages": 5000, "overlap": True}
 
     @property
     def clients_replaced(self) -> int:

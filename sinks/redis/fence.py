@@ -17,7 +17,7 @@ A mark for each message would double the memory that a small job needs.
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
 from itertools import groupby
 from typing import Any, ClassVar, TypeVar
@@ -123,6 +123,10 @@ class RedisSink(Sink[RedisOptionsT_co], Measured, Examined):
 
     def _read(self, command: str, key: str, *arguments: Argument) -> Any:
         return self.fence.read(key, request(command, key, *arguments))
+
+    @classmethod
+    def defaults(cls, options: Any) -> Mapping[str, Any]:
+        return {"overlap": True}
 
     def open(self) -> None:
         self.fence.open()

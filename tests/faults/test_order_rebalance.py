@@ -44,8 +44,7 @@ def frozen_with_a_claim(outbox: Outbox, relay: Relay) -> bool:
 
 @pytest.mark.long
 def test_claims_of_a_shard_never_overlap(outbox: Outbox) -> None:
-    # A claim takes 8 shards of this backlog. With 16, two relays could keep them all, and the third would never send.
-    outbox.configure(order="key", shards=32, batch_messages=40, lease="2s")
+    outbox.configure(order="key", shards=16, batch_messages=40, lease="2s")
     for statement in (LOG, NOTE, TRIGGER):
         outbox.sql(statement)
     outbox.broker.script(each=0.01)

@@ -77,6 +77,12 @@ class Circuit:
             self._prober = sender
             return min(full, self.probe_messages)
 
+    def resign(self, sender: object) -> None:
+        """Let another sender probe in place of this one."""
+        with self._lock:
+            if self._prober is sender:
+                self._prober = None
+
     def wait(self) -> float:
         """Return the seconds after which a sender should call `allowance` again."""
         with self._lock:

@@ -25,6 +25,7 @@ from relay.claims.ctid import Ids
 from relay.claims.priority.choice import Choice
 from relay.claims.priority.chooser import PriorityChooser
 from relay.claims.priority.shares import NO_GROUP, NORMAL, Candidate
+from relay.claims.shard_share import ShardShare
 from relay.claims.watermarks import Watermarks
 from relay.config.settings import SinkSettings
 
@@ -45,7 +46,10 @@ Chains = Mapping[int, deque[int]]
 class Overtaking:
     """The claims of one worker of an ordered sink that follow the choice of `PriorityChooser`."""
 
-    def __init__(self, settings: SinkSettings, chooser: PriorityChooser, watermarks: Watermarks) -> None:
+    def __init__(
+        self, settings: SinkSettings, chooser: PriorityChooser, watermarks: Watermarks, share: ShardShare
+    ) -> None:
+        self._share = share
         self._settings = settings
         self._chooser = chooser
         self._watermarks = watermarks
@@ -95,7 +99,7 @@ class Overtaking:
     def _affordable(self, choice: Choice) -> Iterator[Candidate]:
         """Yield those of the chosen messages that leave shards for the other workers, and that `MOST_ROWS` allows."""
         cursors, max_ids = choice.memory.ordinary.cursors, dict[int, int]()
-        ids, most_shards = 0, max(len(cursors) // self._settings.workers, 1)
+        ids, most_shards = 0, max(len(cursors) // self._share.workers, 1)
         for one in choice.messages:
             cursor = cursors[one.shard] if one.shard < len(cursors) else 0
             read = max_ids.get(one.shard, cursor)
