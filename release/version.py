@@ -4,7 +4,7 @@ The file `VERSION` has the number of the last release. A later commit that chang
 version of the next one: the third after 1.4.0 is 1.4.1.dev3. A tree without git history, such as an archive, a shallow
 clone or the context of an image, has only that file. So a test requires that the tip of main is a release.
 
-Git tags cannot supply the version, because they are not published. The gem and the Helm chart are used straight from a
+Git tags cannot supply the version, because a tree may lack them. The gem and the Helm chart are used straight from a
 checkout, where no build step could compute one.
 """
 
@@ -17,6 +17,7 @@ from typing import Final
 ROOT: Final = Path(__file__).resolve().parents[1]
 NOT_SHIPPED: Final = (
     ".ci",
+    ".github",
     ".gitignore",
     "CONTRIBUTING.md",
     "Makefile",

@@ -37,7 +37,7 @@ PARTS_BY_PATH = {
     "tests/django_project/": ("frameworks",),
     **dict.fromkeys(("tests/tiers.py", "tests/touched.py", "tests/downloads.py", "tests/needs.py"), ()),
     **dict.fromkeys(("benchmarks/", ".ci/", ".gitignore", "Makefile", "VERSION", "LICENSE", "mkdocs.yml"), ()),
-    **dict.fromkeys(("README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"), ()),
+    **dict.fromkeys(("README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", ".github/"), ()),
 }
 """By the beginning of a path, the parts whose tests run that code. The first entry that matches decides."""
 SHARED_BY_TESTS = ("harness/", "servers/", "sinks_plugin/")
