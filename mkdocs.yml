@@ -49,7 +49,7 @@ nav:
       - Failures: jobs/failures.md
       - Stopping: jobs/stopping.md
       - Jobs from a broker: jobs/brokers.md
-      - What a job is promised: jobs/promises.md
+      - Job guarantees: jobs/promises.md
   - Writing messages:
       - SQL: writing/sql.md
       - Python: writing/python.md
@@ -151,3 +151,8 @@ nav:
   - Internals:
       - Architecture: internals/architecture.md
       - Design decisions: internals/decisions.md
+      - Code tour: internals/code-tour.md
+      - Coding conventions: internals/conventions.md
+      - Checklists: internals/checklists.md
+      - The test suite: internals/test-suite.md
+      - Making a release: internals/releasing.md

@@ -140,8 +140,9 @@ def named(text: str) -> Iterator[Path]:
             folder = found[0] if name.endswith("/") else found[0].parent
 
 
-def test_what_contributing_names_is_there() -> None:
-    assert list(named((ROOT / "CONTRIBUTING.md").read_text()))
+def test_the_files_that_pages_for_contributors_name_exist() -> None:
+    pages = [ROOT / "CONTRIBUTING.md", *ROOT.glob("docs/internals/*.md")]
+    assert [path for page in pages for path in named(page.read_text())]
 
 
 @pytest.mark.parametrize("name", statement_names("status_checks"))
