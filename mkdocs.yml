@@ -109,7 +109,7 @@ nav:
       - Cut-over and rollback: migrating/cutover.md
       - Ramp: migrating/ramp.md
       - Libraries:
-          - Your own table: migrating/libraries/table.md
+          - Custom table: migrating/libraries/table.md
           - Delayed Job: migrating/libraries/delayed_job.md
           - GoodJob: migrating/libraries/good_job.md
           - Que: migrating/libraries/que.md

@@ -23,7 +23,7 @@ from uuid import UUID
 import psycopg
 
 from relay.basics.statements import statement
-from relay.claims.claim import Claim, ClaimResult
+from relay.claims.claim import Claim, ClaimResult, payload_bytes
 from relay.claims.ctid import Ids
 from relay.claims.outages.searches import Found
 from relay.claims.priority.chooser import CHOICES
@@ -156,9 +156,8 @@ class ShardQueue(Queue):
             self._shards_per_claim = self._settings.shards
         else:
             # If a few shards hold most of the backlog, the next claim takes only that many shards, and more of each.
-            self._shards_per_claim = (
-                share(self._settings.shards, self._settings.workers) if 2 * len(answer.rows) > limit else deep
-            )
+            is_full = 2 * len(answer.rows) > limit or 2 * payload_bytes(answer.rows) > self._settings.batch_bytes
+            self._shards_per_claim = share(self._settings.shards, self._settings.workers) if is_full else deep
         self._chooser.claimed_oldest(answer.rows, limit, more=deep > 0 or has_left_shards)
         self._must_share = deep > 0 or (self.has_backlog and not has_left_shards)
         return answer._replace(snapshot=None if shared else snapshot)

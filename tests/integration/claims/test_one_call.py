@@ -21,6 +21,7 @@ def settle(worker, claim, *outcomes, limit=2):
 @pytest.mark.parametrize("history", [None, "1 day"])
 def test_each_batch_is_one_statement(worker, monkeypatch, history):
     worker.sink.sql("update relay.sinks set history = %s", history)
+    monkeypatch.setattr("relay.claims.shard_share.ShardShare.recount", lambda _: None)  # It runs once per second.
     worker.insert(*range(1, 10))
     claim, batches, statements = settle(worker, worker.claim(2)), [], []
     connection = worker.database.connection()
