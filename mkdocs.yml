@@ -100,6 +100,7 @@ nav:
       - Dashboard: operations/dashboard.md
       - Troubleshooting and runbooks: operations/troubleshooting.md
       - Tuning: operations/tuning.md
+      - Scaling out: operations/scaling.md
       - Vacuum and watchdog: operations/vacuum.md
       - Upgrades: operations/upgrading.md
       - Backup and restore: operations/backup-restore.md

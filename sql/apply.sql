@@ -1,10 +1,14 @@
 -- `relay apply`: sinks and routes of the configuration are written to the database.
 
 -- name: connection_limit
--- The connections that the server allows to ordinary roles, and the number of relay processes that run.
+-- The connections that the server allows to ordinary roles, and the number of relay processes that run. Then the relay processes
+-- of the server's other databases, and their connections. Each has one maintenance session, and any role can see a session's name.
 select current_setting('max_connections')::integer - current_setting('superuser_reserved_connections')::integer
        - coalesce(current_setting('reserved_connections', true)::integer, 0),
-       (select count(*) from relay.live_relays)
+       (select count(*) from relay.live_relays),
+       count(*) filter (where starts_with(a.application_name, 'outbox-relay maintenance ')), count(*)
+  from pg_stat_activity a
+ where a.datname <> current_database() and starts_with(a.application_name, 'outbox-relay ')
 
 -- name: configured_sinks
 select name, shards, max_attempts, hand_over, strict, awaits_consumers, extract(epoch from history)::float8, fair_by from relay.sinks

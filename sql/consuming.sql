@@ -90,3 +90,13 @@ select {consuming/report}
 -- name: pauses
 -- For the doctor: each sink, with the seconds for which it has been paused.
 select name, extract(epoch from clock_timestamp() - paused_at)::float8 from relay.sinks
+
+-- name: ordered_consumers
+-- The ordered sinks for which a relay of this database reads a broker now.
+select k.name from relay.sinks k
+ where k.shards > 0 and k.paused_at is null
+   and exists (select from relay.live_relays r where r.sinks -> k.name #>> '{consumes,0}' is not null)
+
+-- name: relay_ids
+-- The random ends of the names of this database's relays. Crashed relays count too, because a broker keeps their membership for a while.
+select split_part(r.worker, ':', -1) from relay.relays r

@@ -17,3 +17,7 @@ truncate relay.outbox, relay.dead, relay.history_batches, relay.claims, relay.ar
          relay.destinations, relay.handovers, relay.replays, relay.actions, relay.shadow_jobs, relay.moves, relay.ledger,
          relay.relays, relay.witnesses, relay.rewinds, relay.figures, relay.figures_minutes, relay.figures_tallies,
          relay.reserved_jobs, relay.delayed_jobs, relay.running_jobs
+
+-- name: renew_ledger
+-- The ledger id tells this database's deliveries from the original's in a shared broker. All cut-overs have the same one.
+update relay.cutovers set ledger = (select gen_random_uuid())

@@ -199,6 +199,12 @@ begin
 end
 $debezium$
 
+-- name: citus
+-- One row with a warning if the database has Citus.
+select 'this database uses Citus, which is not supported: an outbox on the coordinator is not atomic with rows on the workers'::pg_catalog.text
+  from pg_catalog.pg_extension e
+ where e.extname operator(pg_catalog.=) 'citus'
+
 -- name: allow_debezium
 set local relay.beside_debezium = on
 

@@ -34,13 +34,16 @@ def crowding(database: Database, settings: Settings) -> str | None:
 
     During a rolling deploy they would need twice as many. Behind a pooler, its own limit protects the server.
     """
-    ((allowed, running),) = database.query(statement("apply/connection_limit"))
+    ((allowed, running, other_relays, other_connections),) = database.query(statement("apply/connection_limit"))
     processes, each = max(running, settings.run.processes), most_connections(settings)
-    if database.pooled or 2 * processes * each <= allowed:
+    # The configurations of the server's other databases are unknown. Assume that they are like this one.
+    elsewhere = max(other_relays * each, other_connections)
+    if database.pooled or 2 * (processes * each + elsewhere) <= allowed:
         return None
+    others = f", and the relays of other databases on this server about {elsewhere} more" if elsewhere else ""
     return (
         f"{counted(processes, 'relay')} with up to {each} connections each could take "
-        f"{processes * each} of the {allowed} that max_connections allows"
+        f"{processes * each} of the {allowed} that max_connections allows{others}"
     )
 
 

@@ -35,6 +35,7 @@ def empty(database: Database, found: Contents, on_notice: NoticeCallback) -> Non
             conn.execute(statement("apply/begin"))
             conn.execute(statement("migrate/end_autovacuum"))
             conn.execute(statement("empty/truncate"))
+            conn.execute(statement("empty/renew_ledger"))
             audit.record(conn, found.pending + found.dead + found.history)
 
     retry_for_locks(work, database, on_notice)

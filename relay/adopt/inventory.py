@@ -141,6 +141,8 @@ def read_inventory(
     warnings += [*definers, *_key_warnings(jobs)] if has_own_share else []
     if isinstance(library, Table) and library.order_doubt and sink and sink.ordered:
         warnings.append(library.order_doubt)
+    if isinstance(library, Table) and library.message_id_warning:
+        warnings.append(library.message_id_warning)
     warnings += [abandoned.text] if abandoned else []
     known = {one.reason for one in skipped}
     warnings += [

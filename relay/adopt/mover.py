@@ -436,6 +436,8 @@ class Mover:
                 log.warning(
                     "rows may move out of order", code="adoption_unordered", adoption=adoption.name, reason=doubt
                 )
+            if isinstance(adoption.at, Table) and (reason := adoption.at.message_id_warning):
+                log.warning("message ids may repeat", code="adoption_serial_ids", adoption=adoption.name, reason=reason)
 
     def _scan_sessions(self) -> None:
         if self._mode.may_return and self._session_scan.fire():

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from relay.basics.statements import statement
 from relay.commands import Globals
 from relay.commands.connection import open_database
 from relay.commands.output import print_notice, print_result, print_text
@@ -51,6 +52,9 @@ def migrate(options: Globals, sql: bool, after: int | None, check: bool, beside_
     database = open_database(options.base(), name="relay migrate", timeout=MIGRATION_TIMEOUT_S, needs="owner")
     applied: list[str] = []
     with closing(database):
+        # Warn first, because Citus can make the migration fail with an error that does not name it.
+        for (warning,) in database.query(statement("migrate/citus")):
+            print_notice(f"Warning: {warning}; see: relay docs operations/scaling.md#citus")
         if check:
             _check(database)
         else:

@@ -77,6 +77,7 @@ def status(
     """
     from relay.admin.job_checks import describe, examine_jobs
     from relay.admin.lags import lag_problems, read_lags
+    from relay.admin.shared_groups import shared_group_problems
     from relay.admin.status import find_problems
 
     if watch and (as_json or check):
@@ -100,6 +101,7 @@ def status(
             # Other checks may have given the cause already.
             unexplained = [one for one in tables if not (one.problem and any(one.problem in line for line in found))]
             found += filter(None, (one.fault(max_age) for one in unexplained))
+            found += shared_group_problems(database, settings, [name for name in lags if lags[name].lag is not None])
     jobs = [one for one in examine_jobs(settings, with_project=False) if one.kind.level == "problem"]
     warnings = [{"code": one.kind.code, "text": describe(one)} for one in jobs if _concerns(one.what, sinks)]
     if as_json:

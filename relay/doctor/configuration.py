@@ -54,6 +54,8 @@ def adopted_tables(database: Database, settings: Settings) -> Iterator[Finding]:
             for index in missing_indexes(table):
                 warning = f"its table lacks an index: {index}"
                 yield KINDS["adoption_unindexed"].found(f'adoption "{name}": {warning}', f"relay adopt plan {name}")
+            if table.message_id_warning:
+                yield KINDS["adoption_serial_ids"].found(f'adoption "{name}": {table.message_id_warning}')
             sinks = [sink for sink in settings.sinks.values() if adoption.sink in (None, sink.name)]
             if (doubt := table.order_doubt) and any(sink.ordered for sink in sinks):
                 yield KINDS["adoption_unordered"].found(f'adoption "{name}": {doubt}', f"relay adopt plan {name}")

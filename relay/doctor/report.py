@@ -59,6 +59,8 @@ def examine(
             examination.run("the number of connections", partial(connection.crowding, database, settings))
             examination.run("other relays", partial(configuration.other_relays, database, settings))
             examination.run("consumed brokers", partial(sources.retention, database, settings))
+            names = [sink.name for sink in ours]
+            examination.run("consumer groups", partial(sources.groups, database, settings, names, timeout))
         brokers = examine_brokers(examination, ours, timeout, settings.sinks.values())
     invalid = [one for one in configuration.invalid(settings) if one.sink not in others]
     jobs = examine_jobs(settings) if not only or any(sink.runs_jobs for sink in ours) else []

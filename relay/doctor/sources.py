@@ -1,10 +1,11 @@
-"""The checks of the brokers that local sinks consume: what they have deleted unread, or soon will."""
+"""The checks of the brokers that local sinks consume: their retention, and the members of their groups."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from relay.admin.lags import read_lags
+from relay.admin.shared_groups import shared_groups
 from relay.basics.statements import statement
 from relay.config.settings import Settings
 from relay.database.connection import Database
@@ -22,3 +23,11 @@ def retention(database: Database, settings: Settings) -> Iterator[Finding]:
         if one.lost:
             what = f'messages that the broker of sink "{one.source}" has deleted before they ran: {one.lost:,}'
             yield KINDS["source_lost_messages"].found(what, "relay status")._replace(sink=name)
+
+
+def groups(database: Database, settings: Settings, sinks: Collection[str], timeout_s: float) -> Iterator[Finding]:
+    for name, what in shared_groups(database, settings, sinks, timeout_s).items():
+        if what is None:
+            yield NOT_CHECKED.found("the members of its consumer group: the request failed")._replace(sink=name)
+        else:
+            yield KINDS["consumer_group_shared"].found(what)._replace(sink=name)

@@ -172,6 +172,7 @@ def new_worker_group(
                 metrics=context.metrics,
                 renew=SecretRenewal(settings, source),
                 is_paused=lambda: group.is_paused,
+                relay_id=context.relay_name.rpartition(":")[2],
             )
             group.fetchers.append(fetcher)
             group.add(f"consumer {name}", fetcher.run)

@@ -175,6 +175,8 @@ class Owner:
     wind_down: Callable[[Collection[BrokerLease]], None] = lambda leases: None
     """Lets the running jobs of these leases end, for a limited time. It calls `acknowledge`, but never `fetch`."""
     observer: Observer = field(default_factory=Observer)
+    relay_id: str = ""
+    """Six hexadecimal digits that identify the relay process. A source may show them to others: see `relay_ids`."""
 
 
 class Source(ABC):
@@ -232,6 +234,13 @@ class Source(ABC):
         Raises:
             CannotRewind: nothing was changed.
         """
+
+    def relay_ids(self) -> Collection[str]:
+        """Return the `Owner.relay_id` of the group's current ordered consumers, as far as the broker knows them.
+
+        Only commands call it. It does not join the group; call `close` afterwards.
+        """
+        return ()
 
     def conflict_with(self, other: Source) -> str | None:
         """Return the cause and the remedy if each message would reach only one of the two sources; else None.

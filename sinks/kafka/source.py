@@ -16,12 +16,13 @@ from itertools import accumulate
 from typing import Any, Final
 
 from confluent_kafka import OFFSET_END, Consumer, KafkaError, KafkaException, TopicPartition
+from confluent_kafka.admin import AdminClient
 
 from sinks.base import BadOption, SinkConfig, SinkUnavailable
 from sinks.basics.patterns import matches, overlap
 from sinks.contract.sources import BrokerLease, CannotRewind, Measurement, Owner, Record, Source, Subscription
 from sinks.kafka.client import POLL_INTERVAL_S
-from sinks.kafka.errors import as_outage, denied, describe, error_of, log
+from sinks.kafka.errors import as_outage, denied, describe, error_of, library_log, log
 from sinks.kafka.groups import Partition
 from sinks.kafka.lag import GroupLag, report_gap
 from sinks.kafka.listeners import bootstrap_addresses
@@ -38,6 +39,8 @@ PAUSE_AFTER_S: Final = 1.0
 NO_ANSWER: Final = "the group's coordinator does not answer"
 
 _FIELDS: Final = frozenset({MESSAGE_ID, KIND, CREATED_AT})
+_CLIENT_ID: Final = re.compile(r"outbox-relay-.+\.([0-9a-f]{6})")
+"""The `client.id` of an ordered consumer: the sink's default, followed by the relay's id."""
 
 
 class KafkaSource(Source):
@@ -49,6 +52,8 @@ class KafkaSource(Source):
         self._options, self._owner = options, owner
         self._group, self._timeout = subscription.group, config.send_timeout
         self._topics = _topics_of(config, subscription)
+        # A configured client.id stays as it is, because the broker's quotas may depend on it.
+        self._shows_relay_id = subscription.ordered and options.get("client.id") == f"outbox-relay-{config.name}"
         self._subscription, self._lease_s = subscription, lease_s_of(options, subscription.lease_s)
         self._patience_s = min(self._timeout, self._lease_s / PROOFS)
         """The longest wait for the group's coordinator. No lease is renewed meanwhile."""
@@ -120,6 +125,20 @@ class KafkaSource(Source):
                     " pause the sink, and try again once its running jobs have ended"
                 ) from error
 
+    def relay_ids(self) -> list[str]:
+        # `GroupReader.groups` explains why a relay must not send this request.
+        with as_outage():
+            admin = AdminClient({**self._options, "log_level": 2}, logger=library_log)
+            admin.poll(0)  # With OAUTHBEARER this fetches the token.
+            group = admin.describe_consumer_groups([self._group], request_timeout=self._timeout)[self._group].result()
+        # Members that read other topics under the same group name take no records from this sink.
+        return [
+            found[1]
+            for member in group.members
+            if (found := _CLIENT_ID.fullmatch(member.client_id))
+            and any(matches(topic, one.topic) for topic in self._topics for one in member.assignment.topic_partitions)
+        ]
+
     def conflict_with(self, other: Source) -> str | None:
         if not (isinstance(other, KafkaSource) and other._group == self._group):
             return None
@@ -155,6 +174,8 @@ class KafkaSource(Source):
             "error_cb": self._on_error,
         }
         options = {**options, **(classic if is_classic(self._options) else {}), **self._options, **fixed}
+        if self._shows_relay_id and self._owner.relay_id:
+            options["client.id"] += f".{self._owner.relay_id}"
         self._member = member = Membership(options, self._options, self._lease_s, self._on_proof, self._on_refusal)
         self._consumer = member.consumer
         topics = [_regex(topic) if {"*", "?"} & {*topic} else topic for topic in self._topics]

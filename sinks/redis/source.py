@@ -140,6 +140,9 @@ class StreamSource(Source):
         start = [before[0][0]] if before else self._lag.start_at_oldest()
         self._plain("XGROUP", "SETID", self._stream, self._group, *start)
 
+    def relay_ids(self) -> list[str]:
+        return re.findall(r"^([0-9a-f]{6}):", text_of(self._plain("GET", self._turn) or b""))
+
     def conflict_with(self, other: Source) -> str | None:
         if not (isinstance(other, StreamSource) and (other._stream, other._group) == (self._stream, self._group)):
             return None
@@ -158,7 +161,8 @@ class StreamSource(Source):
         if (started := time.monotonic()) < self._check_at:
             return None
         self._create_group()
-        self._id = self._id or uuid4().hex
+        # `turn.lua` needs an id of exactly 32 characters.
+        self._id = self._id or f"{self._owner.relay_id}:{uuid4().hex}"[:32]
         if self._ordered and not self._plain("SET", self._turn, self._token, "NX", "PX", self._lease_ms):
             self._check_at = started + CHECK_INTERVAL_S / 4
             return None

@@ -22,7 +22,7 @@ syncWave: 1
 
 # One Deployment for each entry. An entry may override config, env, envFrom, secrets, extraContainers, replicas,
 # resources, autoscaling, dashboard, sinks and workers. Its maps are merged with the top-level ones; its lists and texts
-# replace them.
+# replace them. Schedules, rate limits and consumers apply per database: see docs/operations/scaling.md.
 databases: []
 #  - name: shop
 #    connections:

@@ -21,6 +21,7 @@ from relay.adopt.own_table.fragments import LOCAL, TRUE, Fragments, literal_arra
 from relay.adopt.own_table.large_objects import unread_large_objects
 from relay.adopt.own_table.options import Expression, Source, columns_of
 from relay.adopt.own_table.options import TableOptions as TableOptions  # noqa: PLC0414 - its released name
+from relay.adopt.own_table.serial_ids import serial_id_warning
 from relay.adopt.own_table.versions import next_version, version_columns
 from relay.adopt.own_table.write_order import find_write_order
 from relay.basics.statements import statement
@@ -84,6 +85,11 @@ class Table(Library):
     def delay_column(self) -> DelayColumn | None:
         """The column through which a trigger can delay a new job; None if there is none."""
         return None if isinstance(self._delay, str) else self._delay
+
+    @property
+    def message_id_warning(self) -> str | None:
+        """Why another database may produce the same message ids; None if nothing suggests that."""
+        return serial_id_warning(self.options.message_id, self._types)
 
     @property
     def _types(self) -> Mapping[Source, str]:

@@ -49,6 +49,7 @@ class Fetcher:
         broker: the sink that names the broker. It is never opened.
         renew: returns that sink, or a new one if its secrets have changed.
         is_paused: returns whether an operator has paused the local sink.
+        relay_id: the random end of the relay's name.
     """
 
     def __init__(
@@ -61,6 +62,7 @@ class Fetcher:
         metrics: Metrics,
         renew: Callable[[Sink], Sink],
         is_paused: Callable[[], bool],
+        relay_id: str,
     ) -> None:
         self._link, self._broker, self._shutdown = link, broker, shutdown
         self._renew, self._is_paused = renew, is_paused
@@ -69,7 +71,7 @@ class Fetcher:
         self.name = settings.name
         self.ended = link.ended
         self._wake = threading.Event()
-        self._owner = Owner(self._wake, self._wind_down, metrics.observer(self.name))
+        self._owner = Owner(self._wake, self._wind_down, metrics.observer(self.name), relay_id)
         self._source = cast(Consumable, broker).source(settings.subscription, self._owner)
         self._scheduler, self._feed = link.scheduler, link.scheduler.new_feed(self._wake.set)
         self._store = Store(database, settings, link.worker, metrics, self._wake.set)
