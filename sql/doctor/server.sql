@@ -11,10 +11,10 @@ select format('commits wait for a standby: synchronous_standby_names is %L', cur
    and (not exists (select from pg_stat_replication where sync_state is null or sync_state in ('sync', 'quorum'))
         or exists (select from pg_stat_activity where wait_event = 'SyncRep' and query_start < now() - interval '5 seconds'))
 
--- name: citus
+-- name: citus_unsupported
 -- Citus lists its tables in pg_dist_partition. Only the size of that catalog is read, because a query of it would fail without Citus.
 select c.warning, null::text,
-       case when pg_relation_size(to_regclass('pg_catalog.pg_dist_partition')) = 0 then 'citus_unused' else 'citus' end
+       case when pg_relation_size(to_regclass('pg_catalog.pg_dist_partition')) = 0 then 'citus_unused' else 'citus_unsupported' end
   from ({migrate/citus}) c (warning)
 
 -- name: encoding

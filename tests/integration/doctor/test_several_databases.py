@@ -131,6 +131,6 @@ def test_citus_is_detected(system, capsys):
     assert system.run("migrate")[0] == 0
     assert "Citus" in capsys.readouterr().err
     report = system.doctor()
-    assert (len(report.all("citus_unused")), report.all("citus")) == (1, [])
+    assert (len(report.all("citus_unused")), report.all("citus_unsupported")) == (1, [])
     system.sql("create table orders (); insert into pg_dist_partition values ('orders')")
-    assert "citus" in system.doctor().problems
+    assert "citus_unsupported" in system.doctor().problems
