@@ -39,7 +39,7 @@ adopt.add_command(plan)
 
 
 @adopt.command("list")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def list_libraries(as_json: bool) -> None:
     """List the libraries whose jobs can be adopted."""
     from relay.config.registry import LIBRARIES, PlugInError, installed, load_library
@@ -61,15 +61,15 @@ def list_libraries(as_json: bool) -> None:
 @click.argument("name")
 @show_options
 @click.option("--database-url", metavar="URL", help="Read this database, such as a standby, instead.")
-@click.option("--sample", type=click.IntRange(1), default=10_000, show_default=True, help="Jobs to examine.")
+@click.option("--sample", type=click.IntRange(1), default=10_000, show_default=True, help="Number of jobs to examine.")
 @click.pass_obj
 def inventory(options: Globals, name: str, payload: bool, as_json: bool, database_url: str | None, sample: int) -> None:
-    """Count the jobs of NAME: an adoption of the configuration, or a library.
+    """Count the jobs of NAME: a configured adoption or a library.
 
     It shows one job of each kind as the sink would send it, with its values masked unless you pass --payload.
 
-    Reads only. Exit code 3 if jobs cannot be moved as they are, the sink would refuse them, or the relay's role
-    lacks a grant.
+    The command is read-only. It exits with code 3 if jobs cannot be moved as they are, the sink would refuse them, or
+    the relay's role lacks a grant.
     """
     from relay.adopt.inventory import read_inventory
     from relay.config.load import load_usable
@@ -95,7 +95,7 @@ def inventory(options: Globals, name: str, payload: bool, as_json: bool, databas
 @adopt.command()
 @click.argument("table")
 @reason()
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def forget(options: Globals, table: str, as_json: bool) -> None:
     """Stop watching a TABLE whose trigger or adoption you have removed on purpose."""

@@ -32,21 +32,21 @@ SINK_TYPES = ("sidekiq", "kafka", "celery", "bullmq", "redis-stream", "sqs", "lo
 
 @click.command()
 @click.argument("library", required=False, metavar="[LIBRARY|TABLE]")
-@click.option("--sink-type", type=Word(SINK_TYPES), help="The sink for a table of your own; local also for a library.")
+@click.option("--sink-type", type=Word(SINK_TYPES), help="Sink type for a custom table. A library also accepts local.")
 @click.option("--sql", "as_sql", is_flag=True, help="Print only the grants and the trigger, for psql.")
 @click.option("--toml", "as_toml", is_flag=True, help="Print only what to add to relay.toml.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def plan(
     options: Globals, library: str | None, sink_type: str | None, as_sql: bool, as_toml: bool, as_json: bool
 ) -> None:
-    """Find the queues of known libraries, and tables that look like a queue or an outbox. Print what a cut-over of
-    each needs. Reads only.
+    """Find the queues of known libraries, and tables that look like a queue or an outbox. Print a cut-over plan for
+    each one, without changing anything.
 
-    It prints what the configuration lacks, the grants, the jobs that will stay, what changes for the application, and
-    the next commands. For a table of your own it drafts the whole section, and marks each guess with a question.
-    Name a LIBRARY to see only its queues, or any TABLE to get its draft. Exit code 3 if it finds no queue, or one whose
-    jobs cannot be read or cannot move.
+    The plan lists the missing settings, the grants, the jobs that will be skipped, what changes for the application,
+    and the next commands. For a custom table, it drafts the whole section, and marks each guess with a question. Name a
+    LIBRARY to see only its queues, or any TABLE to get its draft. Exit code 3 if it finds no queue, or one whose jobs
+    cannot be read or cannot move.
     """
     from relay.adopt.plan import Planner
 
@@ -110,18 +110,18 @@ def _print_plan(found: Plan, *, is_one_of_several: bool) -> None:
     waiting = "" if found.waiting is None else f": {counted(found.waiting, 'job')} waiting"
     click.echo(one_line(f"{found.title} in {found.table}{version}{waiting}"))
     queues = [f"The new workers must listen to these queues: {', '.join(found.queues)}."] if found.queues else []
-    remain = [f'If native workers will go on running these, set native_workers = "remain" in [adopt.{found.name}].']
+    remain = [f'If existing workers will keep running these, set native_workers = "remain" in [adopt.{found.name}].']
     command = shlex.join(["relay", "adopt", "plan", *([found.table] if is_one_of_several else []), "--sql"])
     trigger = [f"-- The share also needs a trigger. Once relay.toml is complete, this prints all of it: {command}"]
     guesses = ["Answer the question of each line that is marked as a guess, and correct the line if it is wrong."]
     sections = {
-        "Before all else": [found.warning] if found.warning else [],
+        "Read this first": [found.warning] if found.warning else [],
         "Problem": [found.problem] if found.problem else [],
         "Already configured": found.existing,
         "Order of events": _capture_lines(found),
         "Add to relay.toml": found.configuration.splitlines(),
         "Check": [*(guesses if found.guesses else []), *found.questions],
-        "Columns that stay behind": [", ".join(found.left_behind)] if found.left_behind else [],
+        "Columns that are not sent": [", ".join(found.left_behind)] if found.left_behind else [],
         "Create, so that polls do not read the whole table": found.indexes,
         "After relay migrate, grant": [
             *(one for one in found.grants if one not in found.trigger),

@@ -28,15 +28,15 @@ if TYPE_CHECKING:
 @click.command()
 @reason()
 @click.option("--dry-run", is_flag=True, help="Show the difference and change nothing.")
-@click.option("--yes", is_flag=True, help="Remove what the file lacks, and shorten histories, without asking.")
-@click.option("--keep-history", is_flag=True, help="Apply all but what would delete delivered messages earlier.")
+@click.option("--yes", is_flag=True, help="Do not ask before removing anything or shortening a history.")
+@click.option("--keep-history", is_flag=True, help="Skip changes that would delete delivered messages earlier.")
 @click.option(
     "--drain",
     type=duration,
     metavar="DURATION",
     # The Helm chart uses the variable, because the image of an earlier release ignores it and would refuse the option.
     envvar="OUTBOX_RELAY_APPLY_DRAIN",
-    help="Remove a sink's routes first, and wait this long for it to empty. If it has messages then, it stays.",
+    help="Remove a sink's routes first, and wait this long for it to drain. A sink that is not empty is kept.",
 )
 @click.option(
     "--unless-replaced",
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     envvar="OUTBOX_RELAY_APPLY_UNLESS_REPLACED",
     help="Change nothing if a later apply has replaced this file, unless it was modified since. For a host's start.",
 )
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def apply(
     options: Globals,
@@ -59,9 +59,9 @@ def apply(
 ) -> None:
     """Write the configured sinks, routes and schedules into the database, then route the messages that had no route.
 
-    Those that are not in the configuration are removed, after a confirmation. So is a history that gets shorter or goes
-    with its sink; the question says how many messages that deletes. Pending messages stay in their sink when their
-    route changes. The command counts them, and prints the command that moves them.
+    Sinks, routes and schedules that are no longer configured are removed after you confirm. The command also asks
+    before it shortens or removes a history, and shows how many messages would be deleted. Pending messages stay in
+    their sink when their route changes. The command counts them, and prints the command that moves them.
     """
     from relay.admin import apply as work
     from relay.admin import restore, source_tables

@@ -24,11 +24,11 @@ LONGEST_CELL = 200
 
 @click.command()
 @single_option("--since", type=moment, metavar="TIME", help="Only changes since: 2h (ago), or 2026-01-31T12:00:00Z.")
-@click.option("--limit", type=click.IntRange(1, 10**9), default=100, show_default=True, help="Most rows.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document: a list.")
+@click.option("--limit", type=click.IntRange(1, 10**9), default=100, show_default=True, help="Maximum number of rows.")
+@click.option("--json", "as_json", is_flag=True, help="Print a JSON list.")
 @click.pass_obj
 def audit(options: Globals, since: timedelta | datetime | None, limit: int, as_json: bool) -> None:
-    """List the commands that changed something, the newest first: who, what, how many, why."""
+    """Show the audit log, newest first: who ran each command, what it changed, and why."""
     from relay.admin.audit import runs
     from relay.admin.dead import resolve_time
 

@@ -32,18 +32,18 @@ RETRY_S = 1.0
 @click.command(context_settings={"show_default": True})
 @click.argument("name", required=False, metavar="[ADOPTION|TABLE]")
 @click.option("--column", "columns", multiple=True, metavar="NAME=COLUMN", help="An argument of the table's trigger.")
-@click.option("--pending", is_flag=True, help="Take the messages that wait for --sink, and no table's rows.")
+@click.option("--pending", is_flag=True, help="Compare the pending messages of --sink instead of table rows.")
 @single_option("--sink", metavar="NAME", help="The Kafka sink. Default: that of the adoption or the routes.")
-@click.option("--topic", "topics", multiple=True, metavar="NAME", help="A further topic of the present producer.")
-@click.option("--rows", type=click.IntRange(1, 100_000), default=1000, help="The number of newest rows.")
-@click.option("--records", type=click.IntRange(1), default=200_000, help="The most records to search in a topic.")
+@click.option("--topic", "topics", multiple=True, metavar="NAME", help="Another topic of the existing producer.")
+@click.option("--rows", type=click.IntRange(1, 100_000), default=1000, help="Number of recent rows to sample.")
+@click.option("--records", type=click.IntRange(1), default=200_000, help="Maximum records to search per topic.")
 @click.option("--wait", type=duration, default="10s", metavar="TIME", help="Time for the producer to send them.")
-@click.option("--accept", multiple=True, metavar="CODE", help="A difference that consumers do not mind.")
+@click.option("--accept", multiple=True, metavar="CODE", help="A difference that consumers tolerate.")
 @click.option("--payload", is_flag=True, help="Show the keys, headers and values of the examples.")
 @click.option("--switch-steps", is_flag=True, help="Only print the steps that replace Debezium in this database.")
 @single_option("--slot", metavar="NAME", help="With --switch-steps: the connector's slot.name.")
 @single_option("--publication", metavar="NAME", help="With --switch-steps: the connector's publication.name.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def compare(
     options: Globals,
@@ -62,7 +62,7 @@ def compare(
     publication: str | None,
     as_json: bool,
 ) -> None:
-    """Compare the records that the relay would send with those that the present producer has written to Kafka.
+    """Compare the records that the relay would send with those that the existing producer has written to Kafka.
 
     It samples the newest rows and the rare event types of an adopted table, or of a table for the capture trigger,
     which need not exist yet. It compares topics, partitions, keys, headers, values and each key's order, and names the

@@ -21,7 +21,7 @@ def config() -> None:
 
 
 @config.command()
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def check(options: Globals, as_json: bool) -> None:
     """Check the configuration, and print "ok" if it is valid.
@@ -43,7 +43,7 @@ def check(options: Globals, as_json: bool) -> None:
 
 
 @config.command()
-@click.option("--json", "as_json", is_flag=True, help="One JSON document: a list of key, value, origin.")
+@click.option("--json", "as_json", is_flag=True, help="Print a JSON list of key, value, origin.")
 @click.pass_obj
 def show(options: Globals, as_json: bool) -> None:
     """Show every setting in effect and its origin. Secrets are masked."""
@@ -57,11 +57,11 @@ def show(options: Globals, as_json: bool) -> None:
 
 
 @config.command()
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def schema(as_json: bool) -> None:
     """Print the JSON Schema of relay.toml, for editors.
 
-    Save it beside relay.toml, and make "#:schema ./relay.schema.json" the first line of relay.toml.
+    Save it next to relay.toml, and make "#:schema ./relay.schema.json" the first line of relay.toml.
     """
     text = resources.files("relay.config").joinpath("relay.schema.json").read_text(encoding="utf-8")
     print_text("text", text, as_json=as_json)

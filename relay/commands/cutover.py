@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 @click.group()
 def cutover() -> None:
-    """Move an adopted queue to its sink by share, and back."""
+    """Gradually move an adopted queue to its sink, or roll it back."""
 
 
 cutover.add_command(ramp)
@@ -35,13 +35,13 @@ cutover.add_command(resend)
 @cutover.command()
 @click.argument("name")
 @reason()
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def start(options: Globals, name: str, as_json: bool) -> None:
-    """Start the cut-over of adoption NAME with a share of 0: relays take no more of its jobs.
+    """Start the cut-over of adoption NAME at a rollout percentage of 0, so that relays take none of its jobs.
 
-    It first moves a few jobs and puts them back, in a transaction that it rolls back. If the table refuses, or a
-    grant is missing, the cut-over does not start.
+    As a test, the command first moves and returns a few jobs in a transaction that it rolls back. If the test fails, or
+    a grant is missing, the cut-over does not start.
     """
     from relay.adopt.cutover import head_start, steps
     from relay.adopt.cutover.status import log_counts
@@ -57,14 +57,14 @@ def start(options: Globals, name: str, as_json: bool) -> None:
 
 @cutover.command()
 @click.argument("name")
-@click.option("--off", is_flag=True, help="Stop copying, and discard copies that still wait.")
+@click.option("--off", is_flag=True, help="Stop copying, and discard unsent copies.")
 @reason()
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def shadow(options: Globals, name: str, off: bool, as_json: bool) -> None:
-    """Send a marked copy of each new job to the sink, while native workers run the job.
+    """Send a marked copy of each new job to the sink, while your existing workers run the original.
 
-    Copies go to topics, queues or streams whose names end with -shadow. This creates a trigger on the native table.
+    Copies go to topics, queues or streams whose names end with -shadow. This creates a trigger on the jobs table.
     """
     from relay.adopt.cutover.shadow import missing_grants, turn_off, turn_on
 
@@ -91,12 +91,12 @@ def shadow(options: Globals, name: str, off: bool, as_json: bool) -> None:
 @click.argument("name")
 @click.argument("share", type=Percent())
 @reason()
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def set_share(options: Globals, name: str, share: int, as_json: bool) -> None:
-    """Let relays take SHARE percent of the jobs, from now on.
+    """Set the rollout percentage (the share), so that relays take SHARE percent of the jobs.
 
-    A share above 0 creates a trigger on the native table, which gives relays a head start on new jobs.
+    A percentage above 0 creates a trigger on the jobs table, which gives relays a head start on new jobs.
     """
     _change(options, name, share, "set", f'relays take {share} % of the jobs of "{name}"', as_json)
 
@@ -104,25 +104,25 @@ def set_share(options: Globals, name: str, share: int, as_json: bool) -> None:
 @cutover.command()
 @click.argument("name")
 @reason()
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def pause(options: Globals, name: str, as_json: bool) -> None:
-    """Set the share to 0: relays take no more jobs. Jobs that have already moved are still sent."""
-    _change(options, name, 0, "pause", f'relays take no more jobs of "{name}"; those that they have are sent', as_json)
+    """Stop moving jobs by setting the rollout percentage to 0. Jobs that have already moved are still sent."""
+    _change(options, name, 0, "pause", f'relays take no more jobs of "{name}"; moved jobs are still sent', as_json)
 
 
 @cutover.command()
 @click.argument("name")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@click.option("--force", is_flag=True, help="Also put back jobs that the broker may have: they may run twice.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--force", is_flag=True, help="Also return jobs that the broker may have. They may run twice.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @reason()
 @click.pass_obj
 def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool) -> None:
-    """Set the share to 0, and put the waiting messages back into the native table as jobs.
+    """Set the rollout percentage to 0, and return the jobs that are still in the outbox to the jobs table.
 
-    Nothing is delivered to the sink meanwhile. If the command is interrupted, run it again. Messages that may have been
-    sent already are put back only with --force.
+    Nothing is delivered to the sink during the rollback. If the command is interrupted, run it again. Messages that may
+    have been sent already are returned only with --force.
     """
     from relay.adopt.cutover import head_start, stranded
     from relay.adopt.cutover.status import count_messages
@@ -133,7 +133,7 @@ def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool)
         ours = count_messages(database, adoption)
         jobs = ours.waiting if force else ours.can_return
         if not yes:
-            confirm(f'{counted(jobs, "job")} of "{name}" go back; nothing is sent to {sink} meanwhile. Go on?')
+            confirm(f'Delivery to {sink} stops during the rollback. Roll back {counted(jobs, "job")} of "{name}"?')
         with progress("jobs", jobs) as advance:
             done = roll_back(database, adoption, sink, on_notice=print_notice, advance=advance, force=force)
         head_start.turn_off(database, adoption, print_notice)
@@ -158,10 +158,10 @@ def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool)
 @cutover.command()
 @click.argument("name")
 @reason()
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def finish(options: Globals, name: str, as_json: bool) -> None:
-    """Finish the cut-over, if its gates hold. Relays keep taking every job, and a rollback is no longer possible."""
+    """Finish the cut-over if all gates pass. Relays keep taking every job, and a rollback is no longer possible."""
     from relay.adopt.cutover import head_start, steps, stranded
     from relay.adopt.cutover.status import log_details, read_status
 
@@ -182,13 +182,13 @@ def finish(options: Globals, name: str, as_json: bool) -> None:
 
 @cutover.command()
 @click.argument("name", required=False)
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def status(options: Globals, name: str | None, as_json: bool) -> None:
-    """Show the share, the counts of native jobs and of messages, the gates, and the last steps.
+    """Show the rollout percentage, the job and message counts, the gates, and the most recent steps.
 
-    Without NAME, it shows every cut-over that is configured or was started. One that cannot be read does not hide the
-    others, and makes the exit code 1.
+    Without NAME, it shows every cut-over that is configured or was started. If a cut-over cannot be read, the command
+    still shows the others, and exits with code 1.
     """
     if name is not None:
         document = _status(options, name, as_json)
@@ -243,10 +243,10 @@ def _not_started(name: str, as_json: bool) -> dict[str, Any]:
 
 @cutover.command()
 @click.argument("name")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def leaks(options: Globals, name: str, as_json: bool) -> None:
-    """Show the clients other than relays that used the native table since the last change of share.
+    """Show the clients other than relays that have used the jobs table since the rollout percentage last changed.
 
     Exit code 3 if there are any. Relays check every two seconds, so a client that connects only briefly may be missed.
     The rows that it inserts are still noticed.
@@ -276,7 +276,7 @@ def _change(options: Globals, name: str, share: int, step: str, done: str, as_js
 def _print_leaks(found: Leaks) -> None:
     if not any(found):
         click.echo("no new jobs, and nobody but relays was seen at the native table since the last change of share")
-        click.echo("clients that stay for a moment can be missed, and most readers if relays lack pg_read_all_stats")
+        click.echo("short-lived clients can be missed, as can most readers if relays lack pg_read_all_stats")
     if found.sessions:
         titles = ("ROLE", "APPLICATION", "ADDRESS", "ACCESS", "FIRST SEEN", "LAST SEEN")
         rows = [
@@ -296,7 +296,7 @@ def _print(name: str, sink: str, adoption: AdoptionSettings, current: CutoverSta
     ended = "" if state.finished_at is None else f"; finished {utc(state.finished_at)}"
     measured = "" if current.measured_share is None else f" (measured: about {current.measured_share} %)"
     click.echo(f"cut-over {name}: relays take {state.share} %{measured} since {utc(state.changed_at)}{ended}")
-    rate = "" if native.per_second is None else f"; {native.per_second:.2f} new a second"
+    rate = "" if native.per_second is None else f"; {native.per_second:.2f} new per second"
     click.echo(
         f"native, {table}: {native.due:,} due, {native.scheduled:,} scheduled, {native.retrying:,} retrying, "
         f"{native.running:,} running, {native.failed:,} failed; oldest {age(native.oldest_seconds)}{rate}"
@@ -304,15 +304,15 @@ def _print(name: str, sink: str, adoption: AdoptionSettings, current: CutoverSta
     click.echo(
         f"relay, sink {sink}: {ours.waiting:,} waiting (ahead = {adoption.ahead:,}), "
         f"{ours.failed_before:,} of them failed before, "
-        f"{ours.dead:,} dead; oldest {age(ours.oldest_seconds)}; {ours.can_return:,} can go back; "
-        f"{ours.per_second:.2f} delivered a second in the last minute"
+        f"{ours.dead:,} dead; oldest {age(ours.oldest_seconds)}; {ours.can_return:,} can be rolled back; "
+        f"{ours.per_second:.2f} delivered per second in the last minute"
     )
     if ours.shared_rate is not None:
         why = "the share is below 100" if state.share < 100 else "they may still run"
-        limit = f"each takes at most {ours.shared_rate:,} jobs a second that have no head start (shared_rate)"
-        click.echo(f"relays make way for native workers, as {why}: {limit}")
+        limit = f"each takes at most {ours.shared_rate:,} jobs per second without a head start (shared_rate)"
+        click.echo(f"relays are throttled for native workers, because {why}: {limit}")
     if state.shadow:
-        click.echo(f"shadow copies are on; jobs that have none yet: {ours.to_copy:,}")
+        click.echo(f"shadow copies are on; jobs not yet copied: {ours.to_copy:,}")
     for one in current.skipped:
         click.echo(one_line(skipped_line(one)))
     problems = [one.text() for one in current.problems]

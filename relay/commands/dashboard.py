@@ -10,7 +10,7 @@ from relay.commands.output import print_json
 
 
 @click.command()
-@click.option("--json", "as_json", is_flag=True, help="Log in JSON, whatever log.format says.")
+@click.option("--json", "as_json", is_flag=True, help="Log in JSON, overriding log.format.")
 @click.pass_obj
 def dashboard(options: Globals, as_json: bool) -> None:
     """Serve the dashboard until stopped. Its address and users are in the [dashboard] section."""

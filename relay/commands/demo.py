@@ -23,7 +23,7 @@ from relay.errors import UsageError
 @click.option(
     "--keep-running", is_flag=True, help="Instead, run a relay and its dashboard with light traffic until Ctrl-C."
 )
-@click.option("--json", "as_json", is_flag=True, help="One JSON document; the story goes to standard error.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON, and progress to standard error.")
 def demo(messages: int, keep_running: bool, as_json: bool) -> None:
     """Run a demonstration on temporary local servers.
 

@@ -27,7 +27,7 @@ class Section(NamedTuple):
 
 @click.command()
 @click.argument("page", required=False, metavar="[PAGE[#ANCHOR]]")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def docs(page: str | None, as_json: bool) -> None:
     """Print a page or section of the manual, as Markdown. Without PAGE, list all pages.
 

@@ -24,14 +24,14 @@ COLOURS: Final = {"problem": "red", "advice": "yellow", "unchecked": "cyan"}
 
 
 @click.command(context_settings={"show_default": True})
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
-@click.option("--strict", is_flag=True, help="Exit code 3 also for advice, and for what could not be checked.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@click.option("--strict", is_flag=True, help="Also exit with code 3 for advice and incomplete checks.")
 @click.option("--max-age", type=duration, default="5m", help="Longest time that a transaction may block vacuum.")
 @click.option(
     "--max-xids",
     type=click.IntRange(1),
     default=1_000_000,
-    help="Most transaction ids by which a replication slot or a standby's feedback may hold vacuum back.",
+    help="Maximum age, in transaction ids, at which a replication slot or standby feedback may block vacuum.",
 )
 @click.option("--timeout", type=duration, default="10s", help="Time limit for each statement and each broker.")
 @click.option(

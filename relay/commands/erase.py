@@ -43,11 +43,11 @@ def erase(
     dry_run: bool,
     as_json: bool,
 ) -> None:
-    """Delete messages for good: pending ones, dead ones, and those in a history.
+    """Permanently delete messages, whether they are pending, dead or in a history.
 
-    Choose them by MESSAGE (a message_id, a jid, or the id of one of its copies), --key or --header; all conditions
-    must match. The copies of all sinks are erased, unless you give --sink. The audit log gets neither the key nor the
-    header's value. Source tables, brokers and backups keep what they have.
+    Choose them by MESSAGE (a message_id, a jid, or the id of one of its copies), --key or --header; all conditions must
+    match. The copies of all sinks are erased, unless you give --sink. The audit log records neither the key nor the
+    header's value. Source tables, brokers and backups are not affected.
     """
     from relay.admin import audit, erase_search
     from relay.admin import erase as work

@@ -23,7 +23,7 @@ TITLES = ("HOLD", "MESSAGES OF", "WAITING", "SINCE", "UNTIL", "BY", "REASON")
 @content_options
 @click.option("--for", "seconds", type=duration, metavar="DURATION", help="End the hold after this time: 2h.")
 @reason(required=True)
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def hold(
     options: Globals, /, seconds: float | None, reason: str, as_json: bool, header: tuple[str, Any] | None, **given: Any
@@ -62,12 +62,12 @@ def hold(
 
 
 @click.command()
-@click.option("--json", "as_json", is_flag=True, help="One JSON document: a list.")
+@click.option("--json", "as_json", is_flag=True, help="Print a JSON list.")
 @click.pass_obj
 def holds(options: Globals, as_json: bool) -> None:
-    """List the holds that are in force, and how many messages wait for each.
+    """List the active holds, and how many messages each one is holding.
 
-    A message that several holds match counts for one of them.
+    A message that matches several holds is counted only once.
     """
     from relay.admin.holds import listed
 
@@ -85,7 +85,7 @@ def holds(options: Globals, as_json: bool) -> None:
 @click.argument("ids", nargs=-1, type=click.IntRange(1, 2**63 - 1), metavar="[HOLD]...")
 @click.option("--all", "everything", is_flag=True, help="All holds.")
 @reason()
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def release_hold(options: Globals, ids: tuple[int, ...], everything: bool, as_json: bool) -> None:
     """End holds. Their messages are sent in their order, unless another hold matches them."""

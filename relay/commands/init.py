@@ -25,7 +25,7 @@ Wrote {file}. Next:
 @click.option("--url", metavar="URL", help="Write this URL of the database into the file.")
 @click.option("--apply", "applies", is_flag=True, help="Then run `relay migrate` and `relay apply`.")
 @click.option("--force", is_flag=True, help="Overwrite the file if there is one.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_context
 def init(
     context: click.Context, jobs: tuple[str, ...], url: str | None, applies: bool, force: bool, as_json: bool

@@ -175,14 +175,14 @@ def show(options: Globals, /, id: int | UUID | None, payload: bool, as_json: boo
 
 @messages.command()
 @filter_options
-@click.option("--force", is_flag=True, help="Also messages that the broker may have already.")
+@click.option("--force", is_flag=True, help="Include messages that the broker may already have.")
 @click.option(
     "--running", is_flag=True, help="Only Python jobs that are running: stop them, and delete their messages."
 )
 @change_options
 @click.pass_obj
 def cancel(options: Globals, /, force: bool, running: bool, **given: Any) -> None:
-    """Delete pending messages permanently. One that is being sent stays, but --running stops a Python job."""
+    """Delete pending messages permanently. Messages in flight are kept, but --running stops a Python job."""
     from relay.admin.messages import CANCEL
 
     with database_of(options, "relay messages", SCAN_TIMEOUT_S) as (database, _):
@@ -220,7 +220,7 @@ def delay(options: Globals, /, until: timedelta | datetime, force: bool, **given
 def now(options: Globals, /, **given: Any) -> None:
     """Make messages due now if they wait for their scheduled time or their next attempt.
 
-    For a key that waits: relay keys release. For a hold: relay release-hold.
+    To unblock a key, use "relay keys release". To end a hold, use "relay release-hold".
     """
     from relay.admin.messages import Operation, set_run_at
 
@@ -233,8 +233,8 @@ def now(options: Globals, /, **given: Any) -> None:
 @messages.command()
 @filter_options
 @single_option("--to-sink", required=True, metavar="NAME", help="The sink that gets the messages.")
-@click.option("--as-routed", is_flag=True, help="Only messages that today's routes give that sink, and not their own.")
-@click.option("--copies", is_flag=True, help="Also messages that were written to several sinks.")
+@click.option("--as-routed", is_flag=True, help="Only messages that are now routed to that sink instead of their own.")
+@click.option("--copies", is_flag=True, help="Include messages that were written to several sinks.")
 @click.option("--force", is_flag=True, help="Also messages that the old broker may have, and those of blocked keys.")
 @change_options
 @click.pass_obj

@@ -193,10 +193,10 @@ paging_options = stacked(
     click.option(
         "--limit",
         type=click.IntRange(1),
-        help=f"Most rows. Default: {DEFAULT_LIMIT}; no limit with --all or --json.",
+        help=f"Row limit. Default: {DEFAULT_LIMIT}; no limit with --all or --json.",
     ),
     click.option("--after", type=ID, default=0, help="Start after this id, to get the next page.", metavar="ID"),
-    click.option("--json", "as_json", is_flag=True, help="One JSON document: a list."),
+    click.option("--json", "as_json", is_flag=True, help="Print a JSON list."),
 )
 
 
@@ -207,16 +207,16 @@ def page_limit(limit: int | None, *, everything: bool, as_json: bool) -> int | N
 
 show_options = stacked(
     click.option(
-        "--payload", is_flag=True, help="Show the payload too (base64 if it is not JSON), and the texts of exceptions."
+        "--payload", is_flag=True, help="Show the payload too (base64 if it is not JSON), and exception messages."
     ),
-    click.option("--json", "as_json", is_flag=True, help="One JSON document."),
+    click.option("--json", "as_json", is_flag=True, help="Print JSON."),
 )
 
 change_options = stacked(
     reason(),
     click.option("--yes", is_flag=True, help="Do not ask for confirmation."),
     click.option("--dry-run", is_flag=True, help="Count the messages and change nothing."),
-    click.option("--json", "as_json", is_flag=True, help="One JSON document."),
+    click.option("--json", "as_json", is_flag=True, help="Print JSON."),
 )
 
 

@@ -14,7 +14,7 @@ from relay.runtime.terminal import one_line
 @click.command()
 @click.argument("sink")
 @reason(required=True)
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def pause(options: Globals, sink: str, reason: str, as_json: bool) -> None:
     """Stop deliveries to a sink. Messages that are already claimed are still sent; the others wait."""
@@ -29,7 +29,7 @@ def pause(options: Globals, sink: str, reason: str, as_json: bool) -> None:
 @click.command()
 @click.argument("sink")
 @reason()
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def resume(options: Globals, sink: str, as_json: bool) -> None:
     """Resume deliveries to a sink."""

@@ -51,17 +51,17 @@ def _percentage(text: str) -> float:
 @click.argument("name")
 @click.argument("steps", nargs=-1)
 @single_option(
-    "--time", type=duration, metavar="TIME", help="Healthy time at each step that has none of its own (10m)."
+    "--time", type=duration, metavar="TIME", help="Default time for which checks must pass at each step (10m)."
 )
-@single_option("--min-jobs", type=click.IntRange(1), metavar="N", help="Jobs that each step must finish (20).")
+@single_option("--min-jobs", type=click.IntRange(1), metavar="N", help="Minimum finished jobs per step (20).")
 @single_option("--max-age", type=_positive, metavar="TIME", help="Longest wait in the outbox, and for a result (1m).")
 @single_option(
     "--max-depth",
     type=click.IntRange(1),
     metavar="N",
-    help="Most delivered jobs without a result (no limit).",
+    help="Maximum number of delivered jobs without a result (no limit).",
 )
-@single_option("--max-failed", type=_percentage, metavar="PERCENT", help="Jobs of a step that may fail (0).")
+@single_option("--max-failed", type=_percentage, metavar="PERCENT", help="Maximum failure rate per step (0).")
 @click.option("--queue", "queues", multiple=True, metavar="NAME", help="A queue to measure, for --without finished.")
 @click.option(
     "--check",
@@ -71,9 +71,9 @@ def _percentage(text: str) -> float:
     metavar="COMMAND",
     help="A shell command that must exit with 0 at every check.",
 )
-@click.option("--without", multiple=True, type=Word(OPTIONAL_CHECKS), help="Leave this check out.")
-@single_option("--interval", type=_positive, metavar="TIME", help="The time between two checks (10s).")
-@click.option("--restart", is_flag=True, help="Begin a new ramp from the current share, in place of the last one.")
+@click.option("--without", multiple=True, type=Word(OPTIONAL_CHECKS), help="Skip this check.")
+@single_option("--interval", type=_positive, metavar="TIME", help="Time between checks (10s).")
+@click.option("--restart", is_flag=True, help="Replace the last ramp, starting from the current percentage.")
 @reason()
 @click.option("--json", "as_json", is_flag=True, help="Log in JSON, and print one JSON document at the end.")
 @click.pass_obj
@@ -87,12 +87,13 @@ def ramp(
     as_json: bool,
     **limits: Any,
 ) -> None:
-    """Raise the share by STEPS while the moved jobs finish. Otherwise step back to the last good share, or to 0.
+    """Raise the rollout percentage in STEPS, and roll it back automatically if a check fails.
 
-    STEPS are shares, each with an optional time: 1,10,50,100 (the default), or 1:10m,10:1h,100:2h. If the command is
-    killed, run it again: it goes on. It never finishes the cut-over.
+    STEPS are percentages, each with an optional time: 1,10,50,100 (the default), or 1:10m,10:1h,100:2h. The ramp
+    advances as long as the moved jobs finish. Otherwise it returns to the last healthy percentage, or to 0. If the
+    command is killed, run it again to resume. The ramp never finishes the cut-over.
 
-    Exit code 3 if a check fails, and 1 if an operator takes over by set, pause or rollback.
+    Exit code 3 if a check fails, and 1 if an operator takes over with set, pause or rollback.
     """
     from relay.adopt.cutover.ramp.driver import Driver
     from relay.adopt.cutover.ramp.state import Plan, read_ramp
@@ -155,7 +156,7 @@ def _unfinished(options: Globals, database: Database, ended: Ramp, sink: str) ->
     if not (progress.plan.needs_results and progress.tallies):
         since = timestamp(datetime.fromtimestamp(progress.started_at, UTC))
         return None, f"To resend everything since the ramp began, run: relay replay --sink {sink} --from {since}"
-    advice = f"After the repair, send the lost jobs again: {ended.resend_command()}"
+    advice = f"After fixing the cause, resend the lost jobs: {ended.resend_command()}"
     try:
         settings = sink_settings(options, sink)
         jobs, _ = find_unfinished(database, ended.adoption, settings, progress.tallies[0].since, progress.notes, None)
@@ -163,7 +164,7 @@ def _unfinished(options: Globals, database: Database, ended: Ramp, sink: str) ->
         print_notice(f"warning: the unfinished jobs cannot be listed: {error}")
         return None, advice
     if runs_jobs(settings):
-        advice = f"Failed jobs are retried. After the repair, requeue the dead ones: relay dead requeue --sink {sink}"
+        advice = f"Failed jobs are retried. After the fix, requeue the dead ones: relay dead requeue --sink {sink}"
     return jobs, advice if jobs else ""
 
 

@@ -19,12 +19,13 @@ from relay.runtime.terminal import counted, one_line
     "--renamed", multiple=True, metavar="OLD=NEW", help="A column's new name; OLD= if it was dropped. May be repeated."
 )
 @reason()
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def recover(options: Globals, name: str, sources: tuple[str, ...], renamed: tuple[str, ...], as_json: bool) -> None:
-    """Return the reserved jobs of NAME to the native table. The share stays, and the cut-over may be finished.
+    """Return the reserved jobs of NAME to the jobs table, without changing the rollout percentage.
 
-    A job that the table refuses is sent. Exit code 3 if a job stays reserved; the error says which option it needs.
+    This also works after the cut-over has finished. If the table rejects a job, the relay delivers it instead. Exit
+    code 3 if a job stays reserved; the error says which option it needs.
     """
     from relay.adopt.cutover import recovery, stranded
 

@@ -39,12 +39,12 @@ def _rate(text: str) -> float:
 )
 @single_option("--to", "until", type=moment, metavar="TIME", help="Delivered before; same formats as --from.")
 @single_option("--to-sink", metavar="NAME", help="Send them to this sink. Without --to and --key: seed it.")
-@click.option("--rate", type=_rate, metavar="N/s", help="Highest rate of messages, such as 500/s.")
+@click.option("--rate", type=_rate, metavar="N/s", help="Rate limit, such as 500/s.")
 @click.option("--abandon", is_flag=True, help="End the unfinished replay instead; what it wrote is still delivered.")
 @reason()
 @click.option("--dry-run", is_flag=True, help="Count the messages and change nothing.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def replay(
     options: Globals,
@@ -59,7 +59,7 @@ def replay(
     """Send messages of a sink's history again, in the order of their delivery.
 
     They keep their message_id, and get the header relay.replay. If the command is interrupted, run it again: it
-    continues without a gap or a copy.
+    resumes without gaps or duplicates.
 
     With --to-sink it seeds a sink that has no routes yet. It follows the history until it has caught up, and then gives
     that sink the routes of the first one. From then on both get the live messages.

@@ -16,7 +16,7 @@ def replication() -> None:
 
 
 @replication.command()
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def prepare(options: Globals, as_json: bool) -> None:
     """Give the outbox the index that a subscriber needs, and keep relays from changing the schema.
@@ -34,7 +34,7 @@ def prepare(options: Globals, as_json: bool) -> None:
 
 
 @replication.command()
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def finish(options: Globals, as_json: bool) -> None:
     """Undo the preparation. Run it as the schema's owner, when the subscription has ended."""

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 @reason()
 @click.option("--dry-run", is_flag=True, help="List the unfinished jobs and change nothing.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def resend(
     options: Globals,
@@ -38,9 +38,10 @@ def resend(
     yes: bool,
     as_json: bool,
 ) -> None:
-    """Send the moved jobs again that have not finished, and that the broker no longer has.
+    """Re-enqueue moved jobs that have not finished and are no longer queued in the broker.
 
-    They come from the sink's history. Their originals are removed from Sidekiq's dead set, or BullMQ's failed jobs.
+    The jobs are copied from the sink's history. Their originals are removed from Sidekiq's dead set, or BullMQ's failed
+    jobs.
     """
     from relay.adopt.cutover.ramp.jobs import database_now
     from relay.adopt.cutover.ramp.state import read_ramp

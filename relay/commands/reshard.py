@@ -26,7 +26,7 @@ SCAN_TIMEOUT_S = 3600.0
 @reason()
 @click.option("--dry-run", is_flag=True, help="Show the plan and change nothing.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def reshard(options: Globals, sink: str, shards: int, dry_run: bool, yes: bool, as_json: bool) -> None:
     """Give a sink N shards, and move its messages to them. N = 0 makes the sink unordered.

@@ -21,10 +21,10 @@ from relay.runtime.terminal import counted
 @single_option("--to", "to", type=moment, required=True, metavar="TIME", help="A time, or a duration such as 2h.")
 @reason()
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def rewind(options: Globals, sink: str, to: timedelta | datetime, yes: bool, as_json: bool) -> None:
-    """Make a local sink read its broker from a time on.
+    """Reset a local sink's position in its broker to a given time.
 
     Its handlers run the later messages again, and skip the earlier ones that they have not read. Other groups are not
     affected. For Kafka, pause the sink first.

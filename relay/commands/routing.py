@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 @click.command()
-@click.option("--json", "as_json", is_flag=True, help="One JSON document: a list.")
+@click.option("--json", "as_json", is_flag=True, help="Print a JSON list.")
 @click.pass_obj
 def sinks(options: Globals, as_json: bool) -> None:
     """List the sinks in the database: their order, history and pause, and how many relays serve each.
@@ -43,7 +43,7 @@ def sinks(options: Globals, as_json: bool) -> None:
 @click.command()
 @click.argument("kind", required=False)
 @single_option("--sink", metavar="NAME", help="Only routes to this sink.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document: a list.")
+@click.option("--json", "as_json", is_flag=True, help="Print a JSON list.")
 @click.pass_obj
 def routes(options: Globals, kind: str | None, sink: str | None, as_json: bool) -> None:
     """List the routes in the database, or those that a message of KIND takes. Every matching route applies.

@@ -23,11 +23,11 @@ from relay.errors import UsageError
     "--stop-timeout",
     envvar="OUTBOX_RELAY_STOP_TIMEOUT",
     metavar="DURATION",
-    help="Your supervisor's time from SIGTERM to SIGKILL. A stop fits into it. Default: 10s, or none with --grace.",
+    help="Time to shut down: your supervisor's delay from SIGTERM to SIGKILL. Default: 10s, or none with --grace.",
 )
-@click.option("--grace", help="How long sends and jobs may go on at a stop. Default: all that --stop-timeout leaves.")
+@click.option("--grace", help="Time for sends and jobs to finish at shutdown. Default: what --stop-timeout allows.")
 @click.option("--processes", type=int, metavar="N", help="Run N relay processes, to use N cores; overrides [run].")
-@click.option("--json", "as_json", is_flag=True, help="Log in JSON, whatever log.format says.")
+@click.option("--json", "as_json", is_flag=True, help="Log in JSON, overriding log.format.")
 @click.pass_obj
 def run(
     options: Globals,

@@ -11,7 +11,7 @@ from relay.commands.output import age, print_result
 from relay.errors import RelayError
 from relay.runtime.terminal import one_line
 
-_json = click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+_json = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 
 
 @click.group()
@@ -25,7 +25,7 @@ def schedules() -> None:
 @_json
 @click.pass_obj
 def pause(options: Globals, schedule: str, reason: str, as_json: bool) -> None:
-    """Write no more ticks of a schedule. Its messages that are already written are still sent."""
+    """Pause a schedule. Messages that it has already written are still sent."""
     from relay.admin.schedules import pause
 
     with database_of(options, "relay schedules pause", needs="relay_operator") as (database, _):
@@ -40,7 +40,7 @@ def pause(options: Globals, schedule: str, reason: str, as_json: bool) -> None:
 @_json
 @click.pass_obj
 def resume(options: Globals, schedule: str, as_json: bool) -> None:
-    """Let a schedule go on with its next tick. The ticks of its pause are not made up for."""
+    """Resume a schedule from its next run. Runs that were missed during the pause are skipped."""
     from relay.admin.schedules import resume
 
     with database_of(options, "relay schedules resume", needs="relay_operator") as (database, _):
@@ -56,7 +56,7 @@ def resume(options: Globals, schedule: str, as_json: bool) -> None:
 @_json
 @click.pass_obj
 def run(options: Globals, schedule: str, as_json: bool) -> None:
-    """Write a schedule's message now, also if it is paused. Its next tick stays.
+    """Write a schedule's message now, even if the schedule is paused. The next scheduled run is not affected.
 
     Exit code 1: nothing was written, because its dedupe_key is in use, or no route matches its kind.
     """

@@ -32,7 +32,7 @@ SCAN_TIMEOUT_S = 600.0
 @single_option("--sink", metavar="NAME", help="Only messages of this sink.")
 @single_option("--since", type=moment, metavar="TIME", help="Search the history from: 2h (ago), 2026-01-31T12:00:00Z.")
 @click.option("--limit", type=click.IntRange(1, 1000), default=20, metavar="N", help="Show the newest N. Default: 20.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def trace(
     options: Globals,

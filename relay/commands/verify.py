@@ -30,7 +30,7 @@ from relay.runtime.terminal import one_line, print_table
 @click.option(
     "--limit", type=click.IntRange(0, 10**9), default=20, metavar="N", help="Messages to list per problem (20)."
 )
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def verify(
     options: Globals,

@@ -65,7 +65,7 @@ _message_options = stacked(
     click.option(
         "--priority",
         type=click.Choice(["urgent", "high", "normal", "low"], case_sensitive=False),
-        help="Higher priorities leave a backlog first. Default: normal.",
+        help="In a backlog, higher priorities are sent first. Default: normal.",
     ),
     click.option("--key", metavar="TEXT", help="Ordering key."),
     click.option(
@@ -77,7 +77,7 @@ _message_options = stacked(
         help="A header; NAME:=JSON for a value that is not text. May be repeated.",
     ),
     single_option("--sink", metavar="NAME", help="Send to this sink and ignore the routes; several: NAME,NAME."),
-    click.option("--json", "as_json", is_flag=True, help="One JSON document."),
+    click.option("--json", "as_json", is_flag=True, help="Print JSON."),
 )
 
 

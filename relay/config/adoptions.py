@@ -23,32 +23,31 @@ AHEAD_WITHOUT_WORKERS: Final = 100_000
 
 
 class AdoptKeys(Frozen):
-    """An adoption moves the jobs in another library's table, the *native table*, to a sink.
-
-    That library's own workers are the *native workers*. A *skipped* job stays in the native table. See
+    """An adoption moves the jobs in another library's jobs table (the *native table*) to a sink. That library's
+    existing workers are also called *native workers*. A *skipped* job stays in the native table. See
     docs/migrating/overview.md.
 
-    Every adoption has these keys. Its other keys depend on its `library`.
+    Every adoption has these settings. Its other settings depend on its `library`.
     """
 
     library: Annotated[str, Field(description="a library")]
-    """The library that owns the native table. It is built in or comes from a plug-in."""
+    """The library that owns the jobs table. It is built in or comes from a plug-in."""
     schema_: Identifier | None = Field(default=None, alias="schema")
-    """The schema of the native table. The default is the library's usual one."""
+    """The schema of the jobs table. The default is the library's usual one."""
     table: Identifier | None = None
-    """The name of the native table. The default is the library's usual one. `library = "table"` requires this key."""
+    """The name of the jobs table. The default is the library's usual one. Required with `library = "table"`."""
     queues: tuple[Text, ...] | None = None
-    """The queues whose jobs move. By default, those of all queues do."""
+    """The queues to move jobs from. The default is all queues."""
     kinds: tuple[Text, ...] | None = None
     """Patterns of the kinds to move, as in a route. By default, all kinds move."""
     sink: str | None = None
-    """The sink that gets the jobs. By default, the routes choose. An adoption with a cut-over requires this key."""
+    """The sink that gets the jobs. By default, the routes choose. An adoption with a cut-over requires this setting."""
     ahead: Count = 1000
     """The maximum number of this adoption's jobs that may wait in the outbox for their sink. With `native_workers =
     "none"`, the default is 100,000.
 
-    Scheduled jobs do not count. Jobs that wait for a retry, a key, a destination or a hold count only while native
-    workers can run the others: at a share below 100%, or if they `"remain"`.
+    Scheduled jobs do not count. Jobs that wait for a retry, a key, a destination or a hold count only while existing
+    workers can run the others: at a rollout percentage below 100%, or if they `"remain"`.
     """
     scheduled: Literal["due", "now"] = "due"
     """When a scheduled job moves: when it is due, or at once. Either way, the job keeps its time."""
@@ -58,25 +57,25 @@ class AdoptKeys(Frozen):
     `"leave"` skips it, and `"raw"` sends its body unchanged, as bytes.
     """
     stay_if: tuple[Identifier, ...] = ()
-    """Names of columns of the native table. A job with a value in one of them is skipped."""
+    """Columns of the jobs table. A job with a value in any of them is skipped."""
     native_workers: Literal["stop", "remain", "none"] = "stop"
-    """Whether native workers stop or remain after the cut-over. `"none"` is for an outbox, which feeds the relay for
-    good: see docs/guides/existing-outbox.md.
+    """Whether the existing workers stop or remain after the cut-over. `"none"` is for an outbox, which feeds the relay
+    permanently: see docs/guides/existing-outbox.md.
 
     If they remain, skipped jobs do not block `relay cutover finish`. With `"remain"` and `"none"`, the gates `quiet`
     and `deployed` are off.
     """
     shared_rate: CountOrZero = 500
-    """The most jobs that each relay moves in a second while native workers run.
+    """The maximum number of jobs that each relay moves per second while existing workers are running.
 
     Jobs with a head start do not count. 0 means no limit.
     """
     batch_messages: Count = 200
     """The maximum number of jobs that one transaction moves. If you do not set it, the batches of a custom table grow
-    to as many as 2,000 jobs while no native workers run.
+    to as many as 2,000 jobs while no existing workers run.
     """
     batch_bytes: Size = 4 * 2**20
-    """The most bytes that one transaction moves."""
+    """The maximum number of bytes that one transaction moves."""
     message_bytes: Size = 64 * 2**20
     """The size above which a job is skipped."""
 
@@ -96,21 +95,21 @@ class Gates(Frozen):
     The period must reach into the last hour. 0 turns this gate off.
     """
     quiet: Seconds = 86_400.0
-    """The time for which only relays may have used the native table, and the share must not have changed. 0 turns this
-    gate off.
+    """How long the jobs table must have been used only by relays, with no change to the rollout percentage. 0 turns
+    this gate off.
     """
     horizon: Seconds = 0.0
-    """The time from now within which no scheduled job of the native table may become due. 0 turns this gate off."""
+    """The gate fails if a scheduled job in the jobs table is due within this period. 0 turns this gate off."""
     lag: Seconds = 0.0
-    """The longest time for which a job in the native table may have been due. With 0, no job there may be due."""
+    """The maximum time that a due job may have been waiting in the jobs table. With 0, any due job fails the gate."""
     deployed: bool = True
-    """If true, every client of the native table must have reconnected since the last change of share."""
+    """If true, every client of the jobs table must have reconnected since the rollout percentage last changed."""
 
 
 class CutoverSettings(Frozen):
     """This section turns the adoption of the same name into a cut-over.
 
-    You then raise the relay's share of the jobs step by step. See docs/migrating/cutover.md.
+    You then raise the rollout percentage (the *share*) step by step. See docs/migrating/cutover.md.
     """
 
     shadow: Literal["apart", "marked"] = "apart"
@@ -120,9 +119,8 @@ class CutoverSettings(Frozen):
     `relay.shadow`.
     """
     head_start: Seconds = 3.0
-    """The time for which a new job in the relay's share is hidden from native workers.
-
-    A relay can then take it first. 0 turns the head start off.
+    """How long a new job that is selected to move is hidden from existing workers, so that a relay can take it first. 0
+    turns the head start off.
     """
     gates: Gates = Gates()
     """The conditions for ending the cut-over."""

@@ -50,7 +50,7 @@ class User(Frozen):
     password: Annotated[str, Field(min_length=12)] | None = Field(default=None, repr=False)
     """The password for signing in. A user without one can sign in only through single sign-on."""
     role: Literal["viewer", "operator"] = "viewer"
-    """The user's rights. A `"viewer"` can only look. An `"operator"` may also run actions."""
+    """The user's privileges. A `"viewer"` has read-only access. An `"operator"` may also run actions."""
     payloads: Literal["none", "masked", "unmasked"] = "none"
     """What the user sees of payloads and headers: nothing, all but the values in `masks`, or everything."""
 
@@ -70,7 +70,7 @@ class DashboardSettings(Frozen):
     path_prefix: Annotated[str, AfterValidator(_prefix)] = ""
     """The path under which a proxy serves the dashboard, such as `/relay`. The proxy may strip it or pass it on.
 
-    Without this key, the dashboard uses the header `X-Forwarded-Prefix`.
+    Without this setting, the dashboard uses the header `X-Forwarded-Prefix`.
     """
     https: bool = False
     """True if browsers connect through a TLS proxy. The session cookie is then sent over HTTPS only."""

@@ -33,7 +33,7 @@ class HttpSettings(Frozen):
     address: Annotated[str, AfterValidator(_checked)] | None = Field(default=None, description="HOST:PORT")
     """The address to listen on, as `HOST:PORT` or `[::1]:PORT`.
 
-    Without it, there is no server. The option `--http` overrides this key.
+    Without it, there is no server. The option `--http` overrides this setting.
     """
     stuck_after: Seconds = 120.0
     """The time by which one of the relay's threads may overrun its time limit before `/livez` fails.

@@ -59,14 +59,14 @@ Percentage = Annotated[float, BeforeValidator(_parse_percentage), PlainSerialize
 class Window(BaseModel):
     """Limits on the backlog in the broker, above which relays stop sending.
 
-    Set at least one of `depth`, `age` and `memory`. For the keys that each sink type supports, see
+    Set at least one of `depth`, `age` and `memory`. For the settings that each sink type supports, see
     docs/guides/rate-limits.md.
     """
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
     depth: Count | None = None
-    """The most messages that may wait in the broker or be on their way there."""
+    """The maximum number of messages that are waiting in the broker or in flight to it."""
     age: Seconds | None = None
     """The longest time that a message may wait in the broker before a consumer takes it."""
     memory: Percentage | None = None
@@ -79,11 +79,11 @@ class Window(BaseModel):
     unacked: bool = False
     """True if `depth` also counts messages that consumers have taken and not yet acknowledged.
 
-    Pending entries of a Redis stream that no consumer claims can then keep the window full for good. The tasks of a
+    Pending entries of a Redis stream that no consumer claims can then keep the window full permanently. The tasks of a
     crashed Celery worker can keep it full for an hour.
     """
     open_after: Seconds = 60.0
-    """The time without a measurement from the broker after which the window stops limiting."""
+    """If the broker's backlog cannot be measured for this long, the window stops limiting delivery."""
 
     def __bool__(self) -> bool:
         return bool(self.depth or self.age or self.memory)

@@ -33,13 +33,13 @@ def json_text(value: Any) -> str:
 
 
 class Schedule(Frozen):
-    """A schedule writes a message at each tick of a cron expression. See docs/guides/schedules.md.
+    """A schedule writes a message at each scheduled run (*tick*) of a cron expression. See docs/guides/schedules.md.
 
     A schedule's name has 1 to 63 characters from `a-z`, `0-9`, `_` and `-`.
     """
 
     cron: Annotated[str, AfterValidator(expression), Field(description='a cron expression, such as "30 2 * * *"')]
-    """The times of the ticks, such as `"30 2 * * MON-FRI"` or `"@daily"`. It may be in another product's spelling."""
+    """When to run, such as `"30 2 * * MON-FRI"` or `"@daily"`. Other schedulers' syntax is also accepted."""
     kind: Annotated[str, Field(min_length=1, max_length=255)]
     """The message's kind."""
     timezone: Annotated[str, AfterValidator(zone_name)] = "UTC"
@@ -57,11 +57,11 @@ class Schedule(Frozen):
     max_attempts: Count | None = None
     """The number of attempts after which the message becomes dead. The default is that of its sink."""
     dedupe_key: str | None = None
-    """If set, a tick is dropped while a message with this key waits or runs."""
+    """If set, a scheduled run is skipped while a message with this key is pending or running."""
     on_duplicate: Literal["keep", "replace"] | None = None
-    """With `dedupe_key`, the tick that stays if two wait: the earlier one with `"keep"`, else the later one."""
+    """With `dedupe_key`, which of two pending runs is kept: the earlier one with `"keep"`, else the later one."""
     expires_after: Seconds | None = None
-    """The time after its tick at which the message expires. By default, it is sent however late."""
+    """How long after its scheduled time the message expires. By default, it never expires."""
 
     @model_validator(mode="before")
     @classmethod

@@ -70,7 +70,7 @@ class DatabaseSettings(Frozen):
     timeout: Seconds = 30.0
     """The time limit of one statement, measured by the relay."""
     pool_size: Annotated[int, Field(ge=3, le=1000)] | None = None
-    """The most connections that the workers of one process share.
+    """The maximum number of connections that the workers of one process share.
 
     The default is 6, or two more than one sink can use at a time.
     """
@@ -98,7 +98,7 @@ class RunSettings(Frozen):
     processes: Annotated[Count, Field(le=MAX_PROCESSES)] = 1
     """The number of relay processes. Each uses about one core at most, and has its own workers and connections.
 
-    The option `--processes` overrides this key.
+    The option `--processes` overrides this setting.
     """
 
 
@@ -120,7 +120,7 @@ class Backoff(Frozen):
 
 
 class SinkKeys(Frozen):
-    """The keys that every sink has. Its other keys depend on its `type`.
+    """The settings that every sink has. Its other settings depend on its `type`.
 
     A sink's name has 1 to 63 characters from `a-z`, `0-9`, `_` and `-`. The name `unrouted` is reserved.
     """
@@ -139,13 +139,13 @@ class SinkKeys(Frozen):
     with `rate`, `window` or `large_payloads`, or in sinks that make single calls. See docs/operations/tuning.md.
     """
     batch_messages: Count = 1000
-    """The most messages in one batch.
+    """The maximum number of messages in one batch.
 
-    The default is 5000 for `kafka`, 500 for `http`, and 1000 more than `concurrency` for `local`. For `http`, it is
-    the most requests of one worker that a crash repeats.
+    The default is 5000 for `kafka`, 500 for `http`, and 1000 more than `concurrency` for `local`. For `http`, it also
+    limits how many requests per worker are repeated after a crash.
     """
     batch_bytes: Size = 4 * 2**20
-    """The most bytes in one batch. A single larger message is still sent, up to `message_bytes`."""
+    """The maximum size of one batch. A single larger message is still sent, up to `message_bytes`."""
     message_bytes: Size = 64 * 2**20
     """The largest message, counting its payload, headers and key. A larger one becomes dead.
 
@@ -153,7 +153,7 @@ class SinkKeys(Frozen):
     less: SQS and NATS 1 MiB, Kafka 1 MB, RabbitMQ 16 MiB. Redis allows 512 MiB.
     """
     linger: Annotated[quantities.Seconds, Field(le=60)] = 0.0
-    """The least time between two claims of a worker, unless there is a backlog.
+    """The minimum time between two claims of a worker, unless there is a backlog.
 
     It trades latency for load, as `linger.ms` does in Kafka: a message waits up to this long, and a steady flow takes
     fewer transactions. It must be at most a minute.
@@ -164,7 +164,7 @@ class SinkKeys(Frozen):
     For `http`, it limits one request, from the DNS lookup to the last response header.
     """
     lease: Seconds = 30.0
-    """The time for which a claim lasts unless its relay renews it. It must be at least twice `send_timeout`."""
+    """How long a claim lasts unless its relay renews it. It must be at least twice `send_timeout`."""
     max_attempts: Count = 20
     """The number of attempts after which a message becomes dead, which is the maximum of retries plus one.
 
@@ -193,13 +193,13 @@ class SinkKeys(Frozen):
     rate: Rate | None = None
     """The rate limit for all relays together, such as `"500/s"`. See docs/guides/rate-limits.md."""
     burst: Count | None = None
-    """With `rate`, the most messages that may be sent at once. The default is what `rate` allows in one second."""
+    """With `rate`, the maximum number of messages sent at once. The default is what `rate` allows per second."""
     slow_start: Seconds = 30.0
     """With `rate`, the time that the sink takes to return to its full rate after an outage."""
     window: Window = Field(default_factory=Window)
     """Backpressure: limits on what may wait in the broker, such as `{ depth = 5000, age = "30s" }`."""
     history: Seconds | None = None
-    """The least time for which delivered messages are kept, such as `"7d"`.
+    """The minimum retention period for delivered messages, such as `"7d"`.
 
     By default, none are kept. With a history, `batch_bytes` must be at most 128 MiB. See
     docs/guides/history-and-replay.md.

@@ -289,7 +289,7 @@ def test_a_page_that_cannot_refresh_says_so(browser: Browser, served: Served) ->
         page.clock.install()
         page.clock.pause_at(4e9)  # No timer runs, so no refresh comes.
         page.goto("/routes?refresh=1")
-        note = page.get_by_text("The dashboard does not answer")
+        note = page.get_by_text("The dashboard is not responding")
         for seconds, is_shown in ((20, False), (31, True)):
             note.evaluate(SET_ANIMATION, seconds * 1000)
             assert note.is_visible() == is_shown

@@ -78,7 +78,7 @@ class Driver:
         if self._health.lacks_history():
             self._on_notice(
                 f'warning: sink "{self._adoption.sink}" keeps no history, so a job that its consumers lose cannot be '
-                'sent again. Give it a key such as history = "7d", and run relay apply'
+                'sent again. Add a setting such as history = "7d", and run relay apply'
             )
         if not self._change(last, progress):
             raise ActionRequired(f"somebody changed the cut-over meanwhile; see: relay cutover status {self._name}")
