@@ -6,7 +6,6 @@ main thread, so a signal can interrupt them in a blocking call too.
 
 from __future__ import annotations
 
-import asyncio
 import json
 import os
 import signal
@@ -14,6 +13,7 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from contextvars import copy_context
 from functools import partial
 from multiprocessing.connection import Connection
@@ -21,9 +21,8 @@ from queue import SimpleQueue
 from types import FrameType
 from typing import Final, cast
 
-from sinks.local.django_connections import default_executor
 from sinks.local.endings import DONE, Ending, Failures
-from sinks.local.event_loop import wait_in_this_thread
+from sinks.local.event_loop import ChildLoop
 from sinks.local.execution import Execution
 from sinks.local.frames import is_ours, packages_of
 from sinks.local.handlers import Application, Handler, NotImportable
@@ -31,7 +30,6 @@ from sinks.local.last_stack import write_on_request
 from sinks.local.lifecycle import start_application
 from sinks.local.options import LocalOptions
 from sinks.local.process import Abandon, Stop, Work, dump_ending
-from sinks.local.programs import record_programs
 from sinks.local.queries import cancel_all, query_of
 from sinks.local.tracing import IS_TESTED, stack_from, stacks, this_thread
 from sinks.runtime.hosting import signals
@@ -65,12 +63,9 @@ class ChildProgram:
             return
         self._packages = packages_of(options)
         threading.Thread(target=self._listen, daemon=True).start()
-        with asyncio.Runner() as runner:
-            runner.get_loop().set_default_executor(default_executor())
-            record_programs(runner.get_loop())
-            wait = partial(wait_in_this_thread, runner.get_loop())
+        with closing(ChildLoop()) as loop:
             try:
-                application = start_application(options, wait)
+                application = start_application(options, loop.wait)
             except NotImportable as error:
                 library = patching_library()
                 hint = f", after the monkey patches of {library}: {REMEDY}" if library else ""
@@ -78,7 +73,7 @@ class ChildProgram:
                 return
             signals.handle(INTERRUPT_SIGNAL, lambda number, frame: self._on_interrupt(frame))
             self._send(json.dumps({kind: one.limits for kind, one in application.handlers.by_kind.items()}).encode())
-            failures = Failures(application.hooks, wait, options, application.handlers)
+            failures = Failures(application.hooks, loop.wait, options, application.handlers)
             while (received := self._inbox.get()) is not None:
                 work, execution = received
                 self._send(dump_ending(copy_context().run(self._run, application, failures, work, execution)))

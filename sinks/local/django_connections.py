@@ -22,6 +22,7 @@ from inspect import isawaitable, iscoroutine
 from typing import Any, Final, ParamSpec, TypeVar
 
 from sinks.local.running import Interrupted
+from sinks.local.tenants import active_tenants, restore_tenants
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -31,13 +32,18 @@ of this name in `sys.modules`.
 """
 
 
-def with_sound_connections(function: Callable[..., Any], *, is_async: bool = False) -> Callable[..., Any]:
-    """Return a handler or hook that gets no lost connection, and leaves none that is too old or in a transaction."""
+def with_sound_connections(
+    function: Callable[..., Any], *, is_async: bool = False, keeps_tenant: bool = False
+) -> Callable[..., Any]:
+    """Return a handler or hook that gets no lost connection, and leaves none that is too old or in a transaction.
+
+    With `keeps_tenant`, a tenant that a synchronous function activates stays active after the call.
+    """
     if not _has_django():
         return function
 
     def call(*arguments: object) -> Any:
-        result = function(*arguments) if is_async else _call(function, *arguments)
+        result = function(*arguments) if is_async else _call(function, *arguments, keeps_tenant=keeps_tenant)
         if result is None or _DB not in sys.modules or not isawaitable(result):
             return result
         return _ORM_THREAD.around(result)
@@ -113,6 +119,7 @@ class _OrmThread:
         in_transaction = _review(may_close=may_close)
         if may_close:
             _discard(in_transaction)
+            restore_tenants({})
 
     def _forget(self, may_close: bool, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
@@ -138,8 +145,8 @@ async def _let_tasks_start(work: Awaitable[Any]) -> None:
 _ORM_THREAD: Final = _OrmThread()
 
 
-def _call(function: Callable[..., T], *arguments: object) -> T:
-    of_caller = _review() if _DB in sys.modules else ()
+def _call(function: Callable[..., T], *arguments: object, keeps_tenant: bool = False) -> T:
+    of_caller, tenants = (_review(), active_tenants()) if _DB in sys.modules else ([], {})
     try:
         return function(*arguments)
     finally:
@@ -147,6 +154,8 @@ def _call(function: Callable[..., T], *arguments: object) -> T:
             # The function has ended, so a late interrupt must not change its outcome.
             with suppress(Interrupted):
                 _discard(set(_review()).difference(of_caller))
+                if not keeps_tenant:
+                    restore_tenants(tenants)
 
 
 def _review(*, may_close: bool = True) -> list[str]:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from inspect import isawaitable
 from typing import Any
 
@@ -57,12 +58,52 @@ def wait_in_this_thread(
     task = loop.create_task(work)
     while not task.done():
         try:
-            loop.run_until_complete(task)
+            with _other_loop_suspended():
+                loop.run_until_complete(task)
         except BaseException as error:
-            if task.done():
+            if task.done() or loop.is_running() or loop.is_closed():
                 raise
             _log_loop_restart(error)
     return task.result()
+
+
+@contextmanager
+def _other_loop_suspended() -> Iterator[None]:
+    """Let an event loop run in a thread in which another one is marked as running.
+
+    Playwright's synchronous API leaves that mark between its calls, and needs it again for the next one.
+    """
+    other = asyncio._get_running_loop()
+    asyncio._set_running_loop(None)
+    try:
+        yield
+    finally:
+        asyncio._set_running_loop(other)
+
+
+class ChildLoop:
+    """The event loop of a child process. It is replaced if a job closes it, or runs it in another thread."""
+
+    def __init__(self) -> None:
+        self._start()
+
+    def wait(self, work: Coroutine[Any, Any, BaseException | None]) -> BaseException | None:
+        if not self._is_usable():
+            self._start()
+        return wait_in_this_thread(self._runner.get_loop(), work)
+
+    def close(self) -> None:
+        if self._is_usable():
+            with _other_loop_suspended():
+                self._runner.close()
+
+    def _start(self) -> None:
+        self._runner = asyncio.Runner()
+        self._runner.get_loop().set_default_executor(default_executor())
+        record_programs(self._runner.get_loop())
+
+    def _is_usable(self) -> bool:
+        return not (self._runner.get_loop().is_closed() or self._runner.get_loop().is_running())
 
 
 def call_hook(hook: Callable[..., Any], wait: Wait, *arguments: object) -> BaseException | None:

@@ -56,7 +56,9 @@ def _hosted(application: Application) -> Application:
         kind: one._replace(run=with_sound_connections(one.run, is_async=one.is_async))
         for kind, one in application.handlers.by_kind.items()
     }
-    hooks = {key: with_sound_connections(hook) for key, hook in application.hooks.items()}
+    hooks = {
+        key: with_sound_connections(hook, keeps_tenant=key == "on_start") for key, hook in application.hooks.items()
+    }
     return Application(HandlerMap(handlers), hooks)
 
 
