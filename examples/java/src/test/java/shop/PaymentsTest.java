@@ -10,7 +10,7 @@ import org.springframework.jdbc.core.simple.JdbcClient;
 import org.springframework.transaction.IllegalTransactionStateException;
 import org.springframework.transaction.support.TransactionTemplate;
 
-@SpringBootTest
+@SpringBootTest(properties = {"spring.kafka.listener.auto-startup=false", "spring.kafka.admin.auto-create=false"})
 class PaymentsTest {
     @Autowired Payments payments;
     @Autowired Outbox outbox;
@@ -22,6 +22,7 @@ class PaymentsTest {
     }
 
     @BeforeEach
+    @AfterEach
     void reset() {
         jdbc.sql("delete from relay.outbox; delete from orders; insert into orders values (42, 'new')").update();
     }
