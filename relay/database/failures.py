@@ -27,6 +27,10 @@ _OWNER: Final = (
     "nothing was changed; run it as the owner of the schema, or of the database where there is none yet, or give "
     "whoever that is the script: relay migrate --sql"
 )
+_MEMBER: Final = (
+    "grant {0} to the role that is connected here. If it is a member already, {0} may have been created after the "
+    "schema, and lack its privileges: run relay migrate as the owner of the schema"
+)
 
 # The three forms in which libpq and psycopg quote the value of a connection parameter.
 _BAD_VALUE: Final = re.compile(
@@ -67,7 +71,7 @@ def translated(error: psycopg.Error, needs: Role = "relay_worker") -> RelayError
     if state.startswith(("42", "3F", "23", "P0")) and (found := _FOREIGN_TRIGGER.search(error.diag.context or "")):
         return ActionRequired(f"{text} ({state}), in {found[1]}, which a trigger or an event trigger of yours calls")
     if state == "42501":
-        remedy = _OWNER if needs == "owner" else f"grant {needs} to the role that is connected here"
+        remedy = _OWNER if needs == "owner" else _MEMBER.format(needs)
         return ActionRequired(f"{text} ({state}): {remedy}")
     if state in ("3F000", "42P01", "42703", "42883"):
         remedy = "if it is newer than this release, upgrade the relay, else run: relay migrate"

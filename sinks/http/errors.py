@@ -19,7 +19,10 @@ from typing import Final, NamedTuple
 
 import aiohttp
 
+from sinks.shared.tls_hints import TlsHints
+
 LONGEST_RETRY_AFTER_S: Final = 3600.0
+_TLS_HINTS: Final = TlsHints("http", "https")
 
 
 class Cause(Enum):
@@ -99,9 +102,9 @@ def failure_of_error(error: Exception, timeout: float) -> Failure:
 def describe(error: BaseException) -> str:
     """Return the operating system's or OpenSSL's words for an error, else the name of its class."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"the certificate is not trusted ({getattr(error, 'verify_message', 'no reason')})"
+        return _TLS_HINTS.explain(f"the certificate is not trusted ({getattr(error, 'verify_message', 'no reason')})")
     if isinstance(error, ssl.SSLError):
-        return f"TLS failed ({getattr(error, 'reason', 'no reason')})"
+        return _TLS_HINTS.explain(f"TLS failed ({getattr(error, 'reason', 'no reason')})")
     if isinstance(error, socket.gaierror):
         return f"the host's name has no address ({error.strerror})"
     if isinstance(error, OSError) and error.errno:

@@ -40,14 +40,19 @@ class AccessChecker(Admin):
 
     def creates_topics(self, deadline: Deadline) -> bool:
         """Return True if the broker has `auto.create.topics.enable`; False also if that setting cannot be read."""
+        _, settings = self.brokers(deadline)
+        return settings.get("auto.create.topics.enable") == "true"
+
+    def brokers(self, deadline: Deadline) -> tuple[int, dict[str, str]]:
+        """Return the number of running brokers, and the settings of one of them; empty if they cannot be read."""
         with as_outage():
-            node = await_result(self._admin().describe_cluster(), deadline).nodes[0]
-        broker = ConfigResource(ResourceType.BROKER, str(node.id))
+            nodes = await_result(self._admin().describe_cluster(), deadline).nodes
+        broker = ConfigResource(ResourceType.BROKER, str(nodes[0].id))
         try:
             settings = await_result(self._admin().describe_configs([broker])[broker], deadline)
         except KafkaException:
-            return False
-        return "auto.create.topics.enable" in settings and settings["auto.create.topics.enable"].value == "true"
+            return len(nodes), {}
+        return len(nodes), {name: entry.value for name, entry in settings.items() if entry.value is not None}
 
     def may_create(self, name: str, partitions: int, options: Mapping[str, str], deadline: Deadline) -> bool:
         """Return True if the sink may create this topic with the settings `options`, or it exists; False if that is

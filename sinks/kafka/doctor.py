@@ -89,6 +89,17 @@ CLAIMS: Final = _kind(
     when="The claims topic of a sink with `exactly_once` is compacted, has a size limit, keeps records for less than "
     "seven days, or does not use `LogAppendTime`.",
 )
+INTERNAL_TOPIC: Final = _kind(
+    "kafka_internal_topic",
+    "problem",
+    "Kafka cannot create this internal topic, so transactions or consumer groups only time out.",
+    "Start more brokers, or lower the setting and restart the brokers. A single broker needs 1 for "
+    "offsets.topic.replication.factor, transaction.state.log.replication.factor and transaction.state.log.min.isr.",
+    when="The sink uses `exactly_once` or consumer groups, and the internal topic for that needs more replicas than "
+    "there are brokers. Kafka's default is three.",
+    check="This check needs `Describe` on `__transaction_state` or `__consumer_offsets`, and `DescribeConfigs` on the "
+    "cluster.",
+)
 SCHEMA: Final = _kind(
     "kafka_schema_unavailable",
     "problem",
@@ -151,6 +162,7 @@ class ClusterChecks:
         """Yield findings about what `exactly_once` needs: the claim log, which is the topic `name`, and the ACL for the
         transactional ids of the sink named `sink`.
         """
+        yield from self._internal_topic("__transaction_state", "transaction.state.log")
         topic = self._admin.describe([name], self._deadline)[name]
         if isinstance(topic, TopicInfo) or not missing(topic):
             settings = yield from self._topic(name, topic, ("Write", "Read"))
@@ -169,6 +181,28 @@ class ClusterChecks:
         elif not allowed:
             command = self._allow("Write", "--transactional-id", prefix, "--resource-pattern-type", "prefixed")
             yield DENIED.found(f'no ACL allows Write on transactional ids "{prefix}*"', command)
+
+    def offsets_topic(self) -> Iterator[Finding]:
+        """Yield findings about the internal topic that consumer groups need."""
+        yield from self._internal_topic("__consumer_offsets", "offsets.topic")
+
+    def _internal_topic(self, name: str, prefix: str) -> Iterator[Finding]:
+        """Check a topic that Kafka creates on first use, from the broker settings that start with `prefix`."""
+        topic = self._admin.describe([name], self._deadline)[name]
+        exists = isinstance(topic, TopicInfo)
+        if not exists and not missing(topic):
+            return
+        brokers, settings = self._admin.brokers(self._deadline)
+        factor, min_isr = f"{prefix}.replication.factor", f"{prefix}.min.isr"
+        replicas = topic.replicas if exists else int(settings.get(factor, brokers))
+        if not exists and replicas > brokers:
+            yield INTERNAL_TOPIC.found(f'topic "{name}" needs {factor} = {replicas} brokers; running: {brokers}')
+        elif not exists and not settings and brokers < 3:
+            yield NOT_CHECKED.found(
+                f"{factor}: that needs DescribeConfigs", self._allow("DescribeConfigs", "--cluster")
+            )
+        elif int(settings.get(min_isr, 1)) > replicas:
+            yield NOT_IN_SYNC.found(f'topic "{name}" has replication factor {replicas}, but {min_isr} is higher')
 
     def _creates_topics(self) -> bool:
         asks = str(self._options.get("allow.auto.create.topics", True)).lower() == "true"

@@ -1,7 +1,7 @@
-"""Names a wrong `advertised.listeners` as the cause of an outage.
+"""Names the cause when a client cannot use a listener: a wrong `advertised.listeners`, protocol or login.
 
 A client asks `bootstrap.servers` only for the brokers' addresses, and then connects to those. If it cannot, its calls
-report a time-out or "brokers are down". Only librdkafka's log has the address.
+report a time-out or "brokers are down". Only librdkafka's log has the address and the cause.
 """
 
 from __future__ import annotations
@@ -19,20 +19,38 @@ _UNREACHABLE: Final = re.compile(
     r"(?P<address>[^\s/]+:\d+)(?:/\d+)?: "
     r"(?P<cause>(?:Connect to|Failed to resolve|Connection setup timed out).*?) \(after "
 )
+_REMEDIES: Final = {
+    r"not valid in current SASL state": "this listener has no SASL: correct security.protocol or the port",
+    r"Unsupported SASL mechanism": "correct sasl.mechanism",
+    r"Disconnected.* in state SSL_HANDSHAKE": "if this listener has no TLS, correct security.protocol or the port",
+    # A listener that requires SASL answers the first request, and disconnects at the next one.
+    r"Disconnected.*( in state APIVERSION_QUERY|\(after \d{1,4}ms in state UP)": (
+        "if this listener requires TLS or SASL, correct security.protocol or the port"
+    ),
+    r"Failed to get metadata.*_UNSUPPORTED_FEATURE": "check that the port is a broker's, and not a controller's",
+}
 
 
 @contextmanager
 def naming_unreachable_listener(options: Mapping[str, Any]) -> Iterator[None]:
-    """Extend the reason of a vague `SinkUnavailable`, if a client with these options lately failed to connect to an
-    address that is none of its `bootstrap.servers`."""
+    """Extend the reason of a `SinkUnavailable` with its usual remedy and, if it is vague, with the latest connection
+    error of a client with these options."""
     try:
         yield
     except SinkUnavailable as error:
-        found = _UNREACHABLE.search(library_log.last_failure(str(options["client.id"])))
-        if not (found and _VAGUE.search(error.reason)) or found["address"] in bootstrap_addresses(options):
+        if (reason := _explain(error.reason, options)) == error.reason:
             raise
-        reason = f"cannot reach {found['address']}, which a broker has in advertised.listeners: {found['cause']}"
         raise SinkUnavailable(reason, unknown=error.unknown) from error
+
+
+def _explain(reason: str, options: Mapping[str, Any]) -> str:
+    if _VAGUE.search(reason) and (failure := library_log.last_failure(str(options["client.id"]))):
+        found = _UNREACHABLE.search(failure)
+        if found and found["address"] not in bootstrap_addresses(options):
+            return f"cannot reach {found['address']}, which a broker has in advertised.listeners: {found['cause']}"
+        if " in state " not in reason:  # Otherwise the reason is a connection error itself.
+            reason += "; last connection error: " + " ".join(re.sub(r"^\[thrd:\S+ ", "", failure).split())
+    return next((f"{reason}; {remedy}" for symptom, remedy in _REMEDIES.items() if re.search(symptom, reason)), reason)
 
 
 def bootstrap_addresses(options: Mapping[str, Any]) -> set[str]:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection
 from typing import Any, Final
 from uuid import UUID
 
-from confluent_kafka import KafkaException
+from confluent_kafka import KafkaError, KafkaException
 
 from sinks.base import ARRIVED, Defer, Delivered, SinkUnavailable
 from sinks.kafka.batch_state import BatchState
@@ -23,6 +23,10 @@ FINISH_S: Final = 1.0
 MAX_CACHED: Final = 10_000
 LOOKUP_SHARE: Final = 0.5
 """The fraction of a send's remaining time that looking up earlier claims may take. The rest is kept for sending."""
+_NO_COORDINATOR: Final = (
+    "the transaction coordinator did not answer; with fewer than three brokers, the usual cause is the broker setting "
+    "transaction.state.log.replication.factor or transaction.state.log.min.isr: run relay doctor"
+)
 
 
 class CommitInDoubt(SinkUnavailable):
@@ -54,6 +58,8 @@ class TransactionSession:
                 return
             except BaseException as error:
                 self.client.discard()
+                if isinstance(error, KafkaException) and error_of(error).name() == "_TIMED_OUT":
+                    raise KafkaException(KafkaError(error_of(error).code(), _NO_COORDINATOR)) from error
                 if not (isinstance(error, KafkaException) and shorten_transactions(options, error_of(error))):
                     raise
 

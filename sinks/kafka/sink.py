@@ -209,6 +209,8 @@ class KafkaSink(
             yield from cluster.topics(backlog, stamps_written=self.config.options.timestamp == "written")
             if self.fenced:
                 yield from cluster.transactions(self.config.name, self._claims)
+            if backlog.consumed or self.config.options.consumer_groups:
+                yield from cluster.offsets_topic()
 
     def compare(
         self, rows: Sequence[SampleRow], topics: Sequence[str], *, with_values: bool, max_records: int = MAX_RECORDS

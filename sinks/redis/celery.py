@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from datetime import UTC, datetime
 from functools import cache, partial
 from typing import Annotated, Final
@@ -14,6 +14,7 @@ from sinks.base import BadOption, Batch, Message, SinkConfig, Unsendable
 from sinks.basics.deprecation import moved
 from sinks.receipts import Tracked, Tracker
 from sinks.redis.connection import bulk, pairs
+from sinks.redis.doctor import Write
 from sinks.redis.fence import SAMPLE_JOBS, JobSink, scaled
 from sinks.redis.plan import Command, Push, check_size
 from sinks.redis.results import CeleryTracker
@@ -153,6 +154,11 @@ class CelerySink(JobSink[CeleryOptions], Tracked, Previewed):
             if cursor == b"0":
                 break
         return scaled([_is_due_in(entry, queues) for entry in sample.values()], total)
+
+    def _example_writes(self, destinations: Sequence[str]) -> list[Write]:
+        # The destination of a broadcast is a Pub/Sub channel, and not a key.
+        channels = f"{self.config.options.prefix}/"
+        return [("list", ("LPUSH", key, "")) for key in destinations if not key.startswith(channels)]
 
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
         lpush = cache(lambda key: Command(key, "LPUSH", key, many=True))

@@ -16,6 +16,7 @@ from sinks.base import BadClient, BadOption, SinkConfig, SinkUnavailable
 from sinks.contract.options import check_files
 from sinks.redis.errors import describe, refused
 from sinks.redis.url import Address, Location
+from sinks.shared.tls_hints import TlsHints
 
 with private_parts("redis"):
     _ = redis.Connection()._sock  # This does not connect.
@@ -24,6 +25,7 @@ Argument = bytes | str | int
 
 SENTINEL_TIMEOUT_S: Final = 1.0
 """The wait for a sentinel's reply, in seconds, as long as enough of the sentinels are that fast."""
+_TLS_HINTS: Final = TlsHints("redis", "rediss", "client.ssl_ca_certs", "client.ssl_certfile and ssl_keyfile")
 
 
 class RedisConnection:
@@ -36,6 +38,7 @@ class RedisConnection:
         self.pool = pool
         self.peer: str | None = None
         """The IP address of the connected server; None without a TCP connection."""
+        self._has_connected = False
 
     def open(self) -> None:
         """Connect, unless connected already. Raises `SinkUnavailable` if it cannot be reached now."""
@@ -76,8 +79,12 @@ class RedisConnection:
         try:
             connection = self.pool.get_connection()
         except redis.RedisError as error:
-            raise SinkUnavailable(describe(error), unknown=False) from error
-        self.peer = _peer(connection)
+            reason = describe(error)
+            if not self._has_connected:
+                uses_tls = issubclass(self.pool.connection_class, redis.SSLConnection)
+                reason = _TLS_HINTS.explain_first_connection(reason, uses_tls=uses_tls)
+            raise SinkUnavailable(reason, unknown=False) from error
+        self.peer, self._has_connected = _peer(connection), True
         return connection
 
     def drop(self) -> None:

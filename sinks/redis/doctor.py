@@ -1,15 +1,19 @@
-"""The checks of `relay doctor` for Redis: durability, eviction, role and memory. All of them use `INFO`."""
+"""The checks of `relay doctor` for Redis: durability, eviction, role, memory and permissions."""
 
 from __future__ import annotations
 
+import json
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
+from importlib.resources import files
 from typing import Any, Final
 
+from sinks.base import SinkUnavailable
 from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding
 from sinks.quantities import about_size
-from sinks.redis.connection import RedisConnection
+from sinks.redis.connection import RedisConnection, request
+from sinks.redis.errors import client_refused
 from sinks.redis.server import eviction_risk, read_info
 
 FULL_FRACTION: Final = 0.9
@@ -65,6 +69,41 @@ REPLICA: Final = _kind(
     when="The sink points at a replica. This is common after a failover, if the sink's URL has a fixed address.",
     check="Run `redis-cli role`.",
 )
+DENIED: Final = _kind(
+    "redis_denied",
+    "problem",
+    "Redis refuses the sink's writes, so the messages wait in the outbox.",
+    "Allow the command and the key for the sink's user.",
+    when="The sink's user may not run scripts, or may not write a queue, a stream or the fence records. Before "
+    "Redis 7, the doctor can check only `EVAL` and the key patterns.",
+    check="Compare `redis-cli acl getuser USER` with the "
+    "[required permissions](../../sinks/redis.md#redis-acl-permissions).",
+)
+WRONG_TYPE: Final = _kind(
+    "redis_wrong_type",
+    "problem",
+    "Redis refuses writes to this key with WRONGTYPE, so its messages wait in the outbox.",
+    "Give the sink another stream, queue or database. The key probably belongs to another program.",
+    when="The key of a queue or a stream holds another type of value. This check needs the command `TYPE`.",
+)
+
+Write = tuple[str, tuple[str, ...]]
+"""An example of a sink's write: the Redis type of its key, and the command, whose first argument is that key."""
+
+
+def examine_writes(connection: RedisConnection, writes: Sequence[Write]) -> Iterator[Finding]:
+    """Yield a finding for each of these writes that the server would refuse. Nothing is written."""
+    script = files("sinks.redis").joinpath("check_writes.lua").read_bytes()
+    try:
+        (results,) = connection.call(request("EVAL", script, 0, json.dumps(writes)))
+    except SinkUnavailable as error:
+        yield (DENIED if client_refused(error.reason) else NOT_CHECKED).found(f"running a script: {error.reason}")
+        return
+    for (expected, (command, key, *_)), result in zip(writes, results, strict=True):
+        if result == b"denied":
+            yield DENIED.found(f'{command} on key "{key}" is denied')
+        elif result:
+            yield WRONG_TYPE.found(f'key "{key}" is a {result.decode()}, but the sink needs a {expected}')
 
 
 def examine_server(connection: RedisConnection, backlog: Backlog, share: float) -> Iterator[Finding]:

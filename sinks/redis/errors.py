@@ -53,6 +53,11 @@ _CLIENT = re.compile(
 _BAD_SCORE = "not a valid float"
 _UNDECLARED = "script tried accessing undeclared key"
 _TOO_LARGE = re.compile(r"too large to be stored|exceeds maximum allowed size", re.IGNORECASE)
+_REMEDIES = {
+    _UNDECLARED: "start Dragonfly with --default_lua_flags=allow-undeclared-keys",
+    "cluster support disabled": 'remove "+cluster" from the url',
+    "DB index is out of range": "correct the database number at the end of the url",
+}
 
 
 def describe(error: BaseException | str) -> str:
@@ -61,7 +66,7 @@ def describe(error: BaseException | str) -> str:
     code = _CODE_OF_CLASS.get(type(error)) if isinstance(error, redis.RedisError) else None
     if code and not text.startswith(code):
         text = f"{code} {text}"
-    hint = "; start Dragonfly with --default_lua_flags=allow-undeclared-keys" if _UNDECLARED in text else ""
+    hint = next((f"; {remedy}" for symptom, remedy in _REMEDIES.items() if symptom in text), "")
     return " ".join(text.split())[: 300 - len(hint)] + hint
 
 

@@ -21,15 +21,17 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
 from itertools import groupby
 from typing import Any, ClassVar, TypeVar
+from uuid import UUID
 
 from sinks.base import DELIVERED, Batch, Delivered, Message, Outcome, Sink, SinkConfig, SinkOptions, SinkUnavailable
 from sinks.basics.events import Events
 from sinks.doctor import Backlog, Examined, Finding
 from sinks.receipts import Counting, Receipt, digest
 from sinks.redis.connection import Argument, RedisConnection, request
-from sinks.redis.doctor import examine_server
+from sinks.redis.doctor import Write, examine_server, examine_writes
 from sinks.redis.plan import Plan, Push
 from sinks.redis.results import tag_of, with_tag
+from sinks.redis.script import mark_key
 from sinks.redis.sentinels import SentinelFence
 from sinks.redis.server import ServerFence
 from sinks.redis.slots import ClusterServers, SlotFence
@@ -118,8 +120,15 @@ class RedisSink(Sink[RedisOptionsT_co], Measured, Examined):
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
         self.open()
         servers = self.fence.primaries(self.sole_destination)
+        mark = mark_key(UUID(int=0))
+        writes = [("string", ("GET", mark)), ("string", ("SET", mark, "")), *self._example_writes(backlog.destinations)]
         for connection in servers:
             yield from examine_server(connection, backlog, 1 / len(servers))
+            yield from examine_writes(connection, writes)
+
+    def _example_writes(self, destinations: Sequence[str]) -> list[Write]:
+        """Return the writes that the doctor checks for these destinations."""
+        return []
 
     def _read(self, command: str, key: str, *arguments: Argument) -> Any:
         return self.fence.read(key, request(command, key, *arguments))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import math
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import cache
 from typing import Annotated, Any, Literal
 
@@ -15,6 +15,7 @@ from sinks.base import SHADOW, Batch, Message, SinkConfig, read_headers
 from sinks.doctor import NOT_A_CLASS, Backlog, Finding
 from sinks.receipts import Tracked, Tracker
 from sinks.redis.connection import bulk
+from sinks.redis.doctor import Write
 from sinks.redis.fence import SAMPLE_JOBS, JobSink, scaled
 from sinks.redis.plan import Command, Push, check_size
 from sinks.redis.results import SidekiqTracker
@@ -159,6 +160,10 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed):
         classes = {str(_field(job, "wrapped") or _field(job, "class")) for job in jobs if _is_name_error(job)}
         if wrong := sorted(name for name in classes if not is_ruby_class(name)):
             yield NOT_A_CLASS.found(f"Sidekiq has jobs that failed because they name no Ruby class: {listed(wrong)}")
+
+    def _example_writes(self, destinations: Sequence[str]) -> list[Write]:
+        queues = [key for key in destinations if key.startswith(self._key("queue:"))]
+        return [("set", ("SADD", self._key("queues"), "")), *(("list", ("LPUSH", key, "")) for key in queues)]
 
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
         options = self.config.options

@@ -12,6 +12,7 @@ from sinks.base import BadOption, Batch, Message, SinkConfig, SinkUnavailable, U
 from sinks.contract.sources import Consumable, Owner, Source, Subscription
 from sinks.receipts import Consumed, Consumption, Readable, Receipt, Stored, Traceable, Tracked, Tracker, digest
 from sinks.redis.connection import Argument, bulk, pairs, request
+from sinks.redis.doctor import Write
 from sinks.redis.fence import RedisSink
 from sinks.redis.plan import MAX_PER_COMMAND, Command, Plan, Push, check_size
 from sinks.redis.source import StreamSource
@@ -114,6 +115,9 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
     def key_of(self, message: Message) -> str:
         stream = self.sole_destination or self.config.options.stream.render(message, self.config.name)
         return destination_of(message, stream)
+
+    def _example_writes(self, destinations: Sequence[str]) -> list[Write]:
+        return [("stream", ("XADD", key, "*", "kind", "")) for key in destinations]
 
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
         largest, envelope, xadd = self.fence.largest_argument, self._envelope, cache(self._xadd)

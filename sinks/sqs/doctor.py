@@ -133,7 +133,8 @@ class _Queue:
 
     def _refusal(self, error: Refused) -> Finding:
         if error.cause is Cause.MISSING:
-            return MISSING.found(f'queue "{self._name}" does not exist', self._create(self._name))
+            what = f'queue "{self._name}" does not exist in region {self._client.boto.meta.region_name}'
+            return MISSING.found(what, self._create(self._name))
         if error.cause in ACCOUNT_WIDE:
             raise error
         if self._url:

@@ -70,7 +70,7 @@ class SqsOptions(NamingOptions, AwsOptions):
     """
     region: str | None = None
     """The AWS region of all the sink's queues. Default: `client.region_name`, else that of the queue's URL or ARN, else
-    botocore's own setting.
+    `AWS_DEFAULT_REGION`, else the AWS profile's region, else `AWS_REGION`.
     """
     schedule: Literal["relay", "sqs"] = "relay"
     """The place where a scheduled message waits.

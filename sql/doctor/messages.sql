@@ -18,6 +18,21 @@ select format('relays have not made tomorrow''s table for %s; these event trigge
  group by m.what
  order by m.what
 
+-- name: sink_unavailable
+-- The failures that relays have recorded. The doctor sends nothing, so its broker checks cannot see a refusal of the send itself.
+select format('relays cannot deliver to sink "%s": %s', s.name, f.reason), 'relay status'
+  from relay.sinks s
+ cross join lateral (
+       select min(r.circuits ->> s.name) from relay.live_relays r
+        union all
+      (select format('destination "%s" is unavailable: %s', left(d.destination, 200), d.reason)
+         from relay.destinations d
+        where d.sink = s.name and d.failures > 0
+        order by d.destination
+        limit 5)) f (reason)
+ where f.reason is not null
+ order by s.name, f.reason
+
 -- name: unknown_sink
 -- Sinks that only pending messages name. It jumps through the indexes from one sink to the next; writers may name any number.
 with recursive waiting as not materialized (

@@ -35,7 +35,7 @@ from sinks.redis.bullmq.jobs import SCRIPT, SHA, EncodedJob, JobMaker
 from sinks.redis.bullmq.options import QUEUE_NAMES, BullMqOptions, is_queue_name
 from sinks.redis.bullmq.results import BullMqTracker
 from sinks.redis.connection import Argument, request
-from sinks.redis.doctor import examine_server
+from sinks.redis.doctor import examine_server, examine_writes
 from sinks.redis.errors import BEFORE, outcome_of
 from sinks.redis.fence import memory_used
 from sinks.redis.plan import check_size
@@ -210,8 +210,10 @@ class BullMqSink(Sink[BullMqOptions], Measured, Tracked, Examined, Previewed):
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
         self.open()
         servers = self._server.primaries(self.sole_destination and self._maker.key(self.sole_destination, ""))
+        writes = [("list", ("LPUSH", self._maker.key(queue, "wait"), "")) for queue in backlog.destinations]
         for connection in servers:
             yield from examine_server(connection, backlog, 1 / len(servers))
+            yield from examine_writes(connection, writes)
         for queue in backlog.destinations:
             yield from examine_version(queue, partial(self._read, queue))
 

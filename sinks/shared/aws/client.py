@@ -27,7 +27,7 @@ from botocore import exceptions as boto
 from sinks.base import SinkConfig, SinkUnavailable
 from sinks.shared.aws.connections import limit_connection_age
 from sinks.shared.aws.errors import FOREIGN_RESPONSE, Cause, NotSent, Refused, Unanswered, aws_errors, describe
-from sinks.shared.aws.options import LARGEST, AwsOptions, boto_config, client_options, sending_config
+from sinks.shared.aws.options import LARGEST, AwsOptions, boto_config, client_options, region_of, sending_config
 from sinks.shared.aws.throttling import ConcurrencyLimit
 
 LOOKUP_TTL_S: Final = 300.0
@@ -79,6 +79,7 @@ class AwsClient(ABC):
         keys = {name: client.pop(name, None) for name in _KEYS}
         try:
             self.session = _new_session(client.pop("profile_name", None), keys)
+            client["region_name"] = region_of(config)
             # Two clients, because a time-out belongs to a client, and a send may wait longer than a look-up.
             self.boto = self.session.client(self.service, config=boto_config(config, given), **client)
             self._sender = self.session.client(self.service, config=sending_config(config, given), **client)

@@ -11,20 +11,23 @@ import base64
 import hashlib
 import re
 from abc import ABC, abstractmethod
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
 from sinks.base import Message, Retry, SinkConfig, Unsendable
 from sinks.basics.deprecation import moved
+from sinks.basics.events import Events
 from sinks.references import REFERENCE, reference_of
 from sinks.shared.aws.attributes import ENCODING, ILLEGAL, PACKED, STORED_SIZE, add_headers, data_type
 from sinks.shared.aws.options import AwsOptions
-from sinks.shared.envelopes.cloudevents import CONTENT_TYPE, structured
+from sinks.shared.envelopes.cloudevents import CONTENT_TYPE, TRACE, structured
 from sinks.template import Template, TemplateError
 from sinks.wire import json_text, replay_of, rfc3339, uuid_bytes
 
 if not TYPE_CHECKING:
     __getattr__ = moved(__name__, {"MAX_ATTRIBUTES": "sinks.shared.aws.attributes:MAX_ATTRIBUTES"})
+
+log = Events("sinks.aws")
 
 _GROUP_ID = re.compile(r"[!-~]{1,128}")
 _LEGAL_ASCII: Final = bytes(code for code in range(128) if not ILLEGAL.match(chr(code)))
@@ -161,6 +164,10 @@ class EntryMaker(ABC):
                 add_headers(texts, headers, skip=self._skipped, named=options.attributes)
             except ValueError:
                 raise Unsendable("headers: one holds NaN or Infinity, which no JSON reader has to take") from None
+            if PACKED in texts:
+                for name in TRACE.difference(texts, options.attributes):
+                    if headers.get(name):
+                        _warn_of_packed_trace(self._config.name, name)
         size = _length("".join([*texts, *texts.values()])) + len("String") * len(texts)
         attributes = {name: {"DataType": "String", "StringValue": text} for name, text in texts.items()}
         if stored is not None:
@@ -198,3 +205,10 @@ def _body(message: Message) -> tuple[str, bool]:
 def _length(text: str) -> int:
     """Return the length of `text` in UTF-8 bytes."""
     return len(text) if text.isascii() else len(text.encode())
+
+
+@cache
+def _warn_of_packed_trace(sink: str, header: str) -> None:
+    """Warn once. Making room for the header instead would displace an attribute that consumers may be reading."""
+    text = 'sink %s packed %s into the attribute "headers", where tracers do not find it: add it to "attributes"'
+    log.warning(text, sink, header, code="trace_header_packed")

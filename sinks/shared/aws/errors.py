@@ -19,6 +19,7 @@ from botocore import exceptions as boto
 from botocore.parsers import ResponseParserError
 
 from sinks.base import Defer, Outcome, Reject, Retry
+from sinks.shared.tls_hints import TlsHints
 
 _OUR_CALLS = {
     *("GetQueueUrl", "GetQueueAttributes", "SendMessageBatch"),
@@ -26,7 +27,6 @@ _OUR_CALLS = {
     *("GetTopicAttributes", "ListSubscriptionsByTopic", "PublishBatch"),
 }
 _NO_CREDENTIALS = (
-    boto.NoCredentialsError,
     boto.PartialCredentialsError,
     boto.CredentialRetrievalError,
     boto.MetadataRetrievalError,
@@ -35,6 +35,7 @@ _NO_CREDENTIALS = (
 )
 _NOT_SENT = (boto.EndpointConnectionError, boto.ConnectTimeoutError)
 _UNANSWERED = (boto.HTTPClientError, boto.ConnectionError, boto.ResponseStreamingError, boto.IncompleteReadError)
+_TLS_HINTS: Final = TlsHints("http", "https", "client.verify", "client.config.client_cert")
 
 FOREIGN_RESPONSE: Final = "the response is not in AWS's format: check the endpoint and the proxy"
 
@@ -157,10 +158,13 @@ def aws_errors() -> Iterator[None]:
             # A credential provider, such as STS, refused.
             raise Refused("NoCredentials", str(error)) from error
         raise refused_by(error.response) from error
+    except boto.NoCredentialsError as error:
+        remedy = "give this process a role (on ECS, a task role), a profile or access keys"
+        raise Refused("NoCredentials", f"{error}; {remedy}") from error
     except _NO_CREDENTIALS as error:
         raise Refused("NoCredentials", str(error)) from error
     except (boto.SSLError, boto.ProxyConnectionError) as error:
-        raise (Unanswered if _broke_off(error) else NotSent)(describe(str(error))) from error
+        raise (Unanswered if _broke_off(error) else NotSent)(_TLS_HINTS.explain(describe(str(error)))) from error
     except _NOT_SENT as error:
         raise NotSent(describe(str(error))) from error
     except ResponseParserError as error:

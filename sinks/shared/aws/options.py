@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from functools import lru_cache
 from inspect import signature
@@ -87,7 +88,7 @@ def check_options(config: SinkConfig[AwsOptions]) -> None:
     except boto.BotoCoreError as error:
         raise BadClient({"profile_name": f"a profile of AWS's configuration: {error}"}) from error
     if not region:
-        raise BadOption("region", "a region: here, in the URL or ARN of the queue, or as botocore finds it")
+        raise BadOption("region", "a region: here, in the queue's URL or ARN, or in AWS_DEFAULT_REGION or AWS_REGION")
 
 
 def region_of(config: SinkConfig[AwsOptions]) -> str | None:
@@ -96,6 +97,8 @@ def region_of(config: SinkConfig[AwsOptions]) -> str | None:
         client_options(config).get("region_name")
         or boto_config(config, config.client.get("config")).region_name
         or Session(profile=config.client.get("profile_name")).get_config_variable("region")
+        # botocore ignores the variable that ECS and the other SDKs use. It comes last, so it overrides no profile.
+        or os.environ.get("AWS_REGION")
     )
     return region
 

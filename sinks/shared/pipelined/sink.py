@@ -33,6 +33,7 @@ from sinks.base import (
 from sinks.shared.pipelined.connection import Connection, EncodedT, Paused, Transfer
 from sinks.shared.pipelined.connection_loop import ConnectionLoop
 from sinks.shared.pipelined.options import Address, BrokerOptions
+from sinks.shared.tls_hints import TlsHints
 from sinks.wire import check_not_apart
 
 NO_TIME: Final = Retry("not sent: no time was left", counted=False)
@@ -166,7 +167,12 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
             finally:
                 if self._link is None:
                     loop.end(connection.close)
-        raise SinkUnavailable("; ".join(sorted(reasons)), unknown=False)
+        reason, options = "; ".join(sorted(reasons)), self.config.options
+        if not self._connected_at:
+            schemes = {scheme.tls: name for name, scheme in options.schemes.items()}
+            hints = TlsHints(schemes[False], schemes[True])
+            reason = hints.explain_first_connection(reason, uses_tls=options.location.tls)
+        raise SinkUnavailable(reason, unknown=False)
 
 
 async def _publish(connection: Connection[EncodedT], encoded: Mapping[int, EncodedT], transfer: Transfer) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -111,6 +112,22 @@ def test_without_a_region_the_configuration_is_refused(tmp_path: Path, monkeypat
     made_sink("orders")
     monkeypatch.setenv("AWS_DEFAULT_REGION", "eu-west-2")
     made_sink("orders")
+
+
+def test_aws_region_is_the_last_source_of_the_region(tmp_path, monkeypatch, sqs_stub):
+    def region():
+        with closing(made(endpoint_url=sqs_stub.url)) as client:
+            return client.boto.meta.region_name
+
+    with pytest.raises(BadOption, match="AWS_DEFAULT_REGION"):
+        made_sink("orders")
+    monkeypatch.setenv("AWS_REGION", "eu-west-1")
+    made_sink("orders")
+    assert region() == "eu-west-1"
+    (tmp_path / "config").write_text("[default]\nregion = eu-west-3\n")
+    assert region() == "eu-west-3"
+    monkeypatch.setenv("AWS_DEFAULT_REGION", "eu-west-2")
+    assert region() == "eu-west-2"
 
 
 def made_sink(queue: str, **options: str) -> None:
