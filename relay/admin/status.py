@@ -18,6 +18,7 @@ from relay.database.connection import Database
 from relay.database.scans import scan, snapshot
 from relay.errors import DatabaseUnavailable, RelayError
 from relay.rate_limits.state import LimitState, read_limit_states
+from relay.telemetry.stats import Bottleneck, read_bottlenecks
 
 
 class SinkStatus(NamedTuple):
@@ -90,6 +91,8 @@ class Status:
     """The number of messages that expired or died without a route. They are stored in `relay.dead`."""
     version_warnings: list[VersionWarning] = field(default_factory=list)
     schedules: list[ScheduleStatus] = field(default_factory=list)
+    bottlenecks: dict[str, Bottleneck] = field(default_factory=dict)
+    """The last stored diagnosis of each sink that was behind, by name."""
 
     def remarks(self) -> list[str]:
         """Return a line for each group of messages or destinations that the lists of this snapshot leave out."""
@@ -103,6 +106,10 @@ class Status:
     def limit_reason(self, sink: SinkStatus) -> str | None:
         """Return the reason why the sink's rate or window delays its due messages, or None if neither does."""
         return self.limits[sink.name].waits if sink.waiting and sink.name in self.limits else None
+
+    def bottleneck(self, sink: SinkStatus) -> Bottleneck | None:
+        """Return why the sink is behind; None if it is not, or if it has stopped delivering since the diagnosis."""
+        return self.bottlenecks.get(sink.name) if sink.served and sink.paused is None else None
 
     def problems(self, *, max_age: float, max_dead: int) -> list[str]:
         """Return a line for each problem in this snapshot that needs an operator.
@@ -130,7 +137,8 @@ class Status:
                 found.append(f'sink "{sink.name}", dead messages: {sink.dead:,}: relay dead list --sink {sink.name}')
             if sink.waiting and sink.oldest_due_seconds is not None and sink.oldest_due_seconds > max_age:
                 late = f'sink "{sink.name}" has a message that is due for {sink.oldest_due_seconds:,.0f} seconds'
-                found.append(f"{late} ({reason})" if (reason := self.limit_reason(sink)) else late)
+                late += f" ({reason})" if (reason := self.limit_reason(sink)) else ""
+                found.append(f"{late}. {why.text}" if (why := self.bottleneck(sink)) else late)
         for one in self.unavailable:
             found.append(
                 f'sink "{one.sink}", destination "{one.name}" is unavailable for {one.seconds:,.0f} seconds,'
@@ -221,6 +229,7 @@ def read_status(database: Database) -> Status:
         unrouted_dead=unrouted.dead + unrouted.expired,
         version_warnings=read_version_warnings(database),
         schedules=read_schedules(database),
+        bottlenecks=read_bottlenecks(database),
     )
 
 

@@ -38,6 +38,7 @@ def blocked(options: Globals, sink: str | None, everything: bool, limit: int | N
     skips it.
     """
     from relay.admin.keys import stuck_keys
+    from relay.telemetry.stats import read_bottlenecks
 
     if limit is None and not as_json:
         limit = DEFAULT_LIMIT
@@ -46,11 +47,16 @@ def blocked(options: Globals, sink: str | None, everything: bool, limit: int | N
         found = stuck_keys(database, sink=sink, everything=everything)
         rows = list(islice(found, limit))
         more = next(found, None) is not None
+        behind = read_bottlenecks(database)
+    hot = {name: one for name, one in behind.items() if one.key is not None and sink in (None, name)}
+    for name, one in hot.items():
+        print_notice(f'Sink "{name}" is behind. {one.text}')
     if as_json:
         print_json([_json_fields(row) for row in rows])
         return
     if not rows:
-        click.echo("no key waits" if everything else "no blocked keys; --all lists keys that wait for a retry, too")
+        nothing = "no key waits for a retry, a hold or a destination" if hot else "no key waits"
+        click.echo(nothing if everything else "no blocked keys; --all lists keys that wait for a retry, too")
         return
     print_table(TITLES, [_row(row) for row in rows])
     if more:

@@ -69,12 +69,13 @@ def status(
     relay runs; blocked keys; shares that leave buckets out; sinks that no relay serves; ticks that are not
     written; a source table that has stopped feeding the relay, or has a row due for longer than --max-age;
     cut-overs that a migration has broken, and stranded jobs; publications, row security or a restore that stop
-    or slow delivery. The backlog of a paused sink is not a problem. With --sink, neither are messages without a route
-    and the problems of other sinks.
+    or slow delivery; a configuration, here or in a running relay, that was not applied. The backlog of a paused sink is
+    not a problem. With --sink, neither are messages without a route and the problems of other sinks.
 
     In a broker that a sink consumes, messages count as due. There --check also finds an unknown lag, messages that were
     deleted before they ran, and a backlog or a pause that has used up half of the retention.
     """
+    from relay.admin.drift import drift_problems
     from relay.admin.job_checks import describe, examine_jobs
     from relay.admin.lags import lag_problems, read_lags
     from relay.admin.shared_groups import shared_group_problems
@@ -98,6 +99,8 @@ def status(
             from relay.adopt.cutover.faults import problem_lines
 
             found += problem_lines(database, settings, sinks)
+            if any(sink.known for sink in now.sinks):
+                found += drift_problems(database, settings, sinks)
             # Other checks may have given the cause already.
             unexplained = [one for one in tables if not (one.problem and any(one.problem in line for line in found))]
             found += filter(None, (one.fault(max_age) for one in unexplained))
@@ -167,7 +170,7 @@ def _print(now: Status, lags: Mapping[str, SourceStats], tables: Sequence[Source
         _print_lines(*_reason_lines(now.sinks))
     else:
         print_table(TITLES, [_cells(sink) for sink in now.sinks])
-    _print_lines(*_lag_lines(lags), *map(_table_line, tables))
+    _print_lines(*_lag_lines(lags), *map(_table_line, tables), *_bottleneck_lines(now))
     for one in now.unavailable:
         _print_lines(
             f'{one.sink}: destination "{one.name}" is unavailable for {age(one.seconds)}, '
@@ -202,6 +205,10 @@ def _print(now: Status, lags: Mapping[str, SourceStats], tables: Sequence[Source
     if not any(sink.known for sink in now.sinks):
         _print_lines("no sinks: relay apply writes those of the configuration into the database")
     click.echo(f"{counted(now.relays, 'relay')}, {counted(now.unrouted, 'message')} without a route")
+
+
+def _bottleneck_lines(now: Status) -> list[str]:
+    return [one_line(f"{sink.name} is behind. {why.text}") for sink in now.sinks if (why := now.bottleneck(sink))]
 
 
 def _lag_lines(lags: Mapping[str, SourceStats]) -> Iterator[str]:
@@ -257,6 +264,8 @@ def _document(now: Status, lags: Mapping[str, SourceStats]) -> dict[str, Any]:
         facts = {"reason": one.reason, "seconds": round(one.seconds, 3), "waiting": one.waiting}
         sinks[one.sink].setdefault("unavailable", {})[one.name] = facts
     for sink in now.sinks:
+        if why := now.bottleneck(sink):
+            sinks[sink.name]["bottleneck"] = why.model_dump(exclude={"sizes"})
         if sink.name in now.limits:
             sinks[sink.name]["pace"] = {"waits": now.limit_reason(sink), **now.limits[sink.name].facts()}
     relays = [_json_fields(relay) if relay.adoptions else _json_fields(relay, "adoptions") for relay in now.inventory]
@@ -389,7 +398,9 @@ def _sample_lines(sample: WatchSample) -> Iterator[str]:
     for sink in sample.status.sinks:
         facts = " ".join(f"{name}={value}" for name, value in zip(names, _cells(sink), strict=True))
         yield f"{timestamp(sample.at)} {facts} growth={sample.growth[sink.name]}"
-    yield from (f"{timestamp(sample.at)} {line}" for line in _lag_lines(sample.lags))
+    yield from (
+        f"{timestamp(sample.at)} {line}" for line in (*_lag_lines(sample.lags), *_bottleneck_lines(sample.status))
+    )
 
 
 def _sample_table(sample: WatchSample) -> Group:
@@ -401,5 +412,10 @@ def _sample_table(sample: WatchSample) -> Group:
     table = new_table([*(title.replace(" ", "\n") for title in titles), "GROWTH"])
     for sink, row in zip(sample.status.sinks, rows, strict=True):
         table.add_row(*map(Text, row), sample.growth[sink.name])
-    lines = [*_reason_lines(sample.status.sinks), *_lag_lines(sample.lags), sample.summary]
+    lines = [
+        *_reason_lines(sample.status.sinks),
+        *_lag_lines(sample.lags),
+        *_bottleneck_lines(sample.status),
+        sample.summary,
+    ]
     return Group(table, *map(Text, lines))

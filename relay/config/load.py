@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -44,6 +45,7 @@ from relay.config.types import NAME
 from relay.config.validation import build, check_sections, fields_of, plug_in, respell
 from relay.config.watchdog import WatchdogSettings, read_watchdog
 from relay.errors import ConfigError
+from sinks.basics.start_folder import START_FOLDER
 from sinks.contract.sources import Consumable
 
 _FOR_DATABASE: Final = frozenset({"type", "order", "shards", "strict", "max_attempts", "schedule"})
@@ -136,6 +138,27 @@ def reload_sink(settings: BaseSettings, name: str) -> SinkSettings:
     """
     sources = settings.sources.copy()
     return sources.checked(_sink(sources, name))
+
+
+def reload_stored(settings: BaseSettings) -> tuple[Settings, bool]:
+    """Read again what `relay apply` stores: the sinks, routes and schedules. It needs no broker's secrets.
+
+    Return the valid ones, and whether all are valid. If the file cannot be read now, its earlier content is used.
+    """
+    sources = settings.sources.copy()
+    # A pipe or a terminal can be read only once.
+    if sources.file and Path(START_FOLDER.locate_config(sources.file)).is_file():
+        with suppress(ConfigError):
+            sources = load_base(Path(sources.file), sources.env).sources
+    sinks, broken = _each(sources, "sinks", partial(_sink, brokers=False))
+    schedules, broken_schedules = _each(sources, "schedules", read_schedule)
+    routes, written = [], len(sources.at("routes") or ())
+    for index in range(written):
+        sources.resolve(("routes", index))
+        with suppress(ConfigError):
+            routes.append(sources.checked(build(sources, Route, ("routes", index))))
+    parts = dict(settings) | {"sources": sources, "sinks": sinks, "routes": tuple(routes), "schedules": schedules}
+    return Settings.model_construct(**parts), not (broken or broken_schedules) and len(routes) == written
 
 
 def _read(config: Path | None, env: Mapping[str, str]) -> tuple[Sources, dict[str, Any]]:

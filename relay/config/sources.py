@@ -53,6 +53,11 @@ class Sources:
         self.tree: dict[str, Any] = deepcopy(tree)
         self._shown = interpolate(tree, lambda reference, _: show(reference, env), escape=False)
 
+    @property
+    def env(self) -> Mapping[str, str]:
+        """The environment with which the configuration was read."""
+        return self._env
+
     def at(self, *path: str | int) -> Any:
         """Return the value at `path`, or None if there is none."""
         value = find(self.tree, path)
@@ -217,7 +222,7 @@ def read_sources(config: Path | None, env: Mapping[str, str], known: Mapping[str
     """
     path = config_file(config, env)
     explicit = config is not None or bool(env.get("RELAY_CONFIG"))
-    tree = _read(path) if explicit or Path(START_FOLDER.locate(path)).exists() else None
+    tree = _read(path) if explicit or Path(START_FOLDER.locate_config(path)).exists() else None
     problems: list[str] = []
     merged: dict[str, Any] = tree or {}
     warnings: list[str] = []
@@ -261,8 +266,8 @@ def _read_pipe(path: Path) -> str:
 
 def _read(path: Path) -> dict[str, Any]:
     try:
-        is_pipe = Path(START_FOLDER.locate(path)).is_fifo()
-        tree = parse_toml(_read_pipe(path) if is_pipe else read_text(path, MAX_FILE_MIB))
+        located = Path(START_FOLDER.locate_config(path))
+        tree = parse_toml(_read_pipe(path) if located.is_fifo() else read_text(located, MAX_FILE_MIB))
         check_limits(tree)
     except OSError as error:
         raise ConfigError([f"{path}: expected a readable file, got: {error.strerror}"]) from error

@@ -18,6 +18,7 @@ from relay.doctor import connection, vacuum
 from relay.doctor.kinds import KINDS
 from relay.doctor.vacuum import Limits
 from relay.errors import ActionRequired, DatabaseUnavailable, RelayError, SchemaMismatch
+from relay.telemetry.stats import read_bottlenecks
 from sinks.doctor import NOT_CHECKED, Finding
 
 Check = Callable[[], Iterable[Finding]]
@@ -111,18 +112,25 @@ def examine_database(
     """
     examination = Examination(database)
     examination.begin()
-    examination.run("what holds vacuum back", partial(vacuum.holders, database, standbys or {}, limits or Limits()))
+    holders = partial(vacuum.holders, database, standbys or {}, limits or Limits(), has_schema=examination.has_schema)
+    examination.run("what holds vacuum back", holders)
     examination.run("the clock", partial(connection.clock, database))
     examination.run("indexes", partial(_indexes, database))
     examination.run_statements([*_statements(*CATALOG_TOPICS), ROW_SECURITY])
     if examination.has_schema:
         shared = [name for name in statement_names("status_checks") if name != ROW_SECURITY]
         examination.run_statements([*_statements(TABLE_TOPIC), *shared, "status/relays_differ"])
+        examination.run("sinks that are behind", partial(_bottlenecks, database))
     return examination
 
 
 def _statements(*topics: str) -> list[str]:
     return [name for topic in topics for name in statement_names(topic)]
+
+
+def _bottlenecks(database: Database) -> Iterator[Finding]:
+    for name, one in read_bottlenecks(database).items():
+        yield KINDS["sink_behind"].found(f'sink "{name}" is behind. {one.text}', "relay status --watch")
 
 
 def _indexes(database: Database) -> Iterator[Finding]:

@@ -7,6 +7,7 @@ from contextlib import closing, suppress
 from typing import Final
 
 from relay.admin.apply_plan import difference
+from relay.admin.drift import drift_problems
 from relay.adopt import table_checks
 from relay.adopt.backlog import current_source_tables
 from relay.adopt.cutover import faults
@@ -123,6 +124,12 @@ def applied(database: Database, read: Callable[[], Settings]) -> Iterator[Findin
     differing = {"sink": sinks, "route": routes, "schedule": schedules}
     if names := [f"{noun} {name}" for noun, found in differing.items() for name in sorted(found)]:
         yield KINDS["configuration_differs"].found(f"the file and the database differ in: {', '.join(names)}", DRY_RUN)
+
+
+def drifting_relays(database: Database) -> Iterator[Finding]:
+    """Yield a finding for each configuration of running relays that is not in effect."""
+    for problem in drift_problems(database, None):
+        yield KINDS["configuration_differs"].found(problem, DRY_RUN)
 
 
 def _without_sinks(database: Database) -> Iterator[Finding]:

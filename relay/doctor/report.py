@@ -51,6 +51,7 @@ def examine(
             examination.run("notifications", partial(connection.notifications, database, listener, origin, timeout))
         if examination.has_schema:
             examination.run("the configuration", partial(configuration.applied, database, to_apply))
+            examination.run("the relays' configurations", partial(configuration.drifting_relays, database))
             examination.run("adopted tables", partial(configuration.adopted_tables, database, settings))
             examination.run("cut-overs", partial(configuration.cutovers, database, settings))
             known = list(examination.findings)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import NamedTuple
 
 from psycopg.sql import SQL, Composable, Identifier, Literal
@@ -12,6 +13,8 @@ from relay.config.masking import mask_url
 from relay.database.connection import Database
 from relay.database.horizon import PRIMARY, Holder, Horizon, read_horizon
 from relay.doctor.kinds import KINDS
+from relay.errors import ActionRequired, DatabaseTooSlow
+from relay.telemetry.stats import ServerStats, read_stats
 from sinks.doctor import NOT_CHECKED, Finding
 from sinks.quantities import about_duration
 
@@ -24,14 +27,19 @@ class Limits(NamedTuple):
     """The age in transaction ids, used when no time is known: for a slot, a standby, or a hidden session."""
 
 
-def holders(database: Database, standbys: Mapping[str, Database], limits: Limits) -> Iterator[Finding]:
+def holders(
+    database: Database, standbys: Mapping[str, Database], limits: Limits, *, has_schema: bool = False
+) -> Iterator[Finding]:
     """Yield a finding for each session, slot, standby or prepared transaction that has blocked vacuum beyond `limits`,
     on the primary or a standby, and for an inactive slot of any age. Also yield one for each thing that could not be
     checked, such as an unreachable standby."""
     horizon = read_horizon(database, standbys)
+    server = _server_stats(database) if has_schema else None
     for holder in horizon.holders:
         if _is_old(holder, horizon, limits):
             yield _finding(holder)
+        elif server and server.oldest_snapshot_seconds >= limits.seconds and _was_observed(holder, horizon, server):
+            yield _finding(holder._replace(seconds=server.oldest_snapshot_seconds))
     for name, reason in horizon.unread.items():
         yield KINDS["check_failed"].found(f"could not check standby {name}: {mask_url(reason)}")
     feeding = [one.name for one in horizon.holders if one.server == PRIMARY and _is_feedback(one)]
@@ -44,6 +52,21 @@ def holders(database: Database, standbys: Mapping[str, Database], limits: Limits
         yield NOT_CHECKED.found(what, _sql("grant_statistics", role=role))
 
 
+def _server_stats(database: Database) -> ServerStats | None:
+    with suppress(ActionRequired, DatabaseTooSlow):
+        if (stats := read_stats(database)) and not stats.is_stale:
+            return stats.snapshot.server
+    return None
+
+
+def _was_observed(holder: Holder, horizon: Horizon, server: ServerStats) -> bool:
+    """Return whether a holder of unknown age has the old snapshot whose age the relays have measured."""
+    if holder.seconds is not None or holder.xid is None or _follows(holder, horizon):
+        return False
+    # A holder's transaction id has 32 bits, and wraps around.
+    return 0 < (server.mark[0] - int(holder.xid)) % 2**32 < 2**31
+
+
 def _is_feedback(holder: Holder) -> bool:
     return holder.kind == "standby" or (holder.kind == "slot" and holder.state == "active" and not holder.database)
 
@@ -53,9 +76,12 @@ def _is_old(holder: Holder, horizon: Horizon, limits: Limits) -> bool:
         return holder.seconds >= limits.seconds
     if holder.kind == "slot" and holder.state == "inactive":
         return True
+    return holder.xid_age >= limits.xids and not _follows(holder, horizon)
+
+
+def _follows(holder: Holder, horizon: Horizon) -> bool:
     # While a transaction with an id is open, every snapshot is as old as that id. Only the cause is a finding.
-    follows = not holder.writes and any(one.writes and one.xid_age == holder.xid_age for one in horizon.holders)
-    return holder.xid_age >= limits.xids and not follows
+    return not holder.writes and any(one.writes and one.xid_age == holder.xid_age for one in horizon.holders)
 
 
 def _finding(holder: Holder) -> Finding:

@@ -84,6 +84,7 @@ class Maintenance:
         supervisor: Supervisor,
         registrar: Registrar,
         watches: Watches,
+        more_jobs: Sequence[MaintenanceJob] = (),
     ) -> None:
         self._database = database
         self._shutdown = context.shutdown
@@ -119,6 +120,7 @@ class Maintenance:
             probes,
             Promoter(database, self._next_due),
             floors,
+            *more_jobs,
         )
         self.jobs = {job.name: TimedJob(job) for job in jobs}
         self._min_wait_s = MIN_WAIT_S

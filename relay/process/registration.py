@@ -51,6 +51,10 @@ class SinkRegistration(NamedTuple):
     """If the sink runs jobs, the channel on which a full relay can call this one for help."""
     workers: int = 1
     """The number of this relay's workers that take part in a backlog of the sink."""
+    load: Mapping[str, Any] | None = None
+    """The fields of a `Load`, if the relay has recently worked for the sink."""
+    drift: Mapping[str, Any] | None = None
+    """`DriftWatch.report`. It is about the whole relay, and only the first sink's entry has it."""
 
 
 class Registration(NamedTuple):
@@ -164,8 +168,8 @@ class Registrar(MaintenanceJob):
                 workers=shared.settings.most_workers if shared else 1,
             )
         idle = not {Watch.LISTENS, Watch.STANDS_BY}.isdisjoint(watches.values())
-        # Every fetcher's age changes all the time, so it waits for the renewal.
-        steady = {name: one._replace(received_seconds=None) for name, one in sinks.items()}
+        # A fetcher's age and the load change all the time, so they wait for the renewal.
+        steady = {name: one._replace(received_seconds=None, load=None) for name, one in sinks.items()}
         state = (circuits, steady, self._adoptions.waits(), self.database.connections)
         if state != self._written or self._renew_timer.is_due():
             relay = (self._context.relay_name, socket.gethostname(), version("outbox-relay"))

@@ -37,8 +37,10 @@ from relay.delivery.running import RunningJobs
 from relay.errors import ActionRequired, DatabaseUnavailable, RelayError, UsageError
 from relay.process.context import Context
 from relay.process.drain import Drain
+from relay.process.drift_watch import DriftWatch
 from relay.process.health import Health
 from relay.process.listener import Listener
+from relay.process.load_meter import LoadMeter
 from relay.process.maintenance import Maintenance
 from relay.process.memory import warn_of_small_container
 from relay.process.parent_shell import warn_of_parent_shell
@@ -271,16 +273,20 @@ class Service:
             stuck_after=context.settings.http.stuck_after,
         )
         self._thread("heartbeat", heartbeat.run)
+        drift, meter = DriftWatch(context, supervisor), LoadMeter(context, supervisor)
         registrar = Registrar(
             context,
             self._database,
             self._adoptions,
-            sinks=supervisor.registrations,
+            sinks=lambda: {
+                name: one._replace(load=meter.reports.get(name), drift=None if position else drift.report)
+                for position, (name, one) in enumerate(supervisor.registrations().items())
+            },
             watches=lambda: self._watches.update(can_listen=self._can_listen()),
             wake=self._wake,
             channel=self._listener.channel if self._listener else None,
         )
-        maintenance = Maintenance(context, self._database, supervisor, registrar, self._watches)
+        maintenance = Maintenance(context, self._database, supervisor, registrar, self._watches, (drift, meter))
         self._health.outage = lambda: maintenance.outage
         self._maintenance_thread = self._thread("maintenance", maintenance.run)
         for name, run in self._adoptions.threads():

@@ -8,6 +8,7 @@ The configuration is reloaded on SIGHUP, and when the sinks in the database have
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing
@@ -28,10 +29,13 @@ from relay.process.context import Context
 from relay.process.import_trial import ImportTrial
 from relay.process.lag_watch import LagWatch
 from relay.process.registration import OtherRelay, SinkRegistration, other_relays
+from relay.process.release_link import ReleaseLink
 from relay.process.worker import Worker
 from relay.process.worker_group import WorkerGroup, new_worker_group
 from relay.runtime.log import log
 from relay.runtime.timers import Interval
+from sinks.basics.start_folder import START_FOLDER
+from sinks.contract.concurrency import Concurrent
 
 RETRY_INTERVAL_S = 5.0
 """Seconds between attempts to load a sink whose configuration is broken: a missing file may have appeared."""
@@ -69,6 +73,8 @@ class SinkState:
         """The error in the sink's configuration, if any."""
         self.destination: str | None = None
         """The sink's `fingerprint`, which identifies its broker; not one queue or topic."""
+        self.is_fifo = False
+        """True if the sink is unordered, but its only destination needs each key's messages in order."""
         self.unfit: str | None = None
         """Why the sink cannot be served, whatever other relays do: `broken`, or a mismatch with its row in the
         database. None if it can.
@@ -96,6 +102,11 @@ class SinkState:
         try:
             sink = settings.sink_class(settings.config)
             self.settings, self.destination, self.broken = settings, sink.fingerprint(), None
+            self.is_fifo = (
+                isinstance(sink, Concurrent)
+                and not sink.takes_calls
+                and sink.capacity(sink.sole_destination).keeps_order
+            )
             sink.close()
         except Exception as error:  # noqa: BLE001 - a plug-in may raise anything
             self.fail(error)
@@ -152,11 +163,17 @@ class Supervisor:
         self._retry_timer.restart()
         self._conflict_timer = Interval(CONFLICT_INTERVAL_S)
         self._reload_requested = False
+        self._link = ReleaseLink()
         self.began = False
         """True once `reconcile` has succeeded."""
         self._use(settings)
         if not any(sink.settings for sink in self._sinks.values()):
             raise _no_usable_sink(settings, [sink.broken for sink in self._sinks.values() if sink.broken])
+
+    @property
+    def settings(self) -> Settings:
+        """The configuration as it was last loaded."""
+        return self._settings
 
     @property
     def names(self) -> list[str]:
@@ -233,6 +250,9 @@ class Supervisor:
         known = known_sinks(self._database) if known is None else known
         shards = {name: sink.shards for name, sink in known.items()}
         if self._reload_requested or self._known_shards not in (None, shards):
+            if self._reload_requested:
+                # Only on request, because the next release's file may name code that this process does not have.
+                self._link.follow()
             self._reload_requested = False
             self._reload()
         self._known_shards = shards
@@ -308,7 +328,12 @@ class Supervisor:
         except ConfigError as error:
             log.error("configuration was rejected", code="config_rejected", problems=error.problems)
             return
-        log.info("configuration was reloaded", code="config_reloaded")
+        read = (file := settings.sources.file) and os.path.realpath(START_FOLDER.locate_config(file))
+        if file and (newer := self._link.newer_file(file)):
+            remedy = f"restart the relay to use {newer}; with that path as --config, every reload follows the link"
+            log.warning("an earlier release's file was read", code="config_link_swapped", file=read, remedy=remedy)
+        else:
+            log.info("configuration was reloaded", code="config_reloaded", file=read)
         self._use(settings)
 
     def _use(self, settings: Settings) -> None:

@@ -132,6 +132,7 @@ class Limiter:
         sink, now = self._settings.name, time.monotonic()
         if self._waiting is not None:
             self._metrics.limited.labels(sink, self._waiting[0]).inc(now - self._waiting[1])
+            self._metrics.steps.add(sink, limited_s=now - self._waiting[1])
         self._waiting = None if allowance.messages else (allowance.key, now)
         # The wait for the first read of the broker is not logged: every start has it.
         if self._waiting is not None and allowance.reason != UNREAD and self._log_timer.fire():

@@ -14,6 +14,7 @@ from prometheus_client.registry import Collector
 
 from relay.claims.settlement import Settlement
 from relay.database.connection import EPOCH_2000_US
+from relay.telemetry.load import StepTotals
 from relay.telemetry.log_writer import STANDARD_ERROR
 from relay.telemetry.source_observers import SourceObserver
 from relay.telemetry.stats_counters import BOUNDS_S, Counters, count_batch
@@ -57,6 +58,7 @@ class Metrics:
         counter, gauge = partial(Counter, registry=self.registry), partial(Gauge, registry=self.registry)
         sink = ["sink"]
         self.counters = SinkCounters()
+        self.steps = StepTotals()
         histogram = partial(Histogram, labelnames=sink, registry=self.registry)
         self._latency = histogram(
             "relay_delivery_latency_seconds",
@@ -146,6 +148,7 @@ class Metrics:
         `settle` step: in that step's histogram, and as a trace span."""
         seconds = time.monotonic() - began
         self._steps[step].labels(sink).observe(seconds)
+        self.steps.add_step(sink, step, began, seconds)
         self.traces.step(step, seconds)
 
     def took_calls(self, sink: str, calls: Collection[ScheduledCall]) -> None:
@@ -153,6 +156,7 @@ class Metrics:
         durations = self._steps["send"].labels(sink)
         for call in calls:
             durations.observe(call.ended - call.started)
+        self.steps.add(sink, sends=len(calls), send_s=sum(call.ended - call.started for call in calls))
         for call in calls if type(self.traces) is not Traces else ():
             seconds, ago = call.ended - call.started, time.monotonic() - call.ended
             call.origin.context.copy().run(self.traces.step, "send", seconds, ago)
@@ -198,6 +202,7 @@ class Metrics:
         for outcome, count in counts.items():
             if count:
                 self._messages.labels(sink, outcome).inc(count)
+        self.steps.add(sink, messages=sum(counts.values()) - counts.get("held", 0))
         latency = self._latency.labels(sink)
         for began in began_us:
             latency.observe(max(ended_us - began, 0) / 1e6)

@@ -15,6 +15,8 @@ from pydantic import BaseModel, ValidationError
 from relay.basics.statements import statement
 from relay.claims.outages.parking import Unavailable
 from relay.database.connection import Database
+from relay.errors import ActionRequired
+from relay.runtime.terminal import shown_key
 from relay.telemetry.source_stats import SourceStats
 from relay.telemetry.source_tables import SourceTable
 
@@ -26,6 +28,38 @@ STATES: Final = ("due", "later", "retrying", "held", "keys", "claimed", "dead", 
 STALE_S: Final = 60.0
 """Seconds after which a snapshot is stale, which means that no relay collects stats."""
 MAX_POINTS: Final = 360
+CAUSES: Final = {
+    "hot_key": "one hot key",
+    "slow_receiver": "a slow broker or receiver",
+    "rate_limit": "its rate limit or window",
+    "slow_database": "a slow database",
+    "too_few_relays": "too few relays",
+}
+
+
+class Bottleneck(BaseModel):
+    """The most likely reason why a sink is behind."""
+
+    cause: str
+    """A key of `CAUSES`, or `unknown`."""
+    evidence: str
+    remedy: str
+    key: str | None = None
+    """The hot key. It may be personal data, so it is in no other field, and must not be logged."""
+    trend: str = "unknown"
+    """`growing`, `shrinking`, `steady` or `unknown`."""
+    growth_per_second: float | None = None
+    sizes: list[tuple[float, int]] = []
+    """The recent times and sizes of the backlog, from which the trend is computed."""
+
+    @property
+    def text(self) -> str:
+        """The whole diagnosis in sentences, including the key."""
+        rate = f" by {abs(self.growth_per_second):,g} messages per second" if self.growth_per_second else ""
+        trend = "" if self.trend == "unknown" else f"The backlog is {self.trend}{rate}. "
+        cause = f"The likely cause is {CAUSES[self.cause]}" if self.cause in CAUSES else "The cause is unknown"
+        key = "" if self.key is None else f', "{shown_key(self.key)}"'
+        return f"{trend}{cause}{key}. {self.evidence}. {self.remedy}."
 
 
 class SinkStats(BaseModel):
@@ -76,6 +110,8 @@ class SinkStats(BaseModel):
     latency_p99: float | None = None
     consume: SourceStats | None = None
     """The backlog in the broker that the sink consumes. It is part of `due` and `oldest_due_seconds`."""
+    bottleneck: Bottleneck | None = None
+    """Set while the sink is behind although it can deliver."""
 
     @property
     def waiting(self) -> int:
@@ -178,7 +214,7 @@ class Snapshot(BaseModel):
     problems: dict[str, str] = {}
     """Parts that could not be read, with the reason: `counts`, `oldest` (estimates stand in for these),
     `estimates`, `reports`, `losses`, `tallies`, `destinations`, `holds`, `present`, `rewinds`, `ramps`,
-    `source_tables`, `tables`, `wal`, `server`."""
+    `source_tables`, `tables`, `wal`, `server`, `bottlenecks`."""
     seconds: float = 0.0
     """The duration of the collection."""
 
@@ -225,6 +261,14 @@ def read_stats(database: Database) -> StoredStats | None:
         with suppress(ValidationError):
             return StoredStats(at, age, worker, Snapshot.model_validate_json(snapshot))
     return None
+
+
+def read_bottlenecks(database: Database) -> dict[str, Bottleneck]:
+    """Return the bottleneck of each sink that is behind; none if the stats are stale, or hidden from this role."""
+    with suppress(ActionRequired):
+        if (stats := read_stats(database)) and not stats.is_stale:
+            return {sink.name: sink.bottleneck for sink in stats.snapshot.sinks if sink.bottleneck}
+    return {}
 
 
 def read_points(database: Database, sink: str = ALL, hours: float = 6.0) -> list[Point]:

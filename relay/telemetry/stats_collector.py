@@ -26,6 +26,8 @@ from relay.database.horizon import read_horizon
 from relay.database.scans import NO_FLOORS
 from relay.errors import ActionRequired, DatabaseTooSlow, DatabaseUnavailable, RelayError
 from relay.runtime.log import log
+from relay.runtime.timers import Interval
+from relay.telemetry.bottlenecks import diagnose, is_behind
 from relay.telemetry.source_stats import add_losses, from_reports
 from relay.telemetry.source_tables import SourceTable, read_adopted, read_triggered
 from relay.telemetry.stats import (
@@ -49,6 +51,9 @@ TIMEOUT_S: Final = 3.0
 INTERVAL_PER_DURATION: Final = 20
 """A slow collection delays the next one to this multiple of its duration, up to `MAX_INTERVAL_S`."""
 MAX_INTERVAL_S: Final = 25.0
+BEHIND_LOG_INTERVAL_S: Final = 300.0
+UNEXPLAINED_S: Final = 25.0
+"""The seconds for which a sink must have been behind before an unknown cause is logged."""
 T = TypeVar("T")
 
 MAX_ROWS: Final = 50_000
@@ -124,6 +129,7 @@ class StatsCollector:
         self._own: StoredStats | None = None
         self._collected_at = self._due_at = 0.0
         self._logged_problems: set[str] = set()
+        self._behind_timers: dict[tuple[str, str], Interval] = {}
 
     def current(self) -> StoredStats | None:
         """Return the last snapshot that this process took, for its gauges; None if it is stale, if another relay was
@@ -163,7 +169,9 @@ class StatsCollector:
             if not is_elected:
                 self._own = None
             elif time.monotonic() >= self._due_at:
-                self._log_problems(self.collect().problems)
+                snapshot = self.collect()
+                self._log_problems(snapshot.problems)
+                self._log_bottlenecks(snapshot)
         except RelayError as error:
             self._own = None
             self._log_problems({"all": str(error)})
@@ -205,6 +213,25 @@ class StatsCollector:
             self._usual.run(statement("stats/add_losses"), {"sinks": [*lost], "messages": [*lost.values()]})
             self._stored_losses += lost
 
+    def _log_bottlenecks(self, snapshot: Snapshot) -> None:
+        for sink in snapshot.sinks:
+            if (found := sink.bottleneck) is None or not found.sizes:
+                continue
+            # The measurements of a relay that has just met a backlog take some seconds to arrive.
+            if found.cause == "unknown" and found.sizes[-1][0] - found.sizes[0][0] < UNEXPLAINED_S:
+                continue
+            if self._behind_timers.setdefault((sink.name, found.cause), Interval(BEHIND_LOG_INTERVAL_S)).fire():
+                log.warning(
+                    "sink is behind",
+                    code="sink_behind",
+                    sink=sink.name,
+                    messages=sink.due,
+                    trend=found.trend,
+                    cause=found.cause,
+                    evidence=found.evidence,
+                    remedy=found.remedy,
+                )
+
     def _log_problems(self, problems: Mapping[str, str]) -> None:
         for part in sorted(problems.keys() - self._logged_problems):
             log.warning("stats could not be collected", code="backlog_not_counted", part=part, reason=problems[part])
@@ -244,6 +271,7 @@ class SnapshotBuilder:
             del self._sinks[UNKNOWN]
         total = self._total(unrouted)
         self._add_rates(total)
+        self._part("bottlenecks", self._add_bottlenecks)
         ((holds, oldest_hold_seconds),) = self._rows("holds") or [(None, None)]
         has = Present(*(self._rows("present") or [()])[0])
         ((rewound_at,),) = (self._rows("rewinds") or [(None,)]) if has.rewinds else [(0.0,)]
@@ -405,6 +433,10 @@ class SnapshotBuilder:
             counters = everything.get(sink.name, Counters())
             sink.delivered, sink.failed = counters.delivered / RATE_PERIOD_S, counters.failed / RATE_PERIOD_S
             sink.latency_p50, sink.latency_p99 = counters.latency(0.5), counters.latency(0.99)
+
+    def _add_bottlenecks(self) -> None:
+        for sink in filter(is_behind, self._sinks.values()):
+            sink.bottleneck = diagnose(self._database, sink, self._previous, self._floors)
 
     def _destinations(self) -> list[Unavailable]:
         found = count_waiting(self._database, messages=MAX_ROWS)

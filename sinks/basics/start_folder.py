@@ -10,6 +10,8 @@ class StartFolder:
     """The start folder of this process. Until `keep` is called, the current folder stands for it."""
 
     kept = ""
+    config_folder = ""
+    """The folder that replaces it for the configuration file, after a deployment has swapped a symbolic link."""
 
     def keep(self) -> None:
         self.kept = os.getcwd()
@@ -20,6 +22,10 @@ class StartFolder:
     def locate(self, path: str | os.PathLike[str]) -> str:
         """Return the path under which to open a file that the user has named."""
         return os.path.join(self.kept, path)
+
+    def locate_config(self, path: str | os.PathLike[str]) -> str:
+        """Return the path under which to open the configuration file."""
+        return os.path.join(self.config_folder or self.kept, path)
 
 
 START_FOLDER: Final = StartFolder()

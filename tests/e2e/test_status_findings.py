@@ -65,7 +65,7 @@ def test_shares_with_gaps(
     conn.execute("delete from relay.routes")
     conn.cursor().executemany("insert into relay.routes (kind, sink, lo, hi) values (%s, 'emails', %s, %s)", routes)
     text = findings(relay)
-    assert f"leave buckets out: {found};" in text if found else text == ""
+    assert f"leave buckets out: {found};" in text if found else "leave buckets out" not in text
 
 
 def test_a_statement_that_is_refused_is_a_finding(relay: Command, conn: Connection) -> None:

@@ -49,6 +49,7 @@ ATTRIBUTES = (
     (MAIN_THREAD, "has_application"),
     (MAIN_THREAD, "is_lent"),
     (START_FOLDER, "kept"),
+    (START_FOLDER, "config_folder"),
     (STOP_SIGNAL, "received_at"),
     (WATCHER, "longest_cleanup_s"),
 )

@@ -8,6 +8,7 @@ from typing import Any
 
 from starlette.responses import Response
 
+from relay.admin.drift import describe_reports, read_reports
 from relay.admin.schedules import read_schedules
 from relay.adopt.cutover.ramp.state import read_ramps
 from relay.basics.statements import statement
@@ -70,6 +71,9 @@ def backlog(visit: Visit, sink: str | None) -> dict[str, Any]:
         ),
         **hold_values(visit, SHOWN_HOLDS),
         **cause_values(visit),
+        "drift": visit.panel(
+            lambda database: describe_reports(read_reports(database), [sink] if sink else ()), primary=True
+        ),
         "most_rows": lists.ROWS,
         "late": LATE_S,
         "rewind_shown": REWIND_SHOWN_S,

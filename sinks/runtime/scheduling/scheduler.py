@@ -145,6 +145,11 @@ class Scheduler:
     def slots(self) -> int:
         return self._sink().capacity().calls
 
+    def usage(self) -> tuple[int, int, int]:
+        """Return the slots in use, the slots that one destination may use, and the jobs that wait in their lanes."""
+        capacity = self._sink().capacity()
+        return self._slots, min(capacity.calls, capacity.calls_each), sum(feed.behind for feed in self._feeds)
+
     def free_slots(self) -> int:
         """Return the number of further jobs that would start at once."""
         return self.slots() - self._slots - sum(feed.waiting for feed in self._feeds)

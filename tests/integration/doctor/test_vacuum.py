@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import psycopg
 import pytest
 from psycopg.sql import Literal
 
+from relay.database.connection import Database
+from relay.telemetry.stats_collector import StatsCollector
 from tests.integration.doctor.system import HOSTILE, System
 from tests.servers.base import free_port, wait_until
 from tests.servers.standby import STANDBY_NAME, Pair
@@ -69,6 +72,23 @@ def test_a_role_that_sees_no_times_judges_by_transaction_ids_and_says_so(system:
             system.doctor("--max-xids", "50", url=url).one("old_transaction", f"session {cause.info.backend_pid} ")
             assert len(system.doctor("--max-xids", "50", url=url).all("old_transaction")) == 1
     system.cures("not_checked", "pg_read_all_stats", url=url)
+
+
+def test_a_role_that_sees_no_times_uses_the_age_that_relays_have_measured(system: System) -> None:
+    url = system.role("a relay", "in role relay_worker")
+    with psycopg.connect(system.url) as cause, closing(Database(url)) as database:
+        cause.execute("select pg_current_xact_id()")
+        use_ids(system, 5)
+        StatsCollector(database, "a relay").collect()
+        assert system.doctor(url=url).all("old_transaction") == []
+        nine_minutes_ago = "to_jsonb(date_part('epoch', now()) - 540)"
+        system.sql(f"update relay.figures set reading = jsonb_set(reading, '{{server,mark,1}}', {nine_minutes_ago})")
+        StatsCollector(database, "a relay").collect()
+        with holding(system.url):
+            assert f"session {cause.info.backend_pid} " in system.doctor(url=url).one("old_transaction")["what"]
+        cause.commit()
+        cause.execute("select pg_current_xact_id()")
+        assert system.doctor(url=url).all("old_transaction") == [], "its next transaction is young"
 
 
 def test_session_on_a_standby(primary: System, pair: Pair) -> None:

@@ -120,7 +120,7 @@ BY_HAND = [
         "running/lock_message",
         "history/prune",
     ),
-    *("dashboard/blockers", "dashboard/sample_dead_groups"),
+    *("dashboard/blockers", "dashboard/sample_dead_groups", "bottlenecks/top_key"),
 ]
 """Statements whose callers need a broker, a framework or a rare event. They get `VALUES`, and else null."""
 VALUES = {

@@ -1,0 +1,148 @@
+"""Finds configuration drift: what a deployed configuration says, but the database does not have in effect.
+
+The comparison is that of `relay apply`, without the differences that are normal: what a partial configuration omits,
+and what an old relay still has during a rolling deployment.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from typing import Any, Final
+
+from pydantic import BaseModel, ValidationError
+
+from relay.admin.apply_plan import Difference, RouteRow, SinkRow, difference
+from relay.basics.statements import statement
+from relay.config.load import reload_stored
+from relay.config.settings import BaseSettings, Settings
+from relay.database.connection import Database
+from relay.errors import DatabaseUnavailable, RelayError, UsageError
+from sinks.basics.start_folder import START_FOLDER
+
+ROLLOUT_S: Final = 600.0
+"""Seconds after an apply in which an earlier configuration is expected to be still deployed."""
+MAX_DIFFERENCES: Final = 5
+APPLY: Final = "If this configuration is the right one, run: relay apply"
+APPLY_WHOLE: Final = "This configuration is partial. Make it agree with the complete one, and there run: relay apply"
+DEPLOY: Final = "A later apply has replaced this configuration. Deploy the later one, or to go back, run: relay apply"
+
+
+class Drift(BaseModel):
+    """The result of one comparison. Relays store it in their registration, so do not rename its fields."""
+
+    differences: list[tuple[str | None, str]] = []
+    """The sink that each difference concerns, if any, and its description."""
+    remedy: str = APPLY
+    is_applied: bool = False
+    """True if the database has this whole configuration in effect."""
+    applied_at: float | None = None
+    """The time of the last apply before the comparison, in seconds since 1970."""
+
+    def text(self, sinks: Collection[str] = ()) -> str:
+        """Describe the differences that concern `sinks`, or all of them, with the remedy. Empty if there are none."""
+        found = [text for sink, text in self.differences if not sinks or sink is None or sink in sinks]
+        more = [f"and {len(found) - MAX_DIFFERENCES:,} more"] * (len(found) > MAX_DIFFERENCES)
+        return f"{'; '.join(found[:MAX_DIFFERENCES] + more)}. {self.remedy}" if found else ""
+
+
+def find_drift(database: Database, loaded: BaseSettings, own_relay: str | None = None) -> Drift:
+    """Read the configuration again, and compare it with the database. Raises as `Database.query` does."""
+    settings, is_valid = reload_stored(loaded)
+    if not settings.sinks:
+        return Drift()
+    try:
+        changes = difference(database.query, settings)
+    except UsageError as error:
+        return Drift(differences=[(None, str(error))], remedy="Correct that, and run: relay apply")
+    if not changes:
+        return Drift(is_applied=True)
+    ((applied_at, applied_s, is_last),) = database.query(statement("drift/last_apply"), {"digest": changes.digests[1]})
+    lacks_sinks = any(new is None for _, new in changes.sinks)
+    is_partial = not is_last and (lacks_sinks or not is_valid or bool(changes.routes and not settings.routes))
+    # If another relay runs the applied configuration, that one is deployed, and this one is older or a part of it.
+    is_deployed = any(one.is_applied for relay, one in read_reports(database).items() if relay != own_relay)
+    replaced = database.query(statement("apply/replaced"), {"digest": changes.digests[1]})
+    # No apply has recorded a partial configuration, so only its age shows that it may be an earlier one.
+    replaced_s = replaced[0][0] if replaced else applied_s if is_partial else None
+    is_earlier = replaced_s is not None and _file_age_s(settings) > replaced_s
+    if (is_earlier and applied_s < ROLLOUT_S) or (replaced and is_deployed):
+        return Drift()
+    found = list(_differences(changes, settings, may_omit=is_partial or is_deployed, is_last=is_last))
+    remedy = DEPLOY if replaced else APPLY_WHOLE if is_partial else APPLY
+    return Drift(differences=found, remedy=remedy, is_applied=is_last and not found, applied_at=applied_at)
+
+
+def read_reports(database: Database) -> dict[str, Drift]:
+    """Return the last comparison of each running relay, by its name."""
+    reports = {}
+    for relay, report in database.query(statement("drift/reports")):
+        with suppress(ValidationError):
+            reports[relay] = Drift.model_validate_json(report)
+    return reports
+
+
+def drift_problems(database: Database, settings: BaseSettings | None, sinks: Collection[str] = ()) -> list[str]:
+    """Return a line for each distinct drift of the running relays, and of `settings` if they are given."""
+    try:
+        ((applied_at, *_),) = database.query(statement("drift/last_apply"), {"digest": b""})
+        # A relay takes some seconds to notice an apply, and a deployment may run its check at once.
+        reports = {name: one for name, one in read_reports(database).items() if one.applied_at in (None, applied_at)}
+        own = find_drift(database, settings).text(sinks) if settings else ""
+    except DatabaseUnavailable:
+        raise
+    except RelayError as error:
+        return [f"could not check for configuration drift: {error}"]
+    lines = describe_reports(reports, sinks)
+    is_new = own and not any(line.endswith(own) for line in lines)
+    return [*lines, f"the configuration here is not in effect: {own}"] if is_new else lines
+
+
+def describe_reports(reports: dict[str, Drift], sinks: Collection[str] = ()) -> list[str]:
+    """Return a line for each distinct drift. It names one of the relays that report it."""
+    relays = {one.text(sinks): relay for relay, one in reports.items()}
+    return [f"the configuration of relay {relay} is not in effect: {text}" for text, relay in relays.items() if text]
+
+
+def _file_age_s(settings: Settings) -> float:
+    """Return the seconds since the configuration file was modified; infinite if there is none."""
+    with suppress(OSError):
+        if settings.sources.file:
+            return time.time() - os.path.getmtime(START_FOLDER.locate_config(settings.sources.file))
+    return float("inf")
+
+
+def _differences(
+    changes: Difference, settings: Settings, *, may_omit: bool, is_last: bool
+) -> Iterator[tuple[str | None, str]]:
+    """Yield the entries of `Drift.differences`. They have no values, as a schedule's message may hold secrets.
+
+    Args:
+        may_omit: ignore what the configuration does not mention.
+        is_last: True if the last apply was given this configuration.
+    """
+    pairs: list[tuple[Any, Any]] = [*changes.routes, *changes.sinks, *changes.schedules]
+    for old, new in pairs:
+        row = new or old
+        if isinstance(row, RouteRow):
+            share = "" if (row.lo, row.hi) == (0, 100) else f" with share [{row.lo}, {row.hi}]"
+            sink, title = row.sink, f"route {row.kind} → {row.sink}{share}"
+        else:
+            sink, title = (row.name, f"sink {row.name}") if isinstance(row, SinkRow) else (None, f"schedule {row.name}")
+        if old is None:
+            yield sink, f"{title} is missing from the database"
+        elif new is None:
+            # `apply --drain` may keep a sink. Another check reports one that no relay serves.
+            if not (may_omit or isinstance(row, SinkRow)):
+                yield sink, f"{title} is only in the database"
+        else:
+            names = {"hi": "share", "hand_over": "schedule", "ordering_key": "key"}
+            fields = {names.get(name, name) for name in row._fields if getattr(old, name) != getattr(new, name)}
+            if isinstance(row, SinkRow) and may_omit:
+                fields &= settings.sources.at("sinks", row.name).keys()
+            if "history" in fields and is_last and (old.history or 0) > (new.history or 0):
+                fields.remove("history")  # That is what `apply --keep-history` is for.
+            if fields := fields - {"shadow"}:
+                yield sink, f"{title} differs in {', '.join(sorted(fields))}"

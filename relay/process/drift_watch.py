@@ -1,0 +1,44 @@
+"""Compares this relay's configuration with the database, for its log and its registration."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from relay.admin.drift import find_drift
+from relay.maintenance.job import MaintenanceJob, Result
+from relay.process.context import Context
+from relay.process.supervisor import Supervisor
+from relay.runtime.log import log
+from relay.runtime.timers import Interval
+
+INTERVAL_S, DRIFTING_INTERVAL_S = 30.0, 5.0
+"""Seconds between two comparisons: usually, and while there is a difference."""
+LOG_INTERVAL_S = 600.0
+
+
+class DriftWatch(MaintenanceJob):
+    """Compares at the start, after each reload, and at intervals."""
+
+    name = "drift"
+
+    def __init__(self, context: Context, supervisor: Supervisor) -> None:
+        super().__init__(context.maintenance)
+        self._relay_name, self._supervisor = context.relay_name, supervisor
+        self._compared = supervisor.settings
+        self._timer, self._log_timer = Interval(INTERVAL_S), Interval(LOG_INTERVAL_S)
+        self._text = ""
+        self.report: dict[str, Any] | None = None
+        """The fields of the last `Drift`."""
+
+    def run(self) -> Result:
+        settings = self._supervisor.settings
+        if settings is self._compared and not self._timer.is_due():
+            return Result()
+        drift = find_drift(self.database, settings, self._relay_name)
+        text = drift.text()
+        if text and (text != self._text or self._log_timer.is_due()):
+            log.warning("configuration is not in effect", code="config_not_applied", reason=text)
+            self._log_timer.restart()
+        self._compared, self._text, self.report = settings, text, drift.model_dump(exclude_defaults=True)
+        self._timer.restart(DRIFTING_INTERVAL_S if text else INTERVAL_S)
+        return Result()

@@ -1,0 +1,72 @@
+"""Measures this relay's recent work for each sink, for its registration. It runs no query."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from typing import Any, NamedTuple
+
+from relay.delivery.call_engine import CallEngine
+from relay.maintenance.job import MaintenanceJob, Result
+from relay.process.context import Context
+from relay.process.supervisor import SinkState, Supervisor
+
+READINGS = 10
+"""The number of readings, one or two seconds apart, over which the load is averaged."""
+MIN_READINGS, MAX_READINGS = 3, 120
+
+
+class Reading(NamedTuple):
+    """A sink's totals since the relay's start, and its slots at one `time.monotonic()`."""
+
+    at: float
+    totals: dict[str, float]
+    busy_slots: int = 0
+    slots: int = 0
+    behind: int = 0
+    """The number of claimed messages that wait for an earlier one of their key."""
+
+
+class LoadMeter(MaintenanceJob):
+    """Keeps the last readings of each served sink."""
+
+    name = "load"
+    interval_s = 1.0
+
+    def __init__(self, context: Context, supervisor: Supervisor) -> None:
+        super().__init__(context.maintenance)
+        self._context, self._supervisor = context, supervisor
+        self._readings: dict[str, deque[Reading]] = {}
+        self.reports: dict[str, dict[str, Any] | None] = {}
+        """The last result of `_report`, by sink name."""
+
+    def run(self) -> Result:
+        served, cpu = self._supervisor.workers_by_sink(), {"cpu_s": time.process_time()}
+        self._readings = {sink: self._readings.get(sink) or deque(maxlen=MAX_READINGS) for sink in served}
+        for sink, workers in served.items():
+            usages = [one.engine.scheduler.usage() for one in workers if isinstance(one.engine, CallEngine)]
+            totals = self._context.metrics.steps.of(sink) | cpu
+            self._readings[sink].append(Reading(time.monotonic(), totals, *map(sum, zip(*usages, strict=True))))
+        self.reports = {sink.name: self._report(sink) for sink in self._supervisor.sinks}
+        return Result()
+
+    def _report(self, sink: SinkState) -> dict[str, Any] | None:
+        """Return the fields of the sink's `Load`; None if the relay has only just started, or has been idle."""
+        kept, group, settings = list(self._readings.get(sink.name, ())), sink.group, sink.settings
+        if len(kept) < MIN_READINGS or group is None or settings is None:
+            return None
+        readings = kept[-READINGS:]
+        first, last = readings[0], readings[-1]
+        if not last.slots and any(worker.engine.has_claims for worker in group.workers):
+            # A batch counts only when it ends, so the period must include the end of one.
+            earlier = (
+                one for one in reversed(kept[: 1 - READINGS]) if one.totals.get("sends") != last.totals.get("sends")
+            )
+            first = next(earlier, first)
+        rates = {name: (now - first.totals.get(name, 0)) / (last.at - first.at) for name, now in last.totals.items()}
+        rates["busy_slots"] = sum(one.busy_slots for one in readings) / len(readings)
+        if not any(rate for name, rate in rates.items() if name != "cpu_s"):
+            return None
+        keeps_order = settings.ordered or sink.is_fifo or any(one.behind for one in readings)
+        facts = {"keeps_order": keeps_order, "is_fifo": sink.is_fifo, "runs_jobs": settings.runs_jobs}
+        return {name: round(rate, 4) for name, rate in rates.items()} | facts | {"slots": last.slots}

@@ -1,0 +1,157 @@
+"""Decides why a sink is behind. The result is stored with the stats, where commands and the dashboard read it.
+
+A cause is named only if the measurements clearly show it, because a wrong one sends the operator the wrong way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+from pydantic import ValidationError
+
+from relay.basics.statements import statement
+from relay.database.connection import Database
+from relay.rate_limits.state import LimitState, read_limit_states
+from relay.telemetry.load import Load
+from relay.telemetry.stats import Bottleneck, SinkStats, StoredStats
+
+BEHIND_S: Final = 15.0
+"""A sink is behind once a due message has waited for this many seconds."""
+TREND_S: Final = 60.0
+SAMPLE_ROWS: Final = 16_000
+MIN_HOT_MESSAGES: Final = 10
+MOST: Final = 0.7
+"""The fraction of the time, of the slots or of a sample from which one cause dominates."""
+BUSY_CPU: Final = 0.6
+"""The fraction of a core from which a process is the limit. Even then, it waits for round trips in between."""
+STARVED_CPU: Final = 0.2
+"""If this fraction of the workers' time is CPU time, the rest may be spent waiting for a core."""
+SLOW_S, VERY_SLOW_S, MESSAGE_S = 0.02, 0.25, 0.0002
+"""The seconds from which a round trip is slow, or very slow, after allowing `MESSAGE_S` for each of its messages."""
+
+
+class TopKey(NamedTuple):
+    """The most frequent key in a sample of a sink's backlog."""
+
+    key: str
+    messages: int
+    sampled: int
+    fair_by: str | None
+
+
+def is_behind(sink: SinkStats) -> bool:
+    """Return whether the sink is late although it can deliver. A pause or an outage has its own explanation."""
+    is_down = not sink.working_relays or (sink.unavailable_destinations and not sink.delivered)
+    return sink.due > 0 and sink.oldest_due_seconds > BEHIND_S and sink.paused is None and not is_down
+
+
+def diagnose(database: Database, sink: SinkStats, before: StoredStats | None, floors: Mapping[str, Any]) -> Bottleneck:
+    """Read the evidence for a sink that is behind, and return its bottleneck. Raises as `Database.query` does."""
+    loads, top = [], None
+    for (report,) in database.query(statement("bottlenecks/loads"), {"sink": sink.name}):
+        with suppress(ValidationError):
+            loads.append(Load.model_validate_json(report))
+    # The keys of a backlog in a broker cannot be sampled.
+    if any(one.keeps_order for one in loads) and not (sink.consume and sink.consume.lag):
+        rows = database.query(statement("bottlenecks/top_key"), {**floors, "sink": sink.name, "rows": SAMPLE_ROWS})
+        top = TopKey(*rows[0]) if rows else None
+    found = judge(loads, top, read_limit_states(database, [sink.name]).get(sink.name))
+    if before:
+        _add_trend(found, sink, before)
+    return found
+
+
+def judge(loads: Sequence[Load], top: TopKey | None, limit: LimitState | None) -> Bottleneck:
+    """Return the most likely bottleneck, given the load of each relay that works for the sink."""
+    if not loads:
+        return _unknown("No relay has reported recent work for the sink")
+    total = Load.model_construct(**{name: sum(getattr(one, name) for one in loads) for name in Load.model_fields})
+    if limited := _rate_limit(total, len(loads), limit):
+        return limited
+    cpu, working_s = total.cpu_s / len(loads), total.send_s + total.database_s
+    send_s, query_s = total.send_s / (total.sends or 1), total.database_s / (total.queries or 1)
+    times = f"A send takes {send_s * 1000:,.0f} ms, and a claim or settle {query_s * 1000:,.0f} ms"
+    if total.slots:
+        # Calls run alongside the worker's queries, so their times cannot be compared.
+        times += f", with {total.busy_slots:,.0f} of {total.slots:,.0f} slots in use"
+        in_sink = total.busy_slots >= MOST * total.slots
+        in_database = not in_sink and total.database_s >= MOST * len(loads)
+    else:
+        in_sink, in_database = (part >= max(MOST * working_s, 0.5) for part in (total.send_s, total.database_s))
+    # If slots are free, a few busy keys are as much the limit as a single one.
+    hot_share = 0.2 if total.slots and not (in_sink or in_database) else MOST
+    is_busy = max(working_s, total.busy_slots) >= 0.5
+    hot = top if top and is_busy and top.messages >= max(hot_share * top.sampled, MIN_HOT_MESSAGES) else None
+    # A busy process inflates every time that it measures, and a hot key keeps its worker busy with any database.
+    slow_s = VERY_SLOW_S if hot or cpu >= BUSY_CPU or total.cpu_s >= STARVED_CPU * working_s else SLOW_S
+    if in_database and total.database_s >= total.queries * slow_s + total.messages * MESSAGE_S:
+        remedy = "Check the database's load, locks and commit latency. If it is only distant, raise the sink's workers"
+        return Bottleneck(cause="slow_database", evidence=times, remedy=remedy)
+    if hot:
+        return _hot_key(hot, times)
+    if in_sink and total.runs_jobs and cpu < BUSY_CPU:
+        evidence = f"Jobs occupy {total.busy_slots:,.0f} of {total.slots:,.0f} slots"
+        remedy = "Add relays, or raise the sink's concurrency. To find jobs that hang: relay messages list --running"
+        return Bottleneck(cause="too_few_relays", evidence=evidence, remedy=remedy)
+    if in_sink and not total.runs_jobs and total.send_s >= total.sends * slow_s + total.messages * MESSAGE_S:
+        setting = "in_flight" if total.slots or total.is_fifo else "workers"
+        remedy = f"Speed up the receiver. If it can take more requests at once, raise the sink's {setting}"
+        return Bottleneck(cause="slow_receiver", evidence=times, remedy=remedy)
+    usage = f"{times}. Each relay process uses {cpu:.0%} of a core"
+    if is_busy and cpu >= BUSY_CPU:
+        remedy = "A process can use only about one core. Add relays, or use more cores: relay run --processes N"
+        return Bottleneck(cause="too_few_relays", evidence=usage, remedy=remedy)
+    return _unknown(usage)
+
+
+def _rate_limit(total: Load, relays: int, limit: LimitState | None) -> Bottleneck | None:
+    if limit is None or not limit.is_recent:
+        return None
+    # Workers with slow sends never wait for the rate, although it decides the size of their batches.
+    is_at_rate = limit.waits and limit.rate and total.messages >= 0.8 * (limit.slowed_to or limit.rate)
+    if not is_at_rate and total.limited_s < (0.2 if limit.waits else MOST) * relays:
+        return None
+    evidence = (
+        f"The sink sends {total.messages:,.1f} messages per second, and {limit.waits or 'mostly waits for its limit'}"
+    )
+    remedy = "If the receiver can take more, raise the sink's rate"
+    if limit.has_window and (limit.rate is None or limit.waits == limit.window_reason):
+        remedy = "Add consumers at the broker, or raise the sink's window"
+    elif limit.slowed_to:
+        remedy = "The rate recovers by itself, unless the receiver keeps throttling or failing"
+    return Bottleneck(cause="rate_limit", evidence=evidence, remedy=remedy)
+
+
+def _hot_key(top: TopKey, times: str) -> Bottleneck:
+    evidence = f"The key has {top.messages:,} of {top.sampled:,} sampled messages, which must be sent in order. {times}"
+    remedy = "More workers or relays will not help. Spread these messages over more keys, or make each send faster"
+    if top.fair_by is None:
+        remedy += '. To keep other keys from waiting behind it, set fair_by = "{key}" and run relay apply'
+    return Bottleneck(cause="hot_key", evidence=evidence, remedy=remedy, key=top.key)
+
+
+def _unknown(evidence: str) -> Bottleneck:
+    return Bottleneck(
+        cause="unknown", evidence=evidence, remedy="Check the relays' logs, and whether they get enough CPU"
+    )
+
+
+def _add_trend(found: Bottleneck, sink: SinkStats, before: StoredStats) -> None:
+    """Compare the backlog with its size up to `TREND_S` ago."""
+    earlier = next((one for one in before.snapshot.sinks if one.name == sink.name), None)
+    if earlier is None or "due" in (*sink.uncounted, *earlier.uncounted):
+        return
+    # Due and claimed messages are counted one after the other, so a first claim in between is in neither number.
+    if sink.claimed and not (earlier.claimed or earlier.delivered):
+        return
+    now = before.at + before.age_seconds
+    kept = [one for one in (earlier.bottleneck.sizes if earlier.bottleneck else ()) if one[0] > now - TREND_S]
+    found.sizes = [*kept, (before.at, earlier.due + earlier.claimed)]
+    at, size = found.sizes[0]
+    change = sink.due + sink.claimed - size
+    # A small change of an estimate may be the sample's error.
+    if now > at and (sink.is_exact("due") or abs(change) > 0.02 * size):
+        found.trend = "growing" if change > 0 else "shrinking" if change < 0 else "steady"
+        found.growth_per_second = round(change / (now - at), 2)

@@ -1,0 +1,15 @@
+-- Configuration drift. Run by relay/admin/drift.py.
+
+-- name: last_apply
+-- The time of the last apply that changed something, the seconds since, and whether it was given the configuration with this digest.
+select coalesce(date_part('epoch', max(replaced_at)), 0), date_part('epoch', now() - max(replaced_at)),
+       coalesce(bool_or(digest = %(digest)s and replaced_at is null), false)
+  from relay.configurations
+
+-- name: reports
+-- Each running relay's last comparison, which is in the entry of one of its sinks. The dashboard's role can read only the view.
+select r.worker, s.said ->> 'drift'
+  from relay.live_relays r
+ cross join lateral jsonb_each(r.sinks) as s (name, said)
+ where s.said ->> 'drift' is not null
+ order by r.started_at
