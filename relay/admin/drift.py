@@ -123,7 +123,8 @@ def _differences(
         may_omit: ignore what the configuration does not mention.
         is_last: True if the last apply was given this configuration.
     """
-    pairs: list[tuple[Any, Any]] = [*changes.routes, *changes.sinks, *changes.schedules]
+    sink: str | None
+    pairs: list[Any] = [*changes.routes, *changes.sinks, *changes.schedules]
     for old, new in pairs:
         row = new or old
         if isinstance(row, RouteRow):

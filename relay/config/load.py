@@ -158,7 +158,7 @@ def reload_stored(settings: BaseSettings) -> tuple[Settings, bool]:
         with suppress(ConfigError):
             routes.append(sources.checked(build(sources, Route, ("routes", index))))
     parts = dict(settings) | {"sources": sources, "sinks": sinks, "routes": tuple(routes), "schedules": schedules}
-    return Settings.model_construct(**parts), not (broken or broken_schedules) and len(routes) == written
+    return Settings.model_construct(None, **parts), not (broken or broken_schedules) and len(routes) == written
 
 
 def _read(config: Path | None, env: Mapping[str, str]) -> tuple[Sources, dict[str, Any]]:

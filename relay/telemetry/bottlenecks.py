@@ -67,7 +67,7 @@ def judge(loads: Sequence[Load], top: TopKey | None, limit: LimitState | None) -
     """Return the most likely bottleneck, given the load of each relay that works for the sink."""
     if not loads:
         return _unknown("No relay has reported recent work for the sink")
-    total = Load.model_construct(**{name: sum(getattr(one, name) for one in loads) for name in Load.model_fields})
+    total = Load.model_construct(None, **{name: sum(getattr(one, name) for one in loads) for name in Load.model_fields})
     if limited := _rate_limit(total, len(loads), limit):
         return limited
     cpu, working_s = total.cpu_s / len(loads), total.send_s + total.database_s
