@@ -1,4 +1,4 @@
--- The evidence for why a sink is behind. Run by relay/telemetry/bottlenecks.py, and only for such a sink.
+-- The evidence for why a sink is behind. Run by relay/admin/bottlenecks.py, and only for such a sink.
 
 -- name: loads
 -- The measurements of each relay that has recently worked for the sink.

@@ -26,6 +26,7 @@ from typing import NoReturn
 
 from prometheus_client import CollectorRegistry
 
+from relay.admin.bottlenecks import diagnose
 from relay.admin.job_checks import describe, examine_jobs
 from relay.adopt.adoptions import Adoptions
 from relay.claims.claim import LostClaim
@@ -300,6 +301,7 @@ class Service:
             shared=context.guest_database("counters", TIMEOUT_S),
             exported=self._http is not None,
             floors=context.floors,
+            diagnose=diagnose,
             counters=context.metrics.counters.totals,
             losses=lambda: {name: one.lost for name, one in context.metrics.observers.copy().items()},
         )

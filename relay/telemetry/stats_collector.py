@@ -27,7 +27,6 @@ from relay.database.scans import NO_FLOORS
 from relay.errors import ActionRequired, DatabaseTooSlow, DatabaseUnavailable, RelayError
 from relay.runtime.log import log
 from relay.runtime.timers import Interval
-from relay.telemetry.bottlenecks import diagnose, is_behind
 from relay.telemetry.source_stats import add_losses, from_reports
 from relay.telemetry.source_tables import SourceTable, read_adopted, read_triggered
 from relay.telemetry.stats import (
@@ -35,6 +34,7 @@ from relay.telemetry.stats import (
     STALE_S,
     STATES,
     UNKNOWN,
+    Bottleneck,
     Point,
     ServerStats,
     SinkStats,
@@ -55,6 +55,7 @@ BEHIND_LOG_INTERVAL_S: Final = 300.0
 UNEXPLAINED_S: Final = 25.0
 """The seconds for which a sink must have been behind before an unknown cause is logged."""
 T = TypeVar("T")
+Diagnose = Callable[[Database, SinkStats, StoredStats | None, Mapping[str, Any]], Bottleneck | None]
 
 MAX_ROWS: Final = 50_000
 """The number of rows at which counting one state of one sink stops. Larger numbers are estimated."""
@@ -104,6 +105,7 @@ class StatsCollector:
         counters: returns this process's counters since its start, by sink.
         losses: returns the same for the messages that its consumers found deleted from their brokers.
         floors: returns the parameters with which counts skip dead rows.
+        diagnose: returns why a sink is behind, given its stats, the previous snapshot and the floors.
     """
 
     def __init__(
@@ -116,7 +118,9 @@ class StatsCollector:
         counters: Callable[[], Mapping[str, Counters]] = dict,
         losses: Callable[[], Mapping[str, int]] = dict,
         floors: Callable[[], Mapping[str, Any]] = lambda: NO_FLOORS,
+        diagnose: Diagnose | None = None,
     ) -> None:
+        self._diagnose = diagnose
         self._floors = floors
         self._database = database
         self._shared = self._usual = shared or database
@@ -186,7 +190,7 @@ class StatsCollector:
         does."""
         started = time.monotonic()
         try:
-            snapshot = SnapshotBuilder(self._database, read_stats(self._database), self._floors()).read()
+            snapshot = SnapshotBuilder(self._database, read_stats(self._database), self._floors()).read(self._diagnose)
         finally:
             self._due_at = started + min((time.monotonic() - started) * INTERVAL_PER_DURATION, MAX_INTERVAL_S)
         points = [
@@ -255,7 +259,7 @@ class SnapshotBuilder:
         self._numbers: defaultdict[str, Counter[str]] = defaultdict(Counter)
         self._inexact: defaultdict[str, set[str]] = defaultdict(set)
 
-    def read(self) -> Snapshot:
+    def read(self, diagnose: Diagnose | None = None) -> Snapshot:
         """Return a new snapshot. Parts that time out or are refused are named in its `problems`.
 
         Raises:
@@ -271,7 +275,8 @@ class SnapshotBuilder:
             del self._sinks[UNKNOWN]
         total = self._total(unrouted)
         self._add_rates(total)
-        self._part("bottlenecks", self._add_bottlenecks)
+        if diagnose:
+            self._part("bottlenecks", lambda: self._add_bottlenecks(diagnose))
         ((holds, oldest_hold_seconds),) = self._rows("holds") or [(None, None)]
         has = Present(*(self._rows("present") or [()])[0])
         ((rewound_at,),) = (self._rows("rewinds") or [(None,)]) if has.rewinds else [(0.0,)]
@@ -434,8 +439,8 @@ class SnapshotBuilder:
             sink.delivered, sink.failed = counters.delivered / RATE_PERIOD_S, counters.failed / RATE_PERIOD_S
             sink.latency_p50, sink.latency_p99 = counters.latency(0.5), counters.latency(0.99)
 
-    def _add_bottlenecks(self) -> None:
-        for sink in filter(is_behind, self._sinks.values()):
+    def _add_bottlenecks(self, diagnose: Diagnose) -> None:
+        for sink in self._sinks.values():
             sink.bottleneck = diagnose(self._database, sink, self._previous, self._floors)
 
     def _destinations(self) -> list[Unavailable]:

@@ -5,8 +5,8 @@ from contextlib import closing
 
 import pytest
 
+from relay.admin.bottlenecks import TopKey, diagnose, judge
 from relay.database.connection import Database
-from relay.telemetry.bottlenecks import TopKey, judge
 from relay.telemetry.load import Load
 from relay.telemetry.stats_collector import StatsCollector
 from tests.facts import Facts
@@ -79,7 +79,7 @@ def test_the_commands_and_the_dashboard_show_the_cause_and_the_trend(stage, outb
     def diagnosis():
         with closing(Database(stage.url)) as database:
             stage.sql("update relay.relays set seen_at = now() + interval '1 hour'")
-            return StatsCollector(database, "a relay").collect().sinks[1].bottleneck
+            return StatsCollector(database, "a relay", diagnose=diagnose).collect().sinks[1].bottleneck
 
     def printed(*command):
         diagnosis()

@@ -47,8 +47,12 @@ def is_behind(sink: SinkStats) -> bool:
     return sink.due > 0 and sink.oldest_due_seconds > BEHIND_S and sink.paused is None and not is_down
 
 
-def diagnose(database: Database, sink: SinkStats, before: StoredStats | None, floors: Mapping[str, Any]) -> Bottleneck:
-    """Read the evidence for a sink that is behind, and return its bottleneck. Raises as `Database.query` does."""
+def diagnose(
+    database: Database, sink: SinkStats, before: StoredStats | None, floors: Mapping[str, Any]
+) -> Bottleneck | None:
+    """Return the sink's bottleneck; None, without a query, if it is not behind. Raises as `Database.query` does."""
+    if not is_behind(sink):
+        return None
     loads, top = [], None
     for (report,) in database.query(statement("bottlenecks/loads"), {"sink": sink.name}):
         with suppress(ValidationError):
