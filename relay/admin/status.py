@@ -136,7 +136,7 @@ class Status:
             if sink.dead > max_dead:
                 found.append(f'sink "{sink.name}", dead messages: {sink.dead:,}: relay dead list --sink {sink.name}')
             if sink.waiting and sink.oldest_due_seconds is not None and sink.oldest_due_seconds > max_age:
-                late = f'sink "{sink.name}" has a message that is due for {sink.oldest_due_seconds:,.0f} seconds'
+                late = f'sink "{sink.name}" has a message that has been due for {sink.oldest_due_seconds:,.0f} seconds'
                 late += f" ({reason})" if (reason := self.limit_reason(sink)) else ""
                 found.append(f"{late}. {why.text}" if (why := self.bottleneck(sink)) else late)
         for one in self.unavailable:

@@ -15,7 +15,7 @@ from relay.runtime.terminal import shown
 @reason()
 @click.option("--dry-run", is_flag=True, help="Count the messages and change nothing.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def empty(options: Globals, dry_run: bool, yes: bool, as_json: bool) -> None:
     """Delete all messages from a copy of a database, such as a dump of production on staging.

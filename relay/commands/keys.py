@@ -28,11 +28,11 @@ def keys() -> None:
 @keys.command()
 @single_option("--sink", metavar="NAME", help="Only keys of this sink.")
 @click.option("--all", "everything", is_flag=True, help="Also keys that wait for a retry, or for a destination.")
-@click.option("--limit", type=click.IntRange(1), help=f"Most rows. Default: {DEFAULT_LIMIT}; no limit with --json.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document: a list.")
+@click.option("--limit", type=click.IntRange(1), help=f"Row limit. Default: {DEFAULT_LIMIT}; no limit with --json.")
+@click.option("--json", "as_json", is_flag=True, help="Print a JSON list.")
 @click.pass_obj
 def blocked(options: Globals, sink: str | None, everything: bool, limit: int | None, as_json: bool) -> None:
-    """List the keys that wait for an operator: since when, why, and how many messages wait.
+    """List the blocked keys, with when and why each was blocked and how many messages are waiting.
 
     To unblock a key, use "relay dead requeue", which sends the blocking message again, or "relay keys release", which
     skips it.
@@ -68,7 +68,7 @@ def blocked(options: Globals, sink: str | None, everything: bool, limit: int | N
 @single_option("--sink", metavar="NAME", help="The sink of the keys. Required, except with --all.")
 @click.option("--all", "everything", is_flag=True, help="All keys that wait for an operator.")
 @reason()
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def release(options: Globals, keys: tuple[str, ...], sink: str | None, everything: bool, as_json: bool) -> None:
     """Unblock keys: retry a key's failed message now, or skip its dead one.

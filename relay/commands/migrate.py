@@ -26,8 +26,8 @@ MIGRATION_TIMEOUT_S = 24 * 3600.0
 @click.option("--sql", is_flag=True, help="Print the SQL, for psql or your own migrations. Needs no database.")
 @click.option("--after", type=click.IntRange(0), help="With --sql: only migrations after this one.", metavar="VERSION")
 @click.option("--check", is_flag=True, help="Change nothing; exit code 3 if a migration is needed.")
-@click.option("--beside-debezium", is_flag=True, help="Confirm that Debezium's table.include.list leaves ours out.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--beside-debezium", is_flag=True, help="Confirm that Debezium's table.include.list omits relay tables.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def migrate(options: Globals, sql: bool, after: int | None, check: bool, beside_debezium: bool, as_json: bool) -> None:
     """Create or upgrade the schema "relay". It is safe to run repeatedly, and from several processes at once."""

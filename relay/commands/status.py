@@ -45,8 +45,8 @@ LAG_INTERVAL_S: Final = 10.0
 
 @click.command(context_settings={"show_default": True})
 @click.option("--sink", "sinks", multiple=True, metavar="NAME", help="Only this sink. May be repeated.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
-@click.option("--watch", is_flag=True, help="Keep showing it, with rates, until Ctrl-C.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@click.option("--watch", is_flag=True, help="Refresh the status and show rates until Ctrl-C.")
 @click.option("--interval", type=duration, default="1s", help="With --watch: time between updates.")
 @click.option("--check", is_flag=True, help="Exit code 3 if one of the problems above is found.")
 @click.option("--max-age", type=duration, default="60s", help="With --check: longest wait of a due message.")
@@ -62,7 +62,7 @@ def status(
     max_age: float,
     max_dead: int,
 ) -> None:
-    """Show the backlog of each sink, each source table and each consumer group, and each schedule's next tick.
+    """Show the backlog of each sink, each source table and each consumer group, and each schedule's next run.
 
     --check finds: messages without a route or for a sink that is not configured; an open circuit; an unavailable
     destination; more dead messages than --max-dead; a message due for longer than --max-age; messages due while no
@@ -203,7 +203,7 @@ def _print(now: Status, lags: Mapping[str, SourceStats], tables: Sequence[Source
             _print_lines(f"  adoption {name}: {_adoption_line(adoption)}")
     _print_lines(*(warning.text for warning in now.version_warnings))
     if not any(sink.known for sink in now.sinks):
-        _print_lines("no sinks: relay apply writes those of the configuration into the database")
+        _print_lines("no sinks: relay apply writes the configured sinks to the database")
     click.echo(f"{counted(now.relays, 'relay')}, {counted(now.unrouted, 'message')} without a route")
 
 
@@ -243,7 +243,7 @@ def _adoption_line(report: dict[str, Any]) -> str:
         return str(report["waits"])
     parts = [f"{counted(report['moved'], 'job')} of {report['library']} moved from {report['table']}"]
     if rate := report.get("shared_rate"):
-        parts.append(f"throttled for native workers: at most {counted(rate, 'job')} a second (shared_rate)")
+        parts.append(f"throttled for native workers: at most {counted(rate, 'job')} per second (shared_rate)")
     parts += [f"{counted(one['jobs'], 'job')} of {one['kind']} left: {one['reason']}" for one in report["staying"]]
     return "; ".join([*parts, *([f"waits: {report['waits']}"] if report["waits"] else [])])
 

@@ -64,8 +64,8 @@ class SourceTable(BaseModel):
             return f"{self.title}: {self.abandoned}"
         if not self.is_paused and (self.oldest_seconds or 0.0) > max_age:
             return (
-                f"{self.title} has a row that is due for {self.oldest_seconds:,.0f} seconds{rows}. Its sink may be "
-                f"behind, a transaction may lock it, or it may be skipped: relay adopt inventory {self.adoption}"
+                f"{self.title} has a row that has been due for {self.oldest_seconds:,.0f} seconds{rows}. Its sink may "
+                f"be behind, a transaction may lock it, or it may be skipped: relay adopt inventory {self.adoption}"
             )
         return None
 

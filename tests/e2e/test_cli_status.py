@@ -221,7 +221,7 @@ CHECKS = [
     ),
     (
         "insert into relay.outbox (kind, payload, created_at) values ('Send', '{}', now() - '2m'::interval)",
-        "is due for 1",
+        "has been due for 1",
     ),
 ]
 

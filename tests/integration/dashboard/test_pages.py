@@ -43,7 +43,7 @@ def test_the_overview_reports_a_snapshot_whose_transaction_the_relay_cannot_see(
     stage.store_figures()
     stage.sql("update relay.figures set reading = jsonb_set(reading::jsonb, '{server,oldest_snapshot_seconds}', '900')")
     with stage.serve() as served:
-        assert "holds vacuum back for 15 min" in words(served.user("vera").page("/"))
+        assert "blocking vacuum for 15 min" in words(served.user("vera").page("/"))
 
 
 @every_postgres
