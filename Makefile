@@ -42,7 +42,7 @@ help:
 	@echo 'make test-engine       all that CI runs on the engine, jobs and consumers; needs root on Debian'
 	@echo 'make test-promises     kills, the model checker and outages, as in CI; needs root on Debian'
 	@echo 'make test-system       the rest of CI: Rails, the chart, the browser, rollouts; needs root on Debian'
-	@echo 'make test-long         drills, clusters and other versions; PART=clusters runs one part of tests/tiers.py'
+	@echo 'make test-long         drills, clusters and other versions; PART=clusters runs one part of tests/harness/tiers.py'
 	@echo 'make test-touched      name and run the long parts that changes since the last release touch; SINCE=COMMIT'
 	@echo 'make coverage          the tests of CI, with a report of the lines that they miss'
 	@echo 'make reference         write the generated pages of the manual, and the JSON Schema of relay.toml'
@@ -115,10 +115,10 @@ test-system: needs
 	$(BIN)/pytest $(AT_ONCE) $(DURATIONS) --timeout 300 -m 'system and not promises and not long'
 
 needs:
-	@$(PYTHON) -m tests.needs
+	@$(PYTHON) -m tests.harness.needs
 
 downloads-%: venv
-	@$(BIN)/python -m tests.downloads $*
+	@$(BIN)/python -m tests.harness.downloads $*
 
 # Otherwise each of the test processes would compile every module at the same time.
 compiled: $(VENV)/compiled
@@ -131,10 +131,10 @@ test-fast: venv
 	$(BIN)/pytest $(AT_ONCE) -m fast
 
 test-long: needs $(VENV)/fuzz-installed
-	@$(MAKE) --no-print-directory --keep-going $(addprefix long-,$(or $(PART),$(shell $(BIN)/python -m tests.tiers)))
+	@$(MAKE) --no-print-directory --keep-going $(addprefix long-,$(or $(PART),$(shell $(BIN)/python -m tests.harness.tiers)))
 
 test-touched: venv
-	@parts=$$($(BIN)/python -m tests.touched $(SINCE)) && { [ -z "$$parts" ] || $(MAKE) --no-print-directory test-long PART="$$parts"; }
+	@parts=$$($(BIN)/python -m tests.harness.touched $(SINCE)) && { [ -z "$$parts" ] || $(MAKE) --no-print-directory test-long PART="$$parts"; }
 
 # Single files take many minutes here, so the processes share them. Beside so many servers, a small test is slow too.
 long-%: AT_ONCE = --numprocesses 6 --dist worksteal

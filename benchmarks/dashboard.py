@@ -19,7 +19,7 @@ import psycopg
 
 from benchmarks.report import Report, arguments
 from relay.dashboard.app import PAGES
-from tests.command import SINKS
+from tests.harness.command import SINKS
 from tests.harness.dashboard import PASSWORD, USERS, Client, Stage, links, next_page
 from tests.harness.large import KEY, large_stage
 from tests.servers.base import free_port, port_open, run_server, wait_until

@@ -20,7 +20,7 @@ from benchmarks import textbook
 from benchmarks.meltdown_load import in_background
 from benchmarks.report import Report, arguments
 from benchmarks.stage import PAYLOAD_BYTES, SERVER
-from tests.command import Command
+from tests.harness.command import Command
 from tests.servers.base import wait_until
 from tests.servers.postgres import new_cluster, new_database
 

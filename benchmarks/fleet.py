@@ -15,7 +15,7 @@ from benchmarks.deployed import sql
 from benchmarks.report import Report, arguments
 from benchmarks.stage import SERVER, cpu_of
 from benchmarks.uneven import DEFER, HANDLERS, PUBLISH, waits_ms
-from tests.command import Command
+from tests.harness.command import Command
 from tests.servers.base import run_server, wait_until
 from tests.servers.postgres import new_cluster, new_database
 

@@ -38,7 +38,7 @@ from benchmarks.meltdown_load import (
 from benchmarks.meltdown_pictures import QUEUES, Run, Sample, draw
 from benchmarks.report import RESULTS, Report, arguments
 from benchmarks.stage import cpu_of
-from tests.command import Command
+from tests.harness.command import Command
 from tests.servers.postgres import with_database
 from tests.servers.standby import Pair, new_pair
 

@@ -16,7 +16,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from benchmarks import textbook
 from benchmarks.stage import PAYLOAD_BYTES
-from tests.command import Command
+from tests.harness.command import Command
 from tests.servers.base import LOCALHOST, free_port, wait_until
 
 RATE, BATCH, KEYS = 6000, 120, 100_000

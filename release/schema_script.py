@@ -40,8 +40,10 @@ def schema_script(version: str) -> str:
         for name in order.static_order()
     )
     choice = Path(__file__).with_suffix(".sql").read_text(encoding="utf-8")
-    return HEADING.format(version=version, schema=files[-1].version) + statement("migrate/migration_script").format(
-        begin=statement("migrate/begin_migration").strip(),
-        state=statement("migrate/schema_state").strip(),
-        steps=choice.format(applied=statement("migrate/applied_migrations").strip(), parts=guarded),
+    return HEADING.format(version=version, schema=files[-1].version) + statement(
+        "database/migrate/migration_script"
+    ).format(
+        begin=statement("database/migrate/begin_migration").strip(),
+        state=statement("database/migrate/schema_state").strip(),
+        steps=choice.format(applied=statement("database/migrate/applied_migrations").strip(), parts=guarded),
     )

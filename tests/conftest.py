@@ -17,7 +17,7 @@ from tests.servers.base import ServerUnavailable
 from tests.servers.given import given, take_from_environment
 
 pytest_plugins = [
-    "tests.tiers",
+    "tests.harness.tiers",
     "tests.harness.isolation",
     "tests.servers.postgres",
     "tests.servers.standby",
@@ -56,8 +56,8 @@ def _coverage_of_processes(request: pytest.FixtureRequest) -> Iterator[None]:
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     # These modules are or import plug-ins, which pytest must import first.
-    from tests.downloads import ALLOWED
-    from tests.tiers import tier_of
+    from tests.harness.downloads import ALLOWED
+    from tests.harness.tiers import tier_of
 
     # The long tier repeats the tests of other tiers with a version that those do not download.
     base.allowed_downloads = None if given("RABBITMQ_VERSION") else ALLOWED.get(tier_of(item))

@@ -61,7 +61,9 @@ def history_losses(database: Database, changes: Difference) -> list[HistoryLoss]
     for old, new in changes.shortened:
         seconds = new.history if new else None
         try:
-            ((kept, messages),) = database.query(statement("apply/history"), {"sink": old.name, "seconds": seconds})
+            ((kept, messages),) = database.query(
+                statement("admin/apply/history"), {"sink": old.name, "seconds": seconds}
+            )
         except DatabaseTooSlow:
             kept = messages = None
         losses.append(HistoryLoss(old.name, old.history or 0.0, seconds, new is None, kept, messages))
@@ -93,7 +95,7 @@ def left_behind(database: Database, changes: Difference) -> Iterator[LeftBehind]
     params = {"old": json.dumps(old, ensure_ascii=False), "new": json.dumps(new, ensure_ascii=False)}
     for sink in changes.narrowed:
         try:
-            rows = query_by_scan(database, statement("apply/left_behind"), {**params, "sink": sink})
+            rows = query_by_scan(database, statement("admin/apply/left_behind"), {**params, "sink": sink})
         except DatabaseTooSlow:
             yield LeftBehind(sink)
             continue
@@ -113,7 +115,7 @@ def check_not_replaced(query: Query, settings: Settings, changes: Difference) ->
 
     A file that was modified after it was replaced is no old one: somebody has taken a change back.
     """
-    if not changes or not (rows := query(statement("apply/replaced"), {"digest": changes.digests[1]})):
+    if not changes or not (rows := query(statement("admin/apply/replaced"), {"digest": changes.digests[1]})):
         return
     seconds, file = rows[0][0], settings.sources.file
     if file is None or not os.path.isfile(file) or time.time() - os.path.getmtime(file) > seconds:
@@ -164,7 +166,7 @@ def remove_drained(
     """
 
     def messages(sink: str) -> tuple[Any, ...]:
-        return query_by_scan(database, statement("apply/sink_messages"), {"sink": sink})[0]
+        return query_by_scan(database, statement("admin/apply/sink_messages"), {"sink": sink})[0]
 
     changes = difference(database.query, settings)
     leaving = {old.name for old, new in changes.sinks if old and not new}
@@ -193,20 +195,20 @@ def reroute(database: Database) -> Iterator[int]:
     set_identities(database)
     after: int | None = 0
     while after is not None:
-        rows = database.query(statement("rerouting/unrouted_ready"), {"after": after, "messages": BATCH_MESSAGES})
+        rows = database.query(statement("admin/rerouting/unrouted_ready"), {"after": after, "messages": BATCH_MESSAGES})
         yield route_again(database, [(place, deduped) for place, deduped, _ in rows], seconds=ISOLATE_TIMEOUT_S)
         after = rows[-1][2] if rows else None
-    table_pages = database.query(statement("reshard/pages"), {"table": "relay.outbox"})[0][0]
+    table_pages = database.query(statement("admin/reshard/pages"), {"table": "relay.outbox"})[0][0]
     for first in range(0, table_pages, SCAN_PAGES):
         page_range = {"first": f"({first},0)", "past": f"({first + SCAN_PAGES},0)"}
-        scheduled = database.query(statement("rerouting/unrouted_scheduled"), page_range)
+        scheduled = database.query(statement("admin/rerouting/unrouted_scheduled"), page_range)
         for start in range(0, len(scheduled), BATCH_MESSAGES):
             yield route_again(database, scheduled[start : start + BATCH_MESSAGES], seconds=ISOLATE_TIMEOUT_S)
 
 
 def unrouted(database: Database) -> int:
     """Return the number of pending messages that no route has matched. Dead ones are not counted."""
-    return int(database.query(statement("apply/sink_messages"), {"sink": UNROUTED})[0][0])
+    return int(database.query(statement("admin/apply/sink_messages"), {"sink": UNROUTED})[0][0])
 
 
 def _apply(
@@ -221,19 +223,19 @@ def _apply(
         def query(sql: LiteralString, params: dict[str, Any]) -> list[tuple[Any, ...]]:
             return conn.execute(sql, params, binary=True).fetchall()
 
-        conn.execute(statement("apply/begin"))
-        conn.execute(statement("apply/lock_configuration"))
+        conn.execute(statement("admin/apply/begin"))
+        conn.execute(statement("admin/apply/lock_configuration"))
         changes = difference(partial(conn.execute, binary=True), settings, keep_history=keep_history)
         if unless_replaced:
             check_not_replaced(query, settings, changes)
         if may_remove is not None and not changes.removed <= set(may_remove):
             raise RelayError("the database was changed meanwhile; nothing was applied: run it again")
         if changes.switches or any(_leaves_messages(change.old, change.new) for change in changes.sinks):
-            conn.execute(statement("apply/lock_writers"))
+            conn.execute(statement("admin/apply/lock_writers"))
             check_no_stranded_messages(query, changes)
         _write(conn, changes)
         schedules.store(conn, changes.schedules)
-        conn.execute(statement("apply/remember"), dict(zip(("before", "digest"), changes.digests, strict=True)))
+        conn.execute(statement("admin/apply/remember"), dict(zip(("before", "digest"), changes.digests, strict=True)))
         audit.record(conn, len(lines := changes.summary()), changes=lines)
     return changes
 
@@ -255,7 +257,7 @@ def check_no_stranded_messages(query: Query, changes: Difference) -> None:
     for old, new in changes.sinks:
         if old is None or not _leaves_messages(old, new):
             continue
-        live, dead = query(statement("apply/sink_messages"), {"sink": old.name})[0]
+        live, dead = query(statement("admin/apply/sink_messages"), {"sink": old.name})[0]
         if new is None and (live or dead):
             problems.append(
                 f'sink "{old.name}" is not in the file any more, but has '
@@ -293,7 +295,9 @@ def _write(conn: Connection[Any], changes: Difference) -> None:
     for name, rows in in_order.items():
         if rows:
             columns = {column: [getattr(row, column) for row in rows] for column in rows[0]._fields}
-            conn.execute(statement(f"apply/{name}"), columns)
+            conn.execute(statement(f"admin/apply/{name}"), columns)
     for one in changes.switches:
         patterns = {"old_kinds": [*map(like, one.old_kinds)], "new_kinds": [*map(like, one.new_kinds)]}
-        conn.execute(statement("sink_switches/begin"), one._asdict() | patterns | {"buckets": sorted(one.buckets)})
+        conn.execute(
+            statement("maintenance/sink_switches/begin"), one._asdict() | patterns | {"buckets": sorted(one.buckets)}
+        )

@@ -158,7 +158,7 @@ def difference(query: Query, settings: Settings, *, keep_history: Collection[str
     Raises:
         UsageError: the file has a route twice, or no sink at all while the database has some.
     """
-    there = list(map(SinkRow._make, query(statement("apply/configured_sinks"))))
+    there = list(map(SinkRow._make, query(statement("admin/apply/configured_sinks"))))
     if there and not settings.sinks:
         raise UsageError("expected sinks in the configuration, got none: is it the right file, and where it should be?")
     sinks = [
@@ -182,12 +182,12 @@ def difference(query: Query, settings: Settings, *, keep_history: Collection[str
         if count > 1:
             raise UsageError(f"expected one route for kind {kind}, sink {name} and share from {low}, got several")
     # A sink that is being seeded gets its routes when it joins the live stream.
-    seeded = {name for (name,) in query(statement("replay/seeded"))}
+    seeded = {name for (name,) in query(statement("history/replay/seeded"))}
     routes = [route for route in routes if route.sink not in seeded]
-    old = list(map(RouteRow._make, query(statement("apply/configured_routes"))))
+    old = list(map(RouteRow._make, query(statement("admin/apply/configured_routes"))))
     # Removed sinks count too: such a sink is empty, but its buckets may still wait for a third sink.
     ordered = {name for (name,), sink in _by_key([*there, *sinks]).items() if sink.shards}
-    stored = list(map(ScheduleRow._make, query(statement("schedules/configured"))))
+    stored = list(map(ScheduleRow._make, query(statement("admin/schedules/configured"))))
     return Difference(
         _changes(there, sinks),
         _changes(old, routes),

@@ -31,7 +31,7 @@ def failed_attempts(database: Database, id: int, place: str | None, *, with_text
     """
 
     def read(column: str) -> list[Attempt]:
-        rows = database.query(statement(f"attempts/{column}"), {"id": id, "place": place})
+        rows = database.query(statement(f"admin/attempts/{column}"), {"id": id, "place": place})
         return _parsed(text_of(rows[0][0], database.encoding) if rows else None)
 
     attempts = read("failed_attempts")

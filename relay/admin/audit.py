@@ -82,7 +82,7 @@ def record(conn: Connection[Any], changed: int, **details: Any) -> None:
         row = {**action, "host": socket.gethostname(), "changed": changed}
         if details:
             row["filter"] = json.dumps(json.loads(row["filter"]) | details, ensure_ascii=False)
-        conn.execute(statement("audit/record"), row)
+        conn.execute(statement("admin/audit/record"), row)
 
 
 def change(database: Database, sql: LiteralString, params: dict[str, Any]) -> list[tuple[Any, ...]]:
@@ -114,7 +114,7 @@ def runs(database: Database, *, since: str | None, limit: int) -> list[AuditRun]
 
     `since` is the earliest time, as timestamp text. None means no bound.
     """
-    found = database.query(statement("audit/runs"), {"since": since, "runs": limit})
+    found = database.query(statement("admin/audit/runs"), {"since": since, "runs": limit})
     return [
         AuditRun(time_of(at), role, user, host, command, _filter(chosen), int(changed), reason)
         for at, role, user, host, command, chosen, changed, reason in found

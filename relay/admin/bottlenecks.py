@@ -54,12 +54,14 @@ def diagnose(
     if not is_behind(sink):
         return None
     loads, top = [], None
-    for (report,) in database.query(statement("bottlenecks/loads"), {"sink": sink.name}):
+    for (report,) in database.query(statement("telemetry/bottlenecks/loads"), {"sink": sink.name}):
         with suppress(ValidationError):
             loads.append(Load.model_validate_json(report))
     # The keys of a backlog in a broker cannot be sampled.
     if any(one.keeps_order for one in loads) and not (sink.consume and sink.consume.lag):
-        rows = database.query(statement("bottlenecks/top_key"), {**floors, "sink": sink.name, "rows": SAMPLE_ROWS})
+        rows = database.query(
+            statement("telemetry/bottlenecks/top_key"), {**floors, "sink": sink.name, "rows": SAMPLE_ROWS}
+        )
         top = TopKey(*rows[0]) if rows else None
     found = judge(loads, top, read_limit_states(database, [sink.name]).get(sink.name))
     if before:

@@ -34,7 +34,7 @@ def crowding(database: Database, settings: Settings) -> str | None:
 
     During a rolling deploy they would need twice as many. Behind a pooler, its own limit protects the server.
     """
-    ((allowed, running, other_relays, other_connections),) = database.query(statement("apply/connection_limit"))
+    ((allowed, running, other_relays, other_connections),) = database.query(statement("admin/apply/connection_limit"))
     processes, each = max(running, settings.run.processes), most_connections(settings)
     # The configurations of the server's other databases are unknown. Assume that they are like this one.
     elsewhere = max(other_relays * each, other_connections)

@@ -121,13 +121,13 @@ class Discarded(NamedTuple):
 def resolve_time(database: Database, time: timedelta | datetime | None) -> str | None:
     """Return `time` as timestamp text, or None for None. A `timedelta` means that long ago, by the database's clock."""
     if isinstance(time, timedelta):
-        return str(database.query(statement("dead/ago"), {"duration": time})[0][0])
+        return str(database.query(statement("admin/dead/ago"), {"duration": time})[0][0])
     return time.isoformat() if time else None
 
 
 def count(database: Database, filters: Filters) -> int:
     """Return the number of dead messages that match."""
-    return int(database.query(statement("dead/count"), asdict(filters))[0][0])
+    return int(database.query(statement("admin/dead/count"), asdict(filters))[0][0])
 
 
 def named(database: Database, filters: Filters) -> list[DeadMessage]:
@@ -139,7 +139,7 @@ def pages(database: Database, filters: Filters, *, after: int = 0) -> Iterator[l
     """Yield the matching dead messages with an id above `after`, in id order, one page at a time."""
     while True:
         parameters = {**asdict(filters), "after": after, "messages": BATCH_MESSAGES}
-        rows = database.query(statement("dead/page"), parameters)
+        rows = database.query(statement("admin/dead/page"), parameters)
         page = [_message(row, database.encoding) for row in rows]
         if not page:
             return
@@ -150,16 +150,16 @@ def pages(database: Database, filters: Filters, *, after: int = 0) -> Iterator[l
 def find(database: Database, message: int, *, payload: bool) -> tuple[DeadMessage, DeadDetails] | None:
     """Return the dead message with the id `message`, or None. Its payload is read only if `payload` is true."""
     where = {"id": message}
-    rows = database.query(statement("dead/message"), where)
+    rows = database.query(statement("admin/dead/message"), where)
     if not rows:
         return None
     size, encoding = len(DeadMessage._fields), database.encoding
     max_attempts, dedupe_key, deaths, tokens, past, priority = rows[0][size:]
-    headers = headers_at(database, statement("dead/headers"), where)
+    headers = headers_at(database, statement("admin/dead/headers"), where)
     details = DeadDetails(max_attempts, text_of(dedupe_key, encoding), deaths, tokens, past, headers, priority=priority)
     details = details._replace(failed_attempts=failed_attempts(database, message, None, with_text=payload))
     if payload:
-        text, body = database.query(statement("dead/payload"), where)[0]
+        text, body = database.query(statement("admin/dead/payload"), where)[0]
         details = details._replace(payload=text_of(text, encoding), body=body)
     return _message(rows[0][:size], encoding), details
 
@@ -189,7 +189,7 @@ def requeue(database: Database, ids: list[int], *, again: bool = False) -> Reque
     """
 
     def write(conn: Connection[Any], part: list[int]) -> list[RequeuedMessage]:
-        rows = conn.execute(statement("dead/requeue"), {"ids": part, "again": again}, binary=True).fetchall()
+        rows = conn.execute(statement("admin/dead/requeue"), {"ids": part, "again": again}, binary=True).fetchall()
         audit.record(conn, len(rows))
         return [
             RequeuedMessage(id, sink, uuid, time_of(died), keyed, not again) for id, sink, uuid, died, keyed in rows
@@ -197,7 +197,7 @@ def requeue(database: Database, ids: list[int], *, again: bool = False) -> Reque
 
     moved = [one for piece in in_pieces(database, write, ids, seconds=ISOLATE_TIMEOUT_S) for one in piece]
     rest = list(set(ids) - {one.id for one in moved})
-    stayed, duplicates = database.query(statement("dead/not_requeued"), {"ids": rest})[0] if rest else (0, 0)
+    stayed, duplicates = database.query(statement("admin/dead/not_requeued"), {"ids": rest})[0] if rest else (0, 0)
     return Requeued(len(moved) + stayed, [one.id for one in moved], duplicates, stayed - duplicates, moved)
 
 
@@ -207,7 +207,7 @@ def count_duplicates(database: Database, filters: Filters) -> int:
     duplicates, seen = 0, set[tuple[str, bytes, bytes | None]]()
     for page in pages(database, filters):
         ids = [one.id for one in page]
-        for sink, key, kind, is_taken in database.query(statement("dead/dedupe_keys"), {"ids": ids}):
+        for sink, key, kind, is_taken in database.query(statement("admin/dead/dedupe_keys"), {"ids": ids}):
             duplicates += is_taken or (sink, key, kind) in seen
             seen |= {(sink, key, kind), (sink, key, None)}
     return duplicates
@@ -216,7 +216,7 @@ def count_duplicates(database: Database, filters: Filters) -> int:
 def discard(database: Database, ids: list[int]) -> Discarded:
     """Delete the dead messages with these ids permanently."""
     with database.transaction() as conn:
-        rows = conn.execute(statement("dead/discard"), {"ids": ids}, binary=True).fetchall()
+        rows = conn.execute(statement("admin/dead/discard"), {"ids": ids}, binary=True).fetchall()
         audit.record(conn, len(rows[0][0] or ()))
     encoding = database.encoding
     blocked = [(sink, text_of(key, encoding) or "") for _, sink, key in rows if sink is not None]
@@ -229,12 +229,12 @@ def still_pending(database: Database, ids: list[int], sinks: list[str]) -> list[
     Args:
         sinks: the sinks of these messages, which let the query use an index.
     """
-    return [row[0] for row in database.query(statement("dead/still_pending"), {"ids": ids, "sinks": sinks})]
+    return [row[0] for row in database.query(statement("admin/dead/still_pending"), {"ids": ids, "sinks": sinks})]
 
 
 def unserved(database: Database, sinks: list[str]) -> list[tuple[str, str]]:
     """Return `(sink, text)` for each of `sinks` that no relay delivers now. The text gives the cause and remedy."""
-    return [(sink, what) for sink, what in database.query(statement("dead/unserved"), {"sinks": sinks})]
+    return [(sink, what) for sink, what in database.query(statement("admin/dead/unserved"), {"sinks": sinks})]
 
 
 def _message(row: tuple[Any, ...], encoding: str) -> DeadMessage:

@@ -59,12 +59,14 @@ def find_drift(database: Database, loaded: BaseSettings, own_relay: str | None =
         return Drift(differences=[(None, str(error))], remedy="Correct that, and run: relay apply")
     if not changes:
         return Drift(is_applied=True)
-    ((applied_at, applied_s, is_last),) = database.query(statement("drift/last_apply"), {"digest": changes.digests[1]})
+    ((applied_at, applied_s, is_last),) = database.query(
+        statement("admin/drift/last_apply"), {"digest": changes.digests[1]}
+    )
     lacks_sinks = any(new is None for _, new in changes.sinks)
     is_partial = not is_last and (lacks_sinks or not is_valid or bool(changes.routes and not settings.routes))
     # If another relay runs the applied configuration, that one is deployed, and this one is older or a part of it.
     is_deployed = any(one.is_applied for relay, one in read_reports(database).items() if relay != own_relay)
-    replaced = database.query(statement("apply/replaced"), {"digest": changes.digests[1]})
+    replaced = database.query(statement("admin/apply/replaced"), {"digest": changes.digests[1]})
     # No apply has recorded a partial configuration, so only its age shows that it may be an earlier one.
     replaced_s = replaced[0][0] if replaced else applied_s if is_partial else None
     is_earlier = replaced_s is not None and _file_age_s(settings) > replaced_s
@@ -78,7 +80,7 @@ def find_drift(database: Database, loaded: BaseSettings, own_relay: str | None =
 def read_reports(database: Database) -> dict[str, Drift]:
     """Return the last comparison of each running relay, by its name."""
     reports = {}
-    for relay, report in database.query(statement("drift/reports")):
+    for relay, report in database.query(statement("admin/drift/reports")):
         with suppress(ValidationError):
             reports[relay] = Drift.model_validate_json(report)
     return reports
@@ -87,7 +89,7 @@ def read_reports(database: Database) -> dict[str, Drift]:
 def drift_problems(database: Database, settings: BaseSettings | None, sinks: Collection[str] = ()) -> list[str]:
     """Return a line for each distinct drift of the running relays, and of `settings` if they are given."""
     try:
-        ((applied_at, *_),) = database.query(statement("drift/last_apply"), {"digest": b""})
+        ((applied_at, *_),) = database.query(statement("admin/drift/last_apply"), {"digest": b""})
         # A relay takes some seconds to notice an apply, and a deployment may run its check at once.
         reports = {name: one for name, one in read_reports(database).items() if one.applied_at in (None, applied_at)}
         own = find_drift(database, settings).text(sinks) if settings else ""

@@ -23,7 +23,7 @@ class Contents(NamedTuple):
 def contents(database: Database) -> Contents:
     """Return what `empty` would delete. Raises `ActionRequired` if a relay runs, because this may be the original."""
     _refuse_running(database)
-    return Contents(*database.query(statement("empty/contents"))[0])
+    return Contents(*database.query(statement("admin/empty/contents"))[0])
 
 
 def empty(database: Database, found: Contents, on_notice: NoticeCallback) -> None:
@@ -32,17 +32,17 @@ def empty(database: Database, found: Contents, on_notice: NoticeCallback) -> Non
     def work() -> None:
         _refuse_running(database)
         with database.transaction() as conn:
-            conn.execute(statement("apply/begin"))
-            conn.execute(statement("migrate/end_autovacuum"))
-            conn.execute(statement("empty/truncate"))
-            conn.execute(statement("empty/renew_ledger"))
+            conn.execute(statement("admin/apply/begin"))
+            conn.execute(statement("database/migrate/end_autovacuum"))
+            conn.execute(statement("admin/empty/truncate"))
+            conn.execute(statement("admin/empty/renew_ledger"))
             audit.record(conn, found.pending + found.dead + found.history)
 
     retry_for_locks(work, database, on_notice)
 
 
 def _refuse_running(database: Database) -> None:
-    if relays := [name for (name,) in database.query(statement("empty/running_relays"))]:
+    if relays := [name for (name,) in database.query(statement("admin/empty/running_relays"))]:
         raise ActionRequired(
             f"this database may be no copy, because these relays have used it in the last 30 s: {', '.join(relays)}. "
             "Nothing was changed: check the URL, or stop them"

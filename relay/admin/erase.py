@@ -76,7 +76,7 @@ def erase(
     after = 0
     while True:
         # A selected message in a batch up to this number is pending in the next snapshot, or its batch has committed.
-        ((drawn, _),) = database.query(statement("erase/begin"))
+        ((drawn, _),) = database.query(statement("admin/erase/begin"))
         with on_progress("erased", None) as advance:
             _erase_all(database, selection, UNDELIVERED, result, wait=wait, advance=advance)
         before = result.erased.total()
@@ -106,7 +106,7 @@ def _erase_all(
     give_up_at = time.monotonic() + wait
     while True:
         if step == UNDELIVERED:
-            database.query(statement("erase/await_replays"))
+            database.query(statement("admin/erase/await_replays"))
         groups = erase_search.find_in_step(database, selection, step)
         before = result.erased.total()
         if result.payloads is not None:
@@ -142,9 +142,11 @@ def _erase_batch(database: Database, found: Found, batch: dict[str, Any], result
     try:
         with database.transaction() as conn:
             if found.place == "history":
-                erased = sum(count for (count,) in conn.execute(statement("erase/lock_batches"), batch, prepare=False))
-                conn.execute(statement("erase/delete_batches"), batch, prepare=False)
-                conn.execute(statement("erase/rewrite_batches"), batch, prepare=False)
+                erased = sum(
+                    count for (count,) in conn.execute(statement("admin/erase/lock_batches"), batch, prepare=False)
+                )
+                conn.execute(statement("admin/erase/delete_batches"), batch, prepare=False)
+                conn.execute(statement("admin/erase/rewrite_batches"), batch, prepare=False)
             else:
                 erased = _erase_undelivered(conn, found, batch, result)
             audit.record(conn, erased)
@@ -157,18 +159,18 @@ def _erase_batch(database: Database, found: Found, batch: dict[str, Any], result
 
 def _erase_undelivered(conn: Connection[Any], found: Found, batch: dict[str, Any], result: Erasure) -> int:
     if found.place == "dead":
-        gone = conn.execute(statement("erase/delete_dead"), batch).fetchall()
+        gone = conn.execute(statement("admin/erase/delete_dead"), batch).fetchall()
     else:
-        locked = dict(conn.execute(statement("erase/lock_pending"), batch, binary=True).fetchall())
+        locked = dict(conn.execute(statement("admin/erase/lock_pending"), batch, binary=True).fetchall())
         asked = {"ctids": Ctids(locked), "wait": True}
-        free = Ctids(ctid for (ctid,) in conn.execute(statement("messages/unclaimed"), asked, binary=True))
+        free = Ctids(ctid for (ctid,) in conn.execute(statement("admin/messages/unclaimed"), asked, binary=True))
         result.claimed.update(locked[ctid] for ctid in locked.keys() - set(free))
-        conn.execute(statement("messages/withdraw"), {"ctids": free})
-        gone = conn.execute(statement("erase/delete_pending"), {"ctids": free}).fetchall()
+        conn.execute(statement("admin/messages/withdraw"), {"ctids": free})
+        gone = conn.execute(statement("admin/erase/delete_pending"), {"ctids": free}).fetchall()
     if gone:
         ids, hashes, errors, adoptions = map(list, zip(*gone, strict=True))
         if any(adoptions):
-            conn.execute(statement("erase/record_withdrawn"), {"ids": ids, "adoptions": adoptions})
+            conn.execute(statement("admin/erase/record_withdrawn"), {"ids": ids, "adoptions": adoptions})
         _clean_keys(conn, found.sink, hashes, errors, result)
     return len(gone)
 
@@ -179,11 +181,11 @@ def _clean_keys(conn: Connection[Any], sink: str, hashes: list[int], errors: lis
     `hashes` are those of the messages' keys, and `errors` the MD5 digests of their errors.
     """
     keys = {"sink": sink, "hashes": hashes, "errors": errors}
-    is_blocked = dict(conn.execute(statement("erase/lock_keys"), keys).fetchall())
+    is_blocked = dict(conn.execute(statement("admin/erase/lock_keys"), keys).fetchall())
     if not is_blocked:
         return 0
-    conn.execute(statement("erase/scrub_keys"), keys)
-    deleted = {key_hash for (key_hash,) in conn.execute(statement("erase/delete_keys"), keys, prepare=False)}
+    conn.execute(statement("admin/erase/scrub_keys"), keys)
+    deleted = {key_hash for (key_hash,) in conn.execute(statement("admin/erase/delete_keys"), keys, prepare=False)}
     blocked = {(sink, key_hash) for key_hash, blocks in is_blocked.items() if blocks}
     result.unblocked |= {key for key in blocked if key[1] in deleted}
     result.blocked = (result.blocked | blocked) - result.unblocked

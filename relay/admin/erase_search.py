@@ -87,7 +87,7 @@ def select(
     """
     if ids is None and wanted.message_ids is None and wanted.key is None and wanted.header is None:
         raise ValueError("expected a message, a key or a header to select by, got none")
-    ((last, began),) = database.query(statement("erase/begin"))
+    ((last, began),) = database.query(statement("admin/erase/begin"))
     named = {"ids": ids or [], "jids": jids.prefixes(wanted.message_ids)}
     if ids is not None or named["jids"]:
         rows = _query(database, "undelivered_ids", **named)
@@ -123,23 +123,23 @@ def stuck_keys(database: Database, selection: Selection) -> list[tuple[Any, ...]
     """Return sink and hash of the stuck keys that `erase` deletes even without messages: the selection is their key."""
     if selection.key is None or (selection.message_ids, selection.header, selection.kind) != (None, None, None):
         return []
-    return database.query(statement("erase/keys_named"), asdict(selection))
+    return database.query(statement("admin/erase/keys_named"), asdict(selection))
 
 
 def mentions(database: Database, selection: Selection) -> dict[str, int]:
     """Return, by table, the number of operators' records that have the selection's key or header value."""
-    return dict(database.query(statement("erase/mentions"), asdict(selection)))
+    return dict(database.query(statement("admin/erase/mentions"), asdict(selection)))
 
 
 def old_statistics(database: Database) -> list[str]:
     """Return the tables whose planner statistics still have content from before the schema kept it out."""
-    return [name for (name,) in database.query(statement("erase/old_statistics"))]
+    return [name for (name,) in database.query(statement("admin/erase/old_statistics"))]
 
 
 def _query(database: Database, name: str, **params: Any) -> list[tuple[Any, ...]]:
     with database.transaction() as conn:
         # Not prepared: only a plan for these values leaves out the filters that are not given.
-        return conn.execute(statement(f"erase/{name}"), params, binary=True, prepare=False).fetchall()
+        return conn.execute(statement(f"admin/erase/{name}"), params, binary=True, prepare=False).fetchall()
 
 
 def find_in_step(database: Database, selection: Selection, step: Step) -> list[Found]:

@@ -46,7 +46,9 @@ def begin(database: Database, filters: Filters, reason: str, seconds: float | No
         seconds: the time until the hold expires. None means never.
     """
     with database.transaction() as conn:
-        ((hold,),) = conn.execute(statement("holds/create"), {**asdict(filters), "reason": reason, "seconds": seconds})
+        ((hold,),) = conn.execute(
+            statement("admin/holds/create"), {**asdict(filters), "reason": reason, "seconds": seconds}
+        )
         audit.record(conn, 1)
     return int(hold)
 
@@ -75,7 +77,7 @@ def listed(database: Database) -> list[ActiveHold]:
     """Return the holds that are in force, oldest first."""
     return [
         ActiveHold._make([*facts, time_of(since), None if until is None else time_of(until), waiting])
-        for *facts, since, until, waiting in database.query(statement("holds/list"))
+        for *facts, since, until, waiting in database.query(statement("admin/holds/list"))
     ]
 
 
@@ -84,7 +86,7 @@ def end(database: Database, ids: list[int] | None) -> list[int]:
 
     If this is interrupted, relays release the rest.
     """
-    ended = [hold for (hold,) in audit.change(database, statement("holds/end"), {"ids": ids})]
+    ended = [hold for (hold,) in audit.change(database, statement("admin/holds/end"), {"ids": ids})]
     for hold in ended:
         while release_hold(database, hold):
             pass

@@ -49,7 +49,7 @@ def to_message_ids(
     """
     if ids is None or not (jids := prefixes(ids)):
         return ids
-    found = [one for (one,) in database.query(statement(f"jids/{search_in}"), {"jids": jids, "since": since})]
+    found = [one for (one,) in database.query(statement(f"admin/jids/{search_in}"), {"jids": jids, "since": since})]
     return [
         resolved
         for one in ids

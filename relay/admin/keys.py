@@ -50,7 +50,7 @@ def stuck_keys(database: Database, *, sink: str | None, everything: bool) -> Ite
     after: dict[str, Any] = {"after_sink": "", "after_hash": -(2**63), "after_digest": b""}
     while True:
         params = {**after, "sink": sink, "everything": everything, "keys": PAGE_KEYS}
-        page = database.query(statement("keys/list"), params)
+        page = database.query(statement("admin/keys/list"), params)
         for name, key, _, _, upto, retry_at, reason, since, waiting, waits_for in page:
             retry = None if retry_at is None else time_of(retry_at)
             text = text_of(key, database.encoding) or ""
@@ -73,7 +73,7 @@ def release(
         digests: only keys whose hash in `relay.stuck_keys.key_digest` is one of these.
     """
     params = {"sink": sink, "keys": None if keys is None else list(keys), "digests": digests}
-    return [row[0] for row in audit.change(database, statement("keys/release"), params)]
+    return [row[0] for row in audit.change(database, statement("admin/keys/release"), params)]
 
 
 def on_hold(
@@ -81,5 +81,5 @@ def on_hold(
 ) -> list[HeldKey]:
     """Return those of the keys that a hold keeps waiting. Call it before `release`, with the same arguments."""
     params = {"sink": sink, "keys": None if keys is None else list(keys), "digests": digests}
-    rows = database.query(statement("keys/on_hold"), params)
+    rows = database.query(statement("admin/keys/on_hold"), params)
     return [HeldKey(name, text_of(key, database.encoding) or "", hold) for name, key, hold in rows]

@@ -30,7 +30,7 @@ def read_lags(database: Database, settings: BaseSettings, sinks: Collection[str]
     earlier = {
         name: one for name, one in (stored.snapshot.sources() if stored else {}).items() if name not in configured
     }
-    reported = from_reports(database.query(statement("consuming/reports")), earlier)
+    reported = from_reports(database.query(statement("delivery/consuming/reports")), earlier)
     lags = {name: one for name, one in reported.items() if name in sinks}
     for one in lags.values():
         one.reason = one.reason and f"{one.reason}; to ask the broker, name the relays' configuration with --config"

@@ -127,8 +127,8 @@ class Operation:
 
 def cancel(conn: Connection[Any], ctids: Ctids) -> None:
     """Delete the pending messages at these row addresses, which the caller has locked."""
-    conn.execute(statement("messages/withdraw"), {"ctids": ctids})
-    conn.execute(statement("messages/cancel"), {"ctids": ctids})
+    conn.execute(statement("admin/messages/withdraw"), {"ctids": ctids})
+    conn.execute(statement("admin/messages/cancel"), {"ctids": ctids})
 
 
 CANCEL = Operation(cancel, frozenset(["in_doubt"]), claim_waits=4)
@@ -137,12 +137,12 @@ CANCEL = Operation(cancel, frozenset(["in_doubt"]), claim_waits=4)
 
 def set_run_at(conn: Connection[Any], ctids: Ctids, run_at: str | None = None) -> None:
     """Reschedule the locked, unclaimed messages at these row addresses to `run_at`, a timestamp text. None: now."""
-    conn.execute(statement("messages/set_run_at"), {"ctids": ctids, "run_at": run_at})
+    conn.execute(statement("admin/messages/set_run_at"), {"ctids": ctids, "run_at": run_at})
 
 
 def hand_over(conn: Connection[Any], ctids: Ctids) -> None:
     """Let relays send the locked, scheduled messages at these row addresses now, for the broker to keep until due."""
-    conn.execute(statement("messages/hand_over"), {"ctids": ctids})
+    conn.execute(statement("admin/messages/hand_over"), {"ctids": ctids})
 
 
 def header_values(value: Any) -> list[str]:
@@ -157,14 +157,14 @@ def header_values(value: Any) -> list[str]:
 def count(database: Database, filters: Filters) -> tuple[int, Filters]:
     """Return the number of matching messages, and a copy of `filters` that excludes messages written later."""
     ((messages, last),) = query_by_scan(
-        database, statement("messages/count"), {**asdict(filters), "after": 0, "read": 0}
+        database, statement("admin/messages/count"), {**asdict(filters), "after": 0, "read": 0}
     )
     return messages, replace(filters, last=last)
 
 
 def written_by_now(database: Database, filters: Filters) -> Filters:
     """Return a copy of `filters` that excludes messages written from now on."""
-    return replace(filters, last=database.query(statement("claims/last_id"))[0][0])
+    return replace(filters, last=database.query(statement("claims/claims/last_id"))[0][0])
 
 
 def listed(database: Database, filters: Filters, *, after: int = 0, limit: int | None = None) -> Iterator[LiveMessage]:
@@ -190,10 +190,10 @@ def find(database: Database, filters: Filters, *, payload: bool) -> Iterator[dic
         for message in _describe(database, page):
             where = {"id": message.id, "ctids": Ctids([page[message.id]])}
             facts = message._asdict()
-            for row in database.query(statement("messages/details"), where):
+            for row in database.query(statement("admin/messages/details"), where):
                 facts |= dict(zip(names, row, strict=True))
-            facts["headers"] = headers_at(database, statement("messages/headers"), where)
-            for text, body in database.query(statement("messages/payload"), where) if payload else ():
+            facts["headers"] = headers_at(database, statement("admin/messages/headers"), where)
+            for text, body in database.query(statement("admin/messages/payload"), where) if payload else ():
                 facts |= {"payload": text_of(text, database.encoding)} if body is None else {"body": body}
             facts["failed_attempts"] = failed_attempts(
                 database, message.id, text_of_ctid(page[message.id]), with_text=payload
@@ -237,7 +237,7 @@ def change(database: Database, filters: Filters, operation: Operation) -> Iterat
 def preview(database: Database, filters: Filters, operation: Operation) -> Counter[ChangeResult]:
     """Return the number of matching messages by the result that `change` would have now. It locks nothing."""
     batches = (batch for page in _pages(database, filters, 0, PAGE_MESSAGES) for batch in _batches(page))
-    rows = (row for batch in batches for row in database.query(statement("messages/preview"), _at(batch)))
+    rows = (row for batch in batches for row in database.query(statement("admin/messages/preview"), _at(batch)))
     return Counter(_result(operation, *facts) for facts in rows)
 
 
@@ -248,12 +248,12 @@ def _change(database: Database, batch: CtidsById, operation: Operation) -> dict[
     """
     try:
         with database.transaction() as conn:
-            locked = conn.execute(statement("messages/lock"), _at(batch), binary=True).fetchall()
+            locked = conn.execute(statement("admin/messages/lock"), _at(batch), binary=True).fetchall()
             # Skip rows whose ctid has changed: they may not match the filters any more. `change` searches for them
             # again.
             locked = [row for row in locked if row[0] == batch[row[1]]]
             asked = {"ctids": Ctids(row[0] for row in locked), "wait": True}
-            free = {ctid for (ctid,) in conn.execute(statement("messages/unclaimed"), asked, binary=True)}
+            free = {ctid for (ctid,) in conn.execute(statement("admin/messages/unclaimed"), asked, binary=True)}
             results = {id: _result(operation, ctid in free, *facts) for ctid, id, *facts in locked}
             ctids = Ctids(ctid for ctid, id, *_ in locked if results[id] == "changed")
             if ctids:
@@ -290,13 +290,13 @@ def _find(database: Database, filters: Filters, *, after: int, messages: int, ex
     # In one snapshot, or the statements could miss a message that changes its state between them.
     with snapshot(database) as conn:
         # Not prepared: only a plan for these values leaves out the filters that are not given.
-        rows = conn.execute(statement("messages/find_ready"), asked, binary=True, prepare=False).fetchall()
+        rows = conn.execute(statement("admin/messages/find_ready"), asked, binary=True, prepare=False).fetchall()
         page = [(id, ctid) for id, ctid, _ in rows if id is not None]
         asked |= {"read": rows[0][-1], "last": page[-1][0] if len(page) == messages else filters.last}
-        others = scan(conn, statement("messages/find_any"), asked)
+        others = scan(conn, statement("admin/messages/find_any"), asked)
         if len(others) == messages:
             # They may not be the first ones, but their highest id spares the server the sorting of all later ones.
-            others = scan(conn, statement("messages/find"), asked | {"last": max(others)[0]})
+            others = scan(conn, statement("admin/messages/find"), asked | {"last": max(others)[0]})
     return sorted(page + others)[:messages]
 
 
@@ -312,6 +312,6 @@ def _at(batch: CtidsById) -> dict[str, Any]:
 
 def _describe(database: Database, batch: CtidsById) -> Iterator[LiveMessage]:
     encoding = database.encoding
-    for row in database.query(statement("messages/describe"), _at(batch)):
+    for row in database.query(statement("admin/messages/describe"), _at(batch)):
         texts = [text_of(value, encoding) if isinstance(value, bytes) else value for value in row[:-3]]
         yield LiveMessage._make([*texts, *(None if value is None else time_of(value) for value in row[-3:])])

@@ -72,7 +72,7 @@ class Move:
         self._filters = filters
         self._on_notice = on_notice
         self._params: dict[str, Any] = {"sink": filters.sink, "to_sink": to_sink}
-        from_ordered, to_ordered, _ = database.query(statement("move/sinks"), self._params)[0]
+        from_ordered, to_ordered, _ = database.query(statement("admin/move/sinks"), self._params)[0]
         self._params |= {"as_routed": as_routed, "copies": copies, "force": force}
         self._params["keeps_order"] = from_ordered and to_ordered
         self._staying_keys: set[int | None] = set()
@@ -114,24 +114,24 @@ class Move:
                 f'message. Sink "{self._filters.sink}" stays paused to keep the order: run the command again'
             )
         if self._pause_reason() == PAUSE_REASON:
-            self._database.query(statement("pause/resume"), self._params)
+            self._database.query(statement("admin/pause/resume"), self._params)
 
     def _pause(self) -> None:
         """Pause the old sink, unless an operator has, and wait a little for its claims."""
         if self._pause_reason() is None:
-            self._database.query(statement("pause/pause"), {**self._params, "reason": PAUSE_REASON})
+            self._database.query(statement("admin/pause/pause"), {**self._params, "reason": PAUSE_REASON})
             self._on_notice(f'sink "{self._filters.sink}" is paused until this command has run to its end')
         deadline = time.monotonic() + CLAIM_WAIT_S
         while self._has_claims() and time.monotonic() < deadline:
             time.sleep(RETRY_S)
 
     def _pause_reason(self) -> str | None:
-        reason: str | None = self._database.query(statement("move/sinks"), self._params)[0][2]
+        reason: str | None = self._database.query(statement("admin/move/sinks"), self._params)[0][2]
         return reason
 
     def _has_claims(self) -> bool:
-        claimers = self._database.query(statement("reshard/shard_claimers"), self._params)
-        return bool(claimers or self._database.query(statement("reshard/sink_claims"), self._params)[0][0])
+        claimers = self._database.query(statement("admin/reshard/shard_claimers"), self._params)
+        return bool(claimers or self._database.query(statement("admin/reshard/sink_claims"), self._params)[0][0])
 
     def _find_staying_keys(self) -> None:
         verdicts = self._verdicts() if self._keeps_order else ()
@@ -141,7 +141,7 @@ class Move:
         """Yield each message with its result, regardless of the others of its key."""
         for page in self._pages(self._filters):
             for batch in _batches(page):
-                rows = self._database.query(statement("move/verdicts"), self._at(batch))
+                rows = self._database.query(statement("admin/move/verdicts"), self._at(batch))
                 verdicts = {id: verdict for id, _, verdict in rows}
                 # A row that a relay has just updated is judged when it is moved.
                 yield from ((message, verdicts.get(message.id, "changed")) for message in batch)
@@ -180,10 +180,10 @@ class Move:
         piece: list[Found],
     ) -> None:
         """Move consecutive messages of `batch` in one transaction. Add those that need no further try to `results`."""
-        rows = conn.execute(statement("move/lock"), self._at(piece), binary=True)
+        rows = conn.execute(statement("admin/move/lock"), self._at(piece), binary=True)
         locked = {(id, ctid): verdict for id, ctid, verdict in rows}
         asked = {"ctids": Ctids(ctid for _, ctid in locked), "wait": False}
-        free = {ctid for (ctid,) in conn.execute(statement("messages/unclaimed"), asked, binary=True)}
+        free = {ctid for (ctid,) in conn.execute(statement("admin/messages/unclaimed"), asked, binary=True)}
         waiting = waiting_keys | _keys(one for one in batch if one.id < piece[0].id and one.id not in results)
         decided: dict[int, ChangeResult] = {}
         for message in piece:
@@ -196,8 +196,8 @@ class Move:
                 self._staying_keys |= _keys([message])
         moving = [message for message in piece if decided.get(message.id) == "changed"]
         if moving:
-            conn.execute(statement("messages/withdraw"), self._at(moving))
-            moved = {id for (id,) in conn.execute(statement("rerouting/reroute"), self._at(moving))}
+            conn.execute(statement("admin/messages/withdraw"), self._at(moving))
+            moved = {id for (id,) in conn.execute(statement("admin/rerouting/reroute"), self._at(moving))}
             audit.record(conn, len(moved))
             refused = [message for message in moving if message.id not in moved]
             decided |= {message.id: "duplicate" for message in refused}
@@ -210,7 +210,7 @@ class Move:
     def _pages(self, filters: Filters) -> Iterator[list[Found]]:
         asked = {**asdict(filters), **self._params, "after": 0, "read": 0, "messages": PAGE_MESSAGES}
         while True:
-            page = [*map(Found._make, query_by_scan(self._database, statement("move/page"), asked))]
+            page = [*map(Found._make, query_by_scan(self._database, statement("admin/move/page"), asked))]
             yield page
             if len(page) < PAGE_MESSAGES:
                 return

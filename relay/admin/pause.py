@@ -13,7 +13,7 @@ def pause(database: Database, sink: str, reason: str) -> bool:
     Messages that are already claimed are still sent. If the sink is paused already, only the reason changes.
     """
     with database.transaction() as conn:
-        row = conn.execute(statement("pause/pause"), {"sink": sink, "reason": reason}).fetchone()
+        row = conn.execute(statement("admin/pause/pause"), {"sink": sink, "reason": reason}).fetchone()
         audit.record(conn, int(row is not None and row[0] != reason))
     return row is not None
 
@@ -25,6 +25,6 @@ def resume(database: Database, sink: str) -> tuple[str | None, float | None] | N
         The reason and the seconds of the pause, both None if it was not paused. None if there is no such sink.
     """
     with database.transaction() as conn:
-        row = conn.execute(statement("pause/resume"), {"sink": sink}).fetchone()
+        row = conn.execute(statement("admin/pause/resume"), {"sink": sink}).fetchone()
         audit.record(conn, int(row is not None and row[0] is not None))
     return row

@@ -21,19 +21,19 @@ from relay.errors import ActionRequired
 def prepare(database: Database, on_notice: NoticeCallback) -> None:
     """Build the index while writers go on, and make it the outbox's primary key. A second call changes nothing."""
     # An earlier release made the index, but no primary key.
-    if not database.query(statement("replication/is_prepared"))[0][0]:
+    if not database.query(statement("admin/replication/is_prepared"))[0][0]:
         _build_index(database, on_notice)
-    if not database.query(statement("replication/has_primary_key"))[0][0]:
-        _alter(database, "replication/prepare", on_notice)
+    if not database.query(statement("admin/replication/has_primary_key"))[0][0]:
+        _alter(database, "admin/replication/prepare", on_notice)
 
 
 def _build_index(database: Database, on_notice: NoticeCallback) -> None:
-    if partial := [name for (name,) in database.query(statement("replication/partial_publications"))]:
+    if partial := [name for (name,) in database.query(statement("admin/replication/partial_publications"))]:
         raise ActionRequired(
             f"publication {', '.join(partial)} has a row filter or a list of columns for relay.outbox, with which "
             "nothing could be delivered. Nothing was changed: remove that, or let it publish inserts only"
         )
-    step = ConcurrentStep("create", "outbox_replication", statement("replication/create_index"))
+    step = ConcurrentStep("create", "outbox_replication", statement("admin/replication/create_index"))
     try:
         concurrent.run(database.connection(), database.query_apart, step, on_notice)
     except Error as error:
@@ -42,13 +42,16 @@ def _build_index(database: Database, on_notice: NoticeCallback) -> None:
 
 def finish(database: Database, on_notice: NoticeCallback) -> None:
     """Drop the primary key, and let relays make and drop their daily tables again."""
-    _alter(database, "replication/finish", on_notice)
+    _alter(database, "admin/replication/finish", on_notice)
 
 
 def _alter(database: Database, name: str, on_notice: NoticeCallback) -> None:
     def work() -> None:
         with database.transaction() as conn:
-            for text in (*map(statement, ("migrate/begin_migration", "migrate/end_autovacuum", name)), repair_owners()):
+            for text in (
+                *map(statement, ("database/migrate/begin_migration", "database/migrate/end_autovacuum", name)),
+                repair_owners(),
+            ):
                 conn.execute(text.encode(), prepare=False)
 
     retry_for_locks(work, database, on_notice)

@@ -67,7 +67,7 @@ def requeue_outcome(
     ids = [message.id for message in messages]
     # In the order in which a message moves, so that none is missed on its way.
     fates: dict[int, Fate] = dict.fromkeys(still_pending(database, ids, list(by_sink)), "pending")
-    fates |= dict(database.query(statement("dead/requeued_fates"), {"ids": ids}))
+    fates |= dict(database.query(statement("admin/dead/requeued_fates"), {"ids": ids}))
     runs = [run for run in audit.runs(database, since=since, limit=MAX_RUNS) if run.command in REMOVING_COMMANDS]
     maybe_dropped = 0
     for sink, own in by_sink.items():
@@ -87,9 +87,9 @@ def _fates_of_gone(
     if not gone:
         return {}
     asked = {"sink": sink, "since": since, "ids": [one.id for one in gone]}
-    ((may_read_history, was_paused, is_served),) = database.query(statement("dead/requeued_sink"), asked)
+    ((may_read_history, was_paused, is_served),) = database.query(statement("admin/dead/requeued_sink"), asked)
     if may_read_history:
-        delivered = {id for (id,) in database.query(statement("dead/requeued_in_history"), asked)}
+        delivered = {id for (id,) in database.query(statement("admin/dead/requeued_in_history"), asked)}
         return {one.id: "delivered" if one.id in delivered else "removed" for one in gone}
     if was_paused:
         return {one.id: "removed" for one in gone}

@@ -33,15 +33,15 @@ MESSAGES = 5000
 POLL_INTERVAL_S = 0.1
 REPORT_INTERVAL_S = 5.0
 """Seconds between reports of what `wait` is waiting for."""
-TABLES = {"relay.outbox": "reshard/move_messages", "relay.dead": "reshard/move_dead"}
+TABLES = {"relay.outbox": "admin/reshard/move_messages", "relay.dead": "admin/reshard/move_dead"}
 
 
 def shards_and_messages(database: Database, sink: str) -> tuple[int, int] | None:
     """Return `(shards, pending plus dead messages)` of the sink, or None if there is no such sink."""
-    shards = {name: shards for name, shards, *_ in database.query(statement("apply/configured_sinks"))}
+    shards = {name: shards for name, shards, *_ in database.query(statement("admin/apply/configured_sinks"))}
     if sink not in shards:
         return None
-    live, dead = query_by_scan(database, statement("apply/sink_messages"), {"sink": sink})[0]
+    live, dead = query_by_scan(database, statement("admin/apply/sink_messages"), {"sink": sink})[0]
     return shards[sink], live + dead
 
 
@@ -59,8 +59,8 @@ def begin(database: Database, sink: str, shards: int, *, on_notice: NoticeCallba
 
     def work() -> int | None:
         with database.transaction() as conn:
-            conn.execute(statement("apply/begin"))
-            row = conn.execute(statement("reshard/begin"), {"sink": sink, "shards": shards}).fetchone()
+            conn.execute(statement("admin/apply/begin"))
+            row = conn.execute(statement("admin/reshard/begin"), {"sink": sink, "shards": shards}).fetchone()
             audit.record(conn, int(audited and row is not None))
         return None if row is None else int(row[0])
 
@@ -86,7 +86,7 @@ def wait(database: Database, sink: str, *, on_notice: NoticeCallback, writers: b
     while True:
         while reap(database):
             pass
-        claims, seconds = database.query(statement("reshard/sink_claims"), {"sink": sink})[0]
+        claims, seconds = database.query(statement("admin/reshard/sink_claims"), {"sink": sink})[0]
         if claims == 0:
             return
         left = f"should their relay be gone, they end in {max(seconds, 0):.0f} s"
@@ -100,8 +100,8 @@ def _open_transactions(database: Database, sink: str, writers: bool) -> dict[str
     transaction has the pid None.
     """
     tables = {"tables": ["relay.claims", "relay.stuck_keys", *(["relay.outbox"] if writers else [])]}
-    claiming = database.query(statement("reshard/shard_claimers"), {"sink": sink})
-    return dict([*database.query(statement("claims/writers"), tables), *claiming])
+    claiming = database.query(statement("admin/reshard/shard_claimers"), {"sink": sink})
+    return dict([*database.query(statement("claims/claims/writers"), tables), *claiming])
 
 
 def pages(database: Database) -> int:
@@ -120,7 +120,7 @@ def move(database: Database, sink: str) -> Iterator[tuple[int, int]]:
             where = {"sink": sink, "first": f"({first},0)", "past": f"({first + PAGES},0)"}
             yield PAGES, database.run(statement(change), where)
     # If the sink becomes unordered, the messages of its stuck keys become ready.
-    while database.run(statement("reshard/move_waiting"), {"sink": sink, "messages": MESSAGES}):
+    while database.run(statement("admin/reshard/move_waiting"), {"sink": sink, "messages": MESSAGES}):
         yield 0, 0
 
 
@@ -132,14 +132,14 @@ def finish(database: Database, sink: str, shards: int) -> bool:
     Raises:
         ActionRequired: another process is resharding the sink, or has finished doing so.
     """
-    ended, misplaced = database.query(statement("reshard/end"), {"sink": sink, "shards": shards})[0]
+    ended, misplaced = database.query(statement("admin/reshard/end"), {"sink": sink, "shards": shards})[0]
     if not ended and not misplaced:
         raise ActionRequired(f'sink "{sink}" is being resharded by somebody else, or was: see relay status')
     return bool(ended)
 
 
 def _pages(database: Database, table: str) -> int:
-    return int(database.query(statement("reshard/pages"), {"table": table})[0][0])
+    return int(database.query(statement("admin/reshard/pages"), {"table": table})[0][0])
 
 
 class _Waiter:

@@ -7,16 +7,16 @@ from relay.database.connection import Database
 from relay.database.locks import NoticeCallback, retry_for_locks
 
 REPAIRS = {
-    "routes are in the database, but not compiled": "restore/recompile",
-    "the next ids lie below those of messages that are there": "restore/advance_ids",
-    "the next ids of holds, replays, the audit log or other records are in use": "restore/advance_ids",
+    "routes are in the database, but not compiled": "admin/restore/recompile",
+    "the next ids lie below those of messages that are there": "admin/restore/advance_ids",
+    "the next ids of holds, replays, the audit log or other records are in use": "admin/restore/advance_ids",
 }
-"""The name of the repair statement by problem description, in the column order of `restore/find_problems`."""
+"""The name of the repair statement by problem description, in the column order of `admin/restore/find_problems`."""
 
 
 def find_problems(database: Database) -> list[str]:
     """Return a description of each problem left by a restore: uncompiled routes, or sequences that are behind."""
-    wrong = database.query(statement("restore/find_problems"))[0]
+    wrong = database.query(statement("admin/restore/find_problems"))[0]
     return [problem for problem, is_wrong in zip(REPAIRS, wrong, strict=True) if is_wrong]
 
 
@@ -30,7 +30,7 @@ def repair(database: Database, *, on_notice: NoticeCallback) -> list[str]:
     def work() -> list[str]:
         found = find_problems(database)
         with database.transaction() as conn:
-            conn.execute(statement("apply/begin"))
+            conn.execute(statement("admin/apply/begin"))
             for problem in found:
                 conn.execute(statement(REPAIRS[problem]))
         return found

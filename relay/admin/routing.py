@@ -28,14 +28,14 @@ class AppliedSink(NamedTuple):
 
 def sinks(database: Database) -> list[AppliedSink]:
     """Return all sinks by name. No message is counted, so this is quick beside any backlog."""
-    return [AppliedSink(*row) for row in database.query(statement("routing/sinks"))]
+    return [AppliedSink(*row) for row in database.query(statement("admin/routing/sinks"))]
 
 
 def routes(database: Database, *, kind: str | None = None, sink: str | None = None) -> list[RouteRow]:
     """Return the routes whose pattern matches the message kind `kind`, and that lead to `sink`. None means any."""
-    return [RouteRow(*row) for row in database.query(statement("routing/routes"), {"kind": kind, "sink": sink})]
+    return [RouteRow(*row) for row in database.query(statement("admin/routing/routes"), {"kind": kind, "sink": sink})]
 
 
 def may_read_routes(database: Database) -> bool:
     """Return whether the schema is there, and this role may call `routes`. `relay_writer` may not."""
-    return bool(database.query(statement("routing/may_read_routes")))
+    return bool(database.query(statement("admin/routing/may_read_routes")))

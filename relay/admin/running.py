@@ -41,7 +41,7 @@ class RunningJob(NamedTuple):
 
 def listed(database: Database, filters: messages.Filters) -> list[RunningJob]:
     """Return the running jobs that match the `FILTERS` of `filters`, the oldest first."""
-    rows = database.query(statement("running/list"), {name: getattr(filters, name) for name in FILTERS})
+    rows = database.query(statement("delivery/running/list"), {name: getattr(filters, name) for name in FILTERS})
     texts: list[list[Any]] = [
         [text_of(value, database.encoding) if isinstance(value, bytes) else value for value in row] for row in rows
     ]
@@ -52,11 +52,11 @@ def cancel(database: Database, relay: str, number: int) -> bool:
     """Withdraw a job's message, and ask its relay to stop the job. Return False if it has ended already."""
     job = {"relay": relay, "number": number}
     with database.transaction() as conn:
-        ctids = Ctids(ctid for (ctid,) in conn.execute(statement("running/lock_message"), job, binary=True))
-        if not conn.execute(statement("running/cancel"), job | {"has_message": bool(ctids)}).rowcount:
+        ctids = Ctids(ctid for (ctid,) in conn.execute(statement("delivery/running/lock_message"), job, binary=True))
+        if not conn.execute(statement("delivery/running/cancel"), job | {"has_message": bool(ctids)}).rowcount:
             return False
-        conn.execute(statement("messages/withdraw"), {"ctids": ctids})
-        conn.execute(statement("running/withdraw_message"), {"ctids": ctids})
+        conn.execute(statement("admin/messages/withdraw"), {"ctids": ctids})
+        conn.execute(statement("delivery/running/withdraw_message"), {"ctids": ctids})
         audit.record(conn, 1)
     return True
 
@@ -65,5 +65,5 @@ def silent_relays(database: Database) -> list[str]:
     """Return a sentence for each running relay whose jobs can be neither listed nor stopped."""
     return [
         f"relay {name} has version {version or 'unknown'}, which neither reports its running jobs nor stops them"
-        for name, version in database.query(statement("running/silent_relays"))
+        for name, version in database.query(statement("delivery/running/silent_relays"))
     ]

@@ -76,7 +76,7 @@ class ManualRun(NamedTuple):
 
 def read_schedules(database: Database) -> list[ScheduleStatus]:
     """Return all schedules, by name."""
-    return [_status(row) for row in database.query(statement("schedules/status"))]
+    return [_status(row) for row in database.query(statement("admin/schedules/status"))]
 
 
 def _status(row: tuple[Any, ...]) -> ScheduleStatus:
@@ -89,7 +89,7 @@ def pause(database: Database, name: str, reason: str) -> None:
     """Stop a schedule's ticks, or change the reason of its pause. Raises `UsageError` for an unknown name."""
     with database.transaction() as conn:
         _take(conn, name)
-        changed = conn.execute(statement("schedules/pause"), {"name": name, "reason": reason}).rowcount
+        changed = conn.execute(statement("admin/schedules/pause"), {"name": name, "reason": reason}).rowcount
         _take(conn, name)  # The update lets the trigger put its next tick out of every relay's reach.
         audit.record(conn, changed)
 
@@ -101,10 +101,12 @@ def resume(database: Database, name: str) -> tuple[str, float] | None:
     """
     with database.transaction() as conn:
         cron, timezone, start_s = _take(conn, name)
-        ended: tuple[str, float] | None = conn.execute(statement("schedules/end_pauses"), {"names": [name]}).fetchone()
+        ended: tuple[str, float] | None = conn.execute(
+            statement("admin/schedules/end_pauses"), {"names": [name]}
+        ).fetchone()
         if ended:
             position = _position(Timetable(cron, timezone), datetime.fromtimestamp(start_s, UTC))
-            conn.execute(statement("schedules/move"), {"name": name, **position})
+            conn.execute(statement("admin/schedules/move"), {"name": name, **position})
             audit.record(conn, 1)
     return ended
 
@@ -114,22 +116,26 @@ def run_now(database: Database, name: str) -> ManualRun:
     with database.transaction() as conn:
         cron, timezone, _ = _take(conn, name)
         tick = Timetable(cron, timezone).local(_now(conn).replace(microsecond=0))
-        ((outcome, message_id),) = conn.execute(statement("schedules/run_now"), {"name": name, "tick": tick}).fetchall()
+        ((outcome, message_id),) = conn.execute(
+            statement("admin/schedules/run_now"), {"name": name, "tick": tick}
+        ).fetchall()
         audit.record(conn, int(outcome == "written"))
     return ManualRun(outcome, message_id, tick)
 
 
 def _take(conn: Connection[Any], name: str) -> tuple[Any, ...]:
     """Lock a schedule. Return its cron, its zone, and the later of now and its last tick, in seconds since 1970."""
-    row: tuple[Any, ...] | None = conn.execute(statement("schedules/take"), {"name": name}, binary=True).fetchone()
+    row: tuple[Any, ...] | None = conn.execute(
+        statement("admin/schedules/take"), {"name": name}, binary=True
+    ).fetchone()
     if row is None:
-        meant = nearest(name, [known for known, *_ in conn.execute(statement("schedules/status"))])
+        meant = nearest(name, [known for known, *_ in conn.execute(statement("admin/schedules/status"))])
         raise UsageError(f'expected a schedule that "relay apply" has written ({meant}), got "{name}"')
     return row
 
 
 def _now(conn: Connection[Any]) -> datetime:
-    return datetime.fromtimestamp(conn.execute(statement("schedules/clock"), binary=True).fetchall()[0][0], UTC)
+    return datetime.fromtimestamp(conn.execute(statement("admin/schedules/clock"), binary=True).fetchall()[0][0], UTC)
 
 
 def _position(timetable: Timetable, start: datetime) -> dict[str, Any]:
@@ -146,11 +152,11 @@ def store(conn: Connection[Any], changes: Sequence[tuple[ScheduleRow | None, Sch
     """
     if not changes:
         return
-    conn.execute(statement("schedules/lock"))
+    conn.execute(statement("admin/schedules/lock"))
     # As text, a time would be rounded to the database's extra_float_digits.
-    positions = {row[0]: _status(row) for row in conn.execute(statement("schedules/status"), binary=True)}
+    positions = {row[0]: _status(row) for row in conn.execute(statement("admin/schedules/status"), binary=True)}
     now = _now(conn)
-    conn.execute(statement("schedules/delete"), {"names": [old.name for old, _ in changes if old]})
+    conn.execute(statement("admin/schedules/delete"), {"names": [old.name for old, _ in changes if old]})
     removed = [old for old, new in changes if old and not new]
     for old, new in changes:
         if new is None:
@@ -160,11 +166,11 @@ def store(conn: Connection[Any], changes: Sequence[tuple[ScheduleRow | None, Sch
             position = positions[earlier.name]
             start = min(now, position.next_tick - SECOND) if position.next_tick else now
             last_tick = position.last_tick
-            conn.execute(statement("schedules/rename_pause"), {"old": earlier.name, "new": new.name})
+            conn.execute(statement("admin/schedules/rename_pause"), {"old": earlier.name, "new": new.name})
         # The clock may have been set back since the last tick.
         following = _position(Timetable(new.cron, new.timezone), max(start, last_tick or start))
-        conn.execute(statement("schedules/store"), new._asdict() | following | {"last_tick": last_tick})
-    conn.execute(statement("schedules/end_pauses"), {"names": [old.name for old in removed]})
+        conn.execute(statement("admin/schedules/store"), new._asdict() | following | {"last_tick": last_tick})
+    conn.execute(statement("admin/schedules/end_pauses"), {"names": [old.name for old in removed]})
 
 
 def _renamed_from(new: ScheduleRow, removed: Sequence[ScheduleRow]) -> ScheduleRow | None:

@@ -26,7 +26,9 @@ def shared_groups(
     """Return a description for each of `sinks` whose group is shared, and None for each that could not be checked."""
     if not (configured := {name for name in sinks if source_name(settings.sources, name)}):
         return {}
-    names = [name for (name,) in database.query(statement("consuming/ordered_consumers")) if name in configured]
+    names = [
+        name for (name,) in database.query(statement("delivery/consuming/ordered_consumers")) if name in configured
+    ]
     # Read the registrations before and after, because a relay may stop or start in between.
     own = _own_relay_ids(database)
     members = _ask_brokers(settings, names, timeout_s)
@@ -48,7 +50,7 @@ def shared_group_problems(database: Database, settings: BaseSettings, sinks: Col
 
 
 def _own_relay_ids(database: Database) -> set[str]:
-    return {relay_id for (relay_id,) in database.query(statement("consuming/relay_ids"))}
+    return {relay_id for (relay_id,) in database.query(statement("delivery/consuming/relay_ids"))}
 
 
 def _ask_brokers(settings: BaseSettings, sinks: Collection[str], timeout_s: float) -> dict[str, set[str]]:

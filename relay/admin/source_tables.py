@@ -17,7 +17,7 @@ def note_triggers(database: Database) -> None:
     """Begin to watch the tables that have the capture trigger."""
     # Grants that were made by hand may lack this. A relay notes the tables too.
     with suppress(ActionRequired):
-        database.query(statement("source_tables/note_triggers"))
+        database.query(statement("admin/source_tables/note_triggers"))
 
 
 def tables_with_copies(database: Database, sources: Sources) -> list[str]:
@@ -29,7 +29,9 @@ def tables_with_copies(database: Database, sources: Sources) -> list[str]:
         except ConfigError:
             unresolved.append(f"[adopt.{name}]")
     try:
-        found = [name for (name,) in database.query(statement("source_tables/with_copies"), {"configured": configured})]
+        found = [
+            name for (name,) in database.query(statement("admin/source_tables/with_copies"), {"configured": configured})
+        ]
     except ActionRequired:  # Grants that were made by hand may not cover the list.
         found = configured
     return [*found, *unresolved]
@@ -42,13 +44,13 @@ def forget(database: Database, table: str) -> str:
         UsageError: no watched table has this name, or tables in several schemas have it.
         ActionRequired: the table still has its trigger, or a running relay has its adoption.
     """
-    known: list[str] = [name for (name,) in database.query(statement("source_tables/names"))]
+    known: list[str] = [name for (name,) in database.query(statement("admin/source_tables/names"))]
     given = table.replace('"', "")
     found = [name for name in known if given in (plain := name.replace('"', ""), plain.partition(".")[2])]
     # A name with capitals is stored with quotes for a trigger, and without them for an adoption.
     if len({name.replace('"', "") for name in found}) != 1:
         raise UsageError(f'expected one source table ({nearest(table, found or known)}), got "{table}"')
-    forgotten = [audit.change(database, statement("source_tables/forget"), {"table": name}) for name in found]
+    forgotten = [audit.change(database, statement("admin/source_tables/forget"), {"table": name}) for name in found]
     if not any(forgotten):
         raise ActionRequired(
             f"{found[0]} is still in use: drop its trigger, or restart the relays without its adoption"

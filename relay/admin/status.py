@@ -205,11 +205,11 @@ def read_status(database: Database) -> Status:
     Counting takes about a second for a few million pending messages.
     """
     with snapshot(database) as conn:
-        ((totals,),) = scan(conn, statement("status/totals"), is_index_only=True)
-        ((troubled,),) = scan(conn, statement("status/troubled"))
-        found = conn.execute(statement("status/sinks"), {"counts": [totals, troubled]}, binary=True).fetchall()
+        ((totals,),) = scan(conn, statement("admin/status/totals"), is_index_only=True)
+        ((troubled,),) = scan(conn, statement("admin/status/troubled"))
+        found = conn.execute(statement("admin/status/sinks"), {"counts": [totals, troubled]}, binary=True).fetchall()
         unsure = [row[0] for row in found if row[-3]]
-        ages = dict(scan(conn, statement("status/oldest"), {"sinks": unsure})) if unsure else {}
+        ages = dict(scan(conn, statement("admin/status/oldest"), {"sinks": unsure})) if unsure else {}
     rows = [_aged(SinkStatus(*row[:-3]), ages) for row in found]
     unrouted = next(row for row in rows if row.name == UNROUTED)
     relays = read_relays(database)
@@ -242,12 +242,12 @@ def _aged(sink: SinkStatus, ages: Mapping[str, float]) -> SinkStatus:
 
 def read_version_warnings(database: Database) -> list[VersionWarning]:
     """Return a warning if the running relays differ in version, and one for each version older than the schema."""
-    return [VersionWarning(code, text) for text, _, code in database.query(statement("status/relays_differ"))]
+    return [VersionWarning(code, text) for text, _, code in database.query(statement("admin/status/relays_differ"))]
 
 
 def read_relays(database: Database) -> list[RelayStatus]:
     """Return the running relays, oldest first."""
-    return [_relay(row) for row in database.query(statement("status/relays"))]
+    return [_relay(row) for row in database.query(statement("admin/status/relays"))]
 
 
 def _relay(row: tuple[Any, ...]) -> RelayStatus:
@@ -260,16 +260,16 @@ def _relay(row: tuple[Any, ...]) -> RelayStatus:
 
 def read_traffic(database: Database) -> Traffic:
     """Read the outbox's row counters. The difference between two results gives a rate."""
-    return Traffic(*database.query(statement("status/traffic"))[0])
+    return Traffic(*database.query(statement("admin/status/traffic"))[0])
 
 
 def find_problems(database: Database) -> list[str]:
-    """Run the checks in `sql/status_checks.sql`, and return a line for each problem or failed check.
+    """Run the checks in `sql/admin/status_checks.sql`, and return a line for each problem or failed check.
 
     Raises `DatabaseUnavailable` if the database cannot be reached.
     """
     found: list[str] = []
-    for name in statement_names("status_checks"):
+    for name in statement_names("admin/status_checks"):
         try:
             found += [": ".join(row).removesuffix(";") for row in database.query(statement(name))]
         except DatabaseUnavailable:

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 TIMEOUT_S: Final = 30.0
 _AGAIN: Final = bytes.fromhex("4a6aa1")
-"""Bytes 6 to 8 of a message_id from `relay dead requeue --again`; see the statement `dead/next_message_id`."""
+"""Bytes 6 to 8 of a message_id from `relay dead requeue --again`; see the statement `admin/dead/next_message_id`."""
 
 
 class StoredPayloads:
@@ -41,7 +41,7 @@ class StoredPayloads:
         self._storages = storages
         self._database = database
         self._selection = selection
-        ((self._began_us,),) = database.query(statement("erase/microseconds"), {"began": selection.began})
+        ((self._began_us,),) = database.query(statement("admin/erase/microseconds"), {"began": selection.began})
         self._named = {*named_alone(selection)}
         self._message_ids = {*self._named}
         """The message_ids that a selected message is known to have."""

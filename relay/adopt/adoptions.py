@@ -42,7 +42,7 @@ class Adoptions:
         wait: sleeps for the given seconds, and returns True if the process is stopping.
         moved: called after each batch that wrote messages.
         only: the names of the sinks that this process serves; empty: all.
-        floors: returns the parameters of `sql/floors.sql`.
+        floors: returns the parameters of `sql/maintenance/floors.sql`.
     """
 
     def __init__(

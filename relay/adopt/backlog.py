@@ -146,7 +146,7 @@ def _counted(
     """Return the adoption's table with a count of its backlog; None if relays are not meant to take its rows."""
     schema, name = adoption.at.table
     asked = {"adoption": adoption.name, "sink": adoption.sink, "schema": schema, "table": name}
-    ((share, is_paused, has_relays, exists),) = database.query(statement("source_tables/share"), asked)
+    ((share, is_paused, has_relays, exists),) = database.query(statement("admin/source_tables/share"), asked)
     if share is None:
         share = 100 if adoption.cutover is None else 0
     if not share:

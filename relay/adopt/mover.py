@@ -99,7 +99,7 @@ class Mover:
         share: the percentage of jobs to move if no cut-over has been started.
         sink: the sink whose limits the jobs are checked against; None: no such check.
         routed_to: without `sink`, the sinks that the routes may choose.
-        floors: returns the parameters of `sql/floors.sql`.
+        floors: returns the parameters of `sql/maintenance/floors.sql`.
     """
 
     def __init__(
@@ -430,7 +430,9 @@ class Mover:
             is_permanent = adoption.native_workers == "none"
             # Grants that were made by hand may lack that table. The stats report it, and jobs must move all the same.
             with suppress(ActionRequired):
-                self._database.run(statement("source_tables/note_adoption"), {**row, "is_permanent": is_permanent})
+                self._database.run(
+                    statement("admin/source_tables/note_adoption"), {**row, "is_permanent": is_permanent}
+                )
             self._is_noted = True
             if self._floor.keeps_order and (doubt := adoption.at.order_doubt):
                 log.warning(

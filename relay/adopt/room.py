@@ -27,7 +27,7 @@ class Room:
     """Counts an adoption's messages in the outbox from time to time, and adds the jobs moved since then.
 
     Args:
-        floors: returns the parameters of `sql/floors.sql`, with which a count skips dead rows.
+        floors: returns the parameters of `sql/maintenance/floors.sql`, with which a count skips dead rows.
     """
 
     def __init__(self, floors: Callable[[], Mapping[str, Any]]) -> None:

@@ -48,8 +48,8 @@ def read_statements(file: Path) -> Mapping[str, LiteralString]:
 
 @cache
 def statement(name: str) -> LiteralString:
-    """The text of a statement, with its comments: "settle/end_claim" is `end_claim` in `sql/settle.sql`. In that text,
-    `{topic/name}` stands for another statement.
+    """The text of a statement, with its comments: "claims/settle/end_claim" is `end_claim` in `sql/claims/settle.sql`.
+    In that text, `{topic/name}` stands for another statement.
 
     Raises:
         KeyError: the topic has no such statement.

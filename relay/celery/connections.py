@@ -197,7 +197,7 @@ def _is_idle(driver: Any) -> bool:
 
 def _run(dbapi: Any, name: str) -> None:
     with closing(dbapi.cursor()) as cursor:
-        cursor.execute(statement(f"celery/{name}"))
+        cursor.execute(statement(f"celery/celery/{name}"))
 
 
 def _for_libpq(timeout_s: float) -> int:

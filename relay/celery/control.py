@@ -163,7 +163,7 @@ def _waiting(app: Any, *, only_scheduled: bool = False) -> Iterator[_Waiting]:
         return
     prefix = app.conf.broker_transport_options.get("global_keyprefix", "")
     call = SqlCall(
-        statement("celery/waiting_tasks"), {"prefix": prefix, "scheduled": only_scheduled}, returns_rows=True
+        statement("celery/celery/waiting_tasks"), {"prefix": prefix, "scheduled": only_scheduled}, returns_rows=True
     )
     try:
         read = partial(run_sync, calls=[call], require_transaction=False)

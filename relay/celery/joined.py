@@ -255,7 +255,7 @@ def has_written(driver: Any, *, if_unknown: bool, locks_count: bool = True) -> b
         return False
     # If the connection is lost, the application learns that from its own next statement.
     with suppress(Exception), driver.cursor() as cursor:
-        cursor.execute(statement("celery/has_written" if locks_count else "celery/has_changed"))
+        cursor.execute(statement("celery/celery/has_written" if locks_count else "celery/celery/has_changed"))
         return bool(cursor.rowcount)
     return if_unknown
 
@@ -283,21 +283,21 @@ def try_insert(conn: Any, sends: Sequence[Send], driver: Any) -> bool:
     if not (rows and (from_worker or _seems_read_only(driver))):
         insert(conn, rows)
         return True
-    _run(conn, "celery/savepoint")
+    _run(conn, "celery/celery/savepoint")
     written = True
     try:
         insert(conn, rows)
     except Exception as error:
         if not (is_database_error(error) if from_worker else sqlstate_of(error) == _READ_ONLY):
             raise
-        _run(conn, "celery/rollback_to_savepoint")
+        _run(conn, "celery/celery/rollback_to_savepoint")
         written = False
-    _run(conn, "celery/release_savepoint")
+    _run(conn, "celery/celery/release_savepoint")
     return written
 
 
 def cancel_on(conn: Any, message_id: str) -> bool | None:
-    call = SqlCall(statement("celery/cancel_task"), {"message_id": message_id}, returns_rows=True)
+    call = SqlCall(statement("celery/celery/cancel_task"), {"message_id": message_id}, returns_rows=True)
     cancelled: bool | None = run_sync(conn, [call], require_transaction=False)[0][0][0]
     return cancelled
 

@@ -108,7 +108,7 @@ class _Link:
         job.allow(job.timeout_s)
         # In a transaction, a statement that the caller has given up on cannot take effect later.
         own.begin()
-        limits = SqlCall(statement("celery/limits"), {"ms": str(round(job.timeout_s * 3000))}, returns_rows=True)
+        limits = SqlCall(statement("celery/celery/limits"), {"ms": str(round(job.timeout_s * 3000))}, returns_rows=True)
         run_sync(own.conn, [limits], require_transaction=False)
         job.results, job.began_steps = [], True
         for step in job.steps:

@@ -148,7 +148,7 @@ def insert(conn: Any, rows: Sequence[NewRow], *, require_transaction: bool = Tru
         case []:
             pass
         case [NewRow(body=None, dedupe_key=None, priority=None) as row]:
-            call = SqlCall(statement("celery/insert_task"), row._asdict(), returns_rows=False)
+            call = SqlCall(statement("celery/celery/insert_task"), row._asdict(), returns_rows=False)
             run_sync(conn, [call], require_transaction=require_transaction)
         case _:
             calls.write(conn, rows, list, require_transaction=require_transaction)

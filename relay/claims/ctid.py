@@ -83,4 +83,4 @@ def lock_ids(conn: psycopg.Connection[Any], sink: str, ids: Sequence[int], shard
     id: 0 in an unordered sink.
     """
     params = {"sink": sink, "ids": list(ids), "shards": list(shards)}
-    return Ctids(row[0] for row in conn.execute(statement("settle/lock_rows"), params, binary=True))
+    return Ctids(row[0] for row in conn.execute(statement("claims/settle/lock_rows"), params, binary=True))

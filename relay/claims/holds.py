@@ -29,12 +29,14 @@ def park_ahead(database: Database, settings: SinkSettings, after: int) -> None:
         "each": max(MESSAGES // shards, FEWEST_OF_A_SHARD),
     }
     with database.transaction() as conn:
-        holds = {ctid: hold for ctid, hold in conn.execute(statement("holds/lock_ahead"), ahead, binary=True) if ctid}
+        holds = {
+            ctid: hold for ctid, hold in conn.execute(statement("admin/holds/lock_ahead"), ahead, binary=True) if ctid
+        }
         if not holds:
             return
         by_hold: dict[int, Ctids] = {}
         locked = {"ctids": Ctids(holds), "wait": False}
-        for (ctid,) in conn.execute(statement("messages/unclaimed"), locked, binary=True).fetchall():
+        for (ctid,) in conn.execute(statement("admin/messages/unclaimed"), locked, binary=True).fetchall():
             by_hold.setdefault(holds[ctid], Ctids()).append(ctid)
         for hold, ctids in sorted(by_hold.items()):
             park_on_hold(conn, ctids, hold)

@@ -39,11 +39,11 @@ def read(database: Database, claim: Claim, largest: int) -> None:
         _read_head(database, claim, where)
         if row.id in claim.unsent:
             return
-        (size,) = _one(database, statement("claims/read_size"), where)
+        (size,) = _one(database, statement("claims/claims/read_size"), where)
         if size > largest:
             claim.unsent[row.id] = too_large(size, largest)
             return
-        payload, body, headers, key = _one(database, statement("claims/read_message"), where)
+        payload, body, headers, key = _one(database, statement("claims/claims/read_message"), where)
     except DatabaseUnavailable:
         raise
     except _Gone:
@@ -66,7 +66,7 @@ def _read_head(database: Database, claim: Claim, where: dict[str, Any]) -> None:
     The key is needed whatever the outcome, because later messages may wait for it.
     """
     try:
-        kind, size, key = _one(database, statement("claims/read_head"), {**where, "longest": LONGEST_KEY})
+        kind, size, key = _one(database, statement("claims/claims/read_head"), {**where, "longest": LONGEST_KEY})
     except DatabaseTooSlow as error:
         # This read is small, so a time-out is not the message's fault.
         raise DatabaseUnavailable(str(error)) from error

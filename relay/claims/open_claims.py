@@ -50,10 +50,10 @@ class OpenClaims:
 
         With that delay, few transactions below the bound are still running, and each of them costs an index probe.
         """
-        self.saw(*self._database.query(statement("claims/open_xids"), self.params())[0])
+        self.saw(*self._database.query(statement("claims/claims/open_xids"), self.params())[0])
 
     def saw(self, server: str, claims: Sequence[int], running: Sequence[int], next_xid: int) -> None:
-        """Raise the bound, given a result of the statement `claims/open_xids`."""
+        """Raise the bound, given a result of the statement `claims/claims/open_xids`."""
         if server != self._params["server"]:
             self._reset(server)
         since = self._newest

@@ -195,7 +195,7 @@ class Queue(ABC):
         self._watermarks.follow(self._database)
         starts = {**self._bounds.params(), "watermarks": list(self._watermarks.snapshot.after)}
         wanted = {"sink": self.shared.settings.name, "newest": search.newest, "random": search.random}
-        rows = self._database.query(statement("searches/find"), starts | wanted | {"sampled": SAMPLED})
+        rows = self._database.query(statement("claims/searches/find"), starts | wanted | {"sampled": SAMPLED})
         return sorted({found for row in rows if (found := Found(*row)).id != search.skip_id}, reverse=True)[:limit]
 
     @abstractmethod
@@ -250,7 +250,7 @@ class Queue(ABC):
         history, or a cut-over runs and the claim may hold adopted jobs.
         """
         if claim.unread_bytes is not None or any("adopted_from" in message.headers for message in claim.messages):
-            found = self._database.query(statement("claims/ledger_name"))
+            found = self._database.query(statement("claims/claims/ledger_name"))
             claim.receipts = Receipts(found[0][0]) if found else None
         if self._has_history and claim.receipts is None:
             claim.receipts = Receipts(None)
@@ -268,7 +268,7 @@ class Queue(ABC):
         mismatch = self.shared.mismatch
         if mismatch is None:
             return
-        ((digest,),) = self._database.query(statement("database/schema_digest"))
+        ((digest,),) = self._database.query(statement("database/database/schema_digest"))
         if mismatch.digest in (None, digest):
             self.shared.mismatch = mismatch._replace(digest=digest)
             raise SchemaMismatch(mismatch.reason)
@@ -276,7 +276,7 @@ class Queue(ABC):
 
     def abandon(self, token: UUID) -> None:
         """Release a claim whose response was lost. Does nothing if the claim was never created."""
-        self._database.run(statement("settle/end_claim"), {"token": token})
+        self._database.run(statement("claims/settle/end_claim"), {"token": token})
 
     def decide(self, claim: Claim, outcomes: Sequence[Outcome]) -> Settlement:
         """Return what the settle must write for the sink's outcomes."""
@@ -296,7 +296,7 @@ class Queue(ABC):
         params = self._begin_settle(claim, settlement)
         if self.is_one_call(claim, settlement):
             self._unconfirmed_token = claim.token
-            ((settled,),) = self._database.query(_with_regroup("settle/settle_delivered", params), params)
+            ((settled,),) = self._database.query(_with_regroup("claims/settle/settle_delivered", params), params)
             self._require_end(claim, json.loads(settled))
         else:
             self._settle_in_steps(claim, settlement, params)
@@ -364,13 +364,13 @@ class Queue(ABC):
         """Commit a claim that `regrouping.regroup` has made, so that it can be sent. Raises as `settle` does."""
         with self._database.transaction() as conn:
             self._regroup(conn, claim)
-            if not conn.execute(statement("settle/lock_claim"), {"token": claim.token}).rowcount:
+            if not conn.execute(statement("claims/settle/lock_claim"), {"token": claim.token}).rowcount:
                 raise LostClaim
         claim.sources = ()
 
     def _regroup(self, conn: psycopg.Connection[Any], claim: Claim) -> None:
         if claim.sources:
-            conn.execute(statement("settle/regroup"), self._regroup_params(claim))
+            conn.execute(statement("claims/settle/regroup"), self._regroup_params(claim))
 
     def _regroup_params(self, claim: Claim) -> dict[str, Any]:
         if not claim.sources:
@@ -382,7 +382,9 @@ class Queue(ABC):
 
     def shares_of(self, claim: Claim) -> dict[int, Share]:
         """Return the priority level and the group, by id, of the claim's messages that have either."""
-        rows = self._database.query(statement("claims/shares"), {"ctids": Ctids([row.ctid for row in claim.rows])})
+        rows = self._database.query(
+            statement("claims/claims/shares"), {"ctids": Ctids([row.ctid for row in claim.rows])}
+        )
         return {number: (PRIORITIES.index(priority), group) for number, priority, group in rows}
 
     def unpark(self, name: str, messages: int) -> list[int]:
@@ -408,11 +410,13 @@ class Queue(ABC):
             LostClaim: another relay has reaped the claim.
             _AlreadyEnded: an earlier try of this settle has committed.
         """
-        ((settled,),) = conn.execute(statement("settle/settle_delivered"), params, binary=True)
+        ((settled,),) = conn.execute(statement("claims/settle/settle_delivered"), params, binary=True)
         if self._note_end(claim.token, json.loads(settled)):
             return
         if self._last_settle_try is not None and self._last_settle_try[0] == claim.token:
-            was_committed = conn.execute(statement("settle/was_committed"), {"transaction": self._last_settle_try[1]})
+            was_committed = conn.execute(
+                statement("claims/settle/was_committed"), {"transaction": self._last_settle_try[1]}
+            )
             is_done = was_committed.fetchone() == (True,)
         else:
             # If the messages are gone, either the first try has committed or another relay has settled them.
@@ -420,7 +424,7 @@ class Queue(ABC):
             claim.is_inferred = is_done
         if not is_done:
             raise LostClaim
-        conn.execute(statement("settle/await_standby"), {"worker": self._worker})
+        conn.execute(statement("claims/settle/await_standby"), {"worker": self._worker})
         raise _AlreadyEnded
 
     def _note_end(self, token: UUID, settled: Settled) -> bool:
@@ -448,16 +452,16 @@ def _write_undelivered(
         rows = [one.row for one in settlement.retry]
         retry = {**failure_params(settlement.retry), "ctids": lock_rows(conn, claim.sink, rows)}
         backoff = {"base": settings.backoff.base, "max": settings.backoff.max}
-        conn.execute(statement("settle/retry"), {**kept, **retry, **backoff})
+        conn.execute(statement("claims/settle/retry"), {**kept, **retry, **backoff})
     if settlement.dead:
         rows = [one.row for one in settlement.dead]
         dead = {**failure_params(settlement.dead), "ctids": lock_rows(conn, claim.sink, rows)}
         unsent = {"untried": list(claim.unsent), "expired": [row.id for row in rows if row.expired]}
-        conn.execute(statement("settle/dead"), {**kept, **dead, **unsent})
+        conn.execute(statement("claims/settle/dead"), {**kept, **dead, **unsent})
     if settlement.arrived:
         message_ids = [row.message_id for row in settlement.arrived]
         arrived = {"sink": claim.sink, "ids": _ids(settlement.arrived), "message_ids": message_ids}
-        conn.execute(statement("settle/note_arrived"), arrived)
+        conn.execute(statement("claims/settle/note_arrived"), arrived)
     for (delay, reason), rows in settlement.uncounted.items():
         _release(conn, claim, rows, reason=reason, delay=delay)
     if settlement.rewrites and (left := write_again(conn, claim.sink, settlement.rewrites)):
@@ -471,14 +475,14 @@ def _release(conn: psycopg.Connection[Any], claim: Claim, rows: Sequence[Row], *
     `unknown` (store the claim's token) and `died` (raise `deaths`).
     """
     usual = {"delay": 0.0, "unknown": False, "died": False, "reason": None, "token": claim.token}
-    conn.execute(statement("settle/release"), usual | facts | {"ctids": lock_rows(conn, claim.sink, rows)})
+    conn.execute(statement("claims/settle/release"), usual | facts | {"ctids": lock_rows(conn, claim.sink, rows)})
 
 
 def _write_ledger(conn: psycopg.Connection[Any], claim: Claim, delivered: Sequence[Row]) -> None:
     """During a cut-over, write the delivered messages to the ledger."""
     if claim.receipts is None or claim.receipts.ledger is None or not delivered:
         return
-    if not conn.execute(statement("settle/lock_claim"), {"token": claim.token}).rowcount:
+    if not conn.execute(statement("claims/settle/lock_claim"), {"token": claim.token}).rowcount:
         return
     found = [claim.receipts.by_id.get(row.id) or Receipt(None, digest(row.payload or row.body)) for row in delivered]
     entries = {
@@ -489,7 +493,7 @@ def _write_ledger(conn: psycopg.Connection[Any], claim: Claim, delivered: Sequen
         "destinations": [one.destination for one in found],
         "positions": [one.position and sanitize(one.position) for one in found],
     }
-    conn.execute(statement("settle/write_ledger"), entries)
+    conn.execute(statement("claims/settle/write_ledger"), entries)
 
 
 def _write_in_doubt(conn: psycopg.Connection[Any], claim: Claim, delivered: Sequence[Row]) -> None:

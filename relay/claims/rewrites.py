@@ -26,10 +26,10 @@ def write_again(conn: psycopg.Connection[Any], sink: str, rewrites: Sequence[tup
     options = Jsonb({str(row.id): declared for row, declared in rewrites})
     try:
         with conn.transaction():
-            ((timeout,),) = conn.execute(statement("rewrites/lock_timeout"))
-            conn.execute(statement("rewrites/set_lock_timeout"), {"timeout": "20ms"})
-            conn.execute(statement("rewrites/write_again"), {"ctids": ctids, "options": options})
-            conn.execute(statement("rewrites/set_lock_timeout"), {"timeout": timeout})
+            ((timeout,),) = conn.execute(statement("claims/rewrites/lock_timeout"))
+            conn.execute(statement("claims/rewrites/set_lock_timeout"), {"timeout": "20ms"})
+            conn.execute(statement("claims/rewrites/write_again"), {"ctids": ctids, "options": options})
+            conn.execute(statement("claims/rewrites/set_lock_timeout"), {"timeout": timeout})
     except psycopg.errors.LockNotAvailable:
         if len(rewrites) == 1:
             return [rewrites[0][0]]

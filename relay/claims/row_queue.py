@@ -65,7 +65,7 @@ class RowQueue(Queue):
 
     def _claim_rows(self, limit: int, token: UUID, **params: Any) -> ClaimResult:
         usual = {"token": token, "messages": limit, "after": 0, "chosen": None}
-        return self._call("claims/claim_rows", NO_SETTLE | usual | params)
+        return self._call("claims/claims/claim_rows", NO_SETTLE | usual | params)
 
     def abandon(self, token: UUID) -> None:
         super().abandon(token)

@@ -76,14 +76,16 @@ class ShardQueue(Queue):
         only: dict[str, Any] = {"token": token, "messages": len(found), "only_max_ids": False}
         only |= {"shards": list(shards), "max_ids": Ids(shards.values()), "max_id_by_key": json.dumps(keys)}
         self._watermarks.follow(self._database)
-        answer = self._claim_shards("claims/claim_given_shards", self._watermarks.snapshot, only)
+        answer = self._claim_shards("claims/claims/claim_given_shards", self._watermarks.snapshot, only)
         return self._claim_of(answer, token) if answer.rows else None
 
     def until_recheck(self, since: float) -> float | None:
         return None if self._asked_at > since else 0.0
 
     def narrow(self, claims: Sequence[Claim]) -> None:
-        found = self._database.query(statement("claims/narrow_to_keys"), {"tokens": [claim.token for claim in claims]})
+        found = self._database.query(
+            statement("claims/claims/narrow_to_keys"), {"tokens": [claim.token for claim in claims]}
+        )
         for claim in claims:
             claim.is_narrowed = (claim.token,) in found
 
@@ -92,7 +94,7 @@ class ShardQueue(Queue):
             return False
         with self._database.pinned():
             wanted = {"sink": self._settings.name, "own": list(self.in_flight)} | self._bounds.params()
-            rows = self._database.query(statement("claims/narrowed_claims"), wanted)
+            rows = self._database.query(statement("claims/claims/narrowed_claims"), wanted)
         found: dict[UUID, list[_Claimed]] = {}
         unknown = {token for token, number, _ in rows if number is None}
         for token, number, key in rows:
@@ -110,7 +112,7 @@ class ShardQueue(Queue):
                 "max_id_by_key": None,
             }
             only |= {"shards": [one.shard for one in wanted], "max_ids": Ids([one.id for one in wanted])}
-            return self._claim_shards("claims/claim_given_shards", self._watermarks.snapshot, only, conn)
+            return self._claim_shards("claims/claims/claim_given_shards", self._watermarks.snapshot, only, conn)
 
         self._busy_shards = set()
         for _ in range(0 if self._sizer.without_data else CHOICES):
@@ -149,7 +151,7 @@ class ShardQueue(Queue):
         own = self._running(delivered) | self._narrowed
         # A choice by priority needs free shards. The worker then stops claiming its own shards again, so they drain.
         shared = {} if self._chooser.is_choosing else own
-        answer = self._claim_shards("claims/claim_shards", snapshot, settle | which | _sharing(shared))
+        answer = self._claim_shards("claims/claims/claim_shards", snapshot, settle | which | _sharing(shared))
         has_left_shards = self._shards_per_claim < self._settings.shards and bool(own and answer.rows)
         deep = sum(count >= answer.info["each"] for count in Counter([row.shard for row in answer.rows]).values())
         if not deep:
@@ -189,7 +191,7 @@ class ShardQueue(Queue):
         if answer.info["has_switch"]:
             shards = [row.shard for row in claim.rows]
             asked = {"sink": claim.sink, "token": token, "ids": claim.ids, "shards": shards}
-            claim.switching = dict(self._database.query(statement("sink_switches/waiting"), asked))
+            claim.switching = dict(self._database.query(statement("maintenance/sink_switches/waiting"), asked))
         return claim
 
     def read(self, claim: Claim, largest: int) -> None:

@@ -37,11 +37,11 @@ class ShardShare:
         if not self._timer.fire():
             return
         sink = {"sink": self._settings.name}
-        ((registered,),) = self._database.query(statement("claims/registered_workers"), sink)
+        ((registered,),) = self._database.query(statement("claims/claims/registered_workers"), sink)
         self.workers, self.limit = max(registered, self._settings.workers), self._settings.shards
         if registered > 1:
             starts = {"watermarks": list(self._watermarks.snapshot.after), "highest": _NO_MESSAGE}
-            heads = self._database.query(statement("claims/watermarks"), sink | starts)
+            heads = self._database.query(statement("claims/claims/watermarks"), sink | starts)
             # A backlog of retried messages lies below the watermarks, so its shards are not counted.
             with_messages = sum(head < _NO_MESSAGE for (head,) in heads) or self._settings.shards
             self.limit = max(1, with_messages // self.workers)

@@ -37,7 +37,7 @@ def write_stuck_keys(conn: psycopg.Connection[Any], sink: str, settlement: Settl
             "counts": [int(one.counted) for one in waits],
             "keep_token": [None if one.reason is None else settlement.unknown for one in waits],
         }
-        conn.execute(statement("settle/wait_messages"), messages)
+        conn.execute(statement("claims/settle/wait_messages"), messages)
     first_of: dict[str | None, StuckKey] = {}
     for key in [*settlement.stuck_keys, *behind]:
         first_of.setdefault(key.row.key, key)
@@ -52,12 +52,12 @@ def write_stuck_keys(conn: psycopg.Connection[Any], sink: str, settlement: Settl
         "base": settings.backoff.base,
         "max": settings.backoff.max,
     }
-    conn.execute(statement("settle/stick_keys"), keys)
+    conn.execute(statement("claims/settle/stick_keys"), keys)
 
 
 def unpark_keys(conn: psycopg.Connection[Any], sink: str, keys: list[str]) -> None:
     """Unpark the next messages of stuck keys, inside a settle's transaction; blocked keys stay."""
-    locked = conn.execute(statement("settle/lock_stuck_keys"), {"sink": sink, "keys": keys}).fetchall()
+    locked = conn.execute(statement("claims/settle/lock_stuck_keys"), {"sink": sink, "keys": keys}).fetchall()
     unpark(conn, locked, max(1, UNPARK_MESSAGES // len(keys)))
 
 
@@ -66,7 +66,7 @@ def unpark_due_keys(database: Database, keys: int = UNPARK_MESSAGES, due_from: f
     of keys.
     """
     with database.transaction() as conn:
-        locked = conn.execute(statement("settle/lock_due_keys"), {"keys": keys, "due_from": due_from}).fetchall()
+        locked = conn.execute(statement("claims/settle/lock_due_keys"), {"keys": keys, "due_from": due_from}).fetchall()
         unpark(conn, locked, 1)
     return len(locked)
 
@@ -84,20 +84,24 @@ def unpark(
     if not locked:
         return
     waiting: dict[tuple[Any, ...], list[bytes | None]] = {key: [] for key in locked}
-    found = conn.execute(statement("settle/lock_waiting"), _columns(locked) | {"messages": messages}, binary=True)
+    found = conn.execute(
+        statement("claims/settle/lock_waiting"), _columns(locked) | {"messages": messages}, binary=True
+    )
     for nth, _, ctid in sorted(found):
         waiting[locked[nth - 1]].append(ctid)
     busy = [key for key, ctids in waiting.items() if ctids[:1] == [None]]
     if busy:
-        conn.execute(statement("settle/postpone_keys"), _columns(busy))
+        conn.execute(statement("claims/settle/postpone_keys"), _columns(busy))
     free = {key: ctids for key, ctids in waiting.items() if ctids[:1] != [None]}
     ctids = Ctids(ctid for of_key in free.values() for ctid in takewhile(bool, of_key) if ctid)
-    conn.execute(statement("settle/unpark_waiting"), _columns(free) | {"ctids": ctids, "destination": destination})
+    conn.execute(
+        statement("claims/settle/unpark_waiting"), _columns(free) | {"ctids": ctids, "destination": destination}
+    )
 
 
 def park_on_hold(conn: psycopg.Connection[Any], ctids: Ctids, hold: int) -> None:
     """Park locked messages for an operator's hold; in an ordered sink their keys become stuck."""
-    conn.execute(statement("holds/park"), {"ctids": ctids, "hold": hold})
+    conn.execute(statement("admin/holds/park"), {"ctids": ctids, "hold": hold})
 
 
 def _columns(keys: Collection[tuple[Any, ...]]) -> dict[str, Any]:

@@ -135,7 +135,7 @@ class Watermarks:
         if now < self._advance_at:
             return
         # Read the last id before the writers: then each id up to it belongs to a writer or to an ended transaction.
-        drawn, server = database.query(statement("claims/last_id"))[0]
+        drawn, server = database.query(statement("claims/claims/last_id"))[0]
         self.follow(database)
         self.met(server)
         generation = self.snapshot.generation
@@ -144,7 +144,7 @@ class Watermarks:
         if drawn < max(self.snapshot.commit_horizon, self._commits.next):
             self.forget()
             return
-        writing = {row[0] for row in database.query(statement("claims/writers"), {"tables": ["relay.outbox"]})}
+        writing = {row[0] for row in database.query(statement("claims/claims/writers"), {"tables": ["relay.outbox"]})}
         if (commit_horizon := self._commits.saw(drawn, writing)) is not None:
             if now >= min(self._scan_at, self._full_scan_at):
                 self._scan(database, commit_horizon, generation, now)
@@ -168,7 +168,7 @@ class Watermarks:
         everywhere = now >= self._full_scan_at
         after = (0,) * len(self.snapshot.after) if everywhere else self.snapshot.after
         params = {"sink": self._sink, "watermarks": list(after), "highest": commit_horizon}
-        found = [row[0] for row in database.query(statement("claims/watermarks"), params)]
+        found = [row[0] for row in database.query(statement("claims/claims/watermarks"), params)]
         with self._snapshot_lock:
             if generation != self.snapshot.generation:
                 return

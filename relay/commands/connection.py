@@ -90,7 +90,7 @@ def _is_given(value: Any) -> bool:
 
 def applied_sinks(database: Database) -> list[str]:
     """Return the names of the sinks that `relay apply` has written to the database."""
-    return [name for name, *_ in database.query(statement("apply/configured_sinks"))]
+    return [name for name, *_ in database.query(statement("admin/apply/configured_sinks"))]
 
 
 def unknown_sink(database: Database, sink: str) -> UsageError:

@@ -53,7 +53,7 @@ def migrate(options: Globals, sql: bool, after: int | None, check: bool, beside_
     applied: list[str] = []
     with closing(database):
         # Warn first, because Citus can make the migration fail with an error that does not name it.
-        for (warning,) in database.query(statement("migrate/citus")):
+        for (warning,) in database.query(statement("database/migrate/citus")):
             print_notice(f"Warning: {warning}; see: relay docs operations/scaling.md#citus")
         if check:
             _check(database)

@@ -94,7 +94,9 @@ def _replay(
     from relay.history.seeding import routes_for, seed
 
     one = _chosen(database, **given)
-    routes = routes_for(database.query(statement("apply/configured_routes")), one, given["kind"]) if one.seeds else []
+    routes = (
+        routes_for(database.query(statement("admin/apply/configured_routes")), one, given["kind"]) if one.seeds else []
+    )
     left = work.count(database, one)
     start = work.history_start(database, one.source)
     is_short = start is not None and one.since is not None and datetime.fromisoformat(one.since) < start
@@ -180,7 +182,7 @@ def _chosen(
                 "by that command with --abandon"
             )
         return found
-    if not database.query(statement("replay/sink"), {"sink": sink})[0][0]:
+    if not database.query(statement("history/replay/sink"), {"sink": sink})[0][0]:
         raise UsageError(f'sink "{sink}" keeps no history: give it a key such as history = "7d", and run relay apply')
     seeds = target != sink and key is None and until is None
     times = resolve_time(database, since), resolve_time(database, until)

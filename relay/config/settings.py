@@ -410,7 +410,7 @@ class Settings(BaseSettings):
 def share_gaps(routes: Sequence[Route]) -> list[str]:
     """Return a problem line for each kind pattern whose routes' shares do not cover all 100 buckets.
 
-    `status_checks/share_gaps` checks the same in SQL.
+    `admin/status_checks/share_gaps` checks the same in SQL.
     """
     kinds = {route.kind for route in routes if route.share != (0, BUCKETS)}
     shares: dict[str, list[tuple[int, int]]] = {}

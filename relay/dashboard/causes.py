@@ -60,12 +60,14 @@ def blocking_dead(visit: Visit, ids: list[int]) -> dict[int, int]:
 
 
 def _by_id(visit: Visit, name: str, **params: Any) -> dict[int, int]:
-    return dict(visit.panel(lambda database: database.query(statement(f"dashboard/{name}"), params)).value or ())
+    return dict(
+        visit.panel(lambda database: database.query(statement(f"dashboard/dashboard/{name}"), params)).value or ()
+    )
 
 
 def _read_causes(database: BoundedDatabase) -> dict[str, Cause | None]:
     """Return the cause for each sink that the database has; None if nothing delays the sink."""
-    sinks = database.rows(statement("dashboard/sink_causes"))
+    sinks = database.rows(statement("dashboard/dashboard/sink_causes"))
     limits = read_limit_states(database, [sink["name"] for sink in sinks])
     paced = {name: limit.waits for name, limit in limits.items() if limit.is_recent}
     return {sink["name"]: _cause(sink, paced.get(sink["name"])) for sink in sinks}

@@ -48,7 +48,9 @@ def dead_groups(database: BoundedDatabase, params: Mapping[str, Any]) -> list[Gr
     is_complete = sum(row["messages"] for row in rows) <= MAX_MATCHES and all(row["nth"] < WINDOW for row in rows)
     if not is_complete:
         below = min(row["id"] for row in rows)
-        rows += database.rows(statement("dashboard/sample_dead_groups"), **params, below=below, pages=SAMPLE_PAGES)
+        rows += database.rows(
+            statement("dashboard/dashboard/sample_dead_groups"), **params, below=below, pages=SAMPLE_PAGES
+        )
     alike: defaultdict[tuple[str, str, str], list[Row]] = defaultdict(list)
     for row in rows:
         if row["matches"]:

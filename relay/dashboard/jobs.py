@@ -33,7 +33,7 @@ def read_jobs(
 
     return {
         id: JobFacts(_queue(text("headers", headers)), _arguments(text("payload", payload)))
-        for id, headers, payload in database.query(statement("dashboard/job_facts"), asked)
+        for id, headers, payload in database.query(statement("dashboard/dashboard/job_facts"), asked)
     }
 
 

@@ -1,8 +1,8 @@
 """Paginated searches in tables with millions of rows.
 
 A statement reads one window: the next `WINDOW` entries of one index, after a position (the `window_` statements of
-`sql/dashboard.sql`). Filters that the index does not have are applied inside the window. So a statement costs the same
-with five million rows as with five thousand.
+`sql/dashboard/dashboard.sql`). Filters that the index does not have are applied inside the window. So a statement costs
+the same with five million rows as with five thousand.
 """
 
 from __future__ import annotations
@@ -44,8 +44,8 @@ class Page(NamedTuple):
 
 
 def search(database: BoundedDatabase, name: str, params: Mapping[str, Any], after: str | None, *, rows: int) -> Page:
-    """Return a page of up to `rows` matches of the statement `dashboard/list_NAME`. Rows are examined for `SEARCH_S`
-    seconds, so a page may be short or empty and still have a next one. Raises as `Database.query` does.
+    """Return a page of up to `rows` matches of the statement `dashboard/dashboard/list_NAME`. Rows are examined for
+    `SEARCH_S` seconds, so a page may be short or empty and still have a next one. Raises as `Database.query` does.
 
     Args:
         params: the statement's filters. `index` names the index to scan, if that differs from `name`.
@@ -109,5 +109,7 @@ def number(text: str) -> int:
 
 
 def list_statement(outer: str, window: str) -> Composed:
-    """Return the statement `dashboard/list_OUTER` with the subquery `dashboard/window_WINDOW`."""
-    return SQL(statement(f"dashboard/list_{outer}")).format(window=SQL(statement(f"dashboard/window_{window}")))
+    """Return the statement `dashboard/dashboard/list_OUTER` with the subquery `dashboard/dashboard/window_WINDOW`."""
+    return SQL(statement(f"dashboard/dashboard/list_{outer}")).format(
+        window=SQL(statement(f"dashboard/dashboard/window_{window}"))
+    )

@@ -45,7 +45,7 @@ class BoundedDatabase(Database):
     @contextmanager
     def transaction(self) -> Iterator[psycopg.Connection[Any]]:
         with super().transaction() as conn:
-            conn.execute(statement("dashboard/begin"), self._bounds, prepare=True)
+            conn.execute(statement("dashboard/dashboard/begin"), self._bounds, prepare=True)
             yield conn
 
     def query(self, sql: LiteralString, params: dict[str, Any] | None = None) -> list[tuple[Any, ...]]:
@@ -166,7 +166,7 @@ class PanelReader:
         exceed `STANDBY_LAG_WARNING_S`; else None."""
         if not (self._standby and self.from_standby):
             return None
-        sql = statement("dashboard/standby_lag")
+        sql = statement("dashboard/dashboard/standby_lag")
         try:
             seconds: float | None = self._read_from(self._standby, lambda database: database.query(sql)[0][0])
         except RelayError:

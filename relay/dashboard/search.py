@@ -189,7 +189,7 @@ def matched_by(terms: Terms, row: Row) -> str:
 
 
 def _pending(database: BoundedDatabase, terms: Terms, at: Position, pages: int, rows: int) -> Step:
-    ((total,),) = database.query(statement("dashboard/outbox_pages"))
+    ((total,),) = database.query(statement("dashboard/dashboard/outbox_pages"))
     end = min(at.major + pages, total)
     bounds = {"after": f"({at.major},{at.minor})", "before": f"({end},0)"}
     found = _matches(database, "pending", terms, rows, skipped=at.skipped, **bounds)
@@ -199,7 +199,7 @@ def _pending(database: BoundedDatabase, terms: Terms, at: Position, pages: int, 
 def _newest_first(database: BoundedDatabase, terms: Terms, at: Position, pages: int, rows: int) -> Step:
     highest = at.major if at.minor else at.major - 1
     asked = {"highest": highest, "messages": pages * MESSAGES_PER_PAGE}
-    ((lowest, first, last),) = database.query(statement(f"dashboard/range_of_{at.table}"), asked)
+    ((lowest, first, last),) = database.query(statement(f"dashboard/dashboard/range_of_{at.table}"), asked)
     if lowest is None:
         return Step([], None)
     bounds = {"lowest": lowest, "highest": highest, "before": at.minor or None}
@@ -213,7 +213,9 @@ def _newest_first(database: BoundedDatabase, terms: Terms, at: Position, pages: 
 
 def _matches(database: BoundedDatabase, source: str, terms: Terms, rows: int, **bounds: Any) -> list[Row]:
     # A statement that names the column needs the privilege for it, whatever its parameters are.
-    sql = SQL(statement(f"dashboard/search_{source}")).format(headers=Identifier("headers") if terms.header else NULL)
+    sql = SQL(statement(f"dashboard/dashboard/search_{source}")).format(
+        headers=Identifier("headers") if terms.header else NULL
+    )
     found = database.rows(sql, **terms._asdict(), **{"skipped": [], **bounds}, rows=rows)
     for row in found:
         attempts, errors, *_ = json.loads(row.pop("failures") or "[0, []]")

@@ -133,11 +133,11 @@ class Backends:
         found: dict[Backend, bool] = {}
         # A role that may not see its sessions must still be able to reconnect.
         with suppress(InsufficientPrivilege), conn.transaction():
-            conn.execute(statement("database/as_login_role"), prepare=False)
-            rows = conn.execute(statement("database/lost_backends"), columns, prepare=False)
+            conn.execute(statement("database/database/as_login_role"), prepare=False)
+            rows = conn.execute(statement("database/database/lost_backends"), columns, prepare=False)
             found = {backends[nth - 1]: awaits_standby for nth, awaits_standby in rows}
             if pids := [backend.pid for backend, awaits_standby in found.items() if not awaits_standby]:
-                conn.execute(statement("database/terminate"), {"pids": pids}, prepare=False)
+                conn.execute(statement("database/database/terminate"), {"pids": pids}, prepare=False)
         self._awaits_standby, self._checked_at = found, time.monotonic()
         self._replaced &= found.keys()
         for name, backend in lost.items():

@@ -58,20 +58,20 @@ def _run(query: Query, step: ConcurrentStep, on_notice: Callable[[str], None]) -
     on_notice(_progress(query, step))
     if step.action == "create":
         # An interrupted build leaves an invalid index, which "if not exists" would accept.
-        query(statement("migrate/drop_index").format(index=step.name))
+        query(statement("database/migrate/drop_index").format(index=step.name))
     query(step.text)
     query(comments())
 
 
 def _progress(query: Query, step: ConcurrentStep) -> str:
-    older = [] if step.action == "validate" else query(statement("migrate/long_transactions"))
+    older = [] if step.action == "validate" else query(statement("database/migrate/long_transactions"))
     waits = ", ".join(f"process {pid} ({name}, open for {seconds} s)" for pid, name, seconds in older)
     return f"{step}; writers go on" + (f". It waits for the end of these transactions: {waits}" if waits else "")
 
 
 def _has_own_session(conn: Any, query_apart: Query) -> bool:
     query = partial(_query, conn)
-    if query(statement("database/backend_pid"))[0][0] == conn.info.backend_pid:
+    if query(statement("database/database/backend_pid"))[0][0] == conn.info.backend_pid:
         return True
     try:
         return keeps_backend(query, query_apart)
@@ -88,7 +88,7 @@ def _only_builder(conn: Any, query_apart: Query, on_notice: Callable[[str], None
     query = partial(_query, conn)
     # Behind a pooler in transaction mode, a session's lock and settings would stay with other clients.
     is_own_session = _has_own_session(conn, query_apart)
-    is_free = statement("migrate/try_lock_builds" if is_own_session else "migrate/nobody_builds")
+    is_free = statement("database/migrate/try_lock_builds" if is_own_session else "database/migrate/nobody_builds")
     if not query(is_free)[0][0]:
         on_notice("waiting for another session, which builds an index")
         while not query(is_free)[0][0]:
@@ -96,10 +96,10 @@ def _only_builder(conn: Any, query_apart: Query, on_notice: Callable[[str], None
     if not is_own_session:
         yield
         return
-    [(before,)] = query(statement("migrate/begin_builds"))
+    [(before,)] = query(statement("database/migrate/begin_builds"))
     try:
         yield
     finally:
         # If the connection is lost, so are its lock and its settings, and the first error is the one to report.
         with suppress(Exception):
-            query(statement("migrate/end_builds").format(before=before))
+            query(statement("database/migrate/end_builds").format(before=before))

@@ -69,7 +69,7 @@ class Connection(psycopg.Connection[Any]):
         """Apply the relay's settings and time-outs to the session or, behind a pooler, to the current transaction."""
         settings = {"local": pooled, "timeout": f"{round(self.deadline_s * STATEMENT_SHARE * 1000)}ms"}
         ((pid, server_started, now, *_),) = self.execute(
-            statement("database/begin"), settings, binary=True, prepare=False
+            statement("database/database/begin"), settings, binary=True, prepare=False
         )
         self.backend = Backend(pid, server_started, now, pooled)
 
@@ -196,7 +196,7 @@ class Database:
         """Change the session's `application_name`, unless the URL sets it. Raises as `query` does."""
         former, self._name = self._name, name
         if former != name and self._conn is not None and not (self.pooled or self._conn.closed):
-            self.query(statement("database/rename"), {"name": name})
+            self.query(statement("database/database/rename"), {"name": name})
 
     def close(self) -> None:
         conn, self._conn = self._conn, None
@@ -267,7 +267,7 @@ class Database:
     def _begin_session(self, conn: Connection) -> bool:
         """Set the session's time-outs and settings. Return False, and set nothing, behind a pooler."""
         try:
-            row = conn.execute(statement("database/backend_pid"), prepare=False).fetchone()
+            row = conn.execute(statement("database/database/backend_pid"), prepare=False).fetchone()
             direct = row is not None and row[0] == conn.info.backend_pid
             if direct:
                 conn.begin(pooled=False)

@@ -74,7 +74,7 @@ def read_horizon(primary: Database, standbys: Mapping[str, Database] | None = No
     Raises:
         DatabaseUnavailable, ActionRequired: the primary cannot be read.
     """
-    ((_, sees_all),) = primary.query(statement("database/horizon_server"))
+    ((_, sees_all),) = primary.query(statement("database/database/horizon_server"))
     found, unread = holders(primary), {}
     for name, standby in (standbys or {}).items():
         try:
@@ -91,13 +91,13 @@ def holders(database: Database, server: str = PRIMARY) -> list[Holder]:
     """Return what holds vacuum back on one server, the oldest first, each labelled with the name `server`. Raises as
     `Database.query` does.
     """
-    rows = database.query(statement("database/horizon_holders"))
+    rows = database.query(statement("database/database/horizon_holders"))
     return sorted((Holder(server, *map(_decoded, row)) for row in rows), key=_oldest_first)
 
 
 def is_standby(database: Database) -> bool:
     """Return whether the server is in recovery. Raises as `Database.query` does."""
-    return bool(database.query(statement("database/horizon_server"))[0][0])
+    return bool(database.query(statement("database/database/horizon_server"))[0][0])
 
 
 def _decoded(value: Any) -> Any:

@@ -98,7 +98,7 @@ def in_pieces(
 
     def briefly(piece: list[T]) -> R:
         with database.transaction() as conn:
-            conn.execute(statement("database/brief_lock_wait"))
+            conn.execute(statement("database/database/brief_lock_wait"))
             return work(conn, piece)
 
     return bisect_batch(rows, briefly, _met_a_lock, seconds).results
@@ -106,7 +106,7 @@ def in_pieces(
 
 def holders(database: Database, schema: str = "relay") -> str:
     """Return a description of the sessions that hold locks on tables of the schema."""
-    rows = database.query(statement("database/lock_holders"), {"schema": schema})
+    rows = database.query(statement("database/database/lock_holders"), {"schema": schema})
     return ", ".join(f"process {pid} ({name}, {state})" for pid, name, state in rows) or "nobody any more"
 
 

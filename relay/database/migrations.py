@@ -24,11 +24,11 @@ LAST_LISTED: Final = 20
 """The last version that is a row of `relay.migrations`. Later ones keep earlier releases working, and are recorded in
 the function `relay.schema_version()`."""
 
-BEFORE: Final = {8: "migrate/before_0008", 16: "migrate/before_0016"}
+BEFORE: Final = {8: "database/migrate/before_0008", 16: "database/migrate/before_0016"}
 """By version, the statement that an upgrade runs before that migration, so that users of the existing schema lose
 nothing by it.
 """
-AFTER: Final = {3: "migrate/after_0003", 8: "migrate/after_0008"}
+AFTER: Final = {3: "database/migrate/after_0003", 8: "database/migrate/after_0008"}
 """By version, the statement that an upgrade runs after that migration, for the same purpose as `BEFORE`."""
 LAST_LOCKING: Final = 42
 """The last version that changes `relay.claims`, `relay.stuck_keys`, `relay.dead` or `relay.sinks` under a lock that
@@ -43,7 +43,7 @@ BLOCKING_WARNING: Final = (
 FIRST_PARTS: Final = ("end_autovacuum", "lock_outbox")
 """The first parts of an upgrade. They may take seconds, but block writers for at most `OUTBOX_WAIT_S` of that time."""
 OUTBOX_WAIT_S: Final = 0.2
-"""The `lock_timeout` with which `migrate/lock_outbox` waits for the outbox, in seconds."""
+"""The `lock_timeout` with which `database/migrate/lock_outbox` waits for the outbox, in seconds."""
 FIRST_UNMARKED: Final = 8
 """The first schema version whose relays do not mark the rows that they claim. An upgrade from an earlier one installs
 guards, so that old and new relays can run side by side.
@@ -80,7 +80,9 @@ class ConcurrentStep:
         """Return its form for a transaction. It blocks writers, and does nothing if the step is done."""
         text = self.text.replace("concurrently", "", 1)
         return (
-            statement("migrate/create_index").format(name=self.name, create=text) if self.action == "create" else text
+            statement("database/migrate/create_index").format(name=self.name, create=text)
+            if self.action == "create"
+            else text
         )
 
 
@@ -133,7 +135,7 @@ def applied_versions(query: Query, *, only_reads: bool = False) -> set[int]:
     """
     if not refuse_foreign(query, only_reads=only_reads):
         return set()
-    rows = query(statement("migrate/applied_migrations"))
+    rows = query(statement("database/migrate/applied_migrations"))
     known = newest_version()
     if unknown := [version for version, is_listed in rows if is_listed and version > known]:
         raise SchemaMismatch(
@@ -160,7 +162,7 @@ def unfinished(query: Query) -> list[ConcurrentStep]:
     """
     if max(applied_versions(query, only_reads=True), default=0) != newest_version():
         return []
-    is_valid: dict[str, bool] = dict(query(statement("migrate/indexes_and_constraints")))
+    is_valid: dict[str, bool] = dict(query(statement("database/migrate/indexes_and_constraints")))
     return [
         step
         for step in concurrent_steps()
@@ -181,7 +183,9 @@ def refuse_foreign(query: Query, *, only_reads: bool) -> bool:
     Raises:
         ActionRequired: the schema belongs to somebody else, or holds something in place of what belongs there.
     """
-    has_migrations, foreign_owners, matters_to_readers, odd, others = query(statement("migrate/schema_state"))[0]
+    has_migrations, foreign_owners, matters_to_readers, odd, others = query(statement("database/migrate/schema_state"))[
+        0
+    ]
     if foreign_owners and (matters_to_readers or not only_reads):
         raise ActionRequired(
             f"{foreign_owners}: expected the connected role, a member of it, a superuser, the owner of the database, "
@@ -208,39 +212,41 @@ def steps(files: Sequence[Migration]) -> dict[str, str]:
     concurrent steps.
     """
     is_upgrade = bool(files) and files[0].version > 1
-    parts = {"refuse_debezium": str(statement("migrate/refuse_debezium"))} if files and not is_upgrade else {}
+    parts = {"refuse_debezium": str(statement("database/migrate/refuse_debezium"))} if files and not is_upgrade else {}
     if is_upgrade:
         locks_all = files[0].version <= LAST_LOCKING
-        parts = {"end_autovacuum": statement("migrate/end_autovacuum"), "lock_outbox": _lock_outbox(locks_all)}
+        parts = {"end_autovacuum": statement("database/migrate/end_autovacuum"), "lock_outbox": _lock_outbox(locks_all)}
         if locks_all:
-            parts["lock_sinks"] = statement("migrate/lock_sinks")
-        parts |= {"earlier_owners": repair_owners(), "become_owner": statement("migrate/become_owner")}
+            parts["lock_sinks"] = statement("database/migrate/lock_sinks")
+        parts |= {"earlier_owners": repair_owners(), "become_owner": statement("database/migrate/become_owner")}
     for file in files:
         if is_upgrade and file.version in BEFORE:
             parts[f"before_v{file.version}"] = statement(BEFORE[file.version])
         parts[f"v{file.version}"] = f"-- {file}\n{CONCURRENT.sub('', file.text)}"
         if is_upgrade and file.version in AFTER:
             parts[f"after_v{file.version}"] = statement(AFTER[file.version])
-        record = statement("migrate/record_migration" if file.version <= LAST_LISTED else "migrate/record_version")
+        record = statement(
+            "database/migrate/record_migration" if file.version <= LAST_LISTED else "database/migrate/record_version"
+        )
         parts[f"record_v{file.version}"] = record.format(version=file.version, name=file.name)
     if is_upgrade and files[0].version <= FIRST_UNMARKED:
-        parts["begin_rollout"] = statement("migrate/begin_rollout")
+        parts["begin_rollout"] = statement("database/migrate/begin_rollout")
     if is_upgrade:
-        parts["leave_owner"] = statement("migrate/leave_owner")
+        parts["leave_owner"] = statement("database/migrate/leave_owner")
     return parts
 
 
 def _lock_outbox(with_tables: bool) -> str:
     """Return the SQL that locks the outbox. With `with_tables`, it also locks the tables that only relays write."""
-    return statement("migrate/lock_outbox").format(with_tables=with_tables, outbox_wait_s=OUTBOX_WAIT_S)
+    return statement("database/migrate/lock_outbox").format(with_tables=with_tables, outbox_wait_s=OUTBOX_WAIT_S)
 
 
 @cache
 def repair_owners() -> str:
     """Return the SQL that gives the schema's owner all objects that the migrations have made."""
-    texts = [read_sql(folder() / "migrate.sql"), *(file.text for file in migrations())]
+    texts = [read_sql(folder() / "database" / "migrate.sql"), *(file.text for file in migrations())]
     names = {name for text in texts for name in CREATED.findall(text)}
-    return statement("migrate/repair_owners").format(names=",".join(sorted(names)))
+    return statement("database/migrate/repair_owners").format(names=",".join(sorted(names)))
 
 
 def blocking_steps() -> dict[str, str]:
@@ -262,8 +268,8 @@ def renewals() -> dict[str, str]:
     names = ",".join(file.name for file in migrations()[:LAST_LISTED])
     return {
         "repair_owners": repair_owners(),
-        "restore": statement("migrate/restore_migrations").format(names=names),
-        "end_rollout": statement("migrate/end_rollout").format(lock_outbox=_lock_outbox(True)),
+        "restore": statement("database/migrate/restore_migrations").format(names=names),
+        "end_rollout": statement("database/migrate/end_rollout").format(lock_outbox=_lock_outbox(True)),
         "features": comments(),
         "rights": grants(),
     }
@@ -279,17 +285,17 @@ def script(files: Sequence[Migration], *, concurrently: bool = False) -> str:
     """
     parts = steps(files) | ({} if concurrently else blocking_steps()) | renewals()
     executed = "\n".join(f"execute ${name}$\n{text}${name}$;\n" for name, text in parts.items())
-    begin = statement("migrate/begin_migration").strip()
-    state = statement("migrate/schema_state").strip()
+    begin = statement("database/migrate/begin_migration").strip()
+    state = statement("database/migrate/schema_state").strip()
     warning = f"-- {BLOCKING_WARNING}\n" if blocks_writers(files) and not concurrently else ""
-    return warning + statement("migrate/migration_script").format(begin=begin, state=state, steps=executed)
+    return warning + statement("database/migrate/migration_script").format(begin=begin, state=state, steps=executed)
 
 
 def comments() -> LiteralString:
     """Return the SQL that gives a comment to each of our indexes and triggers on the outbox that lacks one."""
-    return read_sql(folder() / "comments.sql")
+    return read_sql(folder() / "database" / "comments.sql")
 
 
 def grants() -> str:
     """Return the SQL that grants the group roles their privileges, for psql."""
-    return f"{read_sql(folder() / 'grants.sql').strip()};\n"
+    return f"{read_sql(folder() / 'database' / 'grants.sql').strip()};\n"

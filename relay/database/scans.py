@@ -20,7 +20,7 @@ NO_FLOORS: Final[Mapping[str, Any]] = {
     "due_from": -math.inf,
     "expiring_from": -math.inf,
 }
-"""The statement parameters of `sql/floors.sql` with which every scan starts at the beginning."""
+"""The statement parameters of `sql/maintenance/floors.sql` with which every scan starts at the beginning."""
 
 
 @contextmanager
@@ -52,7 +52,7 @@ def scan(
     """
     # The rollback restores the planner's settings.
     with conn.transaction(force_rollback=True):
-        conn.execute(statement("scans/begin"), {"is_index_only": is_index_only})
+        conn.execute(statement("database/scans/begin"), {"is_index_only": is_index_only})
         # Not prepared: only a plan for these values leaves out the filters that are not given.
         return conn.execute(sql, params, binary=True, prepare=False).fetchall()
 

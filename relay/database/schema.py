@@ -117,12 +117,12 @@ def _finish(database: Database, on_notice: NoticeCallback) -> None:
 
 
 def _owns_schema(query: Query) -> bool:
-    return bool(query(statement("migrate/owns_schema"))[0][0])
+    return bool(query(statement("database/migrate/owns_schema"))[0][0])
 
 
 def invalid_indexes(database: Database) -> list[str]:
     """Return the names of indexes that an interrupted concurrent build left behind."""
-    return [name for name, _ in database.query(statement("migrate/invalid_indexes"))]
+    return [name for name, _ in database.query(statement("database/migrate/invalid_indexes"))]
 
 
 def _apply_pending(
@@ -135,7 +135,7 @@ def _apply_pending(
             return conn.execute(sql).fetchall()
 
         if beside_debezium:
-            conn.execute(statement("migrate/allow_debezium"))
+            conn.execute(statement("database/migrate/allow_debezium"))
         todo = missing(query)
         # As bytes and without parameters: a part holds many statements, and "%" means itself.
         # A new schema has no rows, and so is made whole or not at all.
@@ -163,7 +163,7 @@ def _migrating(database: Database, on_notice: NoticeCallback) -> Iterator[Connec
     with database.transaction() as conn:
         conn.add_notice_handler(pass_on)
         try:
-            conn.execute(statement("migrate/begin_migration"))
+            conn.execute(statement("database/migrate/begin_migration"))
             yield conn
         finally:
             conn.remove_notice_handler(pass_on)
@@ -171,7 +171,9 @@ def _migrating(database: Database, on_notice: NoticeCallback) -> Iterator[Connec
 
 def _refuse_hidden(database: Database) -> None:
     """Raise `ActionRequired` if row security hides rows from this role: it would miss messages."""
-    hidden = [f"relay.{name}" for name, is_hidden in database.query(statement("database/row_security")) if is_hidden]
+    hidden = [
+        f"relay.{name}" for name, is_hidden in database.query(statement("database/database/row_security")) if is_hidden
+    ]
     if hidden:
         raise ActionRequired(
             f"row security hides rows of {', '.join(hidden)}, so messages would stay: switch it off there, or give the"
@@ -180,9 +182,9 @@ def _refuse_hidden(database: Database) -> None:
 
 
 def _repair_indexes(database: Database, on_notice: NoticeCallback) -> None:
-    for name, is_half_built_copy in database.query(statement("migrate/invalid_indexes")):
+    for name, is_half_built_copy in database.query(statement("database/migrate/invalid_indexes")):
         on_notice(f"index {name} was left half-built; {'dropping' if is_half_built_copy else 'rebuilding'} it")
-        sql = statement("migrate/drop_index" if is_half_built_copy else "migrate/rebuild_index")
+        sql = statement("database/migrate/drop_index" if is_half_built_copy else "database/migrate/rebuild_index")
         database.connection().execute(SQL(sql).format(index=Identifier(name)))
 
 
@@ -213,5 +215,5 @@ def identity_attempts(database: Database, *, back: bool) -> Iterator[bool | None
 
     Yields True if it was set, False if the table is locked, and None if another session is setting it.
     """
-    while rows := database.query(statement("maintenance/set_identities"), {"back": back}):
+    while rows := database.query(statement("maintenance/maintenance/set_identities"), {"back": back}):
         yield rows[0][0]

@@ -29,8 +29,8 @@ OPTIONS = (
     "-c enable_sort=off",
     "-c jit=off",
 )
-"""Startup options. A pooler takes none; there, no statement is prepared, and `begin` in `sql/database.sql` repeats the
-planner's settings.
+"""Startup options. A pooler takes none; there, no statement is prepared, and `begin` in `sql/database/database.sql`
+repeats the planner's settings.
 """
 
 PLANNED_ONCE = "-c plan_cache_mode=force_generic_plan"

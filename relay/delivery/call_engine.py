@@ -141,7 +141,9 @@ class CallEngine(Engine):
         """
         claim, number = cast(ClaimOrigin, job.origin).active.claim, job.message.id
         shard = next(row.shard or 0 for row in claim.rows if row.id == number)
-        self.queue.database.run(statement("running/delete_message"), {"sink": claim.sink, "shard": shard, "id": number})
+        self.queue.database.run(
+            statement("delivery/running/delete_message"), {"sink": claim.sink, "shard": shard, "id": number}
+        )
 
     def _settle(self, ended: EndedJobs) -> None:
         ids = ids_by_claim(ended.jobs) or {cast(ActiveClaim, ended.active): set[int]()}

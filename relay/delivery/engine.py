@@ -192,7 +192,7 @@ class Engine(ABC):
         A ping is cheaper than an empty claim, which PostgreSQL plans again after each vacuum.
         """
         with suppress(RelayError):
-            if self.queue.database.query(statement("process/ping")):
+            if self.queue.database.query(statement("process/process/ping")):
                 return True
         self.queue.database.close()
         return False

@@ -108,7 +108,7 @@ def extend_claims(database: Database, tokens: Sequence[UUID], lease: float) -> M
     """Make the leases of these claims end `lease` seconds from now. Return, for each claim that still exists, whether
     it was renewed: one whose row is locked is not.
     """
-    return dict(database.query(statement("claims/extend_claims"), {"tokens": list(tokens), "lease": lease}))
+    return dict(database.query(statement("claims/claims/extend_claims"), {"tokens": list(tokens), "lease": lease}))
 
 
 class Heartbeat:

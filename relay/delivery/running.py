@@ -86,7 +86,7 @@ class RunningJobs:
                 log.warning("job was cancelled by an operator", code="job_cancelled", **facts)
                 scheduler.cancel(call)
         if self._cleanup.fire():
-            database.run(statement("running/delete_leftovers"))
+            database.run(statement("delivery/running/delete_leftovers"))
 
     def _write(self, database: Database, sinks: list[str], reported: list[int]) -> set[int]:
         """Store the jobs of `_numbers`, which belong to these sinks, in place of those with the numbers `reported`.
@@ -105,7 +105,7 @@ class RunningJobs:
             "attempts": [message.attempts for message in messages],
             "seconds": [now - call.started for call in calls],
         }
-        rows = database.query(statement("running/report"), {"relay": self._relay, "valid": VALID_S, **jobs})
+        rows = database.query(statement("delivery/running/report"), {"relay": self._relay, "valid": VALID_S, **jobs})
         return {number for (number,) in rows}
 
 

@@ -60,14 +60,14 @@ def play(database: Database, url: str, settings: Settings, stream: Any) -> None:
         with psycopg.connect(url, autocommit=True, application_name="letters") as conn:
             while not stopping.wait(WORK_INTERVAL_S):
                 if not paused.is_set():
-                    ran.extend([number for (number,) in conn.execute(statement("demo/run_jobs"))])
+                    ran.extend([number for (number,) in conn.execute(statement("demo/demo/run_jobs"))])
 
     def waiting() -> int:
         return count_messages(database, adoption).waiting
 
     with threads("a native worker", WORKERS, work):
         steps.start(database, adoption)
-        database.run(statement("demo/add_jobs"), {"first": 1, "last": JOBS})
+        database.run(statement("demo/demo/add_jobs"), {"first": 1, "last": JOBS})
         click.echo(f"{JOBS:,} jobs in a table, {WORKERS} native workers; relays may take half of them")
         steps.set_share(database, adoption.name, 50, step="set")
         wait_for(lambda: len(ran) + stream.xlen(SINK) == JOBS, "running the first jobs")
@@ -75,7 +75,7 @@ def play(database: Database, url: str, settings: Settings, stream: Any) -> None:
         paused.set()
         stream.client_pause(REDIS_PAUSE_MS, all=False)
         steps.set_share(database, adoption.name, 100, step="set")
-        database.run(statement("demo/add_jobs"), {"first": JOBS + 1, "last": 2 * JOBS})
+        database.run(statement("demo/demo/add_jobs"), {"first": JOBS + 1, "last": 2 * JOBS})
         wait_for(lambda: waiting() >= JOBS // 2, "moving the other jobs")
         click.echo(f"{JOBS:,} more jobs; Redis takes nothing now, so {waiting():,} wait in the relay")
         back = roll_back(database, adoption, SINK, on_notice=click.echo, advance=lambda _: None).back
@@ -111,7 +111,7 @@ def _ramp(database: Database, settings: Settings, stream: Any, done: Callable[[]
         nonlocal jobs, state
         # So few jobs are under way that only a stopped consumer lets the stream reach its limit, on any machine.
         if jobs - done() <= RAMP_JOBS:
-            database.run(statement("demo/add_jobs"), {"first": jobs + 1, "last": jobs + RAMP_JOBS})
+            database.run(statement("demo/demo/add_jobs"), {"first": jobs + 1, "last": jobs + RAMP_JOBS})
             jobs += RAMP_JOBS
         if (share := steps.running_state(database, SINK).share) != stop_at:
             consume()

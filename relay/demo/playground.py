@@ -115,7 +115,7 @@ def _write_command(config: Path, variables: Mapping[str, str]) -> str:
 
 def _place_order(conn: psycopg.Connection, order: int) -> None:
     """Write an order's event and jobs, unless the outbox has `MAX_PENDING` messages."""
-    ((pending,),) = conn.execute(statement("demo/pending"))
+    ((pending,),) = conn.execute(statement("demo/demo/pending"))
     if pending < MAX_PENDING:
         with conn.transaction():
             publish(conn, "order.paid", {"id": order}, key=f"customer-{order % 20}", headers={"demo": "traffic"})

@@ -169,7 +169,7 @@ class Relay:
             time.sleep(0.01)
 
     def _claimed(self, database: Database) -> dict[str, int]:
-        return dict(database.query(statement("demo/held"), {"pid": str(self.process.pid)}))
+        return dict(database.query(statement("demo/demo/held"), {"pid": str(self.process.pid)}))
 
 
 @contextmanager

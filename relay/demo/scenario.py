@@ -61,7 +61,7 @@ class Scene:
         self.database = stack.enter_context(closing(Database(self.servers.database)))
         migrate(self.database)
         apply(self.database, self.settings)
-        self.database.run(statement("demo/create_jobs"))
+        self.database.run(statement("demo/demo/create_jobs"))
         self.redis = stack.enter_context(closing(redis.Redis.from_url(self.servers.redis)))
         self.brokers = stack.enter_context(connected(self.servers, self.redis))
         only = [f"--sink={sink}" for sink in VICTIM_SINKS]

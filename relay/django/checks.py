@@ -107,11 +107,11 @@ def _check(connection: Any) -> list[checks.CheckMessage]:
 def _problems(connection: Any) -> Iterator[tuple[str, str, str]]:
     """Yield each problem as its code, its text, and the arguments of `manage.py` that fix or explain it."""
     run = partial(query, connection)
-    if run(statement("django/is_denied")):
+    if run(statement("django/django/is_denied")):
         return
     todo = missing(run, only_reads=True)
     is_missing = bool(todo) and todo[0].version == 1
-    if senders.is_switched_off() and (is_missing or not run(statement("django/has_messages"))):
+    if senders.is_switched_off() and (is_missing or not run(statement("django/django/has_messages"))):
         return
     if is_missing:
         yield "W002", 'The schema "relay" is missing.', "migrate" if has_migrations() else "relay migrate"
@@ -123,11 +123,11 @@ def _problems(connection: Any) -> Iterator[tuple[str, str, str]]:
         return
     if unfinished(run):
         yield "W002", 'The upgrade of the schema "relay" was interrupted.', "relay migrate"
-    has_routes = bool(run(statement("apply/configured_routes")))
+    has_routes = bool(run(statement("admin/apply/configured_routes")))
     routed = {"tasks": senders.routed_kinds(connection.alias)}
     if not has_routes:
         yield "W003", "The database has no routes, so messages wait in the outbox.", "relay apply"
-    elif kinds := [kind for (kind,) in run(statement("django/unrouted_kinds"), routed)]:
+    elif kinds := [kind for (kind,) in run(statement("django/django/unrouted_kinds"), routed)]:
         names = ", ".join(map(repr, kinds))
         yield "W003", f"Messages of these kinds wait until you add a route for them: {names}.", "relay apply"
     if project.config_file() and configuration.is_readable():
@@ -136,5 +136,5 @@ def _problems(connection: Any) -> Iterator[tuple[str, str, str]]:
                 yield "W004", f"The sinks and routes differ from those in {project.config_file()}.", "relay apply"
         except ConfigError as error:
             yield "W005", f"The configuration is invalid: {'; '.join(error.problems)}", "relay config check"
-    if sinks := [name for (name,) in run(statement("django/unserved_sinks"))]:
+    if sinks := [name for (name,) in run(statement("django/django/unserved_sinks"))]:
         yield "W006", f"No running relay serves these sinks, so their messages wait: {', '.join(sinks)}.", "relay run"

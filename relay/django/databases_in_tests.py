@@ -25,7 +25,7 @@ def prepare(using: str, plan: Any = None, **_: Any) -> None:
         return
     schema.upgrade(connection)  # Tests may run without migrations.
     with connection.cursor() as cursor:
-        cursor.execute(statement("django/flush"))
+        cursor.execute(statement("django/django/flush"))
     if configuration.is_readable():
         configuration.apply(connection)
 
@@ -40,4 +40,4 @@ def extend_flush(connection: Any, **_: Any) -> None:
 
 
 def _flush(operations: Any, statements: list[str]) -> None:
-    type(operations).execute_sql_flush(operations, [*statements, statement("django/flush")])
+    type(operations).execute_sql_flush(operations, [*statements, statement("django/django/flush")])

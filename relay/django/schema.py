@@ -44,7 +44,7 @@ def upgrade(connection: Any) -> None:
         ActionRequired: other transactions kept their locks for a minute, or another role owns the schema.
         SchemaMismatch: the database is newer than this release, and not compatible.
     """
-    if is_switched_off() and not any(query(connection, statement("django/schema_state"))[0]):
+    if is_switched_off() and not any(query(connection, statement("django/django/schema_state"))[0]):
         return  # An unused option must not fail `migrate`. `upgrade_early` creates the schema once it is switched on.
     if not connection.get_autocommit():
         migrate(connection)
@@ -93,7 +93,7 @@ def upgrade_early(using: str, plan: Sequence[tuple[Any, bool]], **_: Any) -> Non
 
 
 def _was_dropped(connection: Any) -> bool:
-    if is_switched_off() or not has_migrations() or query(connection, statement("django/schema_state"))[0][0]:
+    if is_switched_off() or not has_migrations() or query(connection, statement("django/django/schema_state"))[0][0]:
         return False
     return any(app == "relay" for app, _ in MigrationRecorder(connection).applied_migrations())
 
@@ -109,7 +109,7 @@ def _apply_missing(connection: Any) -> None:
 
     if missing(run):
         with transaction.atomic(using=connection.alias):
-            run(statement("migrate/lock_migrations"))
+            run(statement("database/migrate/lock_migrations"))
             # The session that held the lock may have applied them. A new schema has no writers to wait.
             if todo := missing(run):
                 run(script(todo, concurrently=todo[0].version > 1))

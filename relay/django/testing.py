@@ -105,7 +105,7 @@ class OutboxAssertions:
                 f"expected {count} of {wanted}, got {len(found)}. The outbox has:{there or ' nothing'}"
             )
         unrouted = [one.kind for one in self.outbox.published(kind, sink="unrouted") if one.message_id in found]
-        if unrouted and query(connections[self.outbox_database], statement("apply/configured_routes")):
+        if unrouted and query(connections[self.outbox_database], statement("admin/apply/configured_routes")):
             raise AssertionError(f"{unrouted[0]!r} is in the outbox, but no route matches it, so it would not be sent")
 
 

@@ -26,7 +26,7 @@ Check = Callable[[], Iterable[Finding]]
 CATALOG_TOPICS: Final = ("doctor/vacuum", "doctor/server", "doctor/schema")
 """The files under `sql/` whose checks read only system catalogs, and so work without a usable `relay` schema."""
 TABLE_TOPIC: Final = "doctor/messages"
-ROW_SECURITY: Final = "status_checks/row_security"
+ROW_SECURITY: Final = "admin/status_checks/row_security"
 """The name of the check for row-level security. Of the checks shared with `relay status --check`, only this one also
 runs when the schema is unusable, because it can explain why."""
 
@@ -80,7 +80,7 @@ class Examination:
 
     def _ping(self) -> bool:
         try:
-            self.database.query(statement("database/backend_pid"))
+            self.database.query(statement("database/database/backend_pid"))
         except RelayError as error:
             self.findings.append(connection.unreachable(error))
             self.reachable = self.has_schema = False
@@ -118,8 +118,8 @@ def examine_database(
     examination.run("indexes", partial(_indexes, database))
     examination.run_statements([*_statements(*CATALOG_TOPICS), ROW_SECURITY])
     if examination.has_schema:
-        shared = [name for name in statement_names("status_checks") if name != ROW_SECURITY]
-        examination.run_statements([*_statements(TABLE_TOPIC), *shared, "status/relays_differ"])
+        shared = [name for name in statement_names("admin/status_checks") if name != ROW_SECURITY]
+        examination.run_statements([*_statements(TABLE_TOPIC), *shared, "admin/status/relays_differ"])
         examination.run("sinks that are behind", partial(_bottlenecks, database))
     return examination
 

@@ -133,7 +133,7 @@ def drifting_relays(database: Database) -> Iterator[Finding]:
 
 
 def _without_sinks(database: Database) -> Iterator[Finding]:
-    if database.query(statement("apply/configured_sinks")):
+    if database.query(statement("admin/apply/configured_sinks")):
         yield NOT_CHECKED.found("brokers and the configuration: it has no sinks here", "relay doctor --config FILE")
     else:
         yield KINDS["configuration_differs"].found("neither the database nor the configuration has sinks", "relay init")

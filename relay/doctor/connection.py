@@ -69,8 +69,8 @@ def notifications(database: Database, listener: Database, origin: str, timeout: 
         if listener.pooled and not keeps_backend(listener.query, listener.query_apart):
             yield KINDS["pooler"].found(f"{origin} leads through a pooler in transaction mode", SHOW_URLS)
             return
-        conn.execute(statement("process/listen_to_probe").replace("$probe", channel).encode(), prepare=False)
-        database.query(statement("process/notify_probe"), {"channel": channel})
+        conn.execute(statement("process/process/listen_to_probe").replace("$probe", channel).encode(), prepare=False)
+        database.query(statement("process/process/notify_probe"), {"channel": channel})
         if list(conn.notifies(timeout=seconds, stop_after=1)):
             return
         reason = f"a probe did not arrive within {seconds:g} s"

@@ -14,7 +14,7 @@ from sinks.doctor import NOT_CHECKED, Finding
 
 
 def retention(database: Database, settings: Settings) -> Iterator[Finding]:
-    paused_s = dict(database.query(statement("consuming/pauses")))
+    paused_s = dict(database.query(statement("delivery/consuming/pauses")))
     for name, one in read_lags(database, settings, paused_s).items():
         if one.lag is None:
             yield NOT_CHECKED.found(f"the retention of its broker: {one.reason}")._replace(sink=name)

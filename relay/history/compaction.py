@@ -25,13 +25,13 @@ def compaction_warning(database: Database, replay: Replay, target: SinkSettings 
         target: the settings of the replay's target; None if this host's configuration lacks them.
     """
     if target is None:
-        ((is_kafka,),) = database.query(statement("replay/is_kafka"), asdict(replay))
+        ((is_kafka,),) = database.query(statement("history/replay/is_kafka"), asdict(replay))
         return _unknown(replay, "the configuration here lacks that sink") if is_kafka else None
     with closing(target.sink_class(target.config)) as sink:
         if not isinstance(sink, Overwriting):
             return None
         try:
-            examples = query_by_scan(database, statement("replay/examples"), asdict(replay))
+            examples = query_by_scan(database, statement("history/replay/examples"), asdict(replay))
             destinations = {
                 sink.destination(Message(0, kind, key, b"{}", None, read_headers(headers), message_id, 1, 0))
                 for kind, key, headers, message_id in examples

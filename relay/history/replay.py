@@ -81,7 +81,7 @@ class ReplayStep(NamedTuple):
 
 def unfinished(database: Database, target: str) -> Replay | None:
     """Return the unfinished replay into the sink `target`, or None."""
-    rows = database.query(statement("replay/unfinished"), {"target": target})
+    rows = database.query(statement("history/replay/unfinished"), {"target": target})
     return Replay(*rows[0]) if rows else None
 
 
@@ -93,7 +93,7 @@ def begin(database: Database, replay: Replay) -> None:
     Raises:
         ActionRequired: another replay into its target has begun meanwhile.
     """
-    rows = database.query(statement("replay/begin"), asdict(replay))
+    rows = database.query(statement("history/replay/begin"), asdict(replay))
     if not rows:
         raise ActionRequired(f'another replay into sink "{replay.target}" has just begun; nothing was changed')
     replay.id = rows[0][0]
@@ -105,7 +105,7 @@ def abandon(database: Database, target: str) -> tuple[int, int] | None:
     The messages that it has written are still delivered.
     """
     with database.transaction() as conn:
-        row = conn.execute(statement("replay/abandon"), {"target": target}).fetchone()
+        row = conn.execute(statement("history/replay/abandon"), {"target": target}).fetchone()
         audit.record(conn, 1 if row else 0)
     return row
 
@@ -115,7 +115,7 @@ def horizon(database: Database) -> int:
 
     Batches commit out of order, so this waits for the running settles, which may have drawn a lower number.
     """
-    drawn: int = database.query(statement("claims/last_id"))[0][0]
+    drawn: int = database.query(statement("claims/claims/last_id"))[0][0]
     settles = _settles(database)
     while settles:
         time.sleep(POLL_INTERVAL_S)
@@ -124,12 +124,12 @@ def horizon(database: Database) -> int:
 
 
 def _settles(database: Database) -> set[str]:
-    return {row[0] for row in database.query(statement("claims/writers"), {"tables": ["relay.history_batches"]})}
+    return {row[0] for row in database.query(statement("claims/claims/writers"), {"tables": ["relay.history_batches"]})}
 
 
 def history_start(database: Database, sink: str) -> datetime | None:
     """Return the time of the first delivery that the sink's history still has, or None if it is empty."""
-    rows = database.query(statement("replay/history_start"), {"sink": sink})
+    rows = database.query(statement("history/replay/history_start"), {"sink": sink})
     return time_of(rows[0][0]) if rows else None
 
 
@@ -151,7 +151,7 @@ def steps(
     while True:
         chosen: list[HistoryPosition] = []
         size = 0
-        batches = query(statement("replay/choose"), asked | end._asdict())
+        batches = query(statement("history/replay/choose"), asked | end._asdict())
         for batch, batch_bytes, ids in batches:
             size += batch_bytes if ids else 0
             for message in ids:
@@ -191,7 +191,7 @@ def write(
     """
     more = len(step.chosen) + len(undelivered)
     moved = {"next_batch": step.end.batch, "next_message": step.end.message, "more": more, "finished": finished}
-    if not conn.execute(statement("replay/advance"), asdict(replay) | moved).rowcount:
+    if not conn.execute(statement("history/replay/advance"), asdict(replay) | moved).rowcount:
         raise ActionRequired(f"replay {replay.id} was continued or abandoned by another process; this one has stopped")
     if more:
         chosen = {
@@ -200,9 +200,9 @@ def write(
             "ctids": [ctid for ctid, _ in undelivered if ctid],
             "dead": [number for ctid, number in undelivered if not ctid],
         }
-        conn.execute(statement("replay/copy"), asdict(replay) | chosen, prepare=False)
+        conn.execute(statement("history/replay/copy"), asdict(replay) | chosen, prepare=False)
         if undelivered:
-            conn.execute(statement("replay/count_copies"), chosen)
+            conn.execute(statement("history/replay/count_copies"), chosen)
         audit.record(conn, more)
     replay.batch, replay.message = step.end
     replay.messages += more

@@ -114,9 +114,9 @@ def _join(database: Database, replay: Replay, kind: str | None) -> list[RouteRow
     trial = replace(replay)
     try:
         with database.transaction() as conn:
-            conn.execute(statement("replay/begin_join"))
-            conn.execute(statement("apply/lock_configuration"))
-            conn.execute(statement("apply/lock_writers"))
+            conn.execute(statement("history/replay/begin_join"))
+            conn.execute(statement("admin/apply/lock_configuration"))
+            conn.execute(statement("admin/apply/lock_writers"))
             routes = _write_rest(conn, trial, kind)
     except RelayError as error:
         if isinstance(error.__cause__, pg.LockNotAvailable | pg.DeadlockDetected):
@@ -130,24 +130,24 @@ def _write_rest(conn: Connection[Any], replay: Replay, kind: str | None) -> list
     def query(sql: Any, params: dict[str, Any]) -> list[tuple[Any, ...]]:
         return conn.execute(sql, params, binary=True).fetchall()
 
-    if query(statement("replay/sink"), {"sink": replay.source}) != [(True,)]:
+    if query(statement("history/replay/sink"), {"sink": replay.source}) != [(True,)]:
         raise ActionRequired(
             f'sink "{replay.source}" keeps no history any more, so there would be a gap: use --abandon'
         )
-    routes = routes_for(conn.execute(statement("apply/configured_routes")), replay, kind)
+    routes = routes_for(conn.execute(statement("admin/apply/configured_routes")), replay, kind)
     undelivered = _undelivered(query, replay, 2 * JOIN_MESSAGES)
     for step in steps(query, replay, LAST_ID):
         write(conn, replay, step)
     last_step = ReplayStep((), HistoryPosition(replay.batch, replay.message))
     write(conn, replay, last_step, undelivered=undelivered, finished=True)
     columns = {name: [getattr(route, name) for route in routes] for name in RouteRow._fields}
-    conn.execute(statement("apply/write_routes"), columns)
+    conn.execute(statement("admin/apply/write_routes"), columns)
     audit.record(conn, len(routes))
     return routes
 
 
 def _undelivered(query: Callable[..., list[Any]], replay: Replay, most: int) -> list[tuple[str | None, int]]:
-    rows = query(statement("replay/undelivered"), asdict(replay) | {"most": most + 1})
+    rows = query(statement("history/replay/undelivered"), asdict(replay) | {"most": most + 1})
     if len(rows) > most:
         raise _JoinPostponed(f'waiting until sink "{replay.source}" has at most {JOIN_MESSAGES:,} undelivered messages')
     return rows

@@ -72,12 +72,12 @@ def find(
         since: timestamp text from which on the history is searched. It does not limit pending or dead messages.
     """
     asked = {"id": id, "message_id": message_id, "key": key, "sink": sink, "since": since, "messages": limit}
-    return [_trace(row, database.encoding) for row in reversed(database.query(statement("trace/find"), asked))]
+    return [_trace(row, database.encoding) for row in reversed(database.query(statement("history/trace/find"), asked))]
 
 
 def without_history(database: Database, sink: str | None) -> list[str]:
     """Return the names of the sinks that keep no history. If `sink` is given, only that sink is considered."""
-    return [name for (name,) in database.query(statement("trace/without_history"), {"sink": sink})]
+    return [name for (name,) in database.query(statement("history/trace/without_history"), {"sink": sink})]
 
 
 def ask_brokers(traces: Sequence[Trace], sinks: Mapping[str, SinkSettings]) -> None:

@@ -36,15 +36,15 @@ def reap(database: Database, floors: Mapping[str, Any] = NO_FLOORS) -> ReapedCla
     doubt, each with one more attempt and death counted. Without `floors`, it reads the whole table.
     """
     with database.transaction() as conn:
-        row = conn.execute(statement("maintenance/lock_expired_claim"), floors, binary=True).fetchone()
+        row = conn.execute(statement("maintenance/maintenance/lock_expired_claim"), floors, binary=True).fetchone()
         if row is None:
             return None
         token, sink, shards, counts, worker, ids = row
         spread = zip(shards or [0], counts or [len(ids)], strict=True)
         shard_of = [shard for shard, count in spread for _ in range(count)]
         freed = {"token": token, "reason": REASON, "ctids": lock_ids(conn, sink, ids, shard_of)}
-        conn.execute(statement("maintenance/reap_rows"), freed)
-        conn.execute(statement("settle/end_claim"), {"token": token})
+        conn.execute(statement("maintenance/maintenance/reap_rows"), freed)
+        conn.execute(statement("claims/settle/end_claim"), {"token": token})
     return ReapedClaim(sink, worker, len(ids))
 
 

@@ -60,7 +60,7 @@ class DestinationProbes(MaintenanceJob):
         self._log_timers: dict[tuple[str, str], Interval] = {}
 
     def run(self) -> Result:
-        if self._orphan_timer.fire() and self.database.run(statement("destinations/register_orphans")):
+        if self._orphan_timer.fire() and self.database.run(statement("claims/destinations/register_orphans")):
             self._any_parked = True
         unparked = unpark_due_destinations(self.database, MAX_DESTINATIONS) if self._any_parked else 0
         if (self._any_known or self._log_timers) and self._count_timer.fire():

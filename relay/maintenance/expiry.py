@@ -27,21 +27,21 @@ MAX_BYTES = 16 * 2**20
 
 def expire(database: Database, floors: Mapping[str, Any] = NO_FLOORS) -> Counter[str]:
     """Move one batch of expired, unclaimed messages to `relay.dead`. Return their number by sink."""
-    if database.query(statement("maintenance/any_expired"), dict(floors)) == [(False,)]:
+    if database.query(statement("maintenance/maintenance/any_expired"), dict(floors)) == [(False,)]:
         return Counter()
     with database.transaction() as conn:
         limit = {"messages": MAX_MESSAGES, **floors}
-        rows = conn.execute(statement("maintenance/lock_expired_messages"), limit, binary=True).fetchall()
+        rows = conn.execute(statement("maintenance/maintenance/lock_expired_messages"), limit, binary=True).fetchall()
         sizes_before = accumulate((size for *_, size in rows), initial=0)
         batch = {row[0]: row for row, before in zip(rows, sizes_before, strict=False) if before < MAX_BYTES}
         params = {"ctids": Ctids(batch), "wait": False}
-        ctids = Ctids(ctid for (ctid,) in conn.execute(statement("messages/unclaimed"), params, binary=True))
+        ctids = Ctids(ctid for (ctid,) in conn.execute(statement("admin/messages/unclaimed"), params, binary=True))
         if ctids:
             ids = [batch[ctid][1] for ctid in ctids]
             dead = {"ids": ids, "untried": ids, "expired": ids, "reasons": [EXPIRED] * len(ids), "keep_token": None}
-            conn.execute(statement("messages/withdraw"), {"ctids": ctids})
+            conn.execute(statement("admin/messages/withdraw"), {"ctids": ctids})
             untraced = {"tracebacks": None, "tracebacks_with_text": None}
-            conn.execute(statement("settle/dead"), {**dead, **untraced, "ctids": ctids})
+            conn.execute(statement("claims/settle/dead"), {**dead, **untraced, "ctids": ctids})
     return Counter(batch[ctid][2] for ctid in ctids)
 
 

@@ -76,7 +76,7 @@ class Floors(MaintenanceJob):
         horizon = {"last_id": self._horizon[0], "last_time": self._horizon[1] - SLACK_S}
         tables = {"tables": ["relay.outbox", "relay.stuck_keys"]}
         (row,) = self.database.query(
-            statement("floors/raise"), {**(NO_FLOORS if is_full else self.params), **horizon, **tables}
+            statement("maintenance/floors/raise"), {**(NO_FLOORS if is_full else self.params), **horizon, **tables}
         )
         floors, due_from, expiring_from, server, since, xids, seconds, last_id, now, writing = row
         is_same_server = self.params["server"] in (None, server)

@@ -20,14 +20,14 @@ class HistoryRetention(MaintenanceJob):
 
     def run(self) -> Result:
         try:
-            ((has_more,),) = self.database.query(statement("maintenance/history_partitions"))
+            ((has_more,),) = self.database.query(statement("maintenance/maintenance/history_partitions"))
             self._refusal = None
         except ActionRequired as error:
             if str(error) != self._refusal:
                 self._refusal = str(error)
                 self.log_failure(self._refusal)
             # An event trigger may refuse the DDL for days, and payloads must not be kept for that long.
-            ((has_more,),) = self.database.query(statement("history/prune"))
+            ((has_more,),) = self.database.query(statement("maintenance/history/prune"))
         return Result(next_run_s=BACKLOG_INTERVAL_S if has_more else None)
 
     def log_failure(self, reason: str) -> None:

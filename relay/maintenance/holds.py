@@ -17,14 +17,14 @@ MAX_HOLDS = 20
 
 def ended_holds(database: Database) -> list[int]:
     """Return the ids of holds that are over, but still have a row or parked messages."""
-    return [hold for (hold,) in database.query(statement("maintenance/ended_holds"))]
+    return [hold for (hold,) in database.query(statement("maintenance/maintenance/ended_holds"))]
 
 
 def release_hold(database: Database, hold: int) -> int:
     """Unpark one batch of the messages and keys of the ended hold with this id. Return their number: 0 if none is left,
     or all are locked.
     """
-    return sum(database.query(statement("holds/release"), {"hold": hold, "most": MAX_MESSAGES})[0])
+    return sum(database.query(statement("admin/holds/release"), {"hold": hold, "most": MAX_MESSAGES})[0])
 
 
 class HoldRelease(MaintenanceJob):

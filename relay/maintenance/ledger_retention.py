@@ -19,8 +19,8 @@ class LedgerRetention(MaintenanceJob):
     interval_s = 60.0
 
     def run(self) -> Result:
-        self.database.run(statement("maintenance/ledger_partitions"))
-        ((deleted,),) = self.database.query(statement("maintenance/prune_ledger"), {"rows": MAX_ROWS})
+        self.database.run(statement("maintenance/maintenance/ledger_partitions"))
+        ((deleted,),) = self.database.query(statement("maintenance/maintenance/prune_ledger"), {"rows": MAX_ROWS})
         return Result(next_run_s=BACKLOG_INTERVAL_S if deleted >= MAX_ROWS else None)
 
     def log_failure(self, reason: str) -> None:

@@ -60,7 +60,9 @@ class NextDue(MaintenanceJob):
             self._from_floor.restart()
         else:
             start = floor if self._from_floor.fire() else start
-            (row,) = self.database.query(statement("maintenance/next_due"), {**self._floors(), "due_from": start})
+            (row,) = self.database.query(
+                statement("maintenance/maintenance/next_due"), {**self._floors(), "due_from": start}
+            )
         seconds, destinations, self.due_from = row
         self.seconds, self.may_be_due = seconds, seconds is not None and seconds <= 0
         self._probes.refresh([KnownDestination(*one) for one in json.loads(destinations or "[]")])

@@ -17,7 +17,7 @@ EACH_SINK = 200
 
 def promote(database: Database, messages: int = MAX_MESSAGES, due_from: float = -math.inf) -> int:
     """Make up to `messages` messages claimable whose `run_at` lies between `due_from` and now. Return their number."""
-    return database.run(statement("maintenance/promote"), {"messages": messages, "due_from": due_from})
+    return database.run(statement("maintenance/maintenance/promote"), {"messages": messages, "due_from": due_from})
 
 
 class Promoter(MaintenanceJob):
@@ -35,6 +35,6 @@ class Promoter(MaintenanceJob):
         if promoted < MAX_MESSAGES:
             return Result(promoted)
         promoted += self.database.run(
-            statement("maintenance/promote_each_sink"), {"each": EACH_SINK, "due_from": due_from}
+            statement("maintenance/maintenance/promote_each_sink"), {"each": EACH_SINK, "due_from": due_from}
         )
         return Result(promoted, next_run_s=0)

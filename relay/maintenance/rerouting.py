@@ -69,7 +69,7 @@ class Rerouting(MaintenanceJob):
 
 def route_page(database: Database, after: int) -> Page:
     """Read the ready, unrouted messages behind the id `after`, at most `MAX_MESSAGES`, and route those that match."""
-    rows = database.query(statement("rerouting/unrouted_part"), {"after": after, "messages": MAX_MESSAGES})
+    rows = database.query(statement("admin/rerouting/unrouted_part"), {"after": after, "messages": MAX_MESSAGES})
     routable = [(ctid, has_dedupe_key) for ctid, _, has_dedupe_key, matches, _ in rows if matches]
     routed, tried = _route(database, routable, MAX_SEARCH_S)
     if routed:
@@ -100,5 +100,5 @@ def _route(database: Database, rows: Sequence[tuple[Any, ...]], seconds: float) 
 
 
 def _write_anew(conn: Connection[Any], ctids: list[str]) -> tuple[int, int]:
-    routed = conn.execute(statement("rerouting/reroute"), {"ctids": ctids, "sink": UNROUTED, "to_sink": None})
+    routed = conn.execute(statement("admin/rerouting/reroute"), {"ctids": ctids, "sink": UNROUTED, "to_sink": None})
     return routed.rowcount, len(ctids)

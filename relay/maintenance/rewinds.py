@@ -48,9 +48,9 @@ class RewindWatch(MaintenanceJob):
         # Copied first: a settle that comes after the statement below may be on a later server.
         settles = [(of_sink, *entry) for of_sink in self._last_settles() for entry in of_sink.copy().items()]
         with self.database.transaction() as conn:
-            ((found, written, server),) = conn.execute(statement("rewinds/witness"), self._worker)
+            ((found, written, server),) = conn.execute(statement("maintenance/rewinds/witness"), self._worker)
             if self._witness is None:
-                conn.execute(statement("rewinds/delete_old_witnesses"))
+                conn.execute(statement("maintenance/rewinds/delete_old_witnesses"))
             elsewhere = [at for _, started, at in settles if started != server]
             is_witness_lost = self._witness is not None and (found is None or found < self._witness)
             replayed = _last_replayed(conn) if elsewhere or is_witness_lost else None
@@ -74,7 +74,7 @@ class RewindWatch(MaintenanceJob):
                 for name, at in times.items()
             },
         )
-        conn.execute(statement("rewinds/record"), self._worker | times)
+        conn.execute(statement("maintenance/rewinds/record"), self._worker | times)
 
 
 def _last_replayed(conn: psycopg.Connection[Any]) -> float | None:
@@ -85,6 +85,6 @@ def _last_replayed(conn: psycopg.Connection[Any]) -> float | None:
         psycopg.errors.ObjectNotInPrerequisiteState,
     )
     with suppress(*refusals), conn.transaction():
-        ((at,),) = conn.execute(statement("rewinds/last_replayed"))
+        ((at,),) = conn.execute(statement("maintenance/rewinds/last_replayed"))
         return None if at is None else float(at)
     return None

@@ -1,7 +1,7 @@
 """Advances and ends sink switches, bucket by bucket. The schema, the log and command output call them hand-overs.
 
 `relay apply` begins a switch when routes move buckets of keys from one ordered sink to another. Until the old sink
-has sent a bucket's messages, claims of the new sink park its keys (`waiting` in `sql/sink_switches.sql`).
+has sent a bucket's messages, claims of the new sink park its keys (`waiting` in `sql/maintenance/sink_switches.sql`).
 
 If the old sink has consumers, a bucket also waits for them. What they store in the outbox meanwhile gets an id from
 before the switch (`relay.reserve_ids`), so it comes before all that the new routes write.
@@ -39,12 +39,12 @@ def advance(database: Database) -> int:
     the switch once none is left. Return the number of keys.
     """
     released = 0
-    for (number,) in database.query(statement("sink_switches/list")):
+    for (number,) in database.query(statement("maintenance/sink_switches/list")):
         params = {"id": number, "messages": MAX_MESSAGES, "keys": MAX_KEYS}
-        ((unsent,),) = database.query(statement("sink_switches/unsent"), params)
-        database.run(statement("sink_switches/advance"), {**params, "unsent": unsent, "consumed": []})
-        released += database.run(statement("sink_switches/release"), params)
-        database.run(statement("sink_switches/end"), params)
+        ((unsent,),) = database.query(statement("maintenance/sink_switches/unsent"), params)
+        database.run(statement("maintenance/sink_switches/advance"), {**params, "unsent": unsent, "consumed": []})
+        released += database.run(statement("maintenance/sink_switches/release"), params)
+        database.run(statement("maintenance/sink_switches/end"), params)
     return released
 
 
@@ -94,7 +94,7 @@ def look_at_consumers(database: Database, settings: SinkSettings) -> bool:
 
 
 def _sent(database: Database, settings: SinkSettings) -> list[_Sent]:
-    return database.query(statement("sink_switches/sent"), {"sink": settings.name})
+    return database.query(statement("maintenance/sink_switches/sent"), {"sink": settings.name})
 
 
 def _finish(
@@ -117,9 +117,11 @@ def _finish(
                 finished = set(buckets)
                 for name in set(awaited) - {new_sink}:
                     params = {"id": number, "sink": name, "messages": MAX_MESSAGES}
-                    finished.difference_update(database.query(statement("sink_switches/unrun"), params)[0][0])
+                    finished.difference_update(
+                        database.query(statement("maintenance/sink_switches/unrun"), params)[0][0]
+                    )
                 params = {"id": number, "unsent": None, "consumed": sorted(finished)}
-                database.run(statement("sink_switches/advance"), params)
+                database.run(statement("maintenance/sink_switches/advance"), params)
             if not (sent := behind):
                 return True
             if wait(POLL_INTERVAL_S):

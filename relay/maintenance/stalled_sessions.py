@@ -36,8 +36,8 @@ class StalledSessions(MaintenanceJob):
     def run(self) -> Result:
         limits = {"leases": Jsonb(self._leases()), "timeout": self.database.timeout}
         with self.database.transaction() as conn:
-            conn.execute(statement("database/as_login_role"))
-            ended = conn.execute(statement("maintenance/end_stalled_sessions"), limits).fetchall()
+            conn.execute(statement("database/database/as_login_role"))
+            ended = conn.execute(statement("maintenance/maintenance/end_stalled_sessions"), limits).fetchall()
         for pid, sink, seconds in ended:
             log.warning(
                 "stalled session ended", code="stalled_session_ended", pid=pid, sink=sink, seconds=round(seconds)

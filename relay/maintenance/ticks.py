@@ -69,9 +69,9 @@ class Ticks(MaintenanceJob):
     def run(self) -> Result:
         if not self._next_due.may_be_due:
             return Result()
-        for row in self.database.query(statement("schedules/ahead"), {"schedules": MAX_SCHEDULES}):
+        for row in self.database.query(statement("admin/schedules/ahead"), {"schedules": MAX_SCHEDULES}):
             self._set_back(*row)
-        rows = self.database.query(statement("schedules/due"), {"schedules": MAX_SCHEDULES})
+        rows = self.database.query(statement("admin/schedules/due"), {"schedules": MAX_SCHEDULES})
         written = 0
         for name, cron, timezone, tick_s, now_s, *rest in rows:
             tick, now = datetime.fromtimestamp(tick_s, UTC), datetime.fromtimestamp(now_s, UTC)
@@ -95,7 +95,9 @@ class Ticks(MaintenanceJob):
         # By this host's rules for the zone, the tick that it writes may still lie ahead.
         following = timetable.next_after(max(schedule.now, timetable.own_time(schedule.tick, schedule.local)))
         position = {"last_tick": ticks[-1], "next_tick": following, "next_local": timetable.local(following)}
-        rows = self.database.query(statement("schedules/write_ticks"), schedule._asdict() | position | {"ticks": local})
+        rows = self.database.query(
+            statement("admin/schedules/write_ticks"), schedule._asdict() | position | {"ticks": local}
+        )
         if not rows:
             return 0
         if ticks[0] > schedule.tick:
@@ -114,13 +116,13 @@ class Ticks(MaintenanceJob):
         except ValueError:
             next_tick = now  # It is due then, and so gets its error.
         params = {"name": name, "cron": cron, "timezone": timezone, "tick": tick, "next_tick": next_tick}
-        if self.database.run(statement("schedules/set_back"), params):
+        if self.database.run(statement("admin/schedules/set_back"), params):
             log.warning("the database's clock went back", code="schedule_set_back", schedule=name)
 
     def _postpone(self, schedule: DueSchedule, reason: str) -> None:
         """Store the reason for `relay status`, and keep all relays from trying again at once."""
         params = schedule._asdict() | {"error": reason, "seconds": RETRY_S}
-        if self.database.run(statement("schedules/postpone"), params) and reason != schedule.error:
+        if self.database.run(statement("admin/schedules/postpone"), params) and reason != schedule.error:
             log.warning("tick was not written", code="schedule_failed", schedule=schedule.name, reason=reason)
 
 

@@ -13,7 +13,7 @@ MAX_MESSAGES = 1000
 
 def wake_keys(database: Database) -> int:
     """End the backoff of stuck keys whose first message was withdrawn. Return the number of withdrawals handled."""
-    return database.run(statement("maintenance/wake_keys"), {"messages": MAX_MESSAGES})
+    return database.run(statement("maintenance/maintenance/wake_keys"), {"messages": MAX_MESSAGES})
 
 
 class Withdrawals(MaintenanceJob):

@@ -31,4 +31,4 @@ class CallForHelp:
     def __call__(self) -> None:
         if self._timer.fire():
             with suppress(RelayError):
-                self._database.query(statement("process/call_for_help"), self._params)
+                self._database.query(statement("process/process/call_for_help"), self._params)

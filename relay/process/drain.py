@@ -48,7 +48,10 @@ def _is_routed(database: Database) -> bool:
 
 def _is_idle(database: Database, sinks: Sequence[str]) -> bool:
     # Holds first: their release makes messages due.
-    return not ended_holds(database) and database.query(statement("process/is_drained"), {"sinks": list(sinks)})[0][0]
+    return (
+        not ended_holds(database)
+        and database.query(statement("process/process/is_drained"), {"sinks": list(sinks)})[0][0]
+    )
 
 
 class Drain:

@@ -147,7 +147,7 @@ class Listener:
         if self._database.pooled:
             self._test_pooler(conn)
         while not self._shutdown.is_set():
-            conn.execute(statement("process/listen"), prepare=False)
+            conn.execute(statement("process/process/listen"), prepare=False)
             self._subscribe_to_probe(conn, self._database)
             if not self.is_listening:
                 log.info("notifications arrive", code="notifications_available")
@@ -158,7 +158,11 @@ class Listener:
             self._watches.wake_all()
             while self._receive_for(conn, PROBE_INTERVAL_S):
                 self._send_probe(conn, self._database)
-            conn.execute(statement("process/unlisten_to_writers" if self._watches.is_on_call else "process/unlisten"))
+            conn.execute(
+                statement(
+                    "process/process/unlisten_to_writers" if self._watches.is_on_call else "process/process/unlisten"
+                )
+            )
             while not (self._watches.wants_notifications or self._shutdown.is_set()):
                 self._receive(conn, CHECK_INTERVAL_S)  # It raises if the connection breaks.
 
@@ -172,13 +176,15 @@ class Listener:
             self._subscribe_to_probe(conn, self._prober)
 
     def _subscribe_to_probe(self, conn: psycopg.Connection[Any], sender: Database) -> None:
-        conn.execute(statement("process/listen_to_probe").replace("$probe", self.channel).encode(), prepare=False)
+        conn.execute(
+            statement("process/process/listen_to_probe").replace("$probe", self.channel).encode(), prepare=False
+        )
         self._send_probe(conn, sender)
 
     def _send_probe(self, conn: psycopg.Connection[Any], sender: Database) -> None:
         self._has_probe_arrived = False
         self._received_since_probe = 0
-        ((usage, _, is_read_only),) = sender.query(statement("process/notify_probe"), {"channel": self.channel})
+        ((usage, _, is_read_only),) = sender.query(statement("process/process/notify_probe"), {"channel": self.channel})
         self._check_queue_usage(usage)
         if is_read_only:
             # After a switch-over, the former primary may keep running, and still deliver probes.
@@ -221,7 +227,7 @@ class Listener:
             started = time.monotonic()
             if sinks := self._watches.begin_poll():
                 asked = {"sinks": sinks, "waits": [0.0] * len(sinks), **self._context.floors()}
-                ready = self._database.query(statement("process/ready_sinks"), asked)
+                ready = self._database.query(statement("process/process/ready_sinks"), asked)
                 self._watches.wake([sink for (sink,) in ready])
             self._poll_timer.restart(
                 period_s(time.monotonic() - started, POLL_SHARE, shortest_s=POLL_INTERVAL_S, longest_s=POLL_FOR_S / 2)

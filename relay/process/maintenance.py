@@ -185,7 +185,7 @@ class Maintenance:
         except Exception as error:  # noqa: BLE001 - a bug in one job must not stop the others either
             took_s = time.monotonic() - started
             # If this fails too, it is an outage and ends the round: each further job would wait for its own time-out.
-            self._database.query(statement("database/backend_pid"))
+            self._database.query(statement("database/database/backend_pid"))
             timed.outage = str(error) if isinstance(error, DatabaseUnavailable) else None
             if timed.backoff.failures == 0:
                 job.log_failure(describe_own_error(error))

@@ -31,7 +31,7 @@ class PollAnswer(NamedTuple):
     """The names of the jobs that have nothing to do."""
     sinks: Mapping[str, KnownSink]
     next_due: tuple[float | None, bytes | None, float]
-    """The row of the statement `maintenance/next_due`."""
+    """The row of the statement `maintenance/maintenance/next_due`."""
 
 
 class Poll(MaintenanceJob):
@@ -68,7 +68,7 @@ class Poll(MaintenanceJob):
         params = {"worker": self._relay, "sinks": list(waits), "waits": list(waits.values())}
         try:
             self._floors.connect()
-            (row,) = self.database.query(statement("process/poll"), {**params, **self._floors.params})
+            (row,) = self.database.query(statement("process/process/poll"), {**params, **self._floors.params})
         except Exception:
             self._watches.polled(self.asked_at, {}, ())
             raise

@@ -102,12 +102,12 @@ def register(database: Database, registration: Registration) -> dict[str, float]
         "adoptions": Jsonb(dict(registration.adoptions)),
         "backend_pid": backend_pid,
     }
-    return dict(database.query(statement("process/register"), row))
+    return dict(database.query(statement("process/process/register"), row))
 
 
 def other_relays(database: Database, own_name: str) -> list[OtherRelay]:
     """Return each sink with a destination in the registrations of all other live relays."""
-    return [OtherRelay(*row) for row in database.query(statement("process/other_relays"), {"worker": own_name})]
+    return [OtherRelay(*row) for row in database.query(statement("process/process/other_relays"), {"worker": own_name})]
 
 
 class Registrar(MaintenanceJob):
@@ -188,6 +188,6 @@ class Registrar(MaintenanceJob):
     def deregister(self) -> None:
         """Delete the registration, and those of relays that are long gone. A failure is only logged."""
         try:
-            self.database.run(statement("process/deregister"), {"worker": self._context.relay_name})
+            self.database.run(statement("process/process/deregister"), {"worker": self._context.relay_name})
         except RelayError as error:
             log.info("relay did not deregister", code="deregister_failed", reason=str(error))

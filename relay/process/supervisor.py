@@ -58,7 +58,7 @@ class KnownSink(NamedTuple):
 
 def known_sinks(database: Database) -> dict[str, KnownSink]:
     """Return every sink that `relay apply` has written to the database, by name."""
-    return {name: KnownSink(*rest) for name, *rest in database.query(statement("process/known_sinks"))}
+    return {name: KnownSink(*rest) for name, *rest in database.query(statement("process/process/known_sinks"))}
 
 
 class SinkState:

@@ -76,7 +76,7 @@ class Limiter:
         window = {"window": bool(settings.window), "depth": settings.window.depth}
         turn = {"shares": shares and shares.text, "after": shares and shares.after}
         params = {"sink": settings.name, "messages": messages, **limits, **window, **turn}
-        return self._database.run(statement("rate_limits/take"), params) > 0
+        return self._database.run(statement("rate_limits/rate_limits/take"), params) > 0
 
     def failed(self, *, throttled: bool) -> None:
         """Note a failed send, without a query. The next `allowance` then lowers the rate of all relays: by half if the
@@ -89,7 +89,7 @@ class Limiter:
             return
         sink, rate = self._settings.name, self._settings.rate
         if self._settings.window and not self._throttled:
-            self._database.run(statement("rate_limits/close_blind"), {"sink": sink})
+            self._database.run(statement("rate_limits/rate_limits/close_blind"), {"sink": sink})
         if rate is not None and rate > 1:
             params = {
                 "sink": sink,
@@ -97,7 +97,7 @@ class Limiter:
                 "slowest": max(rate * SLOW_START_FRACTION, 1.0),
                 "throttled": self._throttled,
             }
-            for (speed,) in self._database.query(statement("rate_limits/slow_down"), params):
+            for (speed,) in self._database.query(statement("rate_limits/rate_limits/slow_down"), params):
                 # An outage has its own event, and each of its probes would repeat this one.
                 if self._throttled:
                     log.info("sink is throttled: rate halved", code="sink_slowed", sink=sink, rate=format_rate(speed))

@@ -102,7 +102,10 @@ class LimitState(NamedTuple):
 
 def read_limit_states(database: Database, sinks: Sequence[str]) -> dict[str, LimitState]:
     """Return the states of those `sinks` that have a row, by name. Raises as `Database.query` does."""
-    return {row[0]: LimitState(*row) for row in database.query(statement("rate_limits/state"), {"sinks": list(sinks)})}
+    return {
+        row[0]: LimitState(*row)
+        for row in database.query(statement("rate_limits/rate_limits/state"), {"sinks": list(sinks)})
+    }
 
 
 def ensure_limit_state(database: Database, sink: str) -> LimitState | None:
@@ -110,5 +113,5 @@ def ensure_limit_state(database: Database, sink: str) -> LimitState | None:
     `relay.sinks`. Raises as `Database.query` does."""
     if found := read_limit_states(database, [sink]):
         return found[sink]
-    database.run(statement("rate_limits/begin"), {"sink": sink})
+    database.run(statement("rate_limits/rate_limits/begin"), {"sink": sink})
     return read_limit_states(database, [sink]).get(sink)

@@ -78,7 +78,7 @@ class WindowPoller:
         before = ensure_limit_state(self._database, sink)
         # A little early, or timer jitter would make a relay skip every other poll.
         params = {"sink": sink, "every": 0.9 * READ_EVERY_S, **self._floors()}
-        elected = self._database.query(statement("rate_limits/begin_read"), params)
+        elected = self._database.query(statement("rate_limits/rate_limits/begin_read"), params)
         if elected:
             self._read(elected[0][0])
         if now := ensure_limit_state(self._database, sink) if elected else before:
@@ -99,12 +99,14 @@ class WindowPoller:
             self._close_sink()
             failed = {"failure": sanitize(describe_error(error)), "valid": valid_for(self._settings)}
             self._database.run(
-                statement("rate_limits/fail_read"), {"sink": sink, "open_after": window.open_after, **failed}
+                statement("rate_limits/rate_limits/fail_read"),
+                {"sink": sink, "open_after": window.open_after, **failed},
             )
             return
         limits = {"depth_limit": window.depth, "age_limit": window.age, "memory_limit": window.memory}
         self._database.run(
-            statement("rate_limits/end_read"), {"sink": sink, "arrived": arrived, **load._asdict(), **limits}
+            statement("rate_limits/rate_limits/end_read"),
+            {"sink": sink, "arrived": arrived, **load._asdict(), **limits},
         )
 
     def _load(self) -> Load:

@@ -1,7 +1,7 @@
 """The backoff of the process itself while the database, a broker or a thread keeps failing.
 
 `Backoff` gives the delays. A loop that keeps its own state uses it directly, and `retrying` repeats one call with it,
-by tenacity. The retries of a message are not here: they are `retry` and `stick_keys` in `sql/settle.sql`.
+by tenacity. The retries of a message are not here: they are `retry` and `stick_keys` in `sql/claims/settle.sql`.
 """
 
 from __future__ import annotations

@@ -78,7 +78,7 @@ def from_reports(rows: Iterable[tuple[Any, ...]], earlier: Mapping[str, SourceSt
     """Return the stats by sink, without the losses of `add_losses`. Of several measurements, the first good one counts.
 
     Args:
-        rows: those of `consuming/reports`.
+        rows: those of `delivery/consuming/reports`.
         earlier: the stats that were stored last. A sink that no relay serves still has its backlog in the broker.
     """
     found = {
@@ -107,5 +107,5 @@ def add_losses(database: Database, sources: Mapping[str, SourceStats]) -> None:
     """Add the losses that consumers have reported lately. Raises as `Database.query` does."""
     if sources:
         asked = {"sinks": list(sources), "seconds": LOSS_SHOWN_S}
-        for name, messages in database.query(statement("stats/losses"), asked):
+        for name, messages in database.query(statement("telemetry/stats/losses"), asked):
             sources[name].lost += messages

@@ -77,12 +77,12 @@ def read_source_tables(database: Database) -> list[SourceTable]:
 
 def read_adopted(database: Database) -> list[SourceTable]:
     """Return the tables that a relay adopts or has adopted, as the running relays report them."""
-    return [_adopted(*row) for row in database.query(statement("source_tables/adoptions"))]
+    return [_adopted(*row) for row in database.query(statement("admin/source_tables/adoptions"))]
 
 
 def read_triggered(database: Database) -> Iterator[SourceTable]:
     """Yield the tables that have or had the capture trigger, as the catalog has them."""
-    for name, relid, fires, wrong_columns in database.query(statement("source_tables/triggers")):
+    for name, relid, fires, wrong_columns in database.query(statement("admin/source_tables/triggers")):
         problem: str | None
         if relid is None:
             problem = f"the table is gone{_or_forget(name)}"

@@ -256,7 +256,7 @@ class Point(NamedTuple):
 def read_stats(database: Database) -> StoredStats | None:
     """Return the newest stored snapshot, even a stale one; None if there is none, or if this release cannot parse it.
     Raises as `Database.query` does."""
-    for at, age, worker, snapshot in database.query(statement("stats/newest")):
+    for at, age, worker, snapshot in database.query(statement("telemetry/stats/newest")):
         # Not an error: the collector reads the old snapshot before it can replace it.
         with suppress(ValidationError):
             return StoredStats(at, age, worker, Snapshot.model_validate_json(snapshot))
@@ -278,7 +278,7 @@ def read_points(database: Database, sink: str = ALL, hours: float = 6.0) -> list
     Raises as `Database.query` does.
     """
     asked = {"sink": sink, "seconds": hours * 3600, "step": minutes_per_point(hours)}
-    return sorted(map(Point._make, database.query(statement("stats/minutes"), asked)))
+    return sorted(map(Point._make, database.query(statement("telemetry/stats/minutes"), asked)))
 
 
 def minutes_per_point(hours: float) -> int:

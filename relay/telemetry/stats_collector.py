@@ -68,7 +68,7 @@ WAL_RETRY_S: Final = 600.0
 SAMPLE_PAGES: Final = 2000
 MAX_TEXT_LENGTH: Final = 200
 RATE_PERIOD_S: Final = 60.0
-"""The seconds over which delivery rates are averaged. Must equal the period that `stats/tallies` reads."""
+"""The seconds over which delivery rates are averaged. Must equal the period that `telemetry/stats/tallies` reads."""
 _NUMBERS: Final = (*STATES, "stuck_keys", "blocked_keys")
 _SCHEDULED: Final = ("later", "retrying")
 _FIELD_OF: Final = {
@@ -79,7 +79,7 @@ _FIELD_OF: Final = {
     "surplus": "due",
     "keyed_surplus": "due",
 }
-"""The field of `SinkStats` that each state of `stats/counts` adds to."""
+"""The field of `SinkStats` that each state of `telemetry/stats/counts` adds to."""
 _NOT_OFFERED: Final = ("55000", "0A000", "42501")
 """The SQLSTATEs with which managed servers refuse a function: wrong settings, not supported, not permitted."""
 
@@ -168,7 +168,7 @@ class StatsCollector:
         try:
             self._store_counters()
             params = {"worker": self._worker, "exported": self._exported, "stale": STALE_S}
-            ((is_elected,),) = self._usual.query(statement("stats/elect"), params)
+            ((is_elected,),) = self._usual.query(statement("telemetry/stats/elect"), params)
             self._use(self._database if is_elected else self._shared)
             if not is_elected:
                 self._own = None
@@ -199,7 +199,7 @@ class StatsCollector:
         ]
         stored = {"reading": snapshot.model_dump_json(), "points": json.dumps(points)}
         ((at,),) = self._database.query(
-            statement("stats/store"), {"worker": self._worker, "exported": self._exported, **stored}
+            statement("telemetry/stats/store"), {"worker": self._worker, "exported": self._exported, **stored}
         )
         self._own, self._collected_at = StoredStats(at, 0.0, self._worker, snapshot), time.monotonic()
         return snapshot
@@ -212,9 +212,11 @@ class StatsCollector:
         # Even if the insert fails: counts that are stored late, or twice, would look like a burst.
         self._stored_counters = now
         if rows := [{"sink": sink, **new.to_row()} for sink, new in increases.items() if new.delivered or new.failed]:
-            self._usual.run(statement("stats/add_counters"), {"worker": self._worker, "tallies": json.dumps(rows)})
+            self._usual.run(
+                statement("telemetry/stats/add_counters"), {"worker": self._worker, "tallies": json.dumps(rows)}
+            )
         if lost := Counter(self._losses()) - self._stored_losses:
-            self._usual.run(statement("stats/add_losses"), {"sinks": [*lost], "messages": [*lost.values()]})
+            self._usual.run(statement("telemetry/stats/add_losses"), {"sinks": [*lost], "messages": [*lost.values()]})
             self._stored_losses += lost
 
     def _log_bottlenecks(self, snapshot: Snapshot) -> None:
@@ -309,11 +311,13 @@ class SnapshotBuilder:
             return None
 
     def _rows(self, name: str, **params: Any) -> list[tuple[Any, ...]] | None:
-        return self._part(name, lambda: self._database.query(statement(f"stats/{name}"), {**self._floors, **params}))
+        return self._part(
+            name, lambda: self._database.query(statement(f"telemetry/stats/{name}"), {**self._floors, **params})
+        )
 
     def _list_sinks(self) -> None:
         since = {sink.name: sink.circuit_since for sink in self._previous.snapshot.sinks} if self._previous else {}
-        rows = self._database.query(statement("stats/sinks"), dict(self._floors))
+        rows = self._database.query(statement("telemetry/stats/sinks"), dict(self._floors))
         for name, paused, paused_seconds, circuit, relays, working, claimed, destinations, now in rows:
             self._sinks[name] = SinkStats(
                 name=name,
@@ -460,7 +464,9 @@ class SnapshotBuilder:
         refused_at = before.wal_refused_at if before else None
         asks = before is None or refused_at is None or not 0 <= before.at - refused_at < WAL_RETRY_S
         wal = self._part("wal", self._wal_position) if asks else None
-        server = ServerStats.model_validate_json(self._database.query(statement("stats/server"), {"wal": wal})[0][0])
+        server = ServerStats.model_validate_json(
+            self._database.query(statement("telemetry/stats/server"), {"wal": wal})[0][0]
+        )
         if wal is None:
             server.wal_refused_at = server.at if asks else refused_at
         horizon = read_horizon(self._database)
@@ -480,7 +486,7 @@ class SnapshotBuilder:
     def _wal_position(self) -> int | None:
         """Return the WAL position in bytes; None if this server does not offer it, which no operator can mend."""
         try:
-            position: int | None = self._database.query(statement("stats/wal"))[0][0]
+            position: int | None = self._database.query(statement("telemetry/stats/wal"))[0][0]
         except RelayError as error:
             if _sqlstate(error) not in _NOT_OFFERED:
                 raise

@@ -194,7 +194,7 @@ class Outbox:
                     await deliver(message, sink)
                     delivered.append(message)
                 outcome = "failed" if failure else "delivered"
-                await query(SqlCall(statement(f"testing/{outcome}"), {"id": message.id}, returns_rows=False))
+                await query(SqlCall(statement(f"testing/testing/{outcome}"), {"id": message.id}, returns_rows=False))
         return delivered
 
     async def _query(self, call: SqlCall) -> Rows:
@@ -238,7 +238,7 @@ async def _published(query: _Query, kind: Kind, key: str | None, sink: str | Non
 
 async def _stored(query: _Query) -> list[_Stored]:
     stored = []
-    rows = await query(SqlCall(statement("testing/messages"), {}, returns_rows=True))
+    rows = await query(SqlCall(statement("testing/testing/messages"), {}, returns_rows=True))
     for number, sink, kind, key, payload, body, headers, message_id, attempts, created_us, is_due in rows:
         body = None if body is None else bytes(body)
         row: Any = SimpleNamespace(

@@ -55,11 +55,11 @@ def end_session(primary: Database, server: Database, late: Overdue) -> bool:
     with acting(COMMAND, session_fields(late), "held vacuum back", run=run), primary.transaction() as conn:
         try:
             # A signal cannot be taken back, so the row comes first. Here a second watchdog waits for the first.
-            conn.execute(statement("watchdog/begin"))
+            conn.execute(statement("watchdog/watchdog/begin"))
             record(conn, 1)
         except (psycopg.errors.UniqueViolation, psycopg.errors.LockNotAvailable):
             raise AuditedAlready from None
-        sql, same = statement("watchdog/end_session"), _unchanged(late)
+        sql, same = statement("watchdog/watchdog/end_session"), _unchanged(late)
         ended = (conn.execute(sql, same).fetchall() if server is primary else server.query(sql, same)) == [(True,)]
         if not ended:
             raise psycopg.Rollback
@@ -69,9 +69,9 @@ def end_session(primary: Database, server: Database, late: Overdue) -> bool:
 
 
 def _unchanged(late: Overdue) -> dict[str, Any]:
-    """Return the parameters of `watchdog/end_session`: the values that the session must still have to be ended. A busy
-    session changes its state all the time, so the state and the application name are None (not compared) unless the
-    rule names them."""
+    """Return the parameters of `watchdog/watchdog/end_session`: the values that the session must still have to be
+    ended. A busy session changes its state all the time, so the state and the application name are None (not compared)
+    unless the rule names them."""
     session, rule = late.session, late.rule
     return {
         "pid": session.pid,

@@ -96,7 +96,7 @@ class Watchdog:
     def _check_privileges(self, server: Database) -> str:
         """Return the database's name. Raise `ActionRequired` if the role lacks `pg_read_all_stats` (the watchdog would
         find nothing, and seem to work) or, except in a dry run, `pg_signal_backend`."""
-        ((role, database, sees, signals),) = server.query(statement("watchdog/rights"))
+        ((role, database, sees, signals),) = server.query(statement("watchdog/watchdog/rights"))
         needs = {"pg_read_all_stats": sees, "pg_signal_backend": signals or self.settings.dry_run}
         if missing := ", ".join(right for right, has in needs.items() if not has):
             raise ActionRequired(f'the role "{role}" lacks rights: grant {missing} to it, or set watchdog.url')
@@ -107,7 +107,7 @@ class Watchdog:
         the session has gone or changed in the meantime."""
         if any(matches(pattern, late.session.role or "") for pattern in self.settings.spare):
             return Decision(late, "spared", "role is in watchdog.spare")
-        protection = server.query(statement("watchdog/protection"), {"pid": late.session.pid})
+        protection = server.query(statement("watchdog/watchdog/protection"), {"pid": late.session.pid})
         if not protection:
             return None
         if reason := protection[0][0]:

@@ -62,12 +62,14 @@ def _calls(rows: Sequence[NewRow]) -> Iterator[SqlCall]:
     in_arrays = not _is_long(rows[0]) and (len(rows) > 1 or rows[0].dedupe_key is not None)
     # Only the database knows which rows are duplicates. Without a dedupe_key all ids are known here.
     if in_arrays and all(row.dedupe_key is None for row in rows):
-        yield SqlCall(_insert("write/insert_messages", rows), columns(rows), returns_rows=False)
+        yield SqlCall(_insert("write/write/insert_messages", rows), columns(rows), returns_rows=False)
     elif in_arrays and all(row.body is None and not row.has_own_id and row.priority is None for row in rows):
-        yield SqlCall(statement("write/enqueue_messages"), columns(rows), returns_rows=True)
+        yield SqlCall(statement("write/write/enqueue_messages"), columns(rows), returns_rows=True)
     else:
         # `relay.enqueue` takes no bytes, message_id or priority.
-        yield from (SqlCall(_insert("write/insert_message", [row]), row._asdict(), returns_rows=True) for row in rows)
+        yield from (
+            SqlCall(_insert("write/write/insert_message", [row]), row._asdict(), returns_rows=True) for row in rows
+        )
 
 
 def _insert(name: str, rows: Sequence[NewRow]) -> str:

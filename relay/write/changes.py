@@ -92,7 +92,7 @@ def _call(function: str, dedupe_key: Any, sink: Any, kind: Any, run_at: Any = No
     params = {"dedupe_key": key, "sink": name, "run_at": at, "delay": delay}
     if kind is not None:
         function, params["kind"] = f"{function}_kind", checks.bounded_text(kind, 255, "kind")
-    return SqlCall(statement(f"write/{function}"), params, returns_rows=True)
+    return SqlCall(statement(f"write/write/{function}"), params, returns_rows=True)
 
 
 def _run(conn: Any, call: SqlCall, require_transaction: bool | None, *, asynchronous: bool) -> Any:

@@ -48,7 +48,7 @@ def first_delivery(
         "message_id": checks.bounded_text(_id_text(message_id), 1024, "message_id"),
         "retention": checks.retention_of(retention, "retention"),
     }
-    return FirstDelivery(conn, SqlCall(statement("write/first_delivery"), params, returns_rows=True))
+    return FirstDelivery(conn, SqlCall(statement("write/write/first_delivery"), params, returns_rows=True))
 
 
 class FirstDelivery:
@@ -132,7 +132,7 @@ def _ending_savepoint(block_error: BaseException | None) -> Iterator[None]:
 
 
 def _call(name: str) -> SqlCall:
-    return SqlCall(statement(f"write/{name}"), {}, returns_rows=False)
+    return SqlCall(statement(f"write/write/{name}"), {}, returns_rows=False)
 
 
 def _id_text(message_id: Any) -> Any:

@@ -38,7 +38,7 @@ def migrate(conn: Any) -> list[str]:
 
     todo = missing(query)
     if todo:
-        query(statement("migrate/lock_migrations"))
+        query(statement("database/migrate/lock_migrations"))
         # The session that held the lock may have applied them.
         todo = missing(query)
     if blocks_writers(todo):

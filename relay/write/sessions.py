@@ -149,7 +149,7 @@ def _can_take_message(conn: Any, *, has_changes: bool = False) -> bool:
     """
     if conn.dialect.name != "postgresql":
         return False
-    has_schema, has_written = conn.exec_driver_sql(statement("write/transaction_state")).one()
+    has_schema, has_written = conn.exec_driver_sql(statement("write/write/transaction_state")).one()
     return bool(has_schema and (has_written or has_changes))
 
 

@@ -63,7 +63,7 @@ def _call(message_id: object) -> SqlCall:
     if message_id is None:
         raise InvalidMessage("message_id: expected a UUID, got None, which enqueue returns for a duplicate")
     params = {"message_id": checks.message_id_of(message_id, "message_id")}
-    return SqlCall(statement("write/job_state"), params, returns_rows=True)
+    return SqlCall(statement("write/write/job_state"), params, returns_rows=True)
 
 
 def _state_of(rows: Rows) -> JobState:

@@ -50,7 +50,7 @@ class JobBackoff(NamedTuple):
     max_s: float
 
     def delay_s(self, attempt: int) -> float:
-        """Return a delay after the failure of this attempt, as `backoff` in sql/settle.sql does for a sink."""
+        """Return a delay after the failure of this attempt, as `backoff` in sql/claims/settle.sql does for a sink."""
         return random.random() * min(self.max_s, self.base_s * 2.0 ** min(attempt - 1, 60))
 
 

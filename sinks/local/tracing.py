@@ -17,7 +17,7 @@ from typing import Any, Final
 from sinks.local.places import places_of, ways_on
 
 IS_TESTED: Final = sys.implementation.name == "cpython" and sys.version_info < (3, 16)
-"""True on a Python whose bytecode `tests/interrupted.py` has checked. On any other, no thread is watched."""
+"""True on a Python whose bytecode `tests/harness/interrupted.py` has checked. On any other, no thread is watched."""
 
 Step = Callable[[FrameType, int], None]
 """A function that gets a frame, and the offset of its next instruction. Its exception is raised there."""

@@ -97,7 +97,7 @@ create trigger relay before insert on pg_temp.relay_compare for each row execute
 
 -- name: wrong_columns
 -- An empty table gives the trigger no row to refuse.
-select w.problem from ({source_tables/wrong_columns}) w where w.relid = 'pg_temp.relay_compare'::regclass
+select w.problem from ({admin/source_tables/wrong_columns}) w where w.relid = 'pg_temp.relay_compare'::regclass
 
 -- name: last_id
 select coalesce(pg_sequence_last_value('relay.outbox_id_seq'), 0)

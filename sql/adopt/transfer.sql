@@ -37,7 +37,7 @@ select counted.*
  cross join lateral (
        select count(*) filter (where o.headers ->> 'adopted_from' = %(adoption)s), count(*)
          from (select newest.headers
-                 from ({floors/shards}) slice
+                 from ({maintenance/floors/shards}) slice
                 cross join lateral (select w.headers from relay.outbox w
                                      where w.sink = s.name and w.shard = slice.shard and w.run_at is null and w.id > slice.after
                                      order by w.id desc limit %(most)s::bigint + %(others)s) newest
@@ -53,7 +53,7 @@ select count(*) filter (where o.headers ->> 'adopted_from' = %(adoption)s), coun
           limit 10 * %(most)s::bigint)
         union all
         (select case when w.last_error is not null then w.headers end from relay.outbox w
-          where w.run_at >= {floors/due_from} and w.run_at < 'infinity'
+          where w.run_at >= {maintenance/floors/due_from} and w.run_at < 'infinity'
           order by w.run_at limit 10 * %(most)s::bigint)) o
 
 -- name: lock_order

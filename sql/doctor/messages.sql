@@ -14,7 +14,7 @@ with tomorrow as (
 select format('relays have not made tomorrow''s table for %s; these event triggers run when they try: %s', m.what,
               string_agg(quote_ident(e.evtname), ', ' order by e.evtname)), null
   from missing m cross join pg_event_trigger e
- where e.evtenabled in ('O', 'A') and exists (select from relay.live_relays) and not ({replication/is_prepared})
+ where e.evtenabled in ('O', 'A') and exists (select from relay.live_relays) and not ({admin/replication/is_prepared})
  group by m.what
  order by m.what
 
@@ -36,7 +36,7 @@ select format('relays cannot deliver to sink "%s": %s', s.name, f.reason), 'rela
 -- name: unknown_sink
 -- Sinks that only pending messages name. It jumps through the indexes from one sink to the next; writers may name any number.
 with recursive waiting as not materialized (
-  select sink, {messages/waiting_state} as state
+  select sink, {admin/messages/waiting_state} as state
     from relay.outbox
    where (run_at is not null) is true
 ), named (state, sink, nth) as (
@@ -66,7 +66,7 @@ with unrouted as (
   (select kind, created_at
      from relay.outbox
     where (run_at is not null) is true and sink = 'unrouted'
-      and {messages/waiting_state} in ('later', 'retrying', 'keyed', 'held')
+      and {admin/messages/waiting_state} in ('later', 'retrying', 'keyed', 'held')
     limit 10001)
 )
 select format('messages that no route matches: %s, the first since %s UTC, of kinds such as %s',

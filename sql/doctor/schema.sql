@@ -130,7 +130,7 @@ select format('role %s does not exist', name), format('create role %s nologin;',
 
 -- name: debezium_columns
 -- Capture triggers with a wrong argument, or whose table lacks a column.
-select w.problem, null from ({source_tables/wrong_columns}) w order by 1
+select w.problem, null from ({admin/source_tables/wrong_columns}) w order by 1
 
 -- name: trigger_disabled
 -- Triggers that do not fire in an ordinary session. A bulk load often disables them, and forgets them.

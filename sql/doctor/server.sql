@@ -15,7 +15,7 @@ select format('commits wait for a standby: synchronous_standby_names is %L', cur
 -- Citus lists its tables in pg_dist_partition. Only the size of that catalog is read, because a query of it would fail without Citus.
 select c.warning, null::text,
        case when pg_relation_size(to_regclass('pg_catalog.pg_dist_partition')) = 0 then 'citus_unused' else 'citus_unsupported' end
-  from ({migrate/citus}) c (warning)
+  from ({database/migrate/citus}) c (warning)
 
 -- name: encoding
 select format('database %I has the encoding %s', current_database(), current_setting('server_encoding')),

@@ -1,7 +1,7 @@
--- The `rate` and `window` of a sink. rate_limits.sql, one folder up, has the other statements.
+-- The `rate` and `window` of a sink. sql/rate_limits/rate_limits.sql has the other statements.
 
 -- It allows a batch that is claimed already: all of it, or nothing. The row's lock decides between relays, and it ends with the call, so
--- a relay that freezes blocks no other. A limit that is null is not configured. The row is found as in the statement rate_limits/row.
+-- a relay that freezes blocks no other. A limit that is null is not configured. The row is found as in the statement rate_limits/rate_limits/row.
 -- A slow start gains rate / slow_start for each second's worth of messages that it sends, so it does not pass while idle.
 -- A batch that priority and fairness chose stores their `shares`, unless another batch has had the turn `after` (relay/claims/priority/).
 create or replace function relay.take_allowance(sink text, messages integer, rate float8, burst float8, slow_start float8, has_window boolean,

@@ -17,7 +17,7 @@ end
 $$;
 comment on function relay.place_schedule is 'Notes when a schedule was moved, and keeps a paused one from becoming due.';
 
--- It runs as the owner, because an operator may not read a schedule's payload. The message is that of schedules/write_ticks.
+-- It runs as the owner, because an operator may not read a schedule's payload. The message is that of admin/schedules/write_ticks.
 create or replace function relay.run_schedule(name text, tick text, out outcome text, out message_id uuid)
 language plpgsql security definer set search_path = pg_catalog, pg_temp
 as $$

@@ -1,9 +1,9 @@
--- The end of a claim. settle.sql, one folder up, has the statements for messages that were not delivered.
+-- The end of a claim. sql/claims/settle.sql has the statements for messages that were not delivered.
 
 -- `places` are the ctids that the delivered messages had at the claim. Bit n of `bits` is set if the id `lowest` + n is among
 -- them: a list of ids would double the cost of the delete. `ids` lists them all the same, in the order of their ctids, if there are
 -- no bits, or for the history. `destinations` and `positions` have a line for each.
--- Rows that have moved are found by id, as in the statement settle/lock_rows.
+-- Rows that have moved are found by id, as in the statement claims/settle/lock_rows.
 create or replace function relay.settle_delivered(token uuid, places tid[], lowest bigint, bits bytea, ids bigint[], bytes bigint,
                                        destinations text, positions text) returns json
 language plpgsql strict

@@ -104,7 +104,7 @@ return (
 -- The capture trigger. One trigger function cannot call another, so `make schema` also generates relay.capture() from this text.
 --
 -- Each argument is 'NAME=COLUMN', where NAME is a field of the message, Debezium's default name of the column, or the connector's
--- option for it. sql/source_tables.sql reads the arguments by the same rules. The function runs as the writer, who may have
+-- option for it. sql/admin/source_tables.sql reads the arguments by the same rules. The function runs as the writer, who may have
 -- individual grants, so it must not call a new function.
 --
 -- An upgrade from before schema 22 fills in v_keyless_tables. A migration that replaces this function must carry that line over,

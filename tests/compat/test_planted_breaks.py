@@ -46,7 +46,7 @@ BREAKS = {
     ),
     "a version that a dump loses": (
         "test_schema.py::test_a_schema_dump_of_it_opens[schema20-False]",
-        ("sql/migrate.sql", "(20, 'own_changes')", "(20, 'nothing')"),
+        ("sql/database/migrate.sql", "(20, 'own_changes')", "(20, 'nothing')"),
     ),
     "changed rows": (
         "test_stored.py::test_the_rows_are_unchanged[schema20]",

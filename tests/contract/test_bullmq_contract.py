@@ -8,8 +8,8 @@ from sinks.base import SinkConfig
 from sinks.redis.bullmq.options import BullMqOptions
 from sinks.redis.bullmq.sink import BullMqSink
 from sinks.testing import Received, SinkContract
-from tests.redis_clusters import run_cluster
-from tests.redis_sinks import bullmq_jobs
+from tests.harness.redis_clusters import run_cluster
+from tests.harness.redis_sinks import bullmq_jobs
 from tests.servers.proxy import FaultProxy
 
 

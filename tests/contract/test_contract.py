@@ -18,8 +18,8 @@ from sinks.redis.sidekiq import SidekiqOptions, SidekiqSink
 from sinks.redis.stream import RedisStreamOptions, RedisStreamSink
 from sinks.template import Template
 from sinks.testing import PAYLOADS, FencedSinkContract, Received, SinkContract
+from tests.harness.redis_sinks import entries, job_texts, tasks
 from tests.harness.timeouts import UNHURRIED_S
-from tests.redis_sinks import entries, job_texts, tasks
 from tests.servers.proxy import FaultProxy
 from tests.servers.redis import every_redis
 

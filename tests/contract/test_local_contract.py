@@ -13,7 +13,7 @@ from sinks.base import Message, Reject, Retry, Sink, SinkConfig
 from sinks.local.options import LocalOptions
 from sinks.local.sink import LocalSink
 from sinks.testing import Received, SinkContract, batch, message
-from tests import local_handlers
+from tests.harness import local_handlers
 
 
 class TestLocalThreads(SinkContract):
@@ -27,7 +27,7 @@ class TestLocalThreads(SinkContract):
         self.folder = tmp_path
 
     def make(self, *, ordered: bool = False) -> Sink:
-        handlers = {"*": "tests.local_handlers:take"}
+        handlers = {"*": "tests.harness.local_handlers:take"}
         options = LocalOptions(handlers=handlers, executor=self.executor, concurrency=3)
         return LocalSink(SinkConfig("jobs", options, ordered=ordered))
 

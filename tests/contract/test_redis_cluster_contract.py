@@ -11,9 +11,9 @@ from sinks.base import Message, Sink, SinkConfig
 from sinks.redis.stream import RedisStreamOptions, RedisStreamSink
 from sinks.template import Template
 from sinks.testing import FencedSinkContract, Received
+from tests.harness.redis_clusters import Cluster, run_cluster
+from tests.harness.redis_sinks import entries
 from tests.harness.timeouts import UNHURRIED_S
-from tests.redis_clusters import Cluster, run_cluster
-from tests.redis_sinks import entries
 
 
 @pytest.fixture(scope="module")

@@ -12,7 +12,7 @@ from contextlib import ExitStack, contextmanager
 from typing import Any, NamedTuple
 
 from tests.crash import faults
-from tests.redis_clusters import Cluster, run_cluster
+from tests.harness.redis_clusters import Cluster, run_cluster
 from tests.servers import elasticmq, kafka
 from tests.servers.profile import LOCAL, Profile
 from tests.servers.proxy import FaultProxy

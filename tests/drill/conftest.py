@@ -15,7 +15,7 @@ from tests.drill.application import Application, program_of
 from tests.drill.drill import Broker, Postgres
 from tests.drill.journal import Journal
 from tests.drill.natives import NAME, NATIVES
-from tests.redis_sinks import job_texts, payloads
+from tests.harness.redis_sinks import job_texts, payloads
 from tests.servers.elasticmq import ElasticMq
 from tests.servers.kafka import KafkaCluster
 from tests.servers.postgres import migrate, new_cluster, new_database

@@ -11,7 +11,7 @@ import psycopg
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
-from tests.command import Command
+from tests.harness.command import Command
 from tests.harness.examples import EXAMPLES
 from tests.integration.adopt.cutover.consumers import RECORDER, in_background
 from tests.servers.base import run_server, wait_until

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.outbox import Outbox
-from tests.redis_sinks import payloads
+from tests.harness.redis_sinks import payloads
 from tests.servers.base import autocommit, wait_until
 from tests.servers.postgres import DEFAULT_VERSION, find_programs, migrate, new_cluster, new_database
 from tests.servers.proxy import FaultProxy

@@ -9,7 +9,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from tests.command import Command, configured
+from tests.harness.command import Command, configured
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
@@ -20,7 +20,8 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 @pytest.fixture
 def relay(request: pytest.FixtureRequest, relay_database_url: str, tmp_path: Path) -> Command:
-    """The command with a file: the test module's `CONFIGURATION`, not applied; else `tests.command.SINKS`, applied."""
+    """The command with a file: the test module's `CONFIGURATION`, not applied; else `tests.harness.command.SINKS`,
+    applied."""
     text: str | None = getattr(request.module, "CONFIGURATION", None)
     if text is None:
         return configured(relay_database_url, tmp_path)

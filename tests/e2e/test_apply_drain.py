@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from tests.command import Command
-from tests.facts import Facts
+from tests.harness.command import Command
+from tests.harness.facts import Facts
 from tests.servers.base import wait_until
 
 

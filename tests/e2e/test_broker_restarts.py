@@ -12,7 +12,7 @@ import pytest
 
 from tests.crash.brokers import section
 from tests.crash.restarts import RestartedBroker, copy_of, run
-from tests.redis_sinks import bullmq_jobs
+from tests.harness.redis_sinks import bullmq_jobs
 from tests.servers.base import LOCALHOST, free_port
 from tests.servers.fast_receiver import SECRET, run_fast_receiver
 from tests.servers.moto import run_moto

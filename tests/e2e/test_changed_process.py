@@ -6,17 +6,17 @@ import signal
 
 import pytest
 
-from tests.downloads import GREEN_THREADS
 from tests.e2e.test_jobs import configure, job, story
 from tests.e2e.test_local import ROOT, both_executors, dead
 from tests.faults.test_endings import JOBS
+from tests.harness.downloads import GREEN_THREADS
 from tests.servers.base import wait_until
 from tests.servers.pythons import python_with
 
 CONFIGURATION = """
 [sinks.jobs]
 type = "local"
-jobs = ["tests.unruly_jobs", "${file:module.txt}"]
+jobs = ["tests.harness.unruly_jobs", "${file:module.txt}"]
 """
 LATER = """
 [sinks.later]
@@ -42,8 +42,8 @@ def test_a_reload_finds_its_files_after_a_job_has_changed_the_folder_and_the_env
     outbox.environment |= {"TEST_JOBS_FOLDER": str(outbox.folder), "PYTHONPATH": str(ROOT)}
     file = outbox.folder / "relay.toml"
     file.write_text(CONFIGURATION)
-    (outbox.folder / "module.txt").write_text("tests.hosted_jobs")
-    (outbox.folder / "added.py").write_text("from tests.hosted_jobs import plain")
+    (outbox.folder / "module.txt").write_text("tests.harness.hosted_jobs")
+    (outbox.folder / "added.py").write_text("from tests.harness.hosted_jobs import plain")
     outbox.insert(kind="changes_its_process")
     with outbox.relay() as relay:
         outbox.wait_until_empty()
@@ -60,7 +60,9 @@ def test_a_reload_finds_its_files_after_a_job_has_changed_the_folder_and_the_env
 
 def apply_patches(outbox, library, **keys):
     (packages,) = python_with(None, *GREEN_THREADS).parents[1].glob("lib/*/site-packages")
-    (outbox.folder / "green.py").write_text(f"{PATCHES[library]}\nfrom tests.hosted_jobs import plain, with_limits")
+    (outbox.folder / "green.py").write_text(
+        f"{PATCHES[library]}\nfrom tests.harness.hosted_jobs import plain, with_limits"
+    )
     configure(outbox, jobs=["green"], **keys)
     outbox.environment["PYTHONPATH"] += f"{os.pathsep}{packages}"
 
@@ -94,7 +96,7 @@ def test_a_child_works_with_eventlet_s_patches(outbox):
 @pytest.mark.long
 @pytest.mark.timeout(300)
 def test_a_child_may_take_over_a_minute_to_start(outbox):
-    configure(outbox, executor="process", concurrency=1, on_start="tests.unruly_jobs:loads_a_large_model")
+    configure(outbox, executor="process", concurrency=1, on_start="tests.harness.unruly_jobs:loads_a_large_model")
     job(outbox, "plain")
     assert outbox.run_relay("run", "--drain", timeout=200).returncode == 0
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import psycopg
 
-from tests.command import SINKS, Command
-from tests.facts import Facts
+from tests.harness.command import SINKS, Command
+from tests.harness.facts import Facts
 from tests.integration.adopt import procrastinate
 
 ADOPT = """

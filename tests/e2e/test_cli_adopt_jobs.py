@@ -5,8 +5,8 @@ import json
 import psycopg
 import pytest
 
-from tests.facts import Facts
-from tests.redis_sinks import jobs
+from tests.harness.facts import Facts
+from tests.harness.redis_sinks import jobs
 from tests.servers.base import wait_until
 
 TABLE = """

@@ -7,7 +7,7 @@ import sys
 
 from psycopg.conninfo import make_conninfo
 
-from tests.command import Command
+from tests.harness.command import Command
 from tests.servers.postgres import new_cluster
 
 CONFIGURATION = """

@@ -8,7 +8,7 @@ from typing import Any
 
 import psycopg
 
-from tests.command import SINKS, Command
+from tests.harness.command import SINKS, Command
 
 DEAD = """
 insert into relay.dead (id, sink, shard, kind, payload, message_id, attempts, error, created_at)

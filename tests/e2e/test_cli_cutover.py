@@ -15,8 +15,8 @@ from typing import Any
 import psycopg
 import pytest
 
-from tests.facts import Facts
 from tests.harness.cutover import Cutover
+from tests.harness.facts import Facts
 from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.integration.adopt import procrastinate
 from tests.servers.base import wait_until

@@ -7,7 +7,7 @@ import signal
 import socket
 from pathlib import Path
 
-from tests.command import Command
+from tests.harness.command import Command
 from tests.harness.dashboard import PASSWORD, USERS, Client
 from tests.servers.base import free_port, port_open, wait_until
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from psycopg import Connection
 
-from tests.command import Command
+from tests.harness.command import Command
 
 
 def test_what_is_huge_is_cut_and_a_payload_that_was_asked_for_is_not(relay: Command, conn: Connection[Any]) -> None:

@@ -7,8 +7,8 @@ from collections.abc import Callable
 import pytest
 
 from sinks.base import DELIVERED, Defer, Outcome, Reject, Retry
-from tests.command import Command
-from tests.facts import Facts
+from tests.harness.command import Command
+from tests.harness.facts import Facts
 from tests.harness.ordered import OrderedSink
 
 MakeSink = Callable[..., OrderedSink]

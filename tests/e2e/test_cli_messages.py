@@ -9,7 +9,7 @@ from typing import Any
 
 import psycopg
 
-from tests.command import Command
+from tests.harness.command import Command
 from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.servers.base import wait_until
 

@@ -8,7 +8,7 @@ import re
 import psycopg
 import pytest
 
-from tests.command import SINKS, Command
+from tests.harness.command import SINKS, Command
 
 
 def test_paused_with_a_reason_and_resumed(relay: Command) -> None:

@@ -11,8 +11,8 @@ import pytest
 
 from relay.admin import reshard
 from relay.cli import main
-from tests.command import Command
-from tests.facts import Facts
+from tests.harness.command import Command
+from tests.harness.facts import Facts
 from tests.harness.ordered import OrderedSink
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until

@@ -12,8 +12,8 @@ import psycopg
 import pytest
 from psycopg import Connection
 
-from tests.command import SINKS, Command, configured
-from tests.facts import Facts
+from tests.harness.command import SINKS, Command, configured
+from tests.harness.facts import Facts
 from tests.servers.postgres import migrate, new_cluster, new_database
 
 QUIET = {

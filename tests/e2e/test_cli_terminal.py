@@ -14,7 +14,7 @@ from contextlib import contextmanager
 import psycopg
 import pytest
 
-from tests.command import Command
+from tests.harness.command import Command
 from tests.servers.base import wait_until
 
 SHOW_CURSOR = "\x1b[?25h"

@@ -6,10 +6,10 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from tests.command import SINKS, Command
 from tests.e2e import test_cli_dead
 from tests.e2e.test_cli_dead import value
-from tests.facts import Facts
+from tests.harness.command import SINKS, Command
+from tests.harness.facts import Facts
 from tests.servers.base import wait_until
 
 COPY = "6f1d0c3e-8a52-4b7e-9c41-2d5e7a90b3f8"

@@ -15,8 +15,8 @@ import pytest
 from psycopg import Connection
 from psycopg.conninfo import make_conninfo
 
-from tests.command import Command
-from tests.facts import Facts
+from tests.harness.command import Command
+from tests.harness.facts import Facts
 
 
 def written(conn: Connection, columns: str) -> list[Any]:

@@ -22,7 +22,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.command import Command
+from tests.harness.command import Command
 from tests.servers.base import free_port, run_server, wait_until
 from tests.servers.debian import debian_root, loaded
 from tests.servers.elasticmq import ElasticMq

@@ -178,7 +178,7 @@ def test_every_view_is_accessible_in_both_themes_and_on_a_phone(browser: Browser
 
 def test_the_page_of_a_failed_job(browser: Browser, stage: Stage) -> None:
     secret = "<img src=x onerror=alert(1)>\N{RIGHT-TO-LEFT OVERRIDE}" + "4111" * 50
-    sink = {"type": "local", "jobs": ["tests.failing_jobs"], "store_error_text": True}
+    sink = {"type": "local", "jobs": ["tests.harness.failing_jobs"], "store_error_text": True}
     outbox = Outbox(stage.url, stage.folder / "worker", None)
     outbox.folder.mkdir()
     outbox.configure({"jobs": sink})

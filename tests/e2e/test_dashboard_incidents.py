@@ -8,8 +8,8 @@ from playwright.sync_api import expect
 
 from tests.e2e.test_dashboard_browser import NO_REFRESH, PATIENCE_MS, browser, sign_in, tab  # noqa: F401
 from tests.e2e.test_local import ROOT, WORK
+from tests.harness.local_handlers import FOLDER, notes
 from tests.harness.outbox import LONG_LEASE
-from tests.local_handlers import FOLDER, notes
 from tests.servers.base import wait_until
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(600)]

@@ -24,8 +24,8 @@ import psycopg
 import pytest
 import redis
 
-from tests.facts import Facts
 from tests.harness.examples import commands
+from tests.harness.facts import Facts
 from tests.harness.outbox import Outbox
 from tests.servers.base import run_server, wait_until
 from tests.servers.delayed_job import Shop, every_delayed_job, shop_at

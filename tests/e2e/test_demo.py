@@ -21,7 +21,7 @@ import redis
 import requests
 
 from relay.demo.playground import MAX_LOG_BYTES, MAX_PENDING
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.harness.installations import Installation, build_wheel, copy_checkout
 from tests.servers.base import wait_until
 from tests.servers.pythons import DEBIAN_SUITES, find_python

@@ -16,7 +16,7 @@ from tests.integration.telemetry.test_traces import attributes, received, spans 
 from tests.servers.base import wait_until
 
 SECRET = "4111-secret"
-HOOKS = {key: f"tests.failing_jobs:{key}" for key in ("on_error", "on_dead")}
+HOOKS = {key: f"tests.harness.failing_jobs:{key}" for key in ("on_error", "on_dead")}
 NEVER = {"base": "300d", "max": "300d"}
 
 
@@ -26,7 +26,7 @@ def cases(*choices, ci):
 
 def new_shop(request, outbox, way, *, ordered=False, **keys):
     broker = new_broker(request, way, ordered=ordered)
-    keys = {"handlers": {}, "jobs": ["tests.failing_jobs"], "concurrency": 2, "backoff": NEVER, **keys}
+    keys = {"handlers": {}, "jobs": ["tests.harness.failing_jobs"], "concurrency": 2, "backoff": NEVER, **keys}
     return Shop(outbox, broker, ordered=ordered, **keys)
 
 
@@ -76,11 +76,11 @@ def test_each_failed_attempt_has_its_time_and_traceback(request, outbox, way, ex
     assert outbox.sql("select created_at from relay.dead where kind = 'plain'")[0][0] < times[0] < times[1] < times[2]
     assert first["traceback"] == third["traceback"]
     files = [line for line in first["traceback"].splitlines() if line.startswith("  File")]
-    assert [("tests/failing_jobs.py" in line, line.split()[-1]) for line in files] == [
+    assert [("tests/harness/failing_jobs.py" in line, line.split()[-1]) for line in files] == [
         (True, "plain"),
         (True, "look_up"),
     ]
-    assert first["error"].startswith("KeyError at tests/failing_jobs.py:")
+    assert first["error"].startswith("KeyError at harness/failing_jobs.py:")
     bare = {kind: json.dumps(value) for kind, value in outbox.sql("select kind, failed_attempts from relay.dead")}
     places = {"grouped": "member", "refused": "look_up", "hopeless": "look_up", "hangs": "hangs"}
     for kind, function in (places | {"hangs_async": "hangs_async"}).items():
@@ -148,7 +148,7 @@ def test_the_text_is_stored_only_if_the_sink_allows_it(request, outbox, keys, le
     ),
 )
 def test_a_trace_continues_from_the_enqueue_into_the_job(request, outbox, received, way, executor, provider):  # noqa: F811
-    keys = {"on_start": "tests.failing_jobs:set_up_tracing"} if provider == "application" else {}
+    keys = {"on_start": "tests.harness.failing_jobs:set_up_tracing"} if provider == "application" else {}
     variables = {name: value for name, value in outbox.environment.items() if name.startswith("OTEL_")}
     shop = new_shop(request, outbox, way, executor=executor, concurrency=1, store_error_text=True, **keys)
     outbox.environment |= variables | {"OTEL_BSP_SCHEDULE_DELAY": "3600000"}  # Only the end of a process exports.

@@ -14,7 +14,7 @@ import pytest
 import redis
 
 from tests.harness.dashboard import Client, words
-from tests.redis_sinks import entries
+from tests.harness.redis_sinks import entries
 from tests.servers import prometheus
 from tests.servers.base import free_port, run_server, wait_until
 from tests.servers.postgres import DEFAULT_VERSION, find_programs

@@ -17,7 +17,7 @@ from confluent_kafka import Consumer, TopicPartition
 
 from relay import migrate, publish_many
 from sinks.local import Message
-from tests.command import Command
+from tests.harness.command import Command
 from tests.harness.outbox import LONG_LEASE
 from tests.servers.base import wait_until
 from tests.servers.postgres import new_database

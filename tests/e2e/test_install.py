@@ -21,7 +21,7 @@ from tests.harness.installations import (
     git_url,
     make_repository,
 )
-from tests.redis_sinks import entries
+from tests.harness.redis_sinks import entries
 from tests.servers.base import autocommit
 from tests.servers.packages import run_quietly
 

@@ -10,8 +10,8 @@ import psycopg
 import pytest
 
 import relay
-from tests.command import Command
-from tests.facts import Facts
+from tests.harness.command import Command
+from tests.harness.facts import Facts
 from tests.servers.base import wait_until
 
 APPLICATION = """

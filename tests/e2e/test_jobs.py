@@ -9,21 +9,21 @@ from collections import Counter
 import psycopg
 import pytest
 
-from tests import hosted_jobs
 from tests.e2e.test_local import ROOT, both_executors, dead, ids, wait_for
-from tests.facts import Facts
+from tests.harness import hosted_jobs
+from tests.harness.facts import Facts
+from tests.harness.local_handlers import FOLDER, notes
 from tests.harness.outbox import LONG_LEASE
-from tests.local_handlers import FOLDER, notes
 from tests.servers.base import is_running, wait_until
 
-HOOKS = {key: f"tests.hosted_jobs:{key}" for key in ("on_start", "on_stop", "on_error", "on_dead")}
+HOOKS = {key: f"tests.harness.hosted_jobs:{key}" for key in ("on_start", "on_stop", "on_error", "on_dead")}
 KINDS = ("plain", "awaited")
 SECRET = "of-the-payload\nforged line"
 
 
 def configure(outbox, **keys):
     """One local sink. A test that writes a job of each of `KINDS` covers threads and tasks, or both in processes."""
-    sink = {"type": "local", "jobs": ["tests.hosted_jobs"], "concurrency": 4, "batch_messages": 100, **keys}
+    sink = {"type": "local", "jobs": ["tests.harness.hosted_jobs"], "concurrency": 4, "batch_messages": 100, **keys}
     outbox.configure({"jobs": sink}, lease=LONG_LEASE)
     outbox.environment |= {FOLDER: str(outbox.folder), "PYTHONPATH": str(ROOT)}
 
@@ -47,7 +47,7 @@ def release(port):
 
 @both_executors
 def test_jobs_run_with_arguments_by_name_or_position_beside_handlers(outbox, executor):
-    handlers = {"Work": "tests.local_handlers:work", "former_name": "tests.hosted_jobs:plain"}
+    handlers = {"Work": "tests.harness.local_handlers:work", "former_name": "tests.harness.hosted_jobs:plain"}
     configure(outbox, executor=executor, handlers=handlers, max_attempts=1)
     with psycopg.connect(outbox.url) as conn:
         hosted_jobs.plain.enqueue(conn, "nothing", secret="a")
@@ -259,7 +259,10 @@ def test_no_job_runs_before_on_start_has_succeeded(outbox, executor):
     job(outbox, "plain")
     with outbox.relay() as relay:
         wait_until(lambda: relay.events("sink_unavailable"), what="the relay saying so")
-        assert "on_start tests.hosted_jobs:on_start: ConnectionError" in relay.events("sink_unavailable")[0]["reason"]
+        assert (
+            "on_start tests.harness.hosted_jobs:on_start: ConnectionError"
+            in relay.events("sink_unavailable")[0]["reason"]
+        )
         assert not notes(outbox.folder)
         (outbox.folder / "unready").unlink()
         outbox.wait_until_empty()
@@ -306,7 +309,7 @@ def test_a_pool_of_processes_ends_with_its_job(outbox, executor):
 SELFISH = """
 import gc, logging.config, signal, structlog
 from pathlib import Path
-from tests.hosted_jobs import plain
+from tests.harness.hosted_jobs import plain
 
 logging.config.dictConfig({"version": 1, "handlers": {"own": {"class": "logging.FileHandler", "filename": "own.log"}},
                            "root": {"handlers": ["own"], "level": "INFO"}})
@@ -337,7 +340,7 @@ def test_an_application_s_set_up_of_logs_and_signals_leaves_the_relay_s_alone(ou
 
 def test_basic_config_takes_effect(outbox):
     (outbox.folder / "basic.py").write_text(
-        "import logging\nfrom tests.hosted_jobs import plain\n"
+        "import logging\nfrom tests.harness.hosted_jobs import plain\n"
         "logging.basicConfig(level='INFO', format='own %(message)s')\n"
         "logging.getLogger('shop').info('line')"
     )
@@ -360,7 +363,7 @@ def test_an_import_that_hangs_does_not_keep_the_relay_from_stopping(outbox):
 
 @both_executors
 def test_work_that_was_returned_and_never_run_is_no_success(outbox, executor):
-    handlers = {name: f"tests.hosted_jobs:{name}" for name in ("wrapped_generator", "forgets_await")}
+    handlers = {name: f"tests.harness.hosted_jobs:{name}" for name in ("wrapped_generator", "forgets_await")}
     configure(outbox, executor=executor, handlers=handlers, max_attempts=1)
     generator, coroutine = (outbox.insert(kind=kind)[0] for kind in handlers)
     with outbox.relay():

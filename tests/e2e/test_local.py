@@ -12,12 +12,12 @@ from typing import Any
 
 import pytest
 
+from tests.harness.local_handlers import FOLDER, notes
 from tests.harness.outbox import LONG_LEASE, Outbox
-from tests.local_handlers import FOLDER, notes
 from tests.servers.base import is_running, wait_until
 
 ROOT = Path(__file__).parents[2]
-WORK = {"Work": "tests.local_handlers:work", "WorkAsync": "tests.local_handlers:work_async"}
+WORK = {"Work": "tests.harness.local_handlers:work", "WorkAsync": "tests.harness.local_handlers:work_async"}
 both_executors = pytest.mark.parametrize("executor", ["thread", "process"])
 
 
@@ -60,7 +60,7 @@ def test_a_function_is_called_once_for_each_message(outbox: Outbox, executor: st
 
 def test_handlers_come_from_the_current_directory(outbox: Outbox) -> None:
     (outbox.folder / "shop").mkdir()
-    (outbox.folder / "shop" / "jobs.py").write_text("from tests.local_handlers import work as send_receipt")
+    (outbox.folder / "shop" / "jobs.py").write_text("from tests.harness.local_handlers import work as send_receipt")
     configure(outbox, {"Send*": "shop.jobs:send_receipt"})
     job(outbox, "SendReceipt")
     with outbox.relay():
@@ -89,8 +89,8 @@ def test_what_a_handler_raises(outbox: Outbox, executor: str) -> None:
     errors = {id: error for id, (_, error) in dead(outbox).items()}
     assert errors[retry] == "come again"
     assert errors[reject] == "never"
-    assert errors[key_error].startswith("KeyError at tests/local_handlers.py:")
-    assert errors[leaves_async].startswith("SystemExit at tests/local_handlers.py:")
+    assert errors[key_error].startswith("KeyError at harness/local_handlers.py:")
+    assert errors[leaves_async].startswith("SystemExit at harness/local_handlers.py:")
     assert outbox.sql("select id, attempts, last_error from relay.outbox") == [(hold, 0, "it is down")]
     assert "secret-of-the-payload" not in said + str(errors)
 
@@ -107,7 +107,7 @@ def test_a_kind_without_handler_waits_for_one(outbox: Outbox) -> None:
             ),
             what="it being held, uncounted",
         )
-    configure(outbox, {"*": "tests.local_handlers:work"})
+    configure(outbox, {"*": "tests.harness.local_handlers:work"})
     with outbox.relay():
         outbox.wait_until_empty()
     assert ids(outbox, "done") == [fine, missing]
@@ -121,7 +121,7 @@ def test_a_handler_that_cannot_be_imported_is_the_sink_s_fault(outbox: Outbox, e
         wait_until(lambda: relay.events("sink_unavailable"), what="the relay saying so")
         (event,) = relay.events("sink_unavailable")
         assert event["reason"] == "handler later:work: ModuleNotFoundError: No module named 'later'"
-        (outbox.folder / "later.py").write_text("from tests.local_handlers import work")
+        (outbox.folder / "later.py").write_text("from tests.harness.local_handlers import work")
         outbox.wait_until_empty()
     assert [note["attempts"] for note in notes(outbox.folder, "done")] == [1]
 

@@ -22,7 +22,7 @@ from tests.contract.adopt.test_que import QueSide
 from tests.contract.adopt.test_queue_classic import QueueClassicSide
 from tests.contract.adopt.test_solid_queue import SolidQueueSide
 from tests.harness.outbox import Outbox
-from tests.redis_sinks import jobs
+from tests.harness.redis_sinks import jobs
 from tests.servers.base import wait_until
 
 PAGES = Path(__file__).parents[2] / "docs" / "migrating" / "libraries"

@@ -26,7 +26,7 @@ from tests.contract.adopt.test_pgqueuer import TestPgQueuer as PgQueuerBase
 from tests.contract.adopt.test_procrastinate import TestProcrastinate as ProcrastinateTables
 from tests.contract.adopt.test_river import TestRiver as RiverTables
 from tests.harness.outbox import Outbox
-from tests.redis_sinks import jobs
+from tests.harness.redis_sinks import jobs
 from tests.servers.base import wait_until
 
 PAGES = Path(__file__).parents[2] / "docs" / "migrating" / "libraries"

@@ -9,7 +9,7 @@ import pytest
 
 from relay import UsageError, enqueue, migrate
 from relay.testing import Outbox
-from tests.command import Command
+from tests.harness.command import Command
 from tests.harness.examples import BLOCK, EXAMPLES, ROOT, Example, commands
 
 URL = "postgresql:///shop_jobs"

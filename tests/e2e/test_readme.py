@@ -17,10 +17,10 @@ import pytest
 import redis
 from psycopg.conninfo import conninfo_to_dict
 
-from tests.command import Command
+from tests.harness.command import Command
 from tests.harness.examples import BLOCK, EXAMPLES, REDIS_URL, ROOT, commands
 from tests.harness.installations import build_wheel
-from tests.redis_sinks import entries
+from tests.harness.redis_sinks import entries
 from tests.servers.base import wait_until
 from tests.servers.postgres import DEFAULT_VERSION, find_programs, new_cluster
 from tests.servers.redis import find_redis, run_redis

@@ -6,7 +6,7 @@ from importlib.metadata import version
 import psycopg
 
 from relay.database.migrations import newest_version
-from tests.command import configured
+from tests.harness.command import configured
 from tests.servers.base import wait_until
 
 OURS = version("outbox-relay")

@@ -6,8 +6,8 @@ import time
 import psycopg
 import pytest
 
-from tests.command import Command
 from tests.e2e.test_local import configure, ids, job, wait_for
+from tests.harness.command import Command
 from tests.harness.consuming import Shop, new_broker
 from tests.servers.base import wait_until
 

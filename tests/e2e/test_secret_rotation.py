@@ -5,10 +5,10 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.command import Command
 from tests.crash.brokers import section
+from tests.harness.command import Command
+from tests.harness.redis_sinks import bullmq_jobs
 from tests.integration.sns.test_topics import ACCEPTED, ACCOUNT, refusal
-from tests.redis_sinks import bullmq_jobs
 from tests.servers.base import wait_until
 from tests.servers.redis import DEFAULT_VERSION, run_redis
 

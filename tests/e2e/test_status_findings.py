@@ -9,8 +9,8 @@ import psycopg
 import pytest
 from psycopg import Connection
 
-from tests.command import Command, configured
-from tests.facts import Facts
+from tests.harness.command import Command, configured
+from tests.harness.facts import Facts
 
 
 @pytest.fixture

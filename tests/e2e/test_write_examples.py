@@ -15,7 +15,7 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from tests.harness.examples import BLOCK, REDIS_URL, ROOT, Example
-from tests.redis_sinks import entries
+from tests.harness.redis_sinks import entries
 from tests.servers.base import ServerUnavailable, cache_dir
 from tests.servers.debian import chrooted, debian_root
 from tests.servers.node import npm_package

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from tests.disturbing_jobs import HANDLERS
 from tests.harness.consuming import Shop, new_broker, numbered
+from tests.harness.disturbing_jobs import HANDLERS
 from tests.servers.base import wait_until
 
 

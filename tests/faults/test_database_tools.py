@@ -176,5 +176,5 @@ def test_the_check_of_publications_goes_by_the_effective_wal_level(outbox, effec
             "create function current_setting(name text, missing_ok boolean default false) returns text"
             f" return case name when 'wal_level' then 'replica' when 'effective_wal_level' then {value} end".encode()
         )
-        assert bool(conn.execute(statement("status_checks/publications")).fetchall()) == is_reported
+        assert bool(conn.execute(statement("admin/status_checks/publications")).fetchall()) == is_reported
         conn.rollback()

@@ -15,7 +15,7 @@ from tests.e2e.test_local import ROOT, both_executors, dead, wait_for
 from tests.faults.test_ledger import write
 from tests.servers.base import LOCALHOST, wait_until
 
-JOBS = ["tests.unruly_jobs", "tests.hosted_jobs"]
+JOBS = ["tests.harness.unruly_jobs", "tests.harness.hosted_jobs"]
 FAULT = """
 from {module} import {owner} as owner
 original, calls = owner.{method}, []
@@ -147,7 +147,7 @@ def test_a_timeout_in_a_download_returns_its_connection_to_the_shared_pool(outbo
 
 
 def test_a_debugger_s_trace_function_outlasts_a_timeout(outbox):
-    configure(outbox, jobs=JOBS, concurrency=1, on_start="tests.unruly_jobs:start_tracing")
+    configure(outbox, jobs=JOBS, concurrency=1, on_start="tests.harness.unruly_jobs:start_tracing")
     outbox.insert(kind="limited", max_attempts=1)
     later = write(outbox, "is_traced")
     with outbox.relay():

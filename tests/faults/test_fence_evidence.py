@@ -22,8 +22,8 @@ from sinks.kafka.session import TransactionSession
 from sinks.redis.cluster import Tags, slot_of
 from sinks.redis.script import SCRIPT
 from sinks.testing import batch, message
+from tests.harness.redis_sinks import payloads
 from tests.harness.served import Served
-from tests.redis_sinks import payloads
 from tests.servers.kafka import KafkaCluster
 
 
@@ -79,7 +79,7 @@ def test_a_mark_does_not_speak_of_a_dead_message_with_a_new_id(
     with Served(relay_database_url, sinks) as here:
         here.work([1])
         assert here.dead().keys() == {1, 2}
-        here.database.query(statement("dead/requeue"), {"ids": [2], "again": False})
+        here.database.query(statement("admin/dead/requeue"), {"ids": [2], "again": False})
         here.work([2])
     assert payloads(redis_client, "main") == [b"1"]
 

@@ -19,10 +19,10 @@ from relay.database.connection import Database
 from relay.maintenance.claim_reaper import reap
 from relay.process.worker import new_queue
 from sinks.base import Batch, ClaimRevoked, Sink
-from tests.command import Command
-from tests.facts import Facts
+from tests.harness.command import Command
+from tests.harness.facts import Facts
+from tests.harness.redis_sinks import payloads
 from tests.harness.served import Served
-from tests.redis_sinks import payloads
 from tests.servers.base import wait_until
 
 STREAM = "events"

@@ -29,7 +29,7 @@ in_processes_as_a_repeat = pytest.mark.parametrize(
 
 
 def open_ledger(outbox, **keys):
-    configure(outbox, **{"jobs": ["tests.ledger_jobs"], "max_attempts": 1, "cleanup_timeout": "20s"} | keys)
+    configure(outbox, **{"jobs": ["tests.harness.ledger_jobs"], "max_attempts": 1, "cleanup_timeout": "20s"} | keys)
     outbox.environment["TEST_LEDGER_URL"] = outbox.url
     outbox.sql("create table entries (job bigint, cents integer)")
 
@@ -72,7 +72,7 @@ def test_a_job_whose_program_or_query_was_ended_rolls_back(outbox, executor):
 
 @both_executors
 def test_no_job_or_hook_inherits_half_a_transfer_or_waits_for_its_locks(outbox, executor):
-    open_ledger(outbox, executor=executor, concurrency=1, on_error="tests.ledger_jobs:on_error")
+    open_ledger(outbox, executor=executor, concurrency=1, on_error="tests.harness.ledger_jobs:on_error")
     half, whole = write(outbox, "half_a_transfer"), write(outbox, "whole_transfer")
     with outbox.relay():
         outbox.wait_until_empty()

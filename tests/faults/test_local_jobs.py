@@ -13,8 +13,8 @@ from collections import Counter
 import pytest
 
 from tests.e2e.test_local import both_executors, configure, dead, ids, job, wait_for
+from tests.harness.local_handlers import notes
 from tests.harness.outbox import Outbox
-from tests.local_handlers import notes
 from tests.servers.base import is_running, wait_until
 
 
@@ -89,7 +89,7 @@ def test_programs_of_a_job_end_with_the_relay(outbox: Outbox, number: signal.Sig
 def test_folder_of_the_application_called_sinks_is_not_ours(outbox: Outbox) -> None:
     (outbox.folder / "sinks").mkdir()
     (outbox.folder / "sinks" / "__init__.py").write_text("raise RuntimeError('not ours')")
-    (outbox.folder / "shop.py").write_text("from tests.local_handlers import work")
+    (outbox.folder / "shop.py").write_text("from tests.harness.local_handlers import work")
     configure(outbox, {"Work": "shop:work"}, executor="process")
     done = job(outbox)
     with outbox.relay():

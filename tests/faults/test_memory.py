@@ -66,7 +66,7 @@ def test_who_does_not_send_reads_no_payload(outbox: Outbox) -> None:
         assert read_status(database).sinks[0].claimed == 10
         assert reap(database) == ("main", "gone", 10)
         assert promote(database, 100) == 10
-        database.query(statement("maintenance/next_due"), dict(NO_FLOORS))
+        database.query(statement("maintenance/maintenance/next_due"), dict(NO_FLOORS))
     assert payload_pages(outbox) == before
     assert outbox.count("octet_length(body) > 0 and md5(body) <> ''") == 20
     assert payload_pages(outbox) > before, "this is how reading them would have shown"

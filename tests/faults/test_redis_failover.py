@@ -12,7 +12,7 @@ import pytest
 import redis
 
 from tests.harness.outbox import Outbox
-from tests.redis_sinks import jobs, payloads
+from tests.harness.redis_sinks import jobs, payloads
 from tests.servers.base import LOCALHOST, wait_until
 from tests.servers.redis import RedisServer, Sentinel, run_redis_cluster, run_redis_sentinel
 

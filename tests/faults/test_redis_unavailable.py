@@ -10,8 +10,8 @@ from typing import Any
 
 from sinks.redis.cluster import slot_of
 from tests.harness.outbox import LONG_LEASE, Outbox, Relay
-from tests.redis_clusters import run_cluster
-from tests.redis_sinks import jobs, payloads
+from tests.harness.redis_clusters import run_cluster
+from tests.harness.redis_sinks import jobs, payloads
 from tests.servers.base import LOCALHOST, port_open, run_server, wait_until
 from tests.servers.proxy import FaultProxy
 from tests.servers.redis import DEFAULT_VERSION, find_redis, run_redis

@@ -7,7 +7,7 @@ import signal
 
 import pytest
 
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.servers.base import wait_until
 from tests.servers.proxy import FaultProxy

@@ -61,7 +61,7 @@ def test_only_stalled_sessions_of_relays_are_named_and_ended(outbox):
     for conn in sessions:
         conn.pgconn.send_query(LARGE_ANSWER)
     wait_until(lambda: sorted(waiting_for(outbox, "ClientWrite")) == sorted(pids))
-    advice = outbox.sql(statement("status_checks/stalled_sessions").replace("> 30", "> 0"))
+    advice = outbox.sql(statement("admin/status_checks/stalled_sessions").replace("> 30", "> 0"))
     assert {command for _, command in advice} == {f"select pg_terminate_backend({pid});" for pid in pids[:3]}
     with closing(Database(outbox.url, timeout=3)) as database:
         job = StalledSessions(database, lambda: {"main": 0.1, "patient": 3600})

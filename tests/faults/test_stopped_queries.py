@@ -19,7 +19,7 @@ QUERIES = """select substring(query from '-- job (.*)') from pg_stat_activity
 
 
 def write(outbox, kinds, **keys):
-    configure(outbox, **{"jobs": ["tests.querying_jobs"], "concurrency": 16, "max_attempts": 1} | keys)
+    configure(outbox, **{"jobs": ["tests.harness.querying_jobs"], "concurrency": 16, "max_attempts": 1} | keys)
     outbox.environment["TEST_QUERIES_URL"] = outbox.url
     return [outbox.insert(kind=kind)[0] for kind in kinds]
 

@@ -7,7 +7,7 @@ import pytest
 from tests.e2e.test_jobs import HOOKS, configure, job, numbers, release
 from tests.e2e.test_local import ROOT, dead, ids, wait_for
 from tests.harness.consuming import Shop, new_broker
-from tests.local_handlers import FOLDER
+from tests.harness.local_handlers import FOLDER
 from tests.servers.base import wait_until
 
 LIMITS = {"timeout": "1s", "cleanup_timeout": "200ms", "max_attempts": 1}
@@ -88,7 +88,7 @@ def test_a_stuck_suspect_does_not_keep_the_other_suspects_waiting(outbox):
 
 @pytest.mark.parametrize("batch_messages", [200, 1])
 def test_stuck_jobs_of_a_broker_free_their_slots_for_both_sources(request, outbox, batch_messages):
-    keys = {"handlers": {}, "jobs": ["tests.hosted_jobs"], "concurrency": 2, "batch_messages": batch_messages}
+    keys = {"handlers": {}, "jobs": ["tests.harness.hosted_jobs"], "concurrency": 2, "batch_messages": batch_messages}
     Shop(outbox, new_broker(request, "redis"), **keys, **LIMITS | {"timeout": "2s"})
     outbox.environment |= {FOLDER: str(outbox.folder), "PYTHONPATH": str(ROOT)}
     with outbox.relay() as relay:

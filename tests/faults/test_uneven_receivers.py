@@ -15,8 +15,8 @@ from relay.claims.priority.shares import PRIORITIES
 from relay.database.connection import Database
 from relay.telemetry.stats_collector import SnapshotBuilder
 from tests.crash.brokers import section
-from tests.facts import Facts
 from tests.harness.buckets import Bucket
+from tests.harness.facts import Facts
 from tests.servers.base import LOCALHOST, wait_until
 from tests.servers.proxy import FaultProxy
 from tests.servers.sqs_answers import Slow

@@ -15,8 +15,8 @@ from relay.claims.claim import Claim
 from relay.claims.outcomes import merge_outcomes
 from sinks.base import Retry
 from sinks.testing import message
+from tests.harness.redis_sinks import payloads
 from tests.harness.served import Served
-from tests.redis_sinks import payloads
 
 
 @pytest.mark.parametrize("order", ["none", "key"])

@@ -136,7 +136,9 @@ def test_a_writer_needs_no_privilege_to_notify_and_our_own_sessions_never_notify
         assert (heard(conn), outbox.count("claim_token is null")) == (["main"], 2)
 
 
-@pytest.mark.parametrize("begin", ["migrate/begin_migration", "apply/begin", "replay/begin_join"])
+@pytest.mark.parametrize(
+    "begin", ["database/migrate/begin_migration", "admin/apply/begin", "history/replay/begin_join"]
+)
 def test_a_command_that_locks_writers_out_has_time_limits(outbox, begin):
     with closing(Database(outbox.url, timeout=3600)) as database, database.transaction() as conn:
         conn.execute(statement(begin))
@@ -150,5 +152,5 @@ def test_apply_reads_no_message_of_another_sink_while_writers_wait(outbox):
     outbox.insert(3, sink="main", run_at="2999-01-01")
     read = "select seq_tup_read + idx_tup_fetch from pg_stat_xact_user_tables where relname = 'outbox'"
     with closing(Database(outbox.url, brief=True)) as database, database.transaction() as conn:
-        assert conn.execute(statement("apply/sink_messages"), {"sink": "main"}).fetchone() == (3, 0)
+        assert conn.execute(statement("admin/apply/sink_messages"), {"sink": "main"}).fetchone() == (3, 0)
         assert conn.execute(read).fetchone()[0] < 100

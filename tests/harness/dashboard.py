@@ -23,7 +23,7 @@ from relay.config.load import load, load_usable
 from relay.dashboard.server import Server
 from relay.database.connection import Database
 from relay.telemetry.stats_collector import StatsCollector
-from tests.command import SINKS
+from tests.harness.command import SINKS
 from tests.servers.base import wait_until
 
 PASSWORD = "correct horse battery"

@@ -115,16 +115,16 @@ def walk(database: Database, settings: Settings) -> None:
     note_turns(database, settings)
     assert promote(database, PROMOTED) == PROMOTED
     floors = Floors(database)
-    database.query(statement("maintenance/next_due"), dict(NO_FLOORS))
+    database.query(statement("maintenance/maintenance/next_due"), dict(NO_FLOORS))
     asked = {"worker": "a worker", "sinks": ["rows", "keys"], "waits": [0.0, 0.05]}
-    database.query(statement("process/poll"), asked | NO_FLOORS)
+    database.query(statement("process/process/poll"), asked | NO_FLOORS)
     for _ in range(3):
         floors.run()
     is_drained(database, ["rows", "keys"])
     known_sinks(database)
     register(database, Registration("a worker", "host", "1", 30.0, {}, {"rows": SinkRegistration("there", None)}))
     assert other_relays(database, "another")
-    database.run(statement("process/deregister"), {"worker": "a worker"})
+    database.run(statement("process/process/deregister"), {"worker": "a worker"})
 
 
 def settle_parts(claims: RowQueue | ShardQueue, claim: Claim) -> None:
@@ -157,7 +157,7 @@ def expire(url: str, token: UUID) -> None:
 
 def note_destinations(database: Database, settings: Settings, rows: RowQueue, shards: ShardQueue) -> None:
     """A probe of each destination is let go and delivered, and others follow."""
-    database.run(statement("destinations/register_orphans"))
+    database.run(statement("claims/destinations/register_orphans"))
     run(settings.database.url, "update relay.destinations set retry_at = now(), failures = 2")
     assert unpark_due_destinations(database, 50) > 0
     for claims in (rows, shards):

@@ -17,7 +17,7 @@ import pytest
 from relay import migrate
 from sinks import memory
 from sinks.base import Message, Reject
-from tests.command import Command
+from tests.harness.command import Command
 from tests.harness.served import Served
 from tests.servers.postgres import with_database
 

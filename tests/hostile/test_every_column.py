@@ -18,10 +18,10 @@ import pytest
 import redis
 
 from sinks import memory
-from tests import local_handlers
+from tests.harness import local_handlers
+from tests.harness.redis_sinks import bullmq_jobs, tasks
 from tests.harness.served import Served
 from tests.hostile.rows import HOSTILE, REFUSED, Hostile
-from tests.redis_sinks import bullmq_jobs, tasks
 from tests.servers.kafka import KafkaCluster
 from tests.servers.moto import Moto
 from tests.servers.sqs_stub import SqsStub
@@ -160,7 +160,12 @@ def kept() -> Iterator[tuple[dict[str, Any], Arrived]]:
 @pytest.fixture
 def threads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> tuple[dict[str, Any], Arrived]:
     monkeypatch.setenv(local_handlers.FOLDER, str(tmp_path))
-    keys = {"type": "local", "handlers": {"*": "tests.local_handlers:take"}, "executor": "thread", "concurrency": 2}
+    keys = {
+        "type": "local",
+        "handlers": {"*": "tests.harness.local_handlers:take"},
+        "executor": "thread",
+        "concurrency": 2,
+    }
     return keys, lambda: {note["message_id"] for note in local_handlers.notes(tmp_path)}
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import psycopg
 import pytest
 
-from tests.command import SINKS, Command
+from tests.harness.command import SINKS, Command
 from tests.servers.postgres import new_cluster
 
 

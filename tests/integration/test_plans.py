@@ -89,7 +89,7 @@ def fill(url: str, statistics: str) -> None:
     """A big queue, and statistics of one kind."""
     run(url, "alter table relay.outbox set (autovacuum_enabled = off)")
     if statistics == "in a replication":
-        run(url, statement("replication/create_index"))
+        run(url, statement("admin/replication/create_index"))
     if statistics in ("of an empty table", "in a replication"):
         run(url, "analyze relay.outbox")
     if statistics == "of another load":

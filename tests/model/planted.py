@@ -88,7 +88,7 @@ PLANTS: Mapping[str, Plant] = {
     "prior token dropped": Plant(
         [
             (
-                "sql/maintenance.sql",
+                "sql/maintenance/maintenance.sql",
                 "prior_tokens = relay.add_token(prior_tokens, %(token)s::uuid)",
                 "prior_tokens = null",
             )
@@ -112,7 +112,7 @@ PLANTS: Mapping[str, Plant] = {
         parts=("history",),
     ),
     "replay of a replay": Plant(
-        [("sql/replay.sql", "and (m.replay is null", "and (true")],
+        [("sql/history/replay.sql", "and (m.replay is null", "and (true")],
         frozenset({"replays", "second copies"}),
         ("stream_keys", "jobs_keys"),
         ("replay",),
@@ -195,7 +195,7 @@ PLANTS: Mapping[str, Plant] = {
         parts=("refusals",),
     ),
     "window forgets claims": Plant(
-        [("sql/rate_limits.sql", "coalesce(sum(cardinality(c.ids)), 0)", "0 * count(*)")],
+        [("sql/rate_limits/rate_limits.sql", "coalesce(sum(cardinality(c.ids)), 0)", "0 * count(*)")],
         frozenset({"window exceeded"}),
         ("jobs", "jobs_keys"),
         ("pause writes", "look", "look"),
@@ -228,7 +228,7 @@ PLANTS: Mapping[str, Plant] = {
         parts=("stops",),
     ),
     "a tick without a lock": Plant(
-        [("sql/schedules.sql", " and s.next_tick = %(tick)s and s.cron", " and s.cron")],
+        [("sql/admin/schedules.sql", " and s.next_tick = %(tick)s and s.cron", " and s.cron")],
         frozenset({"ticks"}),
         ("stream", "jobs"),
         ("disturb database",),

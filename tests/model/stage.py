@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Generic, TypeVar
 
-from tests.redis_clusters import Cluster, run_cluster
+from tests.harness.redis_clusters import Cluster, run_cluster
 from tests.servers import elasticmq, kafka
 from tests.servers.base import Server, free_port, wait_until
 from tests.servers.elasticmq import ElasticMq

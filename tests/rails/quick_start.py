@@ -11,7 +11,7 @@ import shlex
 from contextlib import ExitStack
 from dataclasses import dataclass
 
-from tests.command import Command
+from tests.harness.command import Command
 from tests.harness.examples import BLOCK, commands
 from tests.rails.relay_process import running
 from tests.servers.base import LOCALHOST, free_port

@@ -9,7 +9,7 @@ import redis
 
 from sinks.base import Unsendable
 from sinks.redis.sidekiq_job import RULES, attributes
-from tests.command import Command
+from tests.harness.command import Command
 from tests.rails.relay_process import running
 from tests.servers.base import wait_until
 from tests.servers.rails import NEWEST

@@ -21,8 +21,8 @@ from relay.database import schema
 from relay.database.connection import Database
 from relay.database.migrations import migrations, missing, script
 from relay.database.schema import check_version
-from tests.command import SINKS, Command
-from tests.facts import Facts
+from tests.harness.command import SINKS, Command
+from tests.harness.facts import Facts
 from tests.servers.postgres import every_postgres
 
 pytestmark = every_postgres

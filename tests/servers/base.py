@@ -65,7 +65,7 @@ def downloads(function: Callable[..., T]) -> Callable[..., T]:
     def checked(*arguments: object) -> T:
         call = (function.__name__, *arguments)
         if allowed_downloads is not None and call not in allowed_downloads:
-            raise AssertionError(f"mark the test `system` or `long`, or list {call} in tests/downloads.py")
+            raise AssertionError(f"mark the test `system` or `long`, or list {call} in tests/harness/downloads.py")
         return function(*arguments)
 
     return checked

@@ -145,7 +145,7 @@ def test_the_files_that_pages_for_contributors_name_exist() -> None:
     assert [path for page in pages for path in named(page.read_text())]
 
 
-@pytest.mark.parametrize("name", statement_names("status_checks"))
+@pytest.mark.parametrize("name", statement_names("admin/status_checks"))
 def test_troubleshooting_has_the_words_of_each_check(name):
     table = (ROOT / "docs/operations/troubleshooting.md").read_text().partition("| the line says |")[2].split("\n\n")[0]
     words = [word for line in table.splitlines()[2:] for word in re.findall(r"`(.+?)`", line.split(" | ")[0])]

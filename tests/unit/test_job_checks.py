@@ -7,7 +7,7 @@ from relay.config.load import load, load_base
 from relay.errors import ConfigError
 from sinks.local.options import LocalOptions
 from sinks.local.source import UNKNOWN, find_job
-from tests.facts import Facts
+from tests.harness.facts import Facts
 
 ENV = {"RELAY_DATABASE_URL": "postgresql://"}
 HEAD = "raise SystemExit('imported')\nfrom relay.jobs import job\n"

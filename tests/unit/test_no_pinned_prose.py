@@ -1,4 +1,5 @@
-"""Tests assert codes and facts, not sentences, because a release may reword any message. `tests/facts.py` helps."""
+"""Tests assert codes and facts, not sentences, because a release may reword any message. `tests/harness/facts.py`
+helps."""
 
 import ast
 import re
@@ -6,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.unit.test_no_sql_in_python import ROOT, SOURCES, STATEMENT, texts
 
 SENTENCE_WORDS = 8
@@ -56,7 +57,7 @@ def test_no_test_pins_a_sentence_of_the_product():
     found = [
         f"{path.relative_to(ROOT)}:{line}: {text}" for path in tests for line, text in pinned(path.read_text(), ours)
     ]
-    assert not found, "Assert the code, or the facts with tests.facts.Facts:\n" + "\n".join(found)
+    assert not found, "Assert the code, or the facts with tests.harness.facts.Facts:\n" + "\n".join(found)
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,8 @@ import pytest
 from tests.compat.test_planted_breaks import BREAKS
 from tests.e2e.test_planted_bugs import CHANGES, TESTS
 from tests.harness.patched import ROOT
+from tests.harness.tiers import ENGINE
 from tests.model.planted import PLANTS
-from tests.tiers import ENGINE
 
 
 @pytest.mark.parametrize("name", CHANGES)

@@ -73,7 +73,7 @@ def test_a_python_without_the_c_function_for_interrupts_lets_a_job_run_to_its_en
     program = """
 import ctypes.util
 ctypes.pythonapi = ctypes.PyDLL(ctypes.util.find_library("m"))
-from tests.interrupted import Job, wait_until
+from tests.harness.interrupted import Job, wait_until
 def spins():
     while not ended:
         rounds.append(1)

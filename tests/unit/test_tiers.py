@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from tests import needs, tiers
+from tests.harness import needs, tiers
 from tests.servers.debian import debian_root
 from tests.servers.packages import apt_install
 
@@ -18,7 +18,7 @@ def test_every_listed_path_exists():
     "fetch", [lambda: debian_root("bookworm", "nginx"), lambda: apt_install("dpkg")], ids=["unpacked", "installed"]
 )
 def test_the_core_tier_gets_no_debian_package_even_as_root(fetch):
-    with pytest.raises(AssertionError, match=r"tests/downloads\.py"):
+    with pytest.raises(AssertionError, match=r"tests/harness/downloads\.py"):
         fetch()
 
 

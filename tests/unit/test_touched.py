@@ -4,8 +4,8 @@ import subprocess
 
 import pytest
 
-from tests.tiers import LONG_PARTS
-from tests.touched import PARTS_BY_PATH, ROOT, changed_paths, parts_of
+from tests.harness.tiers import LONG_PARTS
+from tests.harness.touched import PARTS_BY_PATH, ROOT, changed_paths, parts_of
 
 
 def test_every_listed_path_and_part_exists():

@@ -326,7 +326,7 @@ def _is_reserving(adoption: AdoptionSettings, installed: _Installed | None) -> b
 def _alter(database: Database, statements: Sequence[str], on_notice: NoticeCallback, otherwise: str) -> None:
     def work() -> None:
         with database.transaction() as conn:
-            conn.execute(statement("apply/begin"))
+            conn.execute(statement("admin/apply/begin"))
             for change in statements:
                 conn.execute(change.encode(conn.info.encoding))
 

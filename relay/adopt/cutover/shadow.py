@@ -135,7 +135,7 @@ def has_trigger(database: Database, adoption: AdoptionSettings) -> bool:
 def _alter(database: Database, adoption: AdoptionSettings, verb: str) -> None:
     change = trigger_statement(adoption, verb)
     with database.transaction() as conn:
-        conn.execute(statement("apply/begin"))
+        conn.execute(statement("admin/apply/begin"))
         try:
             conn.execute(change)
         except pg.InsufficientPrivilege:

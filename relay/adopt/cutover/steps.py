@@ -74,7 +74,7 @@ def start(database: Database, adoption: AdoptionSettings, on_notice: NoticeCallb
             raise ActionRequired(
                 f'the cut-over "{adoption.name}" has been started already; see: relay cutover status {adoption.name}'
             )
-        conn.execute(statement("maintenance/ledger_partitions"))
+        conn.execute(statement("maintenance/maintenance/ledger_partitions"))
         return log(conn, adoption.name, "start", {})
 
 

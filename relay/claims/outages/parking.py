@@ -77,7 +77,7 @@ def write_destinations(
         at = {"sink": sink, "destination": name}
         if result.rows:
             parked = {"destination": name, "reason": result.reason, "ctids": lock_rows(conn, sink, result.rows)}
-            conn.execute(statement("destinations/park"), parked | {"keep_token": unknown})
+            conn.execute(statement("claims/destinations/park"), parked | {"keep_token": unknown})
         failures, is_probed = _lock(conn, at) if result.probes else (0, False)
         if result.reason:
             _mark_unavailable(conn, at, result, probe=is_probed)
@@ -100,11 +100,11 @@ def unpark_due_destinations(database: Database, destinations: int) -> int:
     """
     unparked = 0
     with database.transaction() as conn:
-        due = conn.execute(statement("destinations/lock_due"), {"destinations": destinations}).fetchall()
+        due = conn.execute(statement("claims/destinations/lock_due"), {"destinations": destinations}).fetchall()
         for sink, name, failures in due:
             at = {"sink": sink, "destination": name}
             count = len(_unpark(conn, at, _probe(name, failures) if failures else _Counts(FEWEST_UNPARKED)))
-            conn.execute(statement("destinations/reschedule"), {**at, "works": False, "unparked": count})
+            conn.execute(statement("claims/destinations/reschedule"), {**at, "works": False, "unparked": count})
             unparked += count
     return unparked
 
@@ -118,7 +118,7 @@ def unpark_surplus(database: Database, sink: str, name: str, messages: int) -> l
         if _lock(conn, at)[0] != 0:
             return []
         ids = _unpark(conn, at, _Counts(messages))
-        conn.execute(statement("destinations/reschedule"), {**at, "works": True, "unparked": len(ids)})
+        conn.execute(statement("claims/destinations/reschedule"), {**at, "works": True, "unparked": len(ids)})
     return ids
 
 
@@ -131,7 +131,7 @@ def count_waiting(
         ready: the numbers of ready messages by sink that the caller has counted already.
     """
     limits = {"destinations": destinations, "most": messages, "ready": json.dumps(ready or {})}
-    return [Unavailable(*row) for row in database.query(statement("destinations/counts"), limits)]
+    return [Unavailable(*row) for row in database.query(statement("claims/destinations/counts"), limits)]
 
 
 def _probe(name: str, failures: int) -> _Counts:
@@ -147,7 +147,7 @@ def _lock(conn: psycopg.Connection[Any], at: Mapping[str, Any]) -> tuple[int | N
     """Lock a destination's row, and return two values. The first is its `failures`, or None if it has no row. The
     second is True if messages were unparked for it and their outcome is still awaited.
     """
-    return conn.execute(statement("destinations/lock"), {**at, "max": LONGEST_PROBE_PAUSE_S}).fetchone() or (
+    return conn.execute(statement("claims/destinations/lock"), {**at, "max": LONGEST_PROBE_PAUSE_S}).fetchone() or (
         None,
         False,
     )
@@ -165,7 +165,7 @@ def _mark_unavailable(
         "parked": result.parked,
     }
     conn.execute(
-        statement("destinations/mark_unavailable"),
+        statement("claims/destinations/mark_unavailable"),
         {**at, **facts, "base": FIRST_PROBE_PAUSE_S, "max": LONGEST_PROBE_PAUSE_S},
     )
 
@@ -198,7 +198,7 @@ def _unpark_more(conn: psycopg.Connection[Any], at: Mapping[str, Any], result: D
     else:
         ids = _unpark(conn, at, _Counts(max(twice, FEWEST_UNPARKED)))
     result.lowest_unparked = min(ids, default=None)
-    conn.execute(statement("destinations/reschedule"), {**at, "works": works, "unparked": len(ids)})
+    conn.execute(statement("claims/destinations/reschedule"), {**at, "works": works, "unparked": len(ids)})
 
 
 def _unpark(conn: psycopg.Connection[Any], at: Mapping[str, Any], choice: _Counts) -> list[int]:
@@ -208,12 +208,12 @@ def _unpark(conn: psycopg.Connection[Any], at: Mapping[str, Any], choice: _Count
     destination.
     """
     wanted = {**at, **choice._asdict(), "sampled": SAMPLED, "from": random.getrandbits(64) - 2**63}
-    singles = dict(conn.execute(statement("destinations/lock_parked"), wanted, binary=True).fetchall())
-    keys = {row[0]: row[1:] for row in conn.execute(statement("destinations/lock_keys"), wanted)}
+    singles = dict(conn.execute(statement("claims/destinations/lock_parked"), wanted, binary=True).fetchall())
+    keys = {row[0]: row[1:] for row in conn.execute(statement("claims/destinations/lock_keys"), wanted)}
     ids = sorted({*singles, *keys})
     between = ids[choice.oldest : max(0, len(ids) - choice.newest)]
     ids = list({*ids} - {*between}) + random.sample(between, min(choice.random, len(between)))
     if ctids := Ctids(singles[one] for one in ids if one in singles):
-        conn.execute(statement("destinations/unpark"), {"ctids": ctids})
+        conn.execute(statement("claims/destinations/unpark"), {"ctids": ctids})
     unpark(conn, [keys[one] for one in ids if one in keys], 1, at["destination"])
     return ids

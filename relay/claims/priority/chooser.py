@@ -121,4 +121,4 @@ class PriorityChooser:
 
     def _query(self, name: str, params: dict[str, Any]) -> list[tuple[Any, ...]]:
         sink = {"sink": self._settings.name, "ordered": self._settings.ordered, "priorities": list(PRIORITIES)}
-        return self._database.query(statement(f"turns/{name}"), sink | params | self.bounds.params())
+        return self._database.query(statement(f"claims/turns/{name}"), sink | params | self.bounds.params())

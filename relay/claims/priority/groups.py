@@ -34,7 +34,7 @@ class View:
     """What a worker knows about the backlog during one choice."""
 
     query: Callable[[str, dict[str, Any]], list[tuple[Any, ...]]]
-    """Runs a statement of `sql/turns.sql`. Raises as `Database.query` does."""
+    """Runs a statement of `sql/claims/turns.sql`. Raises as `Database.query` does."""
     watermarks: Snapshot
     returned: int | None
     """The id before the first ready message that came back under an old id."""

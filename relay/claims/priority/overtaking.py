@@ -67,7 +67,7 @@ class Overtaking:
         chosen = choice.messages if self._chooser.is_exact(choice) else list(self._affordable(choice))
         shards = list(dict.fromkeys([one.shard for one in chosen]))
         locks = {"sink": self._settings.name, "shards": shards}
-        for shard, is_locked, server in conn.execute(statement("claims/lock_shards"), locks, binary=True):
+        for shard, is_locked, server in conn.execute(statement("claims/claims/lock_shards"), locks, binary=True):
             self._watermarks.met(server)
             choice.view.busy_shards.update(() if is_locked else [shard])
         chosen = [one for one in chosen if one.shard not in choice.view.busy_shards]
@@ -140,7 +140,7 @@ class Overtaking:
             "counts": json.dumps(counts),
             "most": choice.limit + MOST_OF_A_SHARD,
         }
-        found = conn.execute(statement("turns/read_keys"), params, binary=True).fetchall() if keys else []
+        found = conn.execute(statement("claims/turns/read_keys"), params, binary=True).fetchall() if keys else []
         chains: dict[int, deque[int]] = {key: deque() for key in keys}
         for key, message_id, _ in found:
             chains[key].append(message_id)

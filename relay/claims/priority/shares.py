@@ -68,7 +68,7 @@ class Shares:
         return cls(turn, credit, served, Counter({(level, group): count for level, group, count in owed}))
 
     def dumps(self) -> str:
-        """Return the state as JSON. `take` in `sql/rate_limits.sql` compares its first element."""
+        """Return the state as JSON. `take` in `sql/rate_limits/rate_limits.sql` compares its first element."""
         return json.dumps(
             [self.turn, self.credit, self.served, [(*share, count) for share, count in self.owed.items()]]
         )

@@ -151,7 +151,7 @@ def _count_new_hold(database: BoundedDatabase, given: Mapping[str, str]) -> Coun
     if not given.keys() & {"kind", "key", "header"}:
         raise UsageError("expected a kind, a key or a header, got none. To stop a whole sink, pause it")
     chosen: Selection = {name: given.get(name) for name in ("sink", "kind", "key")}
-    if chosen["sink"] not in (None, *(sink["name"] for sink in database.rows(statement("dashboard/sinks")))):
+    if chosen["sink"] not in (None, *(sink["name"] for sink in database.rows(statement("dashboard/dashboard/sinks")))):
         raise UsageError("expected a sink that is configured")
     terms = search.read_terms(given.get("header", ""))
     if "header" in given and terms.header is None:
@@ -182,7 +182,7 @@ def _count_share(database: BoundedDatabase, given: Mapping[str, str]) -> Count:
 
 
 def _count_rollback(database: BoundedDatabase, given: Mapping[str, str]) -> Count:
-    ((may, role),) = database.query(statement("dashboard/may_roll_back"))
+    ((may, role),) = database.query(statement("dashboard/dashboard/may_roll_back"))
     if not may:
         raise UsageError(
             "Nothing was changed. A rollback writes to the native table, so it needs the rights of a relay: "
@@ -253,7 +253,8 @@ def _run_schedule(database: Database, chosen: Selection, _: Request) -> Batches:
 def _hold(database: Database, chosen: Selection, request: Request) -> Batches:
     # An action that is resumed has made its hold already.
     made = database.query(
-        statement("dashboard/same_hold"), chosen["filters"] | {"since": chosen["since"], "reason": request.reason}
+        statement("dashboard/dashboard/same_hold"),
+        chosen["filters"] | {"since": chosen["since"], "reason": request.reason},
     )
     filters = messages.Filters(**chosen["filters"])
     hold = made[0][0] if made else holds.begin(database, filters, request.reason or "", chosen["seconds"])

@@ -37,7 +37,7 @@ def read_actions(
     params = {"id": id, "after": after, "rows": rows, "valid": VALID_S, "silence": INTERRUPTED_AFTER_S}
     return [
         {**row, "filter": json.loads(row["filter"]), "outcome": json.loads(row["outcome"]), "kind": KINDS[row["name"]]}
-        for row in database.rows(statement("dashboard/read_action"), **params)
+        for row in database.rows(statement("dashboard/dashboard/read_action"), **params)
         if row["name"] in KINDS
     ]
 
@@ -70,7 +70,7 @@ class ActionRunner:
                 raise UsageError(
                     f"{MAX_RUNNING} actions run already. Resume action {action} when one of them has ended"
                 )
-            for row in database.rows(statement("dashboard/take_action"), **identity):
+            for row in database.rows(statement("dashboard/dashboard/take_action"), **identity):
                 thread = threading.Thread(target=self._run, args=(identity, row, person), name="action", daemon=True)
                 thread.start()
                 self._threads.append(thread)
@@ -97,7 +97,7 @@ class ActionRunner:
                 )
             # If this fails too, the action is shown as interrupted after `INTERRUPTED_AFTER_S`.
             with suppress(RelayError):
-                database.run(statement("dashboard/end_action"), identity | end)
+                database.run(statement("dashboard/dashboard/end_action"), identity | end)
 
     def _work(self, database: Database, identity: dict[str, Any], row: Row, person: str) -> bool:
         """Run the action, storing its progress after each batch. Return False if it was stopped before its end."""
@@ -109,16 +109,16 @@ class ActionRunner:
             del params["id"]
 
         def report(more: Mapping[str, int]) -> bool:
-            return database.query(statement("dashboard/report_action"), {**identity, "more": json.dumps(more)}) == [
-                (True,)
-            ]
+            return database.query(
+                statement("dashboard/dashboard/report_action"), {**identity, "more": json.dumps(more)}
+            ) == [(True,)]
 
         with audit.acting(kind.command, params, row["reason"], user=person):
             for batch in kind.run(database, json.loads(row["chosen"]), Request(row["reason"], self._adoptions, report)):
                 more = {fate: things for fate, things in batch.items() if fate != "followed"}
                 if batch.get("followed"):
                     followed = {"messages": json.dumps(batch["followed"], default=str)}
-                    database.run(statement("dashboard/follow_messages"), identity | followed)
+                    database.run(statement("dashboard/dashboard/follow_messages"), identity | followed)
                 if not report(more) or self._closing.is_set():
                     return False
         return True

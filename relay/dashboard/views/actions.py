@@ -75,7 +75,7 @@ def count(visit: Visit) -> Response:
         things, is_exact, chosen = KINDS[name].count(database, params)
         texts = {"filter": json.dumps(params, ensure_ascii=False), "chosen": json.dumps(chosen, ensure_ascii=False)}
         facts = {"name": name, "counted": things, "is_exact": is_exact, "person": visit.person.name}
-        ((action,),) = database.query(statement("dashboard/propose_action"), texts | facts)
+        ((action,),) = database.query(statement("dashboard/dashboard/propose_action"), texts | facts)
         if "now" in given and things == 1 and not KINDS[name].destroys:
             _start(database, runner, action, visit.person.name, None)
     return _to_page(visit, action)
@@ -95,7 +95,7 @@ def confirm(visit: Visit) -> Response:
 def stop(visit: Visit) -> Response:
     ended = {"id": _id(visit), "runner": None, "finished": False, "error": f"Stopped by {visit.person.name}."}
     with _operating(visit) as (database, _):
-        database.query(statement("dashboard/end_action"), ended)
+        database.query(statement("dashboard/dashboard/end_action"), ended)
     return _to_page(visit, _id(visit))
 
 
@@ -107,7 +107,7 @@ def resume(visit: Visit) -> Response:
 
 def _start(database: BoundedDatabase, runner: ActionRunner, action: int, person: str, reason: str | None) -> None:
     params = {"id": action, "person": person, "reason": reason, "valid": VALID_S}
-    if database.query(statement("dashboard/confirm_action"), params):
+    if database.query(statement("dashboard/dashboard/confirm_action"), params):
         runner.start(database, action, person)
 
 
@@ -130,7 +130,7 @@ def _confirmation_problem(action: Row, person: str, typed: str, reason: str | No
 
 def _requeued(visit: Visit, action: Row, database: BoundedDatabase) -> dict[str, Any]:
     """Return the ids of the messages that `action` requeued and follows, and what has become of them."""
-    stored = database.query(statement("dashboard/followed_messages"), {"id": action["id"]})[0][0]
+    stored = database.query(statement("dashboard/dashboard/followed_messages"), {"id": action["id"]})[0][0]
     messages = [
         RequeuedMessage(id, sink, UUID(message_id), datetime.fromisoformat(died_at), *flags)
         for id, sink, message_id, died_at, *flags in json.loads(stored)

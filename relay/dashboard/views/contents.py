@@ -109,7 +109,9 @@ def _contents(visit: Visit, id: int, place: str | None, most: int) -> Panel[Cont
     site, person = visit.site, visit.person
     try:
         with (site.operator or site.primary).borrow() as database:
-            rows = database.query(statement("dashboard/list_contents"), {"id": id, "place": place, "bytes": most + 1})
+            rows = database.query(
+                statement("dashboard/dashboard/list_contents"), {"id": id, "place": place, "bytes": most + 1}
+            )
             encoding = database.encoding
     except RelayError as error:
         return Panel(

@@ -75,7 +75,7 @@ def _details(
         broken = [fault.text() for fault in faults.of_table(database, adoption, share)]
         warnings += broken or head_start.missing(database, adoption)
     return {
-        "statistics": database.rows(statement("dashboard/native_table"), schema=schema, table=table),
+        "statistics": database.rows(statement("dashboard/dashboard/native_table"), schema=schema, table=table),
         "warnings": warnings,
         "plots": _plots(read_sides(database, name), share),
         "sessions": database.rows(statement("adopt/cutover/status/sessions"), **asked),

@@ -72,7 +72,7 @@ def _longest_wait(visit: Visit) -> dict[str, str]:
     """Return the `sink` and `state` of the list to open on, if the request names neither and any message waits."""
     if visit.given.keys() & {"sink", "state"}:
         return {}
-    found = visit.panel(lambda database: database.rows(statement("dashboard/longest_wait")))
+    found = visit.panel(lambda database: database.rows(statement("dashboard/dashboard/longest_wait")))
     return found.value[0] if found.value else {}
 
 

@@ -66,7 +66,7 @@ def backlog(visit: Visit, sink: str | None) -> dict[str, Any]:
         "counted": {one.name: one for one in stats.value.snapshot.sinks} if stats.value else {},
         "limits": visit.panel(lambda database: read_limit_states(database, list(applied)), name="limits"),
         "destinations": visit.panel(
-            lambda database: database.rows(statement("dashboard/destinations"), **asked),
+            lambda database: database.rows(statement("dashboard/dashboard/destinations"), **asked),
             name=None if sink else "destinations",
         ),
         **hold_values(visit, SHOWN_HOLDS),
@@ -114,16 +114,18 @@ def stats_panel(visit: Visit) -> Panel[StoredStats | None]:
 def sinks_panel(visit: Visit) -> Panel[list[Row]]:
     """Read the sinks from `relay.sinks`, not from the stats, so that a pause shows at once, and also while no relay
     runs."""
-    return visit.panel(lambda database: database.rows(statement("dashboard/sinks")), name="sinks")
+    return visit.panel(lambda database: database.rows(statement("dashboard/dashboard/sinks")), name="sinks")
 
 
 def hold_values(visit: Visit, counted: int) -> dict[str, Any]:
     """Return the template values of the holds in force, with the number of messages of the first `counted` ones."""
-    holds = visit.panel(lambda database: database.rows(statement("dashboard/holds"), rows=MAX_HOLDS), name="holds")
+    holds = visit.panel(
+        lambda database: database.rows(statement("dashboard/dashboard/holds"), rows=MAX_HOLDS), name="holds"
+    )
     asked = {"ids": [hold["id"] for hold in (holds.value or [])[:counted]], "most": MAX_HELD + 1}
     held: Panel[dict[int, int]] = Panel()
     if asked["ids"]:
-        held = visit.panel(lambda database: dict(database.query(statement("dashboard/held_messages"), asked)))
+        held = visit.panel(lambda database: dict(database.query(statement("dashboard/dashboard/held_messages"), asked)))
     return {"holds": holds, "held": held, "most_held": MAX_HELD}
 
 
@@ -132,6 +134,9 @@ def cutovers_panel(visit: Visit) -> Panel[list[Row]]:
 
     def read(database: BoundedDatabase) -> list[Row]:
         ramps = {ramp.adoption: ramp for ramp in read_ramps(database)}
-        return [row | {"ramp": ramps.get(row["adoption"])} for row in database.rows(statement("dashboard/cutovers"))]
+        return [
+            row | {"ramp": ramps.get(row["adoption"])}
+            for row in database.rows(statement("dashboard/dashboard/cutovers"))
+        ]
 
     return visit.panel(read, name="cutovers")

@@ -46,5 +46,5 @@ def _header_refusal(visit: Visit, header: str) -> str | None:
         return refusal
     if visit.site.operator:
         return None
-    may_read = visit.panel(lambda database: database.query(statement("dashboard/may_read_headers"))[0][0])
+    may_read = visit.panel(lambda database: database.query(statement("dashboard/dashboard/may_read_headers"))[0][0])
     return "the dashboard reads them through operator_url, which is not set" if may_read.value is False else None

@@ -22,8 +22,10 @@ def sink(visit: Visit) -> Response:
     is_known = name in values["applied"] or name in settings.sinks or name in settings.broken
     if not is_known and not values["sinks"].problem:
         return visit.refuse(404, "No such sink", f'The sink "{name}" is neither in the database nor configured.')
-    relays = visit.panel(lambda database: database.rows(statement("dashboard/relays_of_sink"), sink=name), primary=True)
-    routes = visit.panel(lambda database: database.rows(statement("dashboard/routes")), name="routes")
+    relays = visit.panel(
+        lambda database: database.rows(statement("dashboard/dashboard/relays_of_sink"), sink=name), primary=True
+    )
+    routes = visit.panel(lambda database: database.rows(statement("dashboard/dashboard/routes")), name="routes")
     brokers = {one["destination"] for one in relays.value or ()}
     effective = [
         one._replace(value=json.dumps(one.value, ensure_ascii=False, default=str))

@@ -52,10 +52,10 @@ def database(visit: Visit) -> Response:
 def audit(visit: Visit) -> Response:
     asked = {"after": visit.given.get("after"), "window": AUDIT_ROWS}
     return visit.render(
-        "audit", runs=visit.panel(lambda database: database.rows(statement("dashboard/list_audit"), **asked))
+        "audit", runs=visit.panel(lambda database: database.rows(statement("dashboard/dashboard/list_audit"), **asked))
     )
 
 
 def _rows(visit: Visit, name: str, *, primary: bool = False) -> Panel[list[Row]]:
-    sql = statement(f"dashboard/{name}")
+    sql = statement(f"dashboard/dashboard/{name}")
     return visit.panel(lambda database: database.rows(sql, window=lists.WINDOW, rows=ROWS), name=name, primary=primary)

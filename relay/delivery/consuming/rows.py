@@ -1,4 +1,5 @@
-"""A broker's jobs as rows of the outbox: the parameters with which `sql/consuming.sql` stores and finds them."""
+"""A broker's jobs as rows of the outbox: the parameters with which `sql/delivery/consuming.sql` stores and finds
+them."""
 
 from __future__ import annotations
 

@@ -169,7 +169,9 @@ class Store:
 
     def _read_keys(self) -> None:
         started = time.monotonic()
-        rows = self._database.query(statement("consuming/keys"), {"sink": self._settings.name, "rows": MOST_KEYS})
+        rows = self._database.query(
+            statement("delivery/consuming/keys"), {"sink": self._settings.name, "rows": MOST_KEYS}
+        )
         self._keys = {key for (key,) in rows} if len(rows) < MOST_KEYS else None
         self._keys_at, self._wants_keys = started, False
 
@@ -179,13 +181,17 @@ class Store:
 
     def _look_up(self, lanes: Sequence[Lane]) -> list[Answer]:
         repeated = [job for lane in lanes for job in lane if job.record.may_be_repeated]
-        rows = self._database.query(statement("consuming/stored"), self._rows.find_params(repeated)) if repeated else ()
+        rows = (
+            self._database.query(statement("delivery/consuming/stored"), self._rows.find_params(repeated))
+            if repeated
+            else ()
+        )
         stored = {repeated[nth - 1] for (nth,) in rows}
         keys = {key for lane in lanes if (key := lane[0].key) is not None}
         states: dict[str | None, KeyState] = {}
         if asked := [key for key in keys if is_storable(key)]:
             params = {"sink": self._settings.name, "keys": asked, "seconds": LONGEST_DELAY_S}
-            rows = self._database.query(statement("consuming/waiting"), params)
+            rows = self._database.query(statement("delivery/consuming/waiting"), params)
             states = {asked[nth - 1]: KeyState(state) for nth, state in rows}
         if self._keys is not None:
             self._keys -= keys - states.keys()
@@ -231,7 +237,7 @@ class Store:
         if not jobs:
             return
         started, rows = time.monotonic(), [self._rows.row_of(job, job.outcome) for job in jobs]
-        results = self._database.query(statement("consuming/store"), self._rows.store_params(rows))
+        results = self._database.query(statement("delivery/consuming/store"), self._rows.store_params(rows))
         self._metrics.took("settle", self._settings.name, started)
         self._report(rows, [result for (result,) in results])
 

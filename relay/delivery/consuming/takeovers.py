@@ -100,7 +100,11 @@ class Takeovers:
     def _store(self, conn: psycopg.Connection[Any], jobs: Sequence[FetchedJob]) -> list[FetchedJob]:
         """Store jobs, and return those that the outbox did not have yet."""
         rows = [self._rows.row_of(job, None) for job in jobs]
-        results = conn.execute(statement("consuming/store"), self._rows.store_params(rows)).fetchall() if rows else []
+        results = (
+            conn.execute(statement("delivery/consuming/store"), self._rows.store_params(rows)).fetchall()
+            if rows
+            else []
+        )
         return [job for job, result in zip(jobs, results, strict=True) if result == ("stored",)]
 
     def _claim(self, conn: psycopg.Connection[Any], jobs: Sequence[FetchedJob]) -> tuple[Claim, list[FetchedJob]]:
@@ -108,7 +112,7 @@ class Takeovers:
         settings, token = self._settings, uuid4()
         claimed = {"token": token, "worker": self._worker, "lease": settings.lease, "ordered": settings.ordered}
         params = self._rows.find_params(jobs) | claimed
-        found = conn.execute(statement("consuming/claim"), params, binary=True).fetchall()
+        found = conn.execute(statement("delivery/consuming/claim"), params, binary=True).fetchall()
         # The jobs have started, so a hold no longer applies to them.
         rows = [Row(*columns)._replace(hold=None) for _, *columns in found]
         if not rows or len(rows) != len(jobs) or any(row.must_wait for row in rows):

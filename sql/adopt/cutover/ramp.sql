@@ -50,7 +50,7 @@ select width_bucket(date_part('epoch', d.died_at), %(steps)s::float8[]) - 1, cou
 -- name: failed_since
 -- The kind and the error of each job that was delivered after `since`, and whose failure a consumer has stored.
 select distinct on (f.message_id) f.kind, f.error
-  from ({messages/stored_failures}) f
+  from ({admin/messages/stored_failures}) f
  where f.error is not null
    and f.message_id in (select l.message_id from relay.ledger l
                          where l.adoption = %(adoption)s and l.at >= to_timestamp(%(since)s) and l.sink = %(sink)s)

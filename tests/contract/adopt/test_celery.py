@@ -17,7 +17,7 @@ from relay.adopt import throttle
 from relay.adopt.libraries.celery import Celery
 from relay.adopt.mover import Mover
 from tests.contract.adopt.stand_in import Conn, Described, StandIn
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.servers.base import wait_until
 
 

@@ -12,7 +12,7 @@ from psycopg.types.string import TextLoader
 from relay.adopt.libraries.que import Que
 from relay.adopt.testing import LibraryContract
 from tests.contract.adopt.active_jobs import KINDS, RubySide, job_data
-from tests.facts import Facts
+from tests.harness.facts import Facts
 
 CREATE = """
 create table que_jobs (

@@ -10,7 +10,7 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from tests.contract.promises.suite import own_keys, promise, run, stop
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.servers.base import wait_until
 from tests.servers.pgbouncer import run_pgbouncer
 

@@ -5,8 +5,8 @@ import signal
 import pytest
 
 from tests.contract.promises.suite import promise
-from tests.disturbing_jobs import HANDLERS
 from tests.harness.consuming import numbered
+from tests.harness.disturbing_jobs import HANDLERS
 from tests.servers.base import wait_until
 
 

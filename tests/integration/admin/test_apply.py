@@ -14,8 +14,8 @@ from psycopg.conninfo import make_conninfo
 
 from relay.admin import apply
 from relay.database.connection import Database
-from tests.command import SINKS, Command
-from tests.facts import Facts
+from tests.harness.command import SINKS, Command
+from tests.harness.facts import Facts
 from tests.harness.observer import observed_writer
 from tests.servers.base import wait_until
 

@@ -12,9 +12,9 @@ from relay.admin.apply import apply
 from relay.admin.drift import drift_problems
 from relay.config.load import load, load_base
 from relay.database.connection import Database
-from tests.command import SINKS
-from tests.facts import Facts
+from tests.harness.command import SINKS
 from tests.harness.dashboard import words
+from tests.harness.facts import Facts
 from tests.servers.base import wait_until
 
 COPY = '[[routes]]\nkind = "order.*"\nsink = "emails"\n'

@@ -15,8 +15,8 @@ import pytest
 from psycopg.conninfo import make_conninfo
 from psycopg.sql import SQL, Identifier
 
-from tests.command import Command, configured
-from tests.facts import Facts
+from tests.harness.command import Command, configured
+from tests.harness.facts import Facts
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 

@@ -5,8 +5,8 @@ import json
 import psycopg
 import pytest
 
-from tests.command import Command
-from tests.redis_sinks import entries, jobs
+from tests.harness.command import Command
+from tests.harness.redis_sinks import entries, jobs
 from tests.servers.base import wait_until
 from tests.servers.bullmq_worker import run_worker
 from tests.servers.celery_worker import celery_worker, ran

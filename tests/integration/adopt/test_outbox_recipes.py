@@ -12,7 +12,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from tests.command import Command
+from tests.harness.command import Command
 from tests.harness.examples import BLOCK
 from tests.servers import outboxes
 from tests.servers.base import wait_until

@@ -8,9 +8,9 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from tests.command import Command
 from tests.contract.adopt.test_solid_queue import TestSolidQueue as SolidQueueTables
-from tests.facts import Facts
+from tests.harness.command import Command
+from tests.harness.facts import Facts
 from tests.integration.adopt import procrastinate
 
 

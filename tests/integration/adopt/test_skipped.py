@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from tests.facts import Facts
 from tests.harness.cutover import ADOPT, NO_GATES, TABLE
+from tests.harness.facts import Facts
 from tests.servers.base import wait_until
 
 CRON = "its column cron has a value (stay_if)"

@@ -15,8 +15,8 @@ from relay.adopt.library import Library
 from relay.adopt.mover import Mover
 from relay.config.load import load
 from relay.database.connection import Database
-from tests.facts import Facts
 from tests.harness.cutover import ADOPT, TABLE
+from tests.harness.facts import Facts
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 from tests.servers.postgres import OLDEST_VERSION, every_postgres

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 import requests
 
-from tests.downloads import CELERY_5_6
 from tests.harness.django_site import database_settings
+from tests.harness.downloads import CELERY_5_6
 from tests.harness.installations import ROOT
 from tests.servers.base import free_port, run_server
 from tests.servers.packages import run_quietly

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.downloads import CELERY_5_6
+from tests.harness.downloads import CELERY_5_6
 from tests.harness.installations import ROOT
 from tests.servers.packages import run_quietly
 from tests.servers.pythons import python_with

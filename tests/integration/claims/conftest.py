@@ -27,7 +27,7 @@ class Failing(Database):
     failures = 0
 
     def query(self, sql: LiteralString, params: dict[str, Any] | None = None) -> list[tuple[Any, ...]]:
-        if sql in (statement("claims/claim_rows"), statement("claims/claim_shards")):
+        if sql in (statement("claims/claims/claim_rows"), statement("claims/claims/claim_shards")):
             self._fail()
         return super().query(sql, params)
 

@@ -19,10 +19,10 @@ from relay.telemetry.stats_collector import StatsCollector
 from sinks.contract.sources import BrokerLease, Measurement
 from sinks.kafka.progress import Progress
 from sinks.redis import lag as redis_lag
-from tests.facts import Facts
 from tests.harness import counted_broker
 from tests.harness.consuming import BROKERS, Broker, Shop, new_broker
 from tests.harness.dashboard import PASSWORD, PATIENT, Served, words
+from tests.harness.facts import Facts
 from tests.servers.base import wait_until
 from tests.servers.redis import every_redis
 

@@ -11,8 +11,8 @@ import pytest
 
 from relay.admin import dead
 from relay.dashboard.actions import kinds
-from tests.facts import Facts
 from tests.harness.dashboard import RUNNING, SCHEDULE, Stage, links, words
+from tests.harness.facts import Facts
 from tests.servers.base import wait_until
 
 

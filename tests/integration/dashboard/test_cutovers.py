@@ -12,9 +12,9 @@ from relay.adopt.cutover.samples import add_sample, read_sides
 from relay.adopt.mover import Mover
 from relay.config.load import load
 from relay.database.connection import Database
-from tests.facts import Facts
 from tests.harness.cutover import TABLE
 from tests.harness.dashboard import ADOPTION, store_ramp, words
+from tests.harness.facts import Facts
 
 ADD = "insert into jobs (kind, payload) select 'Send', '[]' from generate_series(1, 100)"
 

@@ -18,9 +18,9 @@ from relay.config.load import load
 from relay.dashboard import groups, lists
 from relay.dashboard.app import PAGES
 from relay.database.connection import Database
-from tests.facts import Facts
 from tests.harness.cutover import TABLE
 from tests.harness.dashboard import ADOPTION, Client, Served, Stage, links, next_page, staged, words
+from tests.harness.facts import Facts
 from tests.servers.base import wait_until
 from tests.servers.postgres import every_postgres
 from tests.servers.proxy import FaultProxy

@@ -10,8 +10,8 @@ from relay.basics.statements import statement
 from relay.dashboard import lists, search
 from relay.dashboard.views import search as view
 from relay.database.connection import Database
-from tests.facts import Facts
 from tests.harness.dashboard import links, next_page, words
+from tests.harness.facts import Facts
 from tests.servers.postgres import every_postgres
 
 UUID = "0b7e6f0c-59f4-4b0e-8d5e-3a1c2f9d7e11"
@@ -157,7 +157,7 @@ def test_a_message_that_is_requeued_between_the_passes_is_found(stage, then):
             if moves and moves[0] in words(page):
                 moves.pop(0)
                 if moves:
-                    assert database.query(statement("dead/requeue"), {"ids": [1], "again": False})
+                    assert database.query(statement("admin/dead/requeue"), {"ids": [1], "again": False})
                 elif then != "waits":
                     (stage.kill if then == "dies" else stage.deliver)("id = 1")
     assert matches == [11, 1]

@@ -36,7 +36,7 @@ def assert_all_name_a_feature(database, among="relay.outbox_jobs"):
     comments = dict(database.query(COMMENTS))
     assert {among, "route_1_match"} <= comments.keys()
     lacking = [name for name, text in comments.items() if not re.match(r"[A-Z][^:]+: \w", text or "")]
-    assert lacking == [], "add these to sql/comments.sql"
+    assert lacking == [], "add these to sql/database/comments.sql"
 
 
 @pytest.mark.parametrize("installed", [0, 25, 37])

@@ -24,7 +24,7 @@ from relay.database.migrations import (
     steps,
 )
 from relay.errors import DatabaseUnavailable, SchemaMismatch
-from tests.command import Command
+from tests.harness.command import Command
 from tests.harness.observer import observed_writer
 from tests.servers.base import wait_until
 from tests.servers.pgbouncer import run_pgbouncer
@@ -140,8 +140,7 @@ def release(relay_database_url, tmp_path, monkeypatch):
     """Gives a function that adds a migration to this release. The first one, `ADDED`, is there already."""
     files = tmp_path / "release" / "migrations"
     shutil.copytree(folder() / "migrations", files)
-    for file in folder().glob("*.sql"):
-        shutil.copy(file, files.parent)
+    shutil.copytree(folder() / "database", files.parent / "database")
     monkeypatch.setattr("relay.database.migrations.folder", lambda: files.parent)
 
     def add(text):

@@ -23,8 +23,8 @@ from relay.database import schema
 from relay.database.connection import Database
 from relay.database.migrations import Migration, migrations, script
 from relay.errors import RelayError, SchemaMismatch
-from tests.command import SINKS, Command
-from tests.facts import Facts
+from tests.harness.command import SINKS, Command
+from tests.harness.facts import Facts
 from tests.harness.observer import observed_writer
 from tests.servers.base import wait_until
 from tests.servers.postgres import DEFAULT_VERSION, find_programs, new_database
@@ -46,7 +46,7 @@ def session(url: str) -> Iterator[Connection]:
 
 
 def versions(conn: Connection) -> list[int]:
-    return sorted(version for version, _ in conn.execute(statement("migrate/applied_migrations")))
+    return sorted(version for version, _ in conn.execute(statement("database/migrate/applied_migrations")))
 
 
 def schema_exists(conn: Connection) -> bool:
@@ -79,8 +79,7 @@ def second_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Migration:
     """A release that has one more file: a column."""
     files = tmp_path / "release" / "migrations"
     files.mkdir(parents=True)
-    for file in folder().glob("*.sql"):
-        shutil.copy(file, files.parent)
+    shutil.copytree(folder() / "database", files.parent / "database")
     for migration in migrations():
         (files / f"{migration}.sql").write_text(migration.text)
     added = Migration(NEWEST.version + 1, "more", "alter table relay.outbox add column more integer;\n")

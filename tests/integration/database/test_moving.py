@@ -19,9 +19,9 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from tests.command import Command
-from tests.facts import Facts
+from tests.harness.command import Command
 from tests.harness.cutover import Cutover
+from tests.harness.facts import Facts
 from tests.harness.outbox import Outbox
 from tests.harness.scripted import ScriptedBroker
 from tests.servers.base import wait_until

@@ -4,7 +4,7 @@ import psycopg
 import pytest
 
 from relay.database import migrations
-from tests.command import SINKS, Command
+from tests.harness.command import SINKS, Command
 from tests.servers.postgres import new_cluster, new_database
 
 pytestmark = pytest.mark.full

@@ -19,7 +19,7 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 from psycopg.sql import SQL, Identifier, Literal
 
-from tests.command import Command
+from tests.harness.command import Command
 from tests.harness.outbox import Outbox
 from tests.harness.scripted import ScriptedBroker
 from tests.servers.base import wait_until

@@ -76,7 +76,7 @@ def test_a_role_with_grants_of_its_own_gets_the_shared_functions(database_url):
         conn.execute(migrations.script(files[37:]).encode())
         conn.execute(f"set role {role}; {WRITE}")
         assert conn.execute("select cardinality(relay.lock_all('d', null))").fetchone() == (2,)
-        assert conn.execute(statement("reshard/end"), {"sink": "a", "shards": 4}).fetchone() == (False, False)
+        assert conn.execute(statement("admin/reshard/end"), {"sink": "a", "shards": 4}).fetchone() == (False, False)
 
 
 def test_the_compiled_trigger_chooses_the_shard_of_shard_of(conn):
@@ -115,7 +115,7 @@ def test_sizes_are_the_same_in_sql_and_python(relay_database_url):
         assert len(rows) == 4
         for row in rows:
             place = {"sink": "main", "shard": 0, "id": row.id}
-            assert worker.database.query(statement("claims/read_size"), place) == [(row.size,)]
+            assert worker.database.query(statement("claims/claims/read_size"), place) == [(row.size,)]
             assert 0 <= cheap[row.id] - row.size <= 4
 
 

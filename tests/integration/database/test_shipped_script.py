@@ -53,7 +53,9 @@ def test_a_current_or_newer_schema_is_neither_changed_nor_locked(relay_database_
     with psycopg.connect(relay_database_url) as writer:
         writer.execute("select relay.publish('kind', '{}')")
         for version in (len(FILES), len(FILES) + 1):
-            before = run(relay_database_url, statement("migrate/record_version").format(version=version), CATALOG)
+            before = run(
+                relay_database_url, statement("database/migrate/record_version").format(version=version), CATALOG
+            )
             assert run(relay_database_url, SCRIPT, CATALOG) == before
 
 

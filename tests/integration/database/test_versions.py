@@ -11,7 +11,7 @@ from relay.basics.statements import statement
 from relay.database import schema
 from relay.database.connection import Database
 from relay.database.migrations import LAST_LISTED, applied_versions, migrations, steps
-from tests.command import SINKS, Command
+from tests.harness.command import SINKS, Command
 
 NEWEST = migrations()[-1].version
 TRUNCATE_ALL = """
@@ -53,7 +53,7 @@ def test_a_test_cleaner_may_truncate_every_table(relay_database_url, tmp_path):
 def test_a_later_compatible_schema_is_used_and_left_alone(relay_database_url, tmp_path):
     with psycopg.connect(relay_database_url, autocommit=True) as conn:
         conn.execute("create function relay.later() returns int return 1")
-        conn.execute(statement("migrate/record_version").format(version=NEWEST + 1).encode())
+        conn.execute(statement("database/migrate/record_version").format(version=NEWEST + 1).encode())
         with closing(Database(relay_database_url)) as database:
             schema.check_version(database)
         relay = Command(relay_database_url, tmp_path)

@@ -5,8 +5,8 @@ import json
 import psycopg
 import pytest
 
-from tests.facts import Facts
 from tests.harness.django_site import PROJECT, WITH_LIBRARY, database_settings, every_django
+from tests.harness.facts import Facts
 from tests.servers.base import wait_until
 
 SINK = """

@@ -8,7 +8,7 @@ from typing import Any
 from confluent_kafka.admin import AclOperation, ResourcePatternType, ResourceType
 
 from sinks.kafka.claim_log import CONFIG
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.integration.doctor.system import System
 from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.kafka import KafkaCluster, mock_cluster, new_name

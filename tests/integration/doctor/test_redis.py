@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.integration.doctor.system import System
 from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.redis import DEFAULT_VERSION, RedisServer, run_redis, run_redis_cluster

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.integration.doctor.system import HOSTILE, System, quoted
 
 

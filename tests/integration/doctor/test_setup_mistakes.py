@@ -10,7 +10,7 @@ from relay.config.load import load
 from release.schema_script import schema_script
 from sinks.base import SinkUnavailable
 from sinks.doctor import Backlog
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.integration.doctor.system import System
 from tests.servers import postgres
 from tests.servers.base import LOCALHOST, free_port, wait_until

@@ -10,8 +10,8 @@ from relay.admin.shared_groups import shared_groups
 from relay.config.consume import open_source
 from relay.config.load import load
 from relay.database.connection import Database
-from tests.facts import Facts
 from tests.harness.consuming import Shop, new_broker
+from tests.harness.facts import Facts
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 from tests.servers.postgres import migrate, new_cluster, new_database

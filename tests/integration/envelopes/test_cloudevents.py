@@ -15,10 +15,10 @@ from sinks.base import DELIVERED, Message, Reject, SinkConfig
 from sinks.kafka.options import KafkaOptions
 from sinks.kafka.sink import KafkaSink
 from sinks.testing import CLAIMED_US, batch, message
-from tests.redis_sinks import entries, streams
+from tests.harness.redis_sinks import entries, streams
+from tests.harness.sqs_sinks import opened, send
 from tests.servers.elasticmq import ElasticMq
 from tests.servers.kafka import KafkaCluster, Record
-from tests.sqs_sinks import opened, send
 
 TRACEPARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 PAYLOAD = '{"b":1,"a":1.0,"a":2,"n":1234567890123456789,"t":"zoë 😀"}'

@@ -19,7 +19,7 @@ from relay import migrate
 from relay.database.connection import Database
 from relay.database.migrations import migrations, steps
 from relay.telemetry.source_tables import read_source_tables
-from tests.command import Command
+from tests.harness.command import Command
 from tests.servers.debezium import Routed, consumed
 from tests.servers.kafka import mock_cluster
 from tests.servers.postgres import every_postgres

@@ -53,7 +53,7 @@ def test_the_status_counts_a_vacuumed_backlog_in_its_index(work):
     with metered() as meter:
         sink = json.loads(work.command("status --json"))["sinks"]["keys"]
     assert sink["due"] == MESSAGES
-    assert meter.most["status/totals"] + meter.most["status/troubled"] < MESSAGES / 100
+    assert meter.most["admin/status/totals"] + meter.most["admin/status/troubled"] < MESSAGES / 100
 
 
 def test_the_first_page_of_due_messages_needs_no_scan(work):
@@ -61,7 +61,7 @@ def test_the_first_page_of_due_messages_needs_no_scan(work):
     for line in ("list", "list --kind bulk", f"list --after {MESSAGES // 2}", f"show {MESSAGES}"):
         with metered() as meter:
             work.command(f"messages {line}")
-        assert meter.most["messages/find_any"] + meter.most["messages/find"] < 50, line
+        assert meter.most["admin/messages/find_any"] + meter.most["admin/messages/find"] < 50, line
 
 
 def test_a_list_has_every_match_in_order_wherever_the_scan_begins(work):

@@ -78,13 +78,36 @@ select s.name, 'new', gen_random_uuid(), '1', case when n = 2 then clock_timesta
   from generate_series(1, 3) n, relay.sinks s
 """
 FREQUENT = {
-    *("claims/claim_rows", "claims/claim_shards", "claims/sink_bounds", "claims/watermarks", "turns/state"),
-    *("process/poll", "maintenance/next_due", "maintenance/promote", "settle/lock_due_keys", "floors/raise"),
-    *("stats/sinks", "stats/counts", "stats/oldest", "rate_limits/state", "rate_limits/take"),
-    *("settle/lock_stuck_keys", "settle/lock_waiting", "settle/unpark_waiting"),
-    *("rate_limits/begin_read", "rate_limits/end_read", "running/report", "searches/find"),
+    *(
+        "claims/claims/claim_rows",
+        "claims/claims/claim_shards",
+        "claims/claims/sink_bounds",
+        "claims/claims/watermarks",
+        "claims/turns/state",
+    ),
+    *(
+        "process/process/poll",
+        "maintenance/maintenance/next_due",
+        "maintenance/maintenance/promote",
+        "claims/settle/lock_due_keys",
+        "maintenance/floors/raise",
+    ),
+    *(
+        "telemetry/stats/sinks",
+        "telemetry/stats/counts",
+        "telemetry/stats/oldest",
+        "rate_limits/rate_limits/state",
+        "rate_limits/rate_limits/take",
+    ),
+    *("claims/settle/lock_stuck_keys", "claims/settle/lock_waiting", "claims/settle/unpark_waiting"),
+    *(
+        "rate_limits/rate_limits/begin_read",
+        "rate_limits/rate_limits/end_read",
+        "delivery/running/report",
+        "claims/searches/find",
+    ),
 }
-ROWS_A_PAGE = {"stats/counts": 3, "turns/find_groups": 40}
+ROWS_A_PAGE = {"telemetry/stats/counts": 3, "claims/turns/find_groups": 40}
 """The statements that still read a page for so many dead rows: of stuck keys, and of groups without a message."""
 
 

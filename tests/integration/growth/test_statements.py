@@ -62,7 +62,7 @@ def allowed(name, shape, small):
     if name in SCANS:
         return small + MOST_PASSES * (LARGE - SMALL) / MESSAGES_A_PAGE
     # An index gets deeper, and a batch lies on other pages. Now and then, a claim passes the rows of earlier ones.
-    return 2 * small + (250 if name.startswith("claims/claim_") else 50)
+    return 2 * small + (250 if name.startswith("claims/claims/claim_") else 50)
 
 
 def for_further_updates(name, small, large):

@@ -101,26 +101,48 @@ LISTS = [
     *(f"/search?q={text}&after={start}" for text in ("5", "a=b") for start in search.STARTS),
 ]
 BY_HAND = [
-    *("write/cancel", "write/reschedule", "celery/cancel_task", "celery/waiting_tasks", "messages/stored_failures"),
-    *("write/cancel_kind", "write/reschedule_kind", "write/job_state"),
-    *("django/unrouted_kinds", "django/has_messages", "messages/hand_over", "maintenance/promote_each_sink"),
+    *(
+        "write/write/cancel",
+        "write/write/reschedule",
+        "celery/celery/cancel_task",
+        "celery/celery/waiting_tasks",
+        "admin/messages/stored_failures",
+    ),
+    *("write/write/cancel_kind", "write/write/reschedule_kind", "write/write/job_state"),
+    *(
+        "django/django/unrouted_kinds",
+        "django/django/has_messages",
+        "admin/messages/hand_over",
+        "maintenance/maintenance/promote_each_sink",
+    ),
     *(f"adopt/cutover/ramp/{name}" for name in ("dead", "failed_since", "copies", "retried", "in_history", "oldest")),
     "adopt/cutover/ramp/local_jobs",
     *("adopt/cutover/gates/sink", "doctor/common/first_in_line", "doctor/common/estimate_due"),
-    *("adopt/cutover/verify/undelivered", "apply/history", "erase/owners", "replay/undelivered", "replay/count_copies"),
-    *("dead/not_requeued", "dead/requeued_in_history", "dead/requeued_sink", "settle/postpone_keys"),
     *(
-        "settle/write_ledger",
-        "consuming/keys",
-        "consuming/waiting",
-        "consuming/stored",
-        "consuming/claim",
-        "running/delete_message",
-        "running/withdraw_message",
-        "running/lock_message",
-        "history/prune",
+        "adopt/cutover/verify/undelivered",
+        "admin/apply/history",
+        "admin/erase/owners",
+        "history/replay/undelivered",
+        "history/replay/count_copies",
     ),
-    *("dashboard/blockers", "dashboard/sample_dead_groups", "bottlenecks/top_key"),
+    *(
+        "admin/dead/not_requeued",
+        "admin/dead/requeued_in_history",
+        "admin/dead/requeued_sink",
+        "claims/settle/postpone_keys",
+    ),
+    *(
+        "claims/settle/write_ledger",
+        "delivery/consuming/keys",
+        "delivery/consuming/waiting",
+        "delivery/consuming/stored",
+        "delivery/consuming/claim",
+        "delivery/running/delete_message",
+        "delivery/running/withdraw_message",
+        "delivery/running/lock_message",
+        "maintenance/history/prune",
+    ),
+    *("dashboard/dashboard/blockers", "dashboard/dashboard/sample_dead_groups", "telemetry/bottlenecks/top_key"),
 ]
 """Statements whose callers need a broker, a framework or a rare event. They get `VALUES`, and else null."""
 VALUES = {
@@ -170,8 +192,8 @@ class Work:
     def poll(self):
         """What an idle relay asks all the time."""
         asked = {"worker": "a worker", "sinks": ["rows", "keys"], "waits": [0.0, 0.05]}
-        self.database.query(statement("process/poll"), asked | NO_FLOORS)
-        self.database.query(statement("maintenance/next_due"), dict(NO_FLOORS))
+        self.database.query(statement("process/process/poll"), asked | NO_FLOORS)
+        self.database.query(statement("maintenance/maintenance/next_due"), dict(NO_FLOORS))
         Floors(self.database).run()
         maintain(self.database)
         HistoryRetention(self.database).run()
@@ -273,9 +295,9 @@ class Work:
         claims = ShardQueue(self.database, self.settings.sinks["other"], "a worker")
         claims.release(taken(claims), unknown=False, reason=None)
         sink_switches.advance(self.database)
-        for (number,) in self.database.query(statement("sink_switches/list")):
+        for (number,) in self.database.query(statement("maintenance/sink_switches/list")):
             params = {"id": number, "sink": "keys", "messages": sink_switches.MAX_MESSAGES}
-            self.database.query(statement("sink_switches/unrun"), params)
+            self.database.query(statement("maintenance/sink_switches/unrun"), params)
         self.command("reshard other 0 --yes")
 
     def find_oldest(self):

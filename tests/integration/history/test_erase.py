@@ -13,8 +13,8 @@ from relay.claims.settlement import Settlement
 from relay.cli import main
 from relay.database.connection import Database
 from relay.history import replay
-from tests.command import Command
-from tests.facts import Facts
+from tests.harness.command import Command
+from tests.harness.facts import Facts
 from tests.servers.base import wait_until
 
 SECRET = "ann@example.com"

@@ -16,7 +16,7 @@ from relay.database.connection import Database
 from relay.history.replay import Replay, begin
 from relay.maintenance.history_retention import HistoryRetention
 from relay.process.worker import new_queue
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.integration.history.conftest import Site
 from tests.servers.postgres import every_postgres
 

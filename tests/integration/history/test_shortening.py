@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from tests.command import Command
-from tests.facts import Facts
+from tests.harness.command import Command
+from tests.harness.facts import Facts
 
 HISTORY = """
 insert into relay.history_batches (sink, claimed_at, delivered_at, worker, bytes, ids, message_ids, kinds, keys,

@@ -10,7 +10,7 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from relay.database.migrations import migrations, steps
-from tests.command import Command
+from tests.harness.command import Command
 from tests.servers.postgres import every_postgres
 
 PAGE = (Path(__file__).parents[3] / "docs/guides/erase.md").read_text(encoding="utf-8")

@@ -11,7 +11,7 @@ import pytest
 from confluent_kafka import Consumer, TopicPartition
 
 from relay.cli import main
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.integration.history.conftest import Site
 from tests.servers.base import wait_until
 from tests.servers.kafka import KafkaCluster

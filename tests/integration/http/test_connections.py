@@ -19,8 +19,8 @@ from sinks.base import DELIVERED
 from sinks.http import client, exchange
 from sinks.http.sink import HttpSink
 from sinks.testing import message
-from tests.downloads import AIOHTTP_TRACER
-from tests.http_sinks import opened, send
+from tests.harness.downloads import AIOHTTP_TRACER
+from tests.harness.http_sinks import opened, send
 from tests.servers.base import LOCALHOST, wait_until
 from tests.servers.certificates import certificate
 from tests.servers.fast_receiver import SECRET
@@ -35,7 +35,7 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from sinks.testing import message
-from tests.http_sinks import opened, send
+from tests.harness.http_sinks import opened, send
 
 provider, exporter = TracerProvider(), InMemorySpanExporter()
 provider.add_span_processor(SimpleSpanProcessor(exporter))

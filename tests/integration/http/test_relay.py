@@ -8,8 +8,8 @@ import psycopg
 import pytest
 from standardwebhooks import Webhook, WebhookVerificationError
 
-from tests.command import Command
 from tests.crash.brokers import section
+from tests.harness.command import Command
 from tests.servers.base import wait_until
 from tests.servers.fast_receiver import SECRET
 from tests.servers.webhooks import run_receiver

@@ -15,7 +15,7 @@ from standardwebhooks import Webhook, WebhookVerificationError
 from sinks.base import DELIVERED, Defer, Reject
 from sinks.doctor import Backlog
 from sinks.testing import message
-from tests.http_sinks import opened, send
+from tests.harness.http_sinks import opened, send
 from tests.servers.base import LOCALHOST, free_port
 from tests.servers.certificates import certificate
 from tests.servers.fast_receiver import SECRET

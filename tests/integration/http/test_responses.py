@@ -16,7 +16,7 @@ from sinks.key_order import AFTER_FAILURE
 from sinks.receipts import Receipts
 from sinks.testing import message
 from tests.harness.clock import replace_clock
-from tests.http_sinks import opened, send
+from tests.harness.http_sinks import opened, send
 from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.certificates import certificate
 from tests.servers.serving import serving

@@ -23,9 +23,9 @@ from sinks.kafka.commit_record import log_position
 from sinks.kafka.sink import KafkaSink
 from sinks.key_order import AFTER_FAILURE
 from sinks.testing import batch, message
-from tests.facts import Facts
+from tests.harness.facts import Facts
+from tests.harness.kafka_sinks import ids, opened
 from tests.harness.timeouts import UNHURRIED_S, send_timeout
-from tests.kafka_sinks import ids, opened
 from tests.servers.base import wait_until
 from tests.servers.kafka import QUIET, KafkaCluster, new_cluster, new_name
 
@@ -335,7 +335,7 @@ def killed_in_a_transaction(kafka: KafkaCluster, topic: str) -> None:
 import os, signal, sys
 from sinks.kafka.session import TransactionSession
 from sinks.testing import batch, message
-from tests.kafka_sinks import make
+from tests.harness.kafka_sinks import make
 
 TransactionSession.commit = lambda session, deadline: os.kill(os.getpid(), signal.SIGKILL)
 sink = make({"bootstrap.servers": sys.argv[1]}, sys.argv[2], exactly_once=True)

@@ -19,7 +19,7 @@ from sinks.kafka.batch_state import BatchState, Wave
 from sinks.kafka.session import TransactionSession
 from sinks.kafka.sink import KafkaSink
 from sinks.testing import batch, message
-from tests.kafka_sinks import ids, make, opened
+from tests.harness.kafka_sinks import ids, make, opened
 from tests.servers.kafka import KafkaCluster, new_name
 from tests.servers.proxy import Direction
 
@@ -28,7 +28,7 @@ import sys
 from uuid import UUID
 from sinks.kafka.batch_state import Wave, BatchState
 from sinks.testing import batch, message
-from tests.kafka_sinks import make
+from tests.harness.kafka_sinks import make
 
 bootstrap, topic = sys.argv[1:]
 sink = make({"bootstrap.servers": bootstrap}, topic, exactly_once=True)

@@ -12,7 +12,7 @@ from sinks.base import DELIVERED, SinkUnavailable
 from sinks.doctor import Backlog
 from sinks.kafka import msk_iam
 from sinks.testing import batch, message
-from tests.kafka_sinks import deliver_all, make, opened
+from tests.harness.kafka_sinks import deliver_all, make, opened
 from tests.servers import aws_iam
 from tests.servers.base import LOCALHOST, wait_until
 from tests.servers.kafka import new_name

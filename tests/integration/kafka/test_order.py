@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from sinks.base import DELIVERED, Defer, Message, Outcome, Reject
 from sinks.key_order import AFTER_FAILURE
 from sinks.testing import batch, message
-from tests.kafka_sinks import ids, opened
+from tests.harness.kafka_sinks import ids, opened
 from tests.servers.kafka import KafkaCluster, new_name
 
 LIMIT = 20_000

@@ -15,10 +15,10 @@ from sinks.doctor import Backlog
 from sinks.kafka import topics
 from sinks.kafka.sink import KafkaSink
 from sinks.testing import batch, message
-from tests.facts import Facts
 from tests.harness.clock import ENDLESS_S
+from tests.harness.facts import Facts
+from tests.harness.kafka_sinks import assert_in_order, deliver_all, make, opened
 from tests.harness.timeouts import UNHURRIED_S, send_timeout
-from tests.kafka_sinks import assert_in_order, deliver_all, make, opened
 from tests.servers.base import wait_until
 from tests.servers.kafka import KafkaCluster, new_cluster, new_name
 

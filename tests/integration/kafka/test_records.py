@@ -11,7 +11,7 @@ import pytest
 from sinks.base import DELIVERED, Reject, Retry
 from sinks.testing import batch, message
 from sinks.wire import rfc3339
-from tests.kafka_sinks import assert_in_order, ids, opened
+from tests.harness.kafka_sinks import assert_in_order, ids, opened
 from tests.servers import kafka as server
 from tests.servers.kafka import KafkaCluster, java_source, mock_cluster
 

@@ -13,7 +13,7 @@ from confluent_kafka.admin import AclOperation, ResourcePatternType, ResourceTyp
 from sinks.base import DELIVERED, Defer, Message, Outcome, Reject, Retry, SinkUnavailable
 from sinks.testing import batch, message
 from tests.harness.clock import ENDLESS_S
-from tests.kafka_sinks import ids, opened
+from tests.harness.kafka_sinks import ids, opened
 from tests.servers.base import wait_until
 from tests.servers.kafka import KafkaCluster, new_cluster, new_name
 

@@ -17,7 +17,7 @@ import psycopg
 import pytest
 
 from relay import publish
-from tests.command import Command
+from tests.harness.command import Command
 from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.kafka import KafkaCluster, mock_cluster, new_cluster, new_name
 

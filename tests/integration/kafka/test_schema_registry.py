@@ -18,9 +18,9 @@ from sinks.doctor import Backlog
 from sinks.kafka.schema_registry import encoder
 from sinks.key_order import AFTER_FAILURE
 from sinks.testing import batch, message
-from tests.facts import Facts
 from tests.harness.cutover import PATIENT, Cutover
-from tests.kafka_sinks import make, opened
+from tests.harness.facts import Facts
+from tests.harness.kafka_sinks import make, opened
 from tests.servers.base import LOCALHOST, wait_until
 from tests.servers.kafka import new_name
 from tests.servers.proxy import FaultProxy

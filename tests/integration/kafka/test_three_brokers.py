@@ -12,7 +12,7 @@ from sinks.base import DELIVERED, Defer
 from sinks.doctor import Backlog
 from sinks.kafka.sink import KafkaSink
 from sinks.testing import batch, message
-from tests.kafka_sinks import assert_in_order, deliver_all, make, opened
+from tests.harness.kafka_sinks import assert_in_order, deliver_all, make, opened
 from tests.servers.base import wait_until
 from tests.servers.kafka import KafkaCluster, new_cluster
 

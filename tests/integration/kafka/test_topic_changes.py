@@ -10,8 +10,8 @@ from confluent_kafka.admin import NewPartitions
 from sinks.base import DELIVERED
 from sinks.kafka import topics
 from sinks.testing import batch, message
+from tests.harness.kafka_sinks import deliver_all, opened
 from tests.harness.outbox import LONG_LEASE
-from tests.kafka_sinks import deliver_all, opened
 from tests.servers.base import wait_until
 
 

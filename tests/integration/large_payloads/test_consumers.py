@@ -16,7 +16,7 @@ from sinks.receipts import Receipts
 from sinks.sns.sink import SnsSink
 from sinks.sqs.sink import SqsSink
 from sinks.testing import batch, message
-from tests import kafka_sinks, redis_sinks
+from tests.harness import kafka_sinks, redis_sinks
 from tests.harness.buckets import extended_client_reads
 from tests.servers.moto import REGION
 from tests.servers.nats import MAX_PAYLOAD

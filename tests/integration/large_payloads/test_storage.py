@@ -19,7 +19,7 @@ from sinks.large_payloads.doctor import examine_storage
 from sinks.large_payloads.options import LargePayloads
 from sinks.sqs.sink import SqsSink
 from sinks.testing import batch, message
-from tests import redis_sinks
+from tests.harness import redis_sinks
 from tests.harness.cutover import PATIENT
 from tests.servers.base import wait_until
 from tests.servers.moto import KEYS, REGION

@@ -103,7 +103,7 @@ def test_a_schedule_that_was_applied_while_the_clock_was_ahead_is_set_back_once(
         "alter table relay.schedules enable trigger place"
     )
     assert (tick(database), schedules.read_schedules(database)[0].next_tick) == (0, new_year(outbox, 1))
-    assert database.query(statement("maintenance/next_due"), NO_FLOORS)[0][0] > 0, "relays do not spin"
+    assert database.query(statement("maintenance/maintenance/next_due"), NO_FLOORS)[0][0] > 0, "relays do not spin"
 
 
 @pytest.mark.parametrize(("hours", "day"), [(1, 6), (8, 5)])

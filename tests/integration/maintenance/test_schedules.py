@@ -215,7 +215,9 @@ def test_schedules_that_cannot_be_written_stop_no_other_and_are_reported(outbox,
         assert tick(database) == 0
         writer.rollback()
     assert sorted(event["schedule"] for event in events if event["code"] == "schedule_failed") == [*broken]
-    assert database.query(statement("maintenance/next_due"), dict(NO_FLOORS))[0][0] > 0, "relays do not spin"
+    assert database.query(statement("maintenance/maintenance/next_due"), dict(NO_FLOORS))[0][0] > 0, (
+        "relays do not spin"
+    )
     checked = outbox.run_relay("status", "--check")
     assert checked.returncode == 3
     assert [name for name in [*broken, "sound"] if f'schedule "{name}"' in checked.stderr] == [*broken]
@@ -279,7 +281,7 @@ def test_a_worker_applies_and_ticks_and_an_operator_sees_no_payload(outbox, data
 def test_an_idle_relay_reads_no_more_with_many_schedules(outbox, database):
     def pages():
         ((plan,),) = database.query(
-            f"explain (analyze, buffers, format json) {statement('maintenance/next_due')}", dict(NO_FLOORS)
+            f"explain (analyze, buffers, format json) {statement('maintenance/maintenance/next_due')}", dict(NO_FLOORS)
         )
         counts = json.loads(plan)[0]["Plan"]
         return counts["Shared Hit Blocks"] + counts["Shared Read Blocks"]

@@ -81,7 +81,7 @@ def test_a_message_that_is_rescheduled_while_its_key_is_unparked_keeps_its_time(
     ((sink, key_hash, digest),) = desk.sink.sql("select sink, key_hash, key_digest from relay.stuck_keys")
     asked = {"sinks": [sink], "hashes": [key_hash], "digests": [digest], "messages": 1}
     with psycopg.connect(desk.sink.url) as relay, relay.cursor("unparking") as cursor:
-        cursor.execute(statement("settle/lock_waiting"), asked)
+        cursor.execute(statement("claims/settle/lock_waiting"), asked)
         with desk.sink.transaction() as conn:
             assert reschedule(conn, "d", timedelta(days=1))
         assert [place for _, _, place in cursor] == [None]

@@ -17,7 +17,7 @@ from relay.claims.shard_queue import ShardQueue
 from relay.config.load import load
 from relay.database.connection import Database
 from sinks.base import DELIVERED
-from tests.command import Command
+from tests.harness.command import Command
 from tests.servers.base import LOCALHOST
 from tests.servers.pgbouncer import run_pgbouncer
 from tests.servers.postgres import new_cluster

@@ -14,7 +14,7 @@ from relay.claims.claim import LostClaim
 from relay.claims.stuck_keys import unpark_due_keys
 from relay.database.connection import Database
 from sinks.base import DELIVERED, Defer, Outcome, Reject, Retry
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.harness.ordered import Decide, OrderedSink
 from tests.servers.base import wait_until
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.harness.outbox import Outbox
 from tests.harness.scripted import ScriptedBroker
 from tests.servers.base import wait_until

@@ -48,7 +48,10 @@ def catalog_rows_read(url, name, pooled):
 def test_frequent_statements_do_not_read_about_other_tables(relay_database_url, pooled):
     def read():
         conn.execute("analyze pg_class, pg_index, pg_depend")
-        return {name: catalog_rows_read(relay_database_url, name, pooled) for name in ("process/poll", "stats/tables")}
+        return {
+            name: catalog_rows_read(relay_database_url, name, pooled)
+            for name in ("process/process/poll", "telemetry/stats/tables")
+        }
 
     with psycopg.connect(relay_database_url, autocommit=True) as conn:
         conn.execute("create publication everything for all tables")
@@ -68,7 +71,7 @@ def test_the_poll_and_the_view_agree_on_missing_identities(relay_database_url, i
         for tables in PUBLICATIONS:
             conn.execute(f"drop publication if exists p; create publication p {tables}")
             counts.append(conn.execute("select from relay.identities where needs_full and not is_full").rowcount)
-            assert conn.execute(statement("maintenance/missing_identities")).rowcount == counts[-1], tables
+            assert conn.execute(statement("maintenance/maintenance/missing_identities")).rowcount == counts[-1], tables
     assert counts == missing
 
 
@@ -93,7 +96,11 @@ def test_only_a_younger_live_relay_that_can_deliver_covers_a_sink(relay_database
             conn.execute("insert into relay.relays (worker, backend_pid, sinks) values (%s, %s, %s)", row)
             conn.execute(f"update relay.relays set {change} where worker = %s", [name])
         conn.execute("set role relay_worker")  # It sees the other role's session only in part.
-        covered = conn.execute(statement("process/covered_sinks"), {"worker": "me", "sinks": list(changes)}).fetchall()
-        live = conn.execute(f"select worker from relay.relays r where {statement('process/is_live')}").fetchall()
+        covered = conn.execute(
+            statement("process/process/covered_sinks"), {"worker": "me", "sinks": list(changes)}
+        ).fetchall()
+        live = conn.execute(
+            f"select worker from relay.relays r where {statement('process/process/is_live')}"
+        ).fetchall()
         assert sorted(live) == sorted(conn.execute("select worker from relay.live_relays"))
     assert covered == [("listening",), ("busy",), ("pooled",)]

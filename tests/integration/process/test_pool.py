@@ -10,7 +10,7 @@ import pytest
 from relay.database.connection import Database
 from relay.database.pool import Pool, PooledDatabase
 from relay.errors import DatabaseUnavailable
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.harness.outbox import LONG_LEASE
 from tests.servers.base import wait_until
 

@@ -28,7 +28,7 @@ from relay.process.registration import Registration, SinkRegistration, register
 from relay.process.supervisor import STARTING, Supervisor
 from sinks import memory
 from sinks.base import DELIVERED, Message, Outcome
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.servers.base import wait_until
 
 MEMORY = {"type": "memory", "lease": "20s", "send_timeout": "5s"}

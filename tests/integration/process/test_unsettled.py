@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 

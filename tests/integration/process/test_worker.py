@@ -45,8 +45,8 @@ from sinks.base import (
 from sinks.contract.concurrency import Capacity, Concurrent
 from sinks.local.options import LocalOptions
 from sinks.local.sink import LocalSink
-from tests.facts import Facts
 from tests.harness.clock import replace_time
+from tests.harness.facts import Facts
 from tests.harness.functions import rewrite
 from tests.harness.served import Served
 from tests.servers.base import wait_until
@@ -506,7 +506,7 @@ def test_a_message_that_cannot_be_read_runs_out_of_attempts(
 
     def breaking(name: str) -> str:
         end = "select pg_terminate_backend(pg_backend_pid())"
-        return end if name == f"claims/read_{step}" else statement(name)
+        return end if name == f"claims/claims/read_{step}" else statement(name)
 
     with monkeypatch.context() as patch:
         patch.setattr(large_messages, "statement", breaking)
@@ -532,7 +532,7 @@ def test_only_its_own_data_makes_an_unread_message_dead(worker, monkeypatch, ord
     one = worker(order=order, message_bytes="1MiB", batch_bytes="64KiB")
     one.insert(1, "to_json(repeat(md5('x'), 10000))")
     one.sql(f"create function refuse() returns int language plpgsql as $$ begin raise sqlstate '{sqlstate}'; end $$")
-    refused = {f"claims/read_{step}": "select public.refuse()"}
+    refused = {f"claims/claims/read_{step}": "select public.refuse()"}
     with monkeypatch.context() as patch:
         patch.setattr(large_messages, "statement", lambda name: refused.get(name) or statement(name))
         one.until_claimed()
@@ -711,7 +711,7 @@ def test_a_plug_in_that_overrides_the_send_of_a_built_in_sink_sees_every_message
 def during_a_cutover(one: Worker) -> list[int]:
     """One adopted job."""
     one.sql("insert into relay.cutovers (adoption, share, ledger) values ('jobs', 100, gen_random_uuid())")
-    one.sql(statement("maintenance/ledger_partitions"))
+    one.sql(statement("maintenance/maintenance/ledger_partitions"))
     return one.insert(headers="jsonb_build_object('adopted_from', 'jobs')")
 
 

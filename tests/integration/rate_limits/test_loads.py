@@ -16,7 +16,7 @@ from relay.config.registry import load_sink
 from sinks.base import SinkConfig, SinkUnavailable
 from sinks.testing import batch, message
 from sinks.window import Load, Wanted
-from tests import kafka_sinks
+from tests.harness import kafka_sinks
 from tests.servers.elasticmq import ElasticMq
 from tests.servers.kafka import KafkaCluster, new_name
 from tests.servers.redis import every_redis

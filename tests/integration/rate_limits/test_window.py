@@ -19,7 +19,7 @@ from relay.process.worker import new_queue
 from relay.rate_limits.limiter import Allowance, Limiter
 from sinks.redis.sidekiq import SidekiqSink
 from sinks.window import Load, Wanted
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.harness.outbox import Outbox
 from tests.integration.rate_limits.limited import Limited, MakeLimited
 from tests.servers.base import wait_until

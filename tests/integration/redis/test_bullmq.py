@@ -15,8 +15,8 @@ from sinks.redis.bullmq.sink import BullMqSink
 from sinks.testing import batch, message
 from sinks.testing.messages import CLAIMED_US
 from sinks.window import Wanted
-from tests.facts import Facts
-from tests.redis_sinks import bullmq_jobs
+from tests.harness.facts import Facts
+from tests.harness.redis_sinks import bullmq_jobs
 from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.bullmq_worker import run_worker
 from tests.servers.redis import DEFAULT_VERSION, run_redis, run_redis_sentinel

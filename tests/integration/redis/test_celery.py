@@ -13,7 +13,7 @@ from pydantic import ValidationError
 from sinks.base import SHADOW, Message, Outcome, Reject, SinkConfig, read_headers
 from sinks.redis.celery import CeleryOptions, CelerySink
 from sinks.testing.messages import batch, message
-from tests.redis_sinks import names, tasks
+from tests.harness.redis_sinks import names, tasks
 from tests.servers.base import wait_until
 from tests.servers.celery_worker import celery_worker, ran
 

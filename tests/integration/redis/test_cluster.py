@@ -13,9 +13,9 @@ from sinks.redis.cluster import slot_of
 from sinks.redis.stream import RedisStreamOptions, RedisStreamSink
 from sinks.template import Template
 from sinks.testing import batch, message
-from tests.facts import Facts
-from tests.redis_clusters import Cluster, run_cluster
-from tests.redis_sinks import names, sidekiq, streams
+from tests.harness.facts import Facts
+from tests.harness.redis_clusters import Cluster, run_cluster
+from tests.harness.redis_sinks import names, sidekiq, streams
 from tests.servers.proxy import Direction
 from tests.servers.redis import VERSIONS
 

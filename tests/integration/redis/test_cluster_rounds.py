@@ -14,8 +14,8 @@ from sinks.base import DELIVERED, Batch, Outcome, SinkUnavailable
 from sinks.redis.stream import RedisStreamSink
 from sinks.template import Template
 from sinks.testing import batch, message
-from tests.redis_clusters import Cluster, run_cluster
-from tests.redis_sinks import names, streams
+from tests.harness.redis_clusters import Cluster, run_cluster
+from tests.harness.redis_sinks import names, streams
 from tests.servers.base import wait_until
 from tests.servers.proxy import Direction
 

@@ -16,7 +16,7 @@ from sinks.redis import server as redis_server
 from sinks.redis.server import warn_of_eviction
 from sinks.redis.stream import RedisStreamOptions, RedisStreamSink
 from sinks.testing import batch, message
-from tests.redis_sinks import jobs, names, payloads, sidekiq, streams
+from tests.harness.redis_sinks import jobs, names, payloads, sidekiq, streams
 from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.proxy import Direction, FaultProxy
 from tests.servers.redis import run_redis

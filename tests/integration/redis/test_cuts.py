@@ -13,7 +13,7 @@ import redis
 
 from sinks.base import DELIVERED, Batch, ClaimRevoked, Sink, SinkUnavailable
 from sinks.testing import batch, message
-from tests.redis_sinks import jobs, payloads, sidekiq, streams
+from tests.harness.redis_sinks import jobs, payloads, sidekiq, streams
 from tests.servers.proxy import Direction, FaultProxy
 from tests.servers.redis import every_redis
 

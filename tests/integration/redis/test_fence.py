@@ -13,7 +13,7 @@ from sinks.redis.script import MARK_SECONDS, mark_key
 from sinks.redis.server import ServerFence
 from sinks.template import Template
 from sinks.testing import batch, message
-from tests.redis_sinks import jobs, marks, names, payloads, sidekiq, streams
+from tests.harness.redis_sinks import jobs, marks, names, payloads, sidekiq, streams
 from tests.servers.base import wait_until
 from tests.servers.redis import every_redis
 

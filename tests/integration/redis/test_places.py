@@ -11,7 +11,7 @@ import redis
 
 from sinks.base import DELIVERED, SinkUnavailable
 from sinks.testing import batch, message
-from tests.redis_sinks import jobs, marks, payloads, sidekiq, streams
+from tests.harness.redis_sinks import jobs, marks, payloads, sidekiq, streams
 from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.certificates import certificate
 from tests.servers.redis import RedisServer, run_redis

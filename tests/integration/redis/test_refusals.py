@@ -17,7 +17,7 @@ from sinks.redis.script import mark_key
 from sinks.redis.sidekiq_job import QUEUE_NAMES
 from sinks.redis.stream import NAMES, RedisStreamOptions, RedisStreamSink
 from sinks.testing import batch, message
-from tests.redis_sinks import jobs, marks, payloads, sidekiq, streams
+from tests.harness.redis_sinks import jobs, marks, payloads, sidekiq, streams
 from tests.servers.base import LOCALHOST, free_port, port_open, run_server, wait_until
 from tests.servers.proxy import FaultProxy
 from tests.servers.redis import DEFAULT_VERSION, SLOTS, VERSIONS, RedisServer, find_redis, run_redis, run_redis_cluster

@@ -15,7 +15,7 @@ from sinks.redis import sentinels
 from sinks.redis.server import ServerFence
 from sinks.redis.stream import RedisStreamSink
 from sinks.testing import batch, message
-from tests.redis_sinks import payloads, streams
+from tests.harness.redis_sinks import payloads, streams
 from tests.servers.base import LOCALHOST, free_port, port_open, run_server, wait_until
 from tests.servers.certificates import certificate
 from tests.servers.redis import GUARD, Sentinel, find_redis, run_redis, run_redis_sentinel

@@ -12,7 +12,7 @@ import redis
 from sinks.base import DELIVERED, Reject
 from sinks.redis.sidekiq_job import WRAPPERS
 from sinks.testing import CLAIMED_US, CREATED_US, batch, message
-from tests.redis_sinks import job_texts, jobs, names, sidekiq
+from tests.harness.redis_sinks import job_texts, jobs, names, sidekiq
 from tests.servers.redis import every_redis
 
 MESSAGE_ID = UUID("0192f5c0-7b1e-7a55-9f3e-2f6c1d1b6a01")

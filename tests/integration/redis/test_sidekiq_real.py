@@ -17,8 +17,8 @@ from sinks.base import DELIVERED, Message
 from sinks.doctor import Backlog
 from sinks.redis.sidekiq_job import ACTIVE_JOB_CLASS
 from sinks.testing import batch, message
-from tests.facts import Facts
-from tests.redis_sinks import names, sidekiq
+from tests.harness.facts import Facts
+from tests.harness.redis_sinks import names, sidekiq
 from tests.servers.base import wait_until
 from tests.servers.redis import RedisServer
 from tests.servers.sidekiq import Sidekiq, every_sidekiq, sidekiq_at

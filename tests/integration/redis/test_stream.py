@@ -12,7 +12,7 @@ from sinks.base import DELIVERED, Number
 from sinks.receipts import Receipts
 from sinks.template import Template
 from sinks.testing import batch, message
-from tests.redis_sinks import entries, names, payloads, streams
+from tests.harness.redis_sinks import entries, names, payloads, streams
 from tests.servers.redis import every_redis
 
 MESSAGE_ID = UUID("0192f5c0-7b1e-7a55-9f3e-2f6c1d1b6a01")

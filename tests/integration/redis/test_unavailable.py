@@ -10,7 +10,7 @@ from typing import Any
 import redis
 
 from tests.harness.outbox import Outbox
-from tests.redis_sinks import payloads
+from tests.harness.redis_sinks import payloads
 from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.proxy import FaultProxy
 

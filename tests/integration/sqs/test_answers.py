@@ -21,13 +21,13 @@ from sinks.key_order import AFTER_FAILURE
 from sinks.shared.aws import call_sender
 from sinks.shared.aws.throttling import ConcurrencyLimit
 from sinks.testing import message
-from tests.facts import Facts
 from tests.harness.clock import replace_clock, replace_time
+from tests.harness.facts import Facts
+from tests.harness.sqs_sinks import opened, send, unavailable
 from tests.harness.timeouts import send_timeout
 from tests.servers.base import free_port, wait_until
 from tests.servers.sqs_answers import Call, Cut, Failures, Fault, Raw, Silence, Slow
 from tests.servers.sqs_stub import SqsStub
-from tests.sqs_sinks import opened, send, unavailable
 
 NONEXISTENT = "AWS.SimpleQueueService.NonExistentQueue"
 

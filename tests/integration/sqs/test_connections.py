@@ -15,12 +15,12 @@ from sinks.sqs.client import SqsClient
 from sinks.sqs.options import SqsOptions
 from sinks.sqs.sink import SqsSink
 from sinks.testing import message
+from tests.harness.sqs_sinks import opened, send, unavailable
 from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.certificates import certificate
 from tests.servers.proxy import FaultProxy
 from tests.servers.sqs_answers import Cut, Fault
 from tests.servers.sqs_stub import CLIENT, SqsStub, run_stub
-from tests.sqs_sinks import opened, send, unavailable
 
 
 @pytest.fixture(autouse=True)

@@ -9,10 +9,10 @@ import pytest
 
 from sinks.base import DELIVERED, Defer
 from sinks.testing import message
+from tests.harness.sqs_sinks import opened, send, unavailable
 from tests.harness.timeouts import send_timeout
 from tests.servers.sqs_answers import Call, Fault
 from tests.servers.sqs_stub import SqsStub
-from tests.sqs_sinks import opened, send, unavailable
 
 
 @pytest.fixture

@@ -12,10 +12,10 @@ import pytest
 
 from sinks.base import DELIVERED, Defer, Reject
 from sinks.testing import message
+from tests.harness.sqs_sinks import opened, outcomes_or_nothing, send
 from tests.servers.base import LOCALHOST, wait_until
 from tests.servers.elasticmq import ElasticMq
 from tests.servers.proxy import BOTH, FaultProxy
-from tests.sqs_sinks import opened, outcomes_or_nothing, send
 
 pytestmark = pytest.mark.full
 

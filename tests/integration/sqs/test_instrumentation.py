@@ -11,10 +11,10 @@ from botocore.loaders import JSONFileLoader
 
 from sinks.base import DELIVERED
 from sinks.testing import message
+from tests.harness.sqs_sinks import once, opened, send, unavailable
 from tests.harness.timeouts import send_timeout
 from tests.servers.base import wait_until
 from tests.servers.sqs_answers import Fault
-from tests.sqs_sinks import once, opened, send, unavailable
 
 MESSAGES = [message(number) for number in range(25)]
 

@@ -10,10 +10,10 @@ import pytest
 from sinks.base import DELIVERED, Message, Reject
 from sinks.shared.aws import client as aws_client
 from sinks.testing import message
+from tests.harness.sqs_sinks import opened, send
 from tests.servers.sqs_answers import Call, Fault
 from tests.servers.sqs_rules import size
 from tests.servers.sqs_stub import SqsStub
-from tests.sqs_sinks import opened, send
 
 
 def payload(count: int, letter: str = "x") -> bytes:

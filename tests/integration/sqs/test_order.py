@@ -10,9 +10,9 @@ import pytest
 
 from sinks.base import DELIVERED, Message, SinkUnavailable
 from sinks.testing import message
+from tests.harness.sqs_sinks import opened, outcomes_or_nothing, send
 from tests.servers.sqs_answers import Answer, Call, Cut, Failures, Fault, Slow
 from tests.servers.sqs_stub import SqsStub
-from tests.sqs_sinks import opened, outcomes_or_nothing, send
 
 
 def numbered(count: int, keys: int) -> list[Message]:

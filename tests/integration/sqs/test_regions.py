@@ -11,9 +11,9 @@ from sinks.sns.options import SnsOptions
 from sinks.sns.sink import SnsSink
 from sinks.testing import batch, message
 from sinks.window import Wanted
-from tests.facts import Facts
+from tests.harness.facts import Facts
+from tests.harness.sqs_sinks import opened, send
 from tests.servers.moto import REGION
-from tests.sqs_sinks import opened, send
 
 OTHER = "us-west-2"
 FORMS = [

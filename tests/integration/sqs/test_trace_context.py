@@ -4,7 +4,7 @@ import json
 
 from sinks.shared.aws import entries
 from sinks.testing import message
-from tests.sqs_sinks import opened, send
+from tests.harness.sqs_sinks import opened, send
 
 TRACEPARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 HEADERS = {**dict.fromkeys("abcdefg", "x"), "traceparent": TRACEPARENT}

@@ -9,9 +9,9 @@ from relay.admin.bottlenecks import TopKey, diagnose, judge
 from relay.database.connection import Database
 from relay.telemetry.load import Load
 from relay.telemetry.stats_collector import StatsCollector
-from tests.facts import Facts
 from tests.harness.dashboard import words
-from tests.local_handlers import FOLDER
+from tests.harness.facts import Facts
+from tests.harness.local_handlers import FOLDER
 from tests.servers.base import wait_until
 from tests.servers.sqs_answers import Slow
 
@@ -56,7 +56,7 @@ def test_each_bottleneck_is_named(outbox, sqs_stub):
         "receiver": {**sqs, "queue": "orders", "in_flight": 1},
         "limited": {"type": "memory", "rate": "1/s"},
         "database": {"type": "memory"},
-        "jobs": {"type": "local", "handlers": {"*": "tests.local_handlers:work"}, "concurrency": 2},
+        "jobs": {"type": "local", "handlers": {"*": "tests.harness.local_handlers:work"}, "concurrency": 2},
         "idle": {"type": "memory"},
     }
     outbox.configure(sinks, lease="60s", send_timeout="30s", database={"timeout": "30s", "pool_size": 10})

@@ -185,7 +185,7 @@ def test_counts_that_time_out_are_repeated_with_a_lower_limit(outbox, database, 
     query = database.query
 
     def slow_for_many(sql, params=None):
-        if sql == statement("stats/counts") and max(params["most"]) > stats_collector.FEW_ROWS:
+        if sql == statement("telemetry/stats/counts") and max(params["most"]) > stats_collector.FEW_ROWS:
             raise DatabaseTooSlow("too many")
         return query(sql, params)
 
@@ -258,7 +258,7 @@ def test_a_server_that_refuses_wal_functions_keeps_its_other_metrics(outbox, dat
     assert database.connections == connections, "it is not asked again at once"
     if sqlstate == "55000":
         with pytest.raises(DatabaseUnavailable) as raised:
-            database.query(statement("stats/wal"))
+            database.query(statement("telemetry/stats/wal"))
         assert "migrate" not in str(raised.value)
 
 

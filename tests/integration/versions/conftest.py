@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.downloads import CELERY_5_6
 from tests.harness.django_site import Site, database_settings
+from tests.harness.downloads import CELERY_5_6
 from tests.harness.installations import ROOT
 from tests.servers.base import wait_until
 from tests.servers.pythons import python_with

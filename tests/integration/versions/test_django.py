@@ -8,8 +8,8 @@ from uuid import uuid4
 import psycopg
 import pytest
 
-from tests.downloads import CELERY_5_6
 from tests.harness.django_site import database_settings
+from tests.harness.downloads import CELERY_5_6
 from tests.harness.installations import ROOT, Installation
 from tests.servers.base import wait_until
 from tests.servers.pythons import python_with

@@ -6,7 +6,7 @@ The versions are those in the table of docs/start/existing-application.md.
 import psycopg
 import pytest
 
-from tests.downloads import CELERY_5_6
+from tests.harness.downloads import CELERY_5_6
 from tests.servers.base import wait_until
 from tests.servers.pythons import python_with
 from tests.servers.redis import CLIENT, run_redis_sentinel

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.command import Command
+from tests.harness.command import Command
 from tests.integration.watchdog.conftest import Scene, is_alive, pid_of
 from tests.servers.base import wait_until
 

@@ -144,7 +144,9 @@ def test_replication_senders_and_pg_basebackup_are_spared(scene: Scene) -> None:
         assert pid_of(logical) in [one.pid for one in holders(scene.database())]
         assert outcomes(everything) == {}, "PostgreSQL shows no transaction of a sender, so none is over a limit"
         for pid in (backup, pid_of(logical), *pids(scene, f"application_name = '{STANDBY_NAME}'")):
-            assert scene.database().query(statement("watchdog/protection"), {"pid": pid}) == [("replication sender",)]
+            assert scene.database().query(statement("watchdog/watchdog/protection"), {"pid": pid}) == [
+                ("replication sender",)
+            ]
 
 
 def test_a_commit_that_waits_for_a_synchronous_standby_is_spared(scene: Scene) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from relay.adopt.libraries.table import Table, TableOptions
 from relay.adopt.library import Place
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.unit.configured import MEMORY, problems
 
 TYPES = {

@@ -83,9 +83,9 @@ def server(last_id: int, writers: Sequence[str] = (), during_look: Callable[[], 
     """A database with one shard, in which no message can be seen."""
 
     def query(sql: str, params: dict[str, object] | None = None) -> list[tuple[object, ...]]:
-        if sql == statement("claims/last_id"):
+        if sql == statement("claims/claims/last_id"):
             return [(last_id, 7)]
-        if sql == statement("claims/writers"):
+        if sql == statement("claims/claims/writers"):
             return [(writer,) for writer in writers]
         assert params
         during_look()

@@ -19,7 +19,7 @@ import pytest
 from relay.cli import COMMANDS, cli, main
 from relay.commands import Globals
 from relay.errors import CheckFailed, ConfigError, RelayError
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.servers import forked
 from tests.unit.configured import MEMORY, write
 

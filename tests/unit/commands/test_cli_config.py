@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.unit.commands.test_cli import RELAY, environment, relay
 from tests.unit.configured import MEMORY, write
 

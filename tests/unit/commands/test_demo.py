@@ -19,7 +19,7 @@ from relay.demo.scenario import _report_kill
 from relay.demo.servers import redis_server
 from relay.demo.writers import plan
 from relay.errors import RelayError
-from tests.facts import Facts
+from tests.harness.facts import Facts
 
 WRITTEN = [short_id(uuid4()) for _ in range(3)]
 ROLLED_BACK = [short_id(uuid4()) for _ in range(2)]

@@ -4,7 +4,7 @@ import pytest
 
 from relay.cli import COMMANDS, cli, main
 from relay.errors import UsageError
-from tests.facts import Facts
+from tests.harness.facts import Facts
 
 TIMES = ("--since", "--until", "--from", "--to", "--older-than", "--newer-than")
 TEXTS = ("--sink", "--to-sink", "--kind", "--key", "--dedupe-key", "--header", "--error")

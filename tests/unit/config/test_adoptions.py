@@ -10,7 +10,7 @@ from relay.adopt.jobs import Job
 from relay.adopt.library import Library
 from relay.config.effective import load_effective
 from relay.config.load import load_usable
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.unit.configured import DATABASE, MEMORY, problems, settings, write
 
 ADOPTED = (

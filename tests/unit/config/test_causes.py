@@ -4,7 +4,7 @@ import psycopg
 import pytest
 
 from relay.database.failures import not_connected
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.unit.configured import DATABASE, MEMORY, problems, settings
 
 FACTORY = "sslfactory=org.postgresql.ssl"

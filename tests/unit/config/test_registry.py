@@ -11,7 +11,7 @@ from relay.basics.installation import install_command
 from relay.config.registry import EXTRAS, GROUP, PlugInError, load_sink
 from sinks.base import Sink, SinkConfig
 from sinks.memory import MemorySink
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.unit.configured import DATABASE, plug_in, problems, settings
 
 

@@ -14,7 +14,7 @@ from relay.config.load import load
 from relay.config.settings import DatabaseSettings, LogSettings, Route, SinkKeys
 from relay.errors import ConfigError
 from sinks.memory import MemoryOptions, MemorySink
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.unit.configured import DATABASE, MEMORY, settings
 
 STARTER = Path(relay.__file__).with_name("config") / "starter.toml"

@@ -9,7 +9,7 @@ import pytest
 
 from relay.config.env import parse_value
 from relay.config.load import load
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.unit.configured import DATABASE, MEMORY, plug_in, problems, settings
 
 TWO = DATABASE + '[sinks.my-orders]\ntype = "memory"\nclient = { "a.b" = 1 }\n[sinks.my-orders__eu]\ntype = "memory"\n'

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.unit.configured import DATABASE, MEMORY, problems, settings
 
 

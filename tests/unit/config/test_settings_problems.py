@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.unit.configured import DATABASE, MEMORY, problems, problems_of, write
 
 WHOLE = "... whole number ... got"

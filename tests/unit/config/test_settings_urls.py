@@ -11,7 +11,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.unit.configured import problems
 
 FORMS = "relay.toml: database.url: ... postgresql://user@host/database"

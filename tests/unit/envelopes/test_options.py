@@ -10,7 +10,7 @@ import pytest
 from sinks.kafka.options import KafkaOptions
 from sinks.redis.stream import RedisStreamOptions
 from sinks.sqs.options import SqsOptions
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.unit.configured import DATABASE, problems, settings
 
 SINKS = {

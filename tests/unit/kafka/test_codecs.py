@@ -26,7 +26,7 @@ from sinks.kafka.schema_registry.json_schema import JsonSchemaCodec
 from sinks.kafka.schema_registry.protobuf import ProtobufCodec
 from sinks.kafka.schema_registry.registry import ResolvedSchema, SchemaUnavailable
 from sinks.kafka.schema_registry.values import Mismatch
-from tests.facts import Facts
+from tests.harness.facts import Facts
 
 HEADER = b"\0\0\0\0\x07"
 ID = "0b5f6c1e-8a51-4a57-9f0e-3d2f1c7a9b10"

@@ -14,8 +14,8 @@ from relay.config.load import load
 from relay.errors import ConfigError
 from sinks.base import Defer
 from sinks.testing import batch, message
-from tests.facts import Facts
-from tests.kafka_sinks import make
+from tests.harness.facts import Facts
+from tests.harness.kafka_sinks import make
 
 CLIENT = {"bootstrap.servers": "127.0.0.1:1"}
 REGISTRY = {"url": "http://127.0.0.1:1"}

@@ -12,8 +12,8 @@ from sinks.kafka.schema_registry.avro import AvroCodec
 from sinks.kafka.schema_registry.protobuf import ProtobufCodec
 from sinks.kafka.schema_registry.values import Ambiguous, Mismatch
 from sinks.testing import batch, message
-from tests.facts import Facts
-from tests.kafka_sinks import make
+from tests.harness.facts import Facts
+from tests.harness.kafka_sinks import make
 from tests.unit.kafka.test_codecs import HEADER, record, resolved
 from tests.unit.kafka.test_configuration import CLIENT, REGISTRY
 

@@ -9,7 +9,7 @@ import pytest
 from confluent_kafka import Producer
 
 from sinks.kafka.errors import LibraryLog
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.servers.base import wait_until
 
 

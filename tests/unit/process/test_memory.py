@@ -6,7 +6,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from relay.process.memory import COPIES, IDLE_BYTES, warn_of_small_container
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.unit.configured import MEMORY, settings
 
 MIB = 2**20

@@ -16,7 +16,7 @@ from relay.process.supervisor import STARTING, KnownSink, SinkState, find_confli
 from relay.process.worker_group import WorkerGroup
 from relay.runtime.shutdown import Shutdown
 from sinks.memory import MemorySink
-from tests.facts import Facts
+from tests.harness.facts import Facts
 
 HERE, THERE = "memory here", "memory there"
 

@@ -1,4 +1,5 @@
-"""An interrupt lands only at a safe place, and yet stops whatever spins. The checks are in `tests/interrupted.py`."""
+"""An interrupt lands only at a safe place, and yet stops whatever spins. The checks are in
+`tests/harness/interrupted.py`."""
 
 import subprocess
 import sys
@@ -6,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interrupted import CHECKS
+from tests.harness.interrupted import CHECKS
 from tests.servers.packages import conda_program
 from tests.servers.pythons import DEBIAN_SUITES, find_python
 
@@ -16,7 +17,7 @@ ROOT = Path(__file__).parents[3]
 @pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
 def test_with_this_python(check):
     # On Python 3.11, the checks would replace the trace function of a debugger or of coverage.
-    program = f"from tests.interrupted import {check.__name__} as check; check()"
+    program = f"from tests.harness.interrupted import {check.__name__} as check; check()"
     subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=True)
 
 
@@ -25,4 +26,4 @@ def test_with_this_python(check):
 def test_with_later_pythons(version):
     """They have other bytecode, and `sys.monitoring`."""
     python = find_python(version) if version in DEBIAN_SUITES else conda_program("python", "python", version)
-    subprocess.run([python, "-m", "tests.interrupted", "2000"], cwd=ROOT, check=True)
+    subprocess.run([python, "-m", "tests.harness.interrupted", "2000"], cwd=ROOT, check=True)

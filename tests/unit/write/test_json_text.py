@@ -18,7 +18,7 @@ from relay import Event, RawJson, set_json_default
 from relay.errors import InvalidMessage, RelayError
 from relay.write.json_text import check_text, json_text
 from relay.write.messages import row_of
-from tests.facts import Facts
+from tests.harness.facts import Facts
 
 NUL = "... U+0000 ... position 1"
 HALF = "... surrogate ... U+D800"

@@ -24,7 +24,7 @@ from relay import (
 )
 from relay.errors import InvalidMessage
 from relay.write.messages import NewRow, batches, columns, row_of, to_message
-from tests.facts import Facts
+from tests.harness.facts import Facts
 
 ID = UUID("0c9a1e3a-0000-4000-8000-00000000002a")
 

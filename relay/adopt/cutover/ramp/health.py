@@ -84,7 +84,7 @@ class Health:
     def lacks_history(self) -> bool:
         """Return whether consumers could lose a job, which only the sink's missing history could bring back."""
         tracker = self._tracker({})
-        kept = self._database.query(statement("replay/sink"), self._asked)
+        kept = self._database.query(statement("history/replay/sink"), self._asked)
         return not runs_jobs(self._sink) and (tracker is None or tracker.loses_jobs) and kept != [(True,)]
 
     def check(self, progress: Progress, now: float) -> list[Check]:

@@ -114,7 +114,9 @@ class MovedJobs:
     def _stored_failures(self) -> dict[UUID, JobResult]:
         """Return the results of the jobs that consumers have put back into this database's outbox."""
         results: dict[UUID, JobResult] = {}
-        rows = self._database.query(statement("messages/stored_failures"), {**self._asked, "kinds": list(self.kinds)})
+        rows = self._database.query(
+            statement("admin/messages/stored_failures"), {**self._asked, "kinds": list(self.kinds)}
+        )
         for message_id, _, sink, error in rows:
             if error is None:
                 results.setdefault(message_id, JobResult("unknown", f'it waits for its key in sink "{sink}"'))

@@ -21,8 +21,8 @@ from relay.adopt.mover import Mover
 from relay.config.adoptions import AdoptionSettings
 from relay.config.load import load
 from relay.database.connection import Database
-from tests.facts import Facts
 from tests.harness.cutover import Cutover
+from tests.harness.facts import Facts
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 

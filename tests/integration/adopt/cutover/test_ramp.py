@@ -13,7 +13,7 @@ from relay.adopt.cutover.ramp import jobs as moved_jobs
 from relay.adopt.cutover.ramp.driver import Driver
 from relay.adopt.cutover.ramp.state import Step, read_ramp
 from relay.errors import CheckFailed, UsageError
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.integration.adopt.cutover.ramping import FAILED, FINISHED, HOUR, STARTED, TIMES, WAIVED, ramps
 from tests.servers.base import wait_until
 from tests.servers.proxy import FaultProxy

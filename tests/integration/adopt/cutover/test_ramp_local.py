@@ -11,7 +11,7 @@ from relay.adopt.cutover.ramp.driver import Driver
 from relay.adopt.cutover.ramp.state import Plan, Step
 from relay.config.load import load
 from relay.database.connection import Database
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.integration.adopt import procrastinate
 from tests.integration.adopt.own_table.conftest import Shop
 from tests.integration.adopt.own_table.shapes import TEXTBOOK

@@ -16,7 +16,7 @@ from relay.config.load import load
 from relay.errors import CheckFailed
 from sinks.base import SinkUnavailable
 from sinks.sqs.client import SqsClient
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.integration.adopt.cutover.ramping import HOUR, WAIVED, ramps
 from tests.servers.base import wait_until
 from tests.servers.kafka import QUIET, SHARE_GROUP_JARS, new_cluster, new_name

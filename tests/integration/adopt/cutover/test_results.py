@@ -10,8 +10,8 @@ import time
 import pytest
 from bullmq import Worker
 
-from tests.facts import Facts
 from tests.harness.cutover import PATIENT, Cutover
+from tests.harness.facts import Facts
 from tests.integration.adopt.cutover.consumers import RECORDER, consumer
 from tests.servers.base import wait_until
 from tests.servers.delayed_job import every_delayed_job, shop_at

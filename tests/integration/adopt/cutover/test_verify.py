@@ -10,8 +10,8 @@ from typing import Any, TypeVar
 import pytest
 from confluent_kafka import Producer
 
-from tests.facts import Facts
 from tests.harness.cutover import TABLE, Cutover
+from tests.harness.facts import Facts
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 from tests.servers.kafka import KafkaCluster, new_name

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.integration.adopt.deploys.application import KEPT, SWAP, SWAP_AND_DROP
 
 UNFIT, LOST, KEYS = "cutover_trigger_unfit", "cutover_trigger_lost", "adoption_unfit"

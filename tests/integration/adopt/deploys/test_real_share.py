@@ -3,7 +3,7 @@
 import pytest
 
 from relay.adopt.cutover.samples import add_sample
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.integration.adopt.deploys.application import KEPT
 from tests.servers.base import wait_until
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.command import Command
-from tests.facts import Facts
+from tests.harness.command import Command
+from tests.harness.facts import Facts
 from tests.integration.adopt.deploys.application import KEPT, SWAP
 from tests.servers.base import wait_until
 

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.integration.adopt.deploys.application import KEPT, SWAP, SWAP_AND_DROP
 
 STRANDED = "reserved_jobs_stranded"

@@ -3,7 +3,7 @@
 import psycopg
 import pytest
 
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.integration.adopt.outboxes.test_watch import states
 from tests.integration.database.test_moving import clusters, execute
 from tests.servers.base import autocommit, wait_until

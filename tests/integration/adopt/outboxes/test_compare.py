@@ -9,7 +9,7 @@ from uuid import uuid4
 import pytest
 from confluent_kafka import Producer, TopicPartition, murmur2
 
-from tests.command import Command
+from tests.harness.command import Command
 from tests.harness.examples import BLOCK, ROOT
 from tests.servers.base import autocommit, wait_until
 

@@ -15,7 +15,7 @@ from uuid import uuid4
 import psycopg
 import pytest
 
-from tests.command import Command
+from tests.harness.command import Command
 from tests.harness.examples import BLOCK, ROOT, commands
 from tests.servers.base import autocommit, run_server, wait_until
 from tests.servers.debezium import connect

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.command import Command
+from tests.harness.command import Command
 from tests.servers.base import autocommit
 from tests.servers.postgres import new_cluster, new_database
 

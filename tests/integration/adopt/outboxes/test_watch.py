@@ -8,7 +8,7 @@ import pytest
 
 from relay.database.connection import Database
 from relay.telemetry.stats_collector import StatsCollector
-from tests.command import configured
+from tests.harness.command import configured
 from tests.harness.dashboard import words
 from tests.servers.base import autocommit, wait_until
 from tests.servers.postgres import every_postgres

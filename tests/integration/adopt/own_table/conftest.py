@@ -11,7 +11,7 @@ from psycopg.conninfo import make_conninfo
 from relay.adopt.mover import Mover
 from relay.config.load import load
 from relay.database.connection import Database
-from tests.command import Command
+from tests.harness.command import Command
 
 SINK = '[sinks.main]\ntype = "memory"\n'
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.integration.adopt.own_table.conftest import drain
 from tests.servers.base import wait_until
 

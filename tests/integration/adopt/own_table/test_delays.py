@@ -9,7 +9,7 @@ import pytest
 
 from relay.adopt.cutover import delays
 from relay.adopt.cutover.head_start import JOBS_PER_TRANSACTION
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.integration.adopt.own_table.conftest import drain
 from tests.servers.base import wait_until
 

@@ -5,7 +5,7 @@ import tomllib
 
 import pytest
 
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.integration.adopt import procrastinate
 from tests.integration.adopt.own_table.conftest import SINK, drain
 from tests.integration.adopt.own_table.shapes import SHAPES, TEXTBOOK

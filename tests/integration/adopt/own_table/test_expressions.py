@@ -7,7 +7,7 @@ import psycopg
 import pytest
 from structlog.testing import capture_logs
 
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.integration.adopt.own_table.conftest import drain
 from tests.integration.adopt.own_table.shapes import SHAPES, TEXTBOOK
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.integration.adopt.own_table.conftest import SINK, drain
 
 JOB = "id serial primary key, kind text not null default 'a', payload jsonb not null default '{}'"

@@ -5,7 +5,7 @@ import tomllib
 
 import pytest
 
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.integration.adopt.own_table.conftest import SINK, drain
 
 COLUMNS = "id int not null, kind text not null, payload jsonb not null"

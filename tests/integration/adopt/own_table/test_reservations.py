@@ -7,7 +7,7 @@ import pytest
 
 from relay.adopt.cutover import faults
 from relay.adopt.cutover.share import give_head_start
-from tests.facts import Facts
+from tests.harness.facts import Facts
 from tests.integration.adopt.own_table.conftest import drain
 from tests.servers.base import wait_until
 

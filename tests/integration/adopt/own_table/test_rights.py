@@ -5,7 +5,7 @@ from uuid import uuid4
 import psycopg
 import pytest
 
-from tests.facts import Facts
+from tests.harness.facts import Facts
 
 TABLE = """
 create table jobs (id int generated always as identity primary key, kind text not null default 'a',

@@ -1,0 +1,122 @@
+-- `relay apply`: sinks and routes of the configuration are written to the database.
+
+-- name: connection_limit
+-- The connections that the server allows to ordinary roles, and the number of relay processes that run. Then the relay processes
+-- of the server's other databases, and their connections. Each has one maintenance session, and any role can see a session's name.
+select current_setting('max_connections')::integer - current_setting('superuser_reserved_connections')::integer
+       - coalesce(current_setting('reserved_connections', true)::integer, 0),
+       (select count(*) from relay.live_relays),
+       count(*) filter (where starts_with(a.application_name, 'outbox-relay maintenance ')), count(*)
+  from pg_stat_activity a
+ where a.datname <> current_database() and starts_with(a.application_name, 'outbox-relay ')
+
+-- name: configured_sinks
+select name, shards, max_attempts, hand_over, strict, awaits_consumers, extract(epoch from history)::float8, fair_by from relay.sinks
+
+-- name: configured_routes
+select kind, sink, lo, hi, shadow from relay.routes
+
+-- name: sink_messages
+-- The numbers of live and dead messages of a sink. Live messages are counted in two parts, by `run_at`. Writers may be waiting, so
+-- the state leads to the index outbox_by_state, in which the messages of other sinks are not read.
+select (select count(*) from relay.outbox where sink = %(sink)s and run_at is null)
+         + (select count(*) from relay.outbox
+             where sink = %(sink)s and (run_at is not null) is true
+               and {admin/messages/waiting_state} = any('{later,retrying,keyed,held}')),
+       (select count(*) from relay.dead where sink = %(sink)s)
+
+-- name: left_behind
+-- The messages of `sink` that match the pattern of one of its old routes, and that its new routes do not take. They are counted by
+-- that pattern, and by the sink that the routes give them now: null if there is none that lacks a copy. The last columns say whether
+-- some were written to several sinks, and which sinks the old routes gave such copies. A consumer's failures came by no route.
+with routes as materialized (
+  select given.is_new, r.*, relay.like_of(r.kind) as kind_like
+    from (values (false, %(old)s::json), (true, %(new)s::json)) as given (is_new, routes)
+   cross join json_to_recordset(given.routes) as r (kind text, sink text, lo smallint, hi smallint)
+), counted as (
+  select kind, bucket, coalesce(copies > 1, false) as has_copies, count(*) filter (where not is_dead) as messages,
+         count(*) filter (where is_later) as scheduled, count(*) filter (where is_dead) as dead
+    from (select o.kind, relay.bucket_of(o.key, o.dedupe_key, o.message_id) as bucket, o.copies, false as is_dead,
+                 o.run_at < 'infinity' and o.last_error is null as is_later
+            from ({admin/messages/of_sink}) o
+           where {admin/messages/failure_source} is null
+           union all
+          select o.kind, relay.bucket_of(o.key, o.dedupe_key, o.message_id), o.copies, true, false
+            from relay.dead o
+           where o.sink = %(sink)s and {admin/messages/failure_source} is null) every
+   group by 1, 2, 3
+), routed as (
+  select c.*, taken.*
+    from counted c
+   cross join lateral (
+         select min(r.kind) filter (where not r.is_new and r.sink = %(sink)s) as pattern,
+                coalesce(array_agg(r.sink) filter (where not r.is_new and c.bucket between r.lo and r.hi - 1), '{}') as old_sinks,
+                coalesce(array_agg(r.sink) filter (where r.is_new and c.bucket between r.lo and r.hi - 1), '{}') as new_sinks
+           from routes r
+          where c.kind like r.kind_like) taken
+   where taken.pattern is not null and %(sink)s <> all(taken.new_sinks)
+)
+select pattern,
+       (select s from unnest(new_sinks) s where not has_copies or s <> all(old_sinks) order by s = any(old_sinks), s limit 1),
+       sum(messages)::bigint, sum(scheduled)::bigint, sum(dead)::bigint, bool_or(has_copies and messages > 0),
+       array(select distinct s from routed r, unnest(r.old_sinks) s where r.pattern = routed.pattern and r.has_copies)
+  from routed
+ group by 1, 2
+ order by 1, 2
+
+-- name: history
+-- The number of messages in a sink's history, and of those that are older than a retention of `seconds`; null keeps none.
+select coalesce(sum(cardinality(ids)), 0),
+       coalesce(sum(cardinality(ids)) filter (where (delivered_at + make_interval(secs => %(seconds)s) > now()) is not true), 0)
+  from relay.history_batches
+ where sink = %(sink)s
+
+-- name: replaced
+-- Seconds since a later apply replaced the configuration with this digest. No row if none did, or it was applied again.
+select extract(epoch from now() - replaced_at)::float8 from relay.configurations where digest = %(digest)s and replaced_at is not null
+
+-- name: remember
+-- `before` stands for the rows that the apply found. They need not be those of a remembered file: an earlier release may have
+-- written them, or the apply kept a history.
+with ended as (
+  update relay.configurations set replaced_at = now() where replaced_at is null and digest not in (%(before)s, %(digest)s)
+)
+insert into relay.configurations (digest, replaced_at)
+select %(digest)s::bytea, null::timestamptz union all select %(before)s, now() where %(before)s::bytea <> %(digest)s::bytea
+    on conflict (digest) do update set replaced_at = excluded.replaced_at
+
+-- name: begin
+-- A short lock timeout, because writers queue up behind a request for their lock. If the command freezes while it holds that
+-- lock, its session is ended.
+select set_config('lock_timeout', '200ms', true), set_config('idle_in_transaction_session_timeout', '15s', true)
+
+-- name: lock_configuration
+lock table relay.sinks, relay.routes in share row exclusive mode
+
+-- name: lock_writers
+-- Waits for every transaction that has written messages, so that what they wrote is seen and counted.
+lock table relay.outbox in share mode
+
+-- name: write_sinks
+insert into relay.sinks (name, shards, max_attempts, hand_over, strict, awaits_consumers, history, fair_by)
+select name, shards, max_attempts, hand_over, strict, awaits_consumers, make_interval(secs => history), fair_by
+  from unnest(%(name)s::text[], %(shards)s::smallint[], %(max_attempts)s::integer[], %(hand_over)s::integer[],
+              %(strict)s::boolean[], %(awaits_consumers)s::boolean[], %(history)s::float8[], %(fair_by)s::text[])
+       as wanted (name, shards, max_attempts, hand_over, strict, awaits_consumers, history, fair_by)
+    on conflict (name) do update
+   set shards = excluded.shards, max_attempts = excluded.max_attempts, hand_over = excluded.hand_over,
+       strict = excluded.strict, awaits_consumers = excluded.awaits_consumers, history = excluded.history,
+       fair_by = excluded.fair_by
+
+-- name: delete_routes
+delete from relay.routes r
+ using unnest(%(kind)s::text[], %(sink)s::text[], %(lo)s::smallint[]) as gone (kind, sink, lo)
+ where r.kind = gone.kind and r.sink = gone.sink and r.lo = gone.lo
+
+-- name: write_routes
+insert into relay.routes (kind, sink, lo, hi, shadow)
+select * from unnest(%(kind)s::text[], %(sink)s::text[], %(lo)s::smallint[], %(hi)s::smallint[], %(shadow)s::boolean[])
+    on conflict (kind, sink, lo) do update set hi = excluded.hi, shadow = excluded.shadow
+
+-- name: delete_sinks
+delete from relay.sinks where name = any(%(name)s)

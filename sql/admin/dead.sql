@@ -1,0 +1,172 @@
+-- `relay dead`: list, show, requeue and discard dead messages.
+
+-- name: ago
+-- The time that lies a duration in the past, by the database's clock.
+select (clock_timestamp() - %(duration)s::interval)::text
+
+-- name: matches
+-- The condition that the dead message `d` fits the filters.
+(%(ids)s::bigint[] is null and %(message_ids)s::uuid[] is null
+ or d.id = any(%(ids)s) or %(message_ids)s::uuid[] is not null and d.message_id = any(%(message_ids)s))
+and (%(sink)s::text is null or d.sink = %(sink)s)
+and (%(kind)s::text is null or d.kind like relay.like_of(%(kind)s))
+and (%(error)s::text is null or strpos(d.error, %(error)s) > 0)
+and (%(expired)s::boolean is null or d.expired = %(expired)s)
+and (%(since)s::timestamptz is null or d.died_at >= %(since)s::timestamptz)
+and (%(until)s::timestamptz is null or d.died_at < %(until)s::timestamptz)
+
+-- name: count
+-- The number of dead messages that match.
+select count(*)
+  from relay.dead d
+ where {admin/dead/matches}
+
+-- name: page
+-- The next page of matching dead messages, without payloads. Text from writers is returned as bytes, because in some database
+-- encodings it cannot be converted for the client.
+select d.id, d.sink, convert_to(d.kind, getdatabaseencoding()), convert_to(d.key, getdatabaseencoding()), d.message_id,
+       d.attempts, d.error, d.created_at, d.died_at
+  from relay.dead d
+ where d.id > %(after)s
+   and {admin/dead/matches}
+ order by d.id
+ limit %(messages)s
+
+-- name: message
+-- One dead message without headers and payload. Text is returned as bytes, as in `page`.
+select id, sink, convert_to(kind, getdatabaseencoding()), convert_to(key, getdatabaseencoding()), message_id,
+       attempts, error, created_at, died_at, max_attempts, convert_to(dedupe_key, getdatabaseencoding()),
+       coalesce(deaths, 0), coalesce(prior_tokens, '{}'), coalesce(past_errors, '{}'), coalesce(priority, 'normal')
+  from relay.dead
+ where id = %(id)s
+
+-- name: headers
+-- The headers of a dead message, as bytes.
+select convert_to(headers::text, getdatabaseencoding()) from relay.dead where id = %(id)s
+
+-- name: payload
+-- The payload (JSON as bytes) and the body of a dead message.
+select convert_to(payload::text, getdatabaseencoding()), body from relay.dead where id = %(id)s
+
+-- name: next_message_id
+-- A new message_id for the row of relay.dead. It ends in a hash of the first one, by which relay/admin/stored_payloads.py finds the
+-- objects under the earlier ids. The constant in the middle marks an id that has this hash already.
+(left(gen_random_uuid()::text, 13) || '-4a6a-a1'
+ || case when substr(message_id::text, 14, 8) = '-4a6a-a1' then right(message_id::text, 15)
+         else left(encode(sha256(convert_to(sink, 'UTF8') || uuid_send(message_id)), 'hex'), 14) end)::uuid
+
+-- name: requeue
+-- Move dead messages back under their ids, which keeps their place in the order. The trigger sets the shard, as the number of
+-- shards may have changed. If a live message has the dedupe_key, the insert is skipped and the message stays dead. With `again`,
+-- a message gets a new message_id and loses its claim tokens, so every broker treats it as new. An expiry that has passed is
+-- dropped, and so is an adoption's refusal: the operator wants the message sent.
+with batch as (
+  select * from relay.dead where id = any(%(ids)s) order by id for update
+), moved as (
+  insert into relay.outbox (id, sink, kind, key, payload, body, headers, message_id, due_at, max_attempts, dedupe_key,
+                            deaths, prior_tokens, last_error, past_errors, created_at, expires_at, copies, priority,
+                            failed_attempts, error_texts)
+  overriding system value
+  select id, sink, kind, key, payload, body, case when headers ? 'relay.refused' then headers - 'relay.refused' else headers end,
+         case when %(again)s then {admin/dead/next_message_id} else message_id end,
+         clock_timestamp(), max_attempts, dedupe_key, deaths, case when not %(again)s then prior_tokens end, error,
+         past_errors || format('%%s, after %%s attempts: %%s',
+                               to_char(died_at at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"'), attempts, error),
+         created_at, case when expires_at > clock_timestamp() then expires_at end, case when not %(again)s then copies end,
+         priority, failed_attempts, error_texts
+    from batch
+   order by id
+      on conflict do nothing
+  returning id, message_id
+), forgotten as (
+  -- A record that the message arrived before an earlier requeue does not apply to this one.
+  delete from relay.arrived where id in (select id from moved)
+), released as (
+  -- Requeuing the message that blocks a key also releases the key. An expired message blocks nothing.
+  update relay.stuck_keys k
+     set retry_at = now()
+    from batch b
+   where k.sink = b.sink and k.key_hash = relay.hash_of(b.key, null) and k.key = b.key
+     and k.retry_at is null and b.id > k.upto and not b.expired and b.id in (select id from moved)
+), gone as (
+  delete from relay.dead where id = any(array(select id from moved)) returning id, sink, died_at, dedupe_key
+)
+select id, gone.sink, moved.message_id, gone.died_at, gone.dedupe_key is not null from gone join moved using (id) order by id
+
+-- name: not_requeued
+-- Of the messages that a requeue has left: the number that are still dead, and the number of those whose dedupe_key is the reason.
+select (select count(*) from relay.dead where id = any(%(ids)s)),
+       (select count(*)
+          from (select from relay.dead where id = any(%(ids)s) and dedupe_key is not null for update skip locked) free)
+
+-- name: dedupe_keys
+-- For a dry run: the dedupe keys of these dead messages, as bytes, the kind to which each is limited, and whether a live message
+-- has each.
+select d.sink, convert_to(d.dedupe_key, getdatabaseencoding()),
+       case when d.headers ->> 'relay.dedupe' = 'kind' then convert_to(d.kind, getdatabaseencoding()) end,
+       exists (select from relay.outbox o
+                where o.sink = d.sink and o.dedupe_key = d.dedupe_key
+                  and case when d.headers ->> 'relay.dedupe' = 'kind' then o.kind = d.kind else o.on_duplicate is null end
+                  and (o.expires_at > now()) is not false)
+  from relay.dead d
+ where d.id = any(%(ids)s) and d.dedupe_key is not null
+
+-- name: discard
+-- Delete dead messages. Returns their ids, and the keys that they blocked, which still wait for an operator.
+with gone as (
+  delete from relay.dead where id = any(%(ids)s) returning id, sink, key, expired
+)
+select (select array_agg(id order by id) from gone), blocked.sink, convert_to(blocked.key, getdatabaseencoding())
+  from (select) nothing
+  left join (select distinct k.sink, k.key
+               from relay.stuck_keys k
+               join gone on gone.sink = k.sink and gone.key = k.key and gone.id > k.upto and not gone.expired
+              where k.retry_at is null) blocked on true
+ order by blocked.sink, blocked.key
+
+-- name: still_pending
+-- The requeued messages that are still in the outbox. They all have `due_at` and `last_error`, so each is in outbox_returned, among the
+-- retries of outbox_by_state, or in outbox_waiting.
+select o.id
+  from relay.outbox o
+ where o.sink = any(%(sinks)s) and o.run_at is null and o.due_at is not null and o.id = any(%(ids)s)
+union all
+select o.id
+  from relay.outbox o
+ where o.sink = any(%(sinks)s) and (o.run_at is not null) is true and {admin/messages/waiting_state} = 'retrying' and o.id = any(%(ids)s)
+union all
+select o.id
+  from relay.outbox o
+ where o.sink = any(%(sinks)s) and o.run_at = 'infinity' and o.id = any(%(ids)s)
+
+-- name: unserved
+-- The given sinks that no relay delivers now, with the remedy. A relay of an earlier release does not report its sinks.
+select n.sink,
+       case when s.name is null then 'is not configured: relay apply'
+            when s.paused_at is not null then 'is paused: relay resume ' || s.name
+            when exists (select from relay.live_relays) then 'is served by no relay: relay status tells why'
+            else 'is served by no relay: relay run' end
+  from unnest(%(sinks)s::text[]) as n (sink)
+  left join relay.sinks s on s.name = n.sink
+ where s.name is null or s.paused_at is not null
+    or not exists (select from relay.live_relays r where r.sinks is null or r.sinks -> n.sink -> 'waits' = 'null')
+ order by n.sink
+
+-- name: requeued_fates
+-- The requeued messages that are dead again, or that were not sent because they had already arrived.
+select id, 'dead' from relay.dead where id = any(%(ids)s)
+union all
+select id, 'arrived_before' from relay.arrived where id = any(%(ids)s)
+
+-- name: requeued_sink
+-- Whether a sink has a readable history that reaches back to the requeue, has been paused ever since, and is served now.
+select coalesce(%(since)s::timestamptz + s.history > now() and has_column_privilege('relay.history_batches', 'ids', 'select'), false),
+       coalesce(s.paused_at <= %(since)s::timestamptz, false),
+       s.paused_at is null and exists (select from relay.live_relays r where r.sinks is null or r.sinks -> s.name -> 'waits' = 'null')
+  from (select) nothing
+  left join relay.sinks s on s.name = %(sink)s
+
+-- name: requeued_in_history
+select unnest(h.ids) from relay.history_batches h where h.sink = %(sink)s and h.delivered_at >= %(since)s::timestamptz
+intersect
+select unnest(%(ids)s::bigint[])

@@ -1,0 +1,233 @@
+-- `relay erase`: deletes messages from the outbox, the dead messages and the history. Run by relay/admin/erase.py.
+
+-- name: begin
+-- The bounds that keep out messages which are written from now on.
+select coalesce(pg_sequence_last_value('relay.outbox_id_seq'), 0), clock_timestamp()::text
+
+-- name: microseconds
+select (extract(epoch from %(began)s::timestamptz) * 1000000)::bigint
+
+-- name: last_batch
+select coalesce(max(batch), 0) from relay.history_batches where %(sink)s::text is null or sink = %(sink)s
+
+-- name: next_batches
+-- The first and the last history batch of the step behind `after`: as many as have `bytes` in the arrays that a search reads, and
+-- at least one. Their stored sizes are known without reading them.
+select min(batch), max(batch)
+  from (select batch, sum(bytes) over (order by batch rows unbounded preceding) - bytes as before
+          from (select batch, pg_column_size(message_ids) + pg_column_size(keys)
+                              + case when %(header)s::text is null then 0 else pg_column_size(headers) end as bytes
+                  from relay.history_batches
+                 where batch > %(after)s and batch <= %(upto)s and (%(sink)s::text is null or sink = %(sink)s)
+                 order by batch
+                 limit %(batches)s) oldest) summed
+ where before < %(bytes)s
+
+-- name: undelivered_ids
+-- The message_ids of the pending and dead messages with these row ids or jids.
+select distinct message_id
+  from (select id, message_id from relay.outbox union all select id, message_id from relay.dead) m
+ where id = any(%(ids)s::bigint[]) or %(jids)s::bytea[] <> '{}' and substr(uuid_send(message_id), 1, 12) = any(%(jids)s::bytea[])
+
+-- name: delivered_ids
+-- The same for one step of the history.
+select m.message_id
+  from relay.history_batches b
+ cross join lateral unnest(b.ids, b.message_ids) as m (id, message_id)
+ where b.batch between %(lowest)s and %(highest)s and (%(jids)s::bytea[] <> '{}' or b.ids && %(ids)s::bigint[])
+   and (m.id = any(%(ids)s::bigint[]) or substr(uuid_send(m.message_id), 1, 12) = any(%(jids)s::bytea[]))
+
+-- name: is_selected
+(%(message_ids)s::uuid[] is null or s.message_id = any(%(message_ids)s::uuid[]))
+and (%(sink)s::text is null or s.sink = %(sink)s)
+and relay.matches(s.kind, s.key, s.headers, relay.like_of(%(kind)s), %(key)s, %(header)s, %(header_values)s::text[]::jsonb[])
+and (s.id <= %(last)s or s.created_at < %(began)s::timestamptz)
+
+-- name: find
+-- The matching messages by place and sink: those in the history batches `lowest` to `highest` or, without these bounds, the pending
+-- and dead ones. Each row has their number, and the ids, addresses (a ctid, or a history batch) and message_ids of the first `most`.
+-- No payload is read. A replayed copy has a new id and the old created_at.
+with stored as not materialized (
+  select 'pending' as place, o.sink, o.id, o.ctid::text as address, o.message_id, o.kind, o.key, o.headers, o.created_at
+    from relay.outbox o
+   where %(lowest)s::bigint is null
+  union all
+  select 'dead', d.sink, d.id, null, d.message_id, d.kind, d.key, d.headers, d.created_at
+    from relay.dead d
+   where %(lowest)s::bigint is null
+  union all
+  select 'history', b.sink, m.id, b.batch::text, m.message_id, m.kind, m.key, m.headers, m.created_at
+    from relay.history_batches b
+   cross join lateral (
+         select unnest(b.ids) as id, unnest(b.message_ids) as message_id, unnest(b.kinds) as kind, unnest(b.keys) as key,
+                unnest(case when %(header)s::text is not null then b.headers end) as headers,
+                unnest(b.created_ats) as created_at) m
+   where b.batch between %(lowest)s::bigint and %(highest)s::bigint
+     and (%(message_ids)s::uuid[] is null or b.message_ids && %(message_ids)s::uuid[])
+     and (%(key)s::text is null or %(key)s::text = any(b.keys))
+)
+select s.place, s.sink, count(*),
+       (array_agg(s.id))[:%(most)s], (array_agg(s.address))[:%(most)s], (array_agg(s.message_id))[:%(most)s]
+  from stored s
+ where {admin/erase/is_selected}
+ group by s.place, s.sink
+ order by s.sink, array_position(array['pending', 'dead', 'history'], s.place)
+
+-- name: owners
+-- The messages with the message_ids `shared`, in the same places as `find`: whether each is selected, and the SHA-256 of its content.
+with stored as (
+  select sink, id, message_id, kind, key, headers, created_at, payload::text, body from relay.outbox where %(lowest)s::bigint is null
+  union all
+  select sink, id, message_id, kind, key, headers, created_at, payload::text, body from relay.dead where %(lowest)s::bigint is null
+  union all
+  select b.sink, m.*
+    from relay.history_batches b
+   cross join lateral unnest(b.ids, b.message_ids, b.kinds, b.keys, b.headers, b.created_ats, b.payloads::text[], b.bodies) m
+   where b.batch between %(lowest)s::bigint and %(highest)s::bigint and b.message_ids && %(shared)s::uuid[]
+)
+select s.sink, s.message_id, ({admin/erase/is_selected}) is true,
+       encode(sha256(coalesce(convert_to(s.payload, getdatabaseencoding()), s.body)), 'hex')
+  from stored s
+ where s.message_id = any(%(shared)s::uuid[])
+
+-- name: lock_pending
+-- Lock the messages that are still at their addresses, and return their ctids and ids. The next search finds the others.
+select o.ctid, o.id
+  from relay.outbox o
+ where o.ctid = any(%(addresses)s::text[]::tid[]) and o.id in (select unnest(%(ids)s::bigint[])) is true
+   for update skip locked
+
+-- name: delete_pending
+-- After admin/messages/unclaimed and admin/messages/withdraw. Returns what `scrub_keys` and `record_withdrawn` need.
+delete from relay.outbox where ctid = any(%(ctids)s)
+returning id, relay.hash_of(key, null), md5(last_error), headers ->> 'adopted_from'
+
+-- name: delete_dead
+-- Returns the same as `delete_pending`.
+delete from relay.dead where id = any(%(ids)s) and sink = %(sink)s
+returning id, relay.hash_of(key, null), md5(error), headers ->> 'adopted_from'
+
+-- name: record_withdrawn
+-- Record erased jobs of running cut-overs as taken back, or `relay verify` would report them as lost.
+insert into relay.moves (adoption, ids)
+select gone.adoption, array_agg(gone.id)
+  from unnest(%(ids)s::bigint[], %(adoptions)s::text[]) as gone (id, adoption)
+ where gone.adoption in (select c.adoption from relay.cutovers c where c.finished_at is null)
+ group by gone.adoption
+
+-- name: lock_keys
+-- Lock the stuck keys of the deleted messages. A later statement must read their parked messages: until a row is locked, other
+-- transactions may add some.
+select k.key_hash, k.retry_at is null
+  from relay.stuck_keys k
+ where k.sink = %(sink)s and k.key_hash = any(%(hashes)s::bigint[])
+ order by k.key_hash, k.key_digest
+   for update
+
+-- name: scrub_keys
+-- A stuck key has a copy of its first message's error, which may quote the payload.
+update relay.stuck_keys k
+   set reason = 'its first message was erased'
+ where k.sink = %(sink)s and k.key_hash = any(%(hashes)s::bigint[]) and md5(k.reason) = any(%(errors)s::text[])
+   and k.destination is null and k.hold is null
+
+-- name: delete_keys
+-- Delete those of the locked keys for which no message is left, because the row has the key's text. Returns their hashes.
+with locked as materialized (
+  select k.key_hash, k.key_digest, k.key, k.upto
+    from relay.stuck_keys k
+   where k.sink = %(sink)s and k.key_hash = any(%(hashes)s::bigint[])
+     and not exists (select from relay.outbox o
+                      where o.sink = k.sink and relay.hash_of(o.key, null) = k.key_hash and o.key = k.key
+                        and o.run_at = 'infinity')
+), used as materialized (
+  select o.key from relay.outbox o where o.sink = %(sink)s and o.run_at is null and o.key in (select key from locked)
+   union
+  select d.key from relay.dead d join locked on locked.key = d.key and d.id > locked.upto where d.sink = %(sink)s and not d.expired
+)
+delete from relay.stuck_keys k
+ using locked
+ where k.sink = %(sink)s and k.key_hash = locked.key_hash and k.key_digest = locked.key_digest
+   and locked.key not in (select key from used)
+returning k.key_hash
+
+-- name: keys_named
+-- The stuck keys with this text, which may have no message left at all.
+select k.sink, k.key_hash
+  from relay.sinks s
+  join relay.stuck_keys k on k.sink = s.name and k.key_hash = relay.hash_of(%(key)s::text, null) and k.key = %(key)s
+ where %(sink)s::text is null or s.name = %(sink)s
+
+-- name: lock_batches
+-- Lock history batches, and return how many of their messages are still to erase. `addresses` and `ids` are pairs of a batch and a
+-- message in it: after a restore without its sequence, another batch can have the same id.
+select (select count(*)
+          from unnest(%(addresses)s::text[]::bigint[], %(ids)s::bigint[]) as gone (batch, id)
+         where gone.batch = b.batch and gone.id = any(b.ids))
+  from relay.history_batches b
+ where b.sink = %(sink)s and b.batch = any(%(addresses)s::text[]::bigint[])
+ order by b.batch
+   for update
+
+-- name: delete_batches
+delete from relay.history_batches b
+ where b.sink = %(sink)s and b.batch = any(%(addresses)s::text[]::bigint[])
+   and b.ids <@ array(select gone.id from unnest(%(addresses)s::text[]::bigint[], %(ids)s::bigint[]) as gone (batch, id)
+                       where gone.batch = b.batch)
+
+-- name: rewrite_batches
+-- After `delete_batches`: take the messages out of every array of the remaining batches.
+update relay.history_batches b
+   set (ids, message_ids, kinds, keys, payloads, bodies, headers, max_attempts, created_ats, transactions, destinations,
+        positions, bytes) = (
+         select array_agg(m.id), array_agg(m.message_id), array_agg(m.kind), array_agg(m.key), array_agg(m.payload),
+                array_agg(m.body), array_agg(m.headers), array_agg(m.max_attempts), array_agg(m.created_at),
+                array_agg(m.transaction), array_agg(m.destination), array_agg(m.position),
+                sum(coalesce(octet_length(m.payload::text), octet_length(m.body), 0)
+                    + coalesce(octet_length(m.headers::text), 0) + coalesce(octet_length(m.key), 0))
+           from unnest(b.ids, b.message_ids, b.kinds, b.keys, b.payloads, b.bodies, b.headers, b.max_attempts, b.created_ats,
+                       b.transactions, b.destinations, b.positions)
+                as m (id, message_id, kind, key, payload, body, headers, max_attempts, created_at, transaction, destination,
+                      position)
+          where m.id <> all(gone.ids)),
+       failures = nullif(b.failures - gone.ids::text[], '{}')
+  from (select batch, array_agg(id) as ids
+          from unnest(%(addresses)s::text[]::bigint[], %(ids)s::bigint[]) as pair (batch, id)
+         group by batch) gone
+ where b.sink = %(sink)s and b.batch = any(%(addresses)s::text[]::bigint[]) and b.batch = gone.batch
+
+-- name: await_replays
+-- Wait for the replay steps that are under way: each has locked its row before it reads what it copies.
+select from relay.replays where finished_at is null for share
+
+-- name: mentions
+-- The other records that have the key or the header's value, because an operator once typed it.
+with wanted (value) as (
+  select to_jsonb(%(key)s::text) where %(key)s::text is not null
+  union all
+  select unnest(%(header_values)s::text[]::jsonb[])
+), typed (place, filter) as (
+  select 'relay.audit', filter from relay.audit where command not like '%%erase'
+  union all
+  select 'relay.actions', filter from relay.actions
+  union all
+  select 'relay.holds', jsonb_build_array(key, header_values) from relay.holds
+  union all
+  select 'relay.replays', jsonb_build_array(key) from relay.replays
+)
+select place, count(*)
+  from typed
+ where exists (select from wanted
+                where jsonb_path_exists(filter, 'strict $.**{0 to 3} ? (@ == $value)', jsonb_build_object('value', value), true))
+ group by place
+ order by place
+
+-- name: old_statistics
+-- The tables whose statistics still have values of columns that `analyze` no longer reads, as far as this role may see them.
+select distinct format('relay.%I', s.tablename)
+  from pg_stats s
+  join pg_class c on c.relnamespace = 'relay'::regnamespace and c.relname = s.tablename
+  join pg_attribute a on a.attrelid = c.oid and a.attname = s.attname
+ where s.schemaname = 'relay' and a.attstattarget = 0
+   and num_nonnulls(s.most_common_vals, s.histogram_bounds, s.most_common_elems) > 0
+ order by 1

@@ -1,0 +1,129 @@
+-- Source tables: the tables of the application that feed the relay, by a trigger or by an adoption.
+
+-- name: note_triggers
+select relay.note_source_tables()
+
+-- name: note_adoption
+insert into relay.source_tables as s (name, adoption, sink, is_permanent)
+values (%(table)s, %(adoption)s, %(sink)s, %(is_permanent)s)
+    on conflict (name, adoption) do update set sink = excluded.sink, is_permanent = excluded.is_permanent
+ where (s.sink, s.is_permanent) is distinct from (excluded.sink, excluded.is_permanent)
+
+-- name: triggers
+-- Each table that has or had the trigger: its oid now, whether the trigger fires (null without one), and what is wrong with its columns.
+-- A table is left out if its name is gone and it has kept the trigger, because it was only renamed.
+with present as materialized (table relay.triggered_tables), wrong as materialized ({admin/source_tables/wrong_columns})
+select n.name, c.oid as relid, p.fires,
+       -- The function lists the tables from before schema 22 that it lets through without a key.
+       (select min(w.problem) from wrong w join pg_proc f on f.oid = 'relay.accept_debezium()'::regprocedure
+         where w.relid = c.oid and strpos(f.prosrc, hashtextextended(c.oid::regclass::text, 0)::text) = 0)
+  from (select s.name, s.relid from relay.source_tables s where s.adoption = '') s
+  full join present p using (name)
+ cross join lateral (select coalesce(s.name, p.name) as name) n
+  left join lateral (select k.oid from pg_class k join pg_namespace m on m.oid = k.relnamespace
+                      where m.nspname = (parse_ident(n.name))[1]::name and k.relname = (parse_ident(n.name))[2]::name) c on true
+ where c.oid is not null or not exists (select from present r where r.relid = s.relid)
+ order by n.name
+
+-- name: adoptions
+-- Each adoption that a relay has or had, with the reports of the running relays. Those of earlier releases note none.
+-- A queue of jobs is left out once no relay has it, if its cut-over is finished or was taken back.
+with reports as materialized (
+  select a.name, a.said from relay.live_relays r cross join lateral jsonb_each(r.adoptions) as a (name, said)
+), known as (
+  select distinct on (name, adoption) *
+    from (select s.name, s.adoption, s.sink, s.is_permanent, 1 as nth from relay.source_tables s where s.adoption <> ''
+           union all
+          select r.said ->> 'table', r.name, r.said ->> 'sink', false, 2 from reports r where r.said ? 'table') k
+   order by name, adoption, nth
+)
+select k.name, k.adoption, k.sink,
+       exists (select from relay.sinks s where s.name = k.sink and s.paused_at is not null) or c.share is not distinct from 0,
+       coalesce(r.reports, '[]')::text
+  from known k
+  left join relay.cutovers c on c.adoption = k.adoption
+ cross join lateral (select jsonb_agg(r.said) as reports from reports r
+                      where r.name = k.adoption and coalesce(r.said ->> 'table', k.name) = k.name) r
+ where r.reports is not null or c.adoption is null or c.share > 0 and (c.finished_at is null or k.is_permanent)
+ order by k.name, k.adoption
+
+-- name: share
+-- The share of an adoption's cut-over, which is null without one; whether its sink is paused; whether any relay runs;
+-- and whether its table exists.
+select (select c.share from relay.cutovers c where c.adoption = %(adoption)s),
+       exists (select from relay.sinks s where s.name = %(sink)s and s.paused_at is not null),
+       exists (select from relay.live_relays),
+       exists (select from pg_class k join pg_namespace n on n.oid = k.relnamespace
+                where n.nspname = %(schema)s::name and k.relname = %(table)s::name)
+
+-- name: names
+select distinct name from relay.source_tables order by name
+
+-- name: with_copies
+-- The source tables that exist: those that are known to the database, and those that only the configuration names so far.
+select distinct n.nspname || '.' || c.relname
+  from pg_class c join pg_namespace n on n.oid = c.relnamespace
+ where c.oid in (select t.relid from relay.triggered_tables t)
+    or format('%%I.%%I', n.nspname, c.relname) in (select s.name from relay.source_tables s where s.adoption = '')
+    or n.nspname || '.' || c.relname in (select s.name from relay.source_tables s union all select unnest(%(configured)s::text[]))
+ order by 1
+
+-- name: forget
+delete from relay.source_tables s
+ where s.name = %(table)s
+   and case when s.adoption = '' then not exists (select from relay.triggered_tables t where t.name = s.name)
+            else not exists (select from relay.live_relays r where r.adoptions -> s.adoption ->> 'table' = s.name) end
+returning s.adoption
+
+-- name: wrong_columns
+-- Capture triggers with a wrong argument, or whose table lacks a column. The rules are those of relay.capture().
+with triggers as (
+  select g.oid, g.tgname, g.tgrelid, g.tgargs,
+         array(select a.attname::text from pg_attribute a
+                where a.attrelid = g.tgrelid and a.attnum > 0 and not a.attisdropped order by a.attnum) as present
+    from pg_proc p
+    join pg_depend d on d.refclassid = 'pg_proc'::regclass and d.refobjid = p.oid and d.classid = 'pg_trigger'::regclass
+   cross join lateral (select * from pg_trigger t where t.oid = d.objid offset 0) g
+   where p.pronamespace = to_regnamespace('relay') and p.proname in ('capture', 'accept_debezium')
+     and g.tgparentid = 0 and g.tgenabled <> 'D'
+), names (name, aliases, default_column, required) as (
+  values ('id', '{table.field.event.id}'::text[], 'id', true), ('aggregateid', '{key,table.field.event.key}', 'aggregateid', true),
+         ('type', '{kind,table.field.event.type}', 'type', false), ('payload', '{table.field.event.payload}', 'payload', true),
+         ('aggregatetype', '{route.by.field}', 'aggregatetype', false), ('headers', '{}', '', false),
+         ('tracingspancontext', '{tracing.span.context.field}', 'tracingspancontext', false)
+), arguments as (
+  -- In tgargs each argument ends in a zero byte.
+  select t.oid, a.nth, a.text, n.name, btrim(substr(a.text, strpos(a.text, '=') + 1)) as column_name
+    from triggers t
+   cross join lateral (
+         select convert_from(decode(found[1], 'hex'), getdatabaseencoding()) as text, nth
+           from regexp_matches(encode(t.tgargs, 'hex'), '((?:[1-9a-f].|0[1-9a-f])*)00', 'g') with ordinality m (found, nth)) a
+    left join names n
+      on strpos(a.text, '=') > 0
+     and regexp_replace(btrim(split_part(a.text, '=', 1)), '^transforms\.[^.]+\.', '') = any (n.name || n.aliases)
+), columns as (
+  select t.oid, n.name, coalesce(given.column_name, n.default_column) as column_name,
+         coalesce(given.column_name, n.default_column) = any(t.present) as is_present,
+         coalesce(given.column_name <> '' or n.name = 'payload' and given.column_name = '', n.required) as required
+    from triggers t cross join names n
+    left join lateral (select a.column_name from arguments a where a.oid = t.oid and a.name = n.name order by a.nth desc limit 1) given
+      on true
+), problems as (
+  select oid, format('the unknown argument %L', text) as problem from arguments where name is null
+   union all
+  select c.oid, format('the large object "%s" as its payload, of which it sends only the number', c.column_name)
+    from columns c join triggers t using (oid)
+   where c.name = 'payload'
+     and (select a.atttypid from pg_attribute a where a.attrelid = t.tgrelid and a.attname = c.column_name::name) = 'oid'::regtype
+   union all
+  select c.oid, format('no column "%s"', c.column_name)
+    from columns c
+   where not c.is_present
+     and (c.required
+          or c.name = 'type' and not exists (select from columns k where k.oid = c.oid and k.name = 'aggregatetype' and k.is_present))
+)
+select t.tgrelid as relid,
+       format('trigger %I on %s has %s; the columns are %s', t.tgname, t.tgrelid::regclass,
+              string_agg(p.problem, ' and ' order by p.problem), array_to_string(t.present, ', ')) as problem
+  from triggers t join problems p using (oid)
+ group by t.oid, t.tgname, t.tgrelid, t.present

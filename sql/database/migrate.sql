@@ -1,0 +1,549 @@
+-- `relay migrate`: the statements around the numbered files of migrations/. Those named by a version keep, during an upgrade,
+-- what that released migration would take from the users of an existing schema.
+
+-- name: schema_state
+-- The schema's owners and objects, checked before anything in it is read.
+-- A role that may make schemas could have made this one first, with a
+-- view, a rule or a trigger whose code would run with the rights of whoever meets it. So only catalogs are read, and every
+-- name says pg_catalog: this may run in an application's session, with its search_path. No to_regclass(): after a wait for
+-- another migration it would answer what it knew before.
+--
+-- Trusted is a role that has our rights anyway (the connected role, a member of it, a superuser), the owner of the database,
+-- and a role that another role granted to the connected one. Answers whether there is relay.migrations; what belongs to others;
+-- whether that matters to a role that only reads (a role that may make no schema was never meant to migrate: there, one owner of
+-- both is enough); what relay.migrations is, if not an ordinary table; what is there without it.
+with schema as (
+  select n.oid, n.nspowner from pg_catalog.pg_namespace n where n.nspname operator(pg_catalog.=) 'relay'
+), migrations as (
+  select c.oid, c.relowner, c.relkind, c.relrowsecurity
+    from pg_catalog.pg_class c join schema on c.relnamespace operator(pg_catalog.=) schema.oid
+   where c.relname operator(pg_catalog.=) 'migrations'
+), owned as (
+  select 'schema relay' as what, nspowner as owner from schema
+   union all
+  select 'relay.migrations', relowner from migrations
+), database as (
+  select d.oid, d.datdba from pg_catalog.pg_database d where d.datname operator(pg_catalog.=) pg_catalog.current_database()
+), foreign_owners as (
+  select pg_catalog.string_agg(
+           pg_catalog.format('%s belongs to role %I', owned.what, pg_catalog.pg_get_userbyid(owned.owner)), ', ') as facts
+    from owned cross join database
+   where owned.owner operator(pg_catalog.<>) database.datdba
+     and not pg_catalog.pg_has_role(owned.owner, current_user, 'member')
+     and pg_catalog.pg_get_userbyid(owned.owner) operator(pg_catalog.<>) 'pg_database_owner'
+     and not exists (select from pg_catalog.pg_auth_members m
+                      where m.roleid operator(pg_catalog.=) owned.owner
+                        and m.grantor operator(pg_catalog.<>) owned.owner
+                        and pg_catalog.pg_get_userbyid(m.member) operator(pg_catalog.=) current_user)
+), odd as (
+  select pg_catalog.concat_ws(
+           ', ',
+           case when m.relkind operator(pg_catalog.<>) 'r'
+                then pg_catalog.pg_describe_object('pg_catalog.pg_class'::pg_catalog.regclass, m.oid, 0) end,
+           case when m.relkind operator(pg_catalog.=) 'r'
+                 and exists (select from pg_catalog.pg_rewrite r where r.ev_class operator(pg_catalog.=) m.oid)
+                then 'a table with rules' end,
+           case when exists (select from pg_catalog.pg_trigger t where t.tgrelid operator(pg_catalog.=) m.oid)
+                then 'a table with triggers' end,
+           case when exists (select from pg_catalog.pg_inherits i where i.inhparent operator(pg_catalog.=) m.oid)
+                then 'a table with children' end,
+           case when m.relrowsecurity
+                 and exists (select from pg_catalog.pg_policy p
+                              where p.polrelid operator(pg_catalog.=) m.oid
+                                and pg_catalog.pg_get_expr(p.polqual, p.polrelid) operator(pg_catalog.<>) 'true')
+                then 'a table with row security' end) as facts
+    from migrations m
+), others as (
+  select pg_catalog.string_agg(pg_catalog.pg_describe_object(o.classid, o.objid, o.objsubid), ', ') as facts
+    from (select d.classid, d.objid, d.objsubid
+            from pg_catalog.pg_depend d join schema on d.refobjid operator(pg_catalog.=) schema.oid
+           where d.refclassid operator(pg_catalog.=) 'pg_catalog.pg_namespace'::pg_catalog.regclass
+             and d.deptype operator(pg_catalog.=) 'n' and not exists (select from migrations)
+           limit 5) o
+)
+select exists (select from migrations) as has_migrations,
+       (select facts from foreign_owners) as foreign_owners,
+       (select pg_catalog.has_database_privilege(oid, 'create') from database)
+         or exists (select from schema cross join migrations
+                     where schema.nspowner operator(pg_catalog.<>) migrations.relowner) as matters_to_readers,
+       (select case when facts operator(pg_catalog.<>) '' then facts end from odd) as odd,
+       (select facts from others) as others
+
+-- name: applied_migrations
+-- The versions that the schema has, and whether relay.migrations lists each. Every name says pg_catalog, as in schema_state.
+--
+-- 1. Versions up to 20 are rows of relay.migrations.
+-- 2. A schema-only dump or a truncation loses these rows. Then the objects that each migration made tell.
+-- 3. The newest later version is the constant in relay.schema_version(). The function is read, not called: it is the owner's code.
+with schema as (
+  select n.oid from pg_catalog.pg_namespace n where n.nspname operator(pg_catalog.=) 'relay'
+), relations as (
+  select c.oid, c.relname from pg_catalog.pg_class c join schema on c.relnamespace operator(pg_catalog.=) schema.oid
+), functions as (
+  select p.proname, p.prosrc from pg_catalog.pg_proc p join schema on p.pronamespace operator(pg_catalog.=) schema.oid
+), names (name) as (
+  select relname from relations
+   union all
+  select proname from functions
+   union all
+  select a.attname from pg_catalog.pg_attribute a join relations r on a.attrelid operator(pg_catalog.=) r.oid
+   where r.relname operator(pg_catalog.=) 'relays'
+), made (version, name) as (
+  values (1, 'outbox'), (2, 'debezium_outbox'), (3, 'names_sinks'), (4, 'restored'), (5, 'arrived'), (6, 'destinations'),
+         (7, 'serving'), (8, 'newly_claimed'), (9, 'adoptions'), (10, 'cutovers'), (11, 'handovers'), (12, 'audit'),
+         (13, 'paces'), (14, 'history_batches'), (15, 'head_starts'), (16, 'holds'), (17, 'figures'),
+         (18, 'audit_watchdog_once'), (19, 'actions'), (20, 'own_changes')
+)
+select version, true from relay.migrations
+ union all
+select made.version, false from made
+ where made.version operator(pg_catalog.<) all (select version from relay.migrations)
+   and exists (select from names where names.name operator(pg_catalog.=) made.name)
+ union all
+select pg_catalog.generate_series(21, pg_catalog.substring(f.prosrc, '^select ([0-9]{1,4})$')::pg_catalog.int4), false
+  from functions f
+ where f.proname operator(pg_catalog.=) 'schema_version'
+
+-- name: owns_schema
+select pg_catalog.pg_has_role(n.nspowner, 'usage') from pg_catalog.pg_namespace n where n.nspname = 'relay'
+
+-- name: lock_migrations
+-- The lock of begin_migration, for a caller that migrates in its own transaction and checks the version again once it has the
+-- lock.
+select pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtextextended('relay.migrations', 1))
+
+-- name: begin_migration
+-- Of two concurrent migrations, one waits for this advisory lock. Waiting for a table lock blocks the application, so
+-- lock_timeout is short. A client that freezes with the locks loses its session.
+-- The settings end with the transaction. Names say pg_catalog because the caller's search_path may hold
+-- other people's functions.
+select pg_catalog.set_config('lock_timeout', '2s', true),
+       pg_catalog.set_config('statement_timeout', '0', true),
+       pg_catalog.set_config('idle_in_transaction_session_timeout', '15s', true),
+       pg_catalog.set_config('standard_conforming_strings', 'on', true),
+       pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true),
+       pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtextextended('relay.migrations', 1)),
+       pg_catalog.set_config('lock_timeout', '200ms', true)
+
+-- name: owner
+-- The role that all our objects should belong to. That is the schema's owner, unless it has only let another role create them.
+select case when pg_has_role(c.relowner, n.nspowner, 'member') then n.nspowner else c.relowner end::regrole
+  from pg_class c join pg_namespace n on n.oid = c.relnamespace
+ where n.nspname = 'relay' and c.relname = 'outbox'
+
+-- name: repair_owners
+-- Give the owner those of our objects that a superuser or a member of it has made. Their functions gain no privilege by that.
+-- Objects with other names are the user's, and stay as they are.
+do $owners$
+declare
+  v_owner constant regrole := ({database/migrate/owner});
+  v_object record;
+begin
+  for v_object in
+    select o.what, o.owner::regrole
+      from (select case c.relkind when 'c' then 'type ' else 'table ' end || c.oid::regclass, c.relname, c.relowner
+              from pg_class c where c.relnamespace = 'relay'::regnamespace and c.relkind in ('r', 'p', 'v', 'S', 'c')
+             union all
+            select 'routine ' || p.oid::regprocedure, p.proname, p.proowner
+              from pg_proc p where p.pronamespace = 'relay'::regnamespace) o (what, name, owner)
+     where o.owner <> v_owner and pg_has_role(o.owner, v_owner, 'member')
+       and (o.name = any('{{{names}}}') or o.name ~ '^((history|ledger)_([0-9]{{8}}|default$)|(publish|enqueue)_v1$)')
+  loop
+    if not pg_has_role(v_object.owner, 'usage') then
+      raise exception '% belongs to role %, not to the schema''s owner %. To repair that, run once as % or as a superuser: relay migrate',
+        v_object.what, v_object.owner, v_owner, v_object.owner;
+    end if;
+    execute format('alter %s owner to %s', v_object.what, v_owner);
+  end loop;
+end
+$owners$
+
+-- name: become_owner
+-- An upgrade runs as the owner, whose functions replace other functions meanwhile.
+select set_config('relay.migrating_role', current_setting('role'), true), set_config('role', pg_get_userbyid(o.owner), true)
+  from ({database/migrate/owner}) o (owner)
+
+-- name: leave_owner
+-- The owner may lack the privilege to create the group roles.
+select set_config('role', current_setting('relay.migrating_role'), true)
+
+-- name: end_autovacuum
+-- Autovacuum may work on a backlog for minutes, and yields only to a session that has waited for deadlock_timeout. That is too
+-- long to wait for a lock that blocks writers. This lock blocks none, and keeps autovacuum away until the commit.
+do $lock$
+begin
+  perform set_config('lock_timeout',
+                     least(500 + 1000 * extract(epoch from current_setting('deadlock_timeout')::interval), 10000)::integer::text,
+                     true);
+  lock table relay.outbox, relay.dead in share update exclusive mode;
+  perform set_config('lock_timeout', '200ms', true);
+end
+$lock$
+
+-- name: refuse_debezium
+-- A publication of all tables would take in ours. A connector that does not list its tables then gets our rows, and its event
+-- router fails on them. The database does not show whether it lists them, so the user must say so.
+do $debezium$
+declare
+  v_publication constant name := (select min(p.pubname) from pg_publication p where p.puballtables and p.pubinsert);
+begin
+  if v_publication is not null and current_setting('relay.beside_debezium', true) is distinct from 'on'
+     and exists (select from pg_replication_slots s left join pg_stat_activity a on a.pid = s.active_pid
+                  where s.database = current_database()
+                    and concat(v_publication, ' ', s.slot_name, ' ', a.application_name) ~* 'debezium|dbz') then
+    raise exception using message = format(
+      'Debezium seems to read the publication %I, which would take in the tables of the schema relay. That stops a connector '
+      'without table.include.list, so nothing was changed. Set that option to your own tables. Then run: relay migrate '
+      '--beside-debezium, or before your own migration: set relay.beside_debezium = on', v_publication);
+  end if;
+end
+$debezium$
+
+-- name: citus
+-- One row with a warning if the database has Citus.
+select 'this database uses Citus, which is not supported: an outbox on the coordinator is not atomic with rows on the workers'::pg_catalog.text
+  from pg_catalog.pg_extension e
+ where e.extname operator(pg_catalog.=) 'citus'
+
+-- name: allow_debezium
+set local relay.beside_debezium = on
+
+-- name: lock_outbox
+-- A writer holds the outbox while its triggers read other tables. An upgrade that locked one of those first would deadlock with it.
+--
+-- The loop makes relays wait, in a way that delays no writer, so that only writers are left to wait for at the outbox. Every claim and
+-- every settle writes to relay.claims, and this lock queues. But a relay may lock the outbox first, and then keeps it while it waits for
+-- us. So whenever one does, all waiting relays are let through once. A busy relay then comes back with a settle, which holds nothing yet.
+do $lock$
+declare
+  v_until constant timestamptz := clock_timestamp() + interval '10 s';
+begin
+  loop
+    begin
+      perform set_config('lock_timeout', '1s', true);
+      lock table relay.claims in exclusive mode;
+      -- Statements that were under way may be about to wait too.
+      for v_look in 1 .. 3 loop
+        perform pg_sleep(0.002);
+        if exists (with locks as materialized (
+                     select l.pid, l.granted from pg_locks l join pg_class c on c.oid = l.relation
+                      where l.database = (select oid from pg_database where datname = current_database())
+                        and c.relnamespace = 'relay'::regnamespace and l.pid <> pg_backend_pid())
+                   select from locks l group by l.pid having bool_or(l.granted) and not bool_and(l.granted)) then
+          raise lock_not_available;
+        end if;
+        if v_look = 1 and {with_tables} then
+          perform set_config('lock_timeout', '50ms', true);
+          lock table relay.claims, relay.stuck_keys, relay.dead in access exclusive mode;
+        end if;
+      end loop;
+      exit;
+    exception
+      when lock_not_available or deadlock_detected then
+        if clock_timestamp() > v_until then
+          raise;
+        end if;
+    end;
+  end loop;
+  -- This must follow the last look at once. During a round trip to the client, another relay would lock the outbox.
+  perform set_config('lock_timeout', '{outbox_wait_s}s', true);
+  lock table relay.outbox in access exclusive mode;
+end
+$lock$
+
+-- name: lock_sinks
+-- After lock_outbox. A claim of shards locks relay.sinks before the outbox, and a writer after it, so no order avoids both.
+-- Such a claim now waits for this transaction. It has waited longer, so the check for deadlocks ends the claim, which its
+-- relay repeats. A writer that waits holds nothing of the schema, and is in no deadlock.
+do $lock$
+begin
+  -- On a busy server, a claim that has only just begun to wait may run its check after ours, which would then end this transaction.
+  if exists (select from pg_locks l join pg_database d on d.oid = l.database
+              where d.datname = current_database() and l.relation = 'relay.sinks'::regclass and l.pid <> pg_backend_pid()) then
+    perform pg_sleep(0.1);
+  end if;
+  perform set_config('lock_timeout',
+                     least(500 + 1000 * extract(epoch from current_setting('deadlock_timeout')::interval), 3000)::integer::text,
+                     true);
+  lock table relay.sinks in access exclusive mode;
+  perform set_config('lock_timeout', '200ms', true);
+end
+$lock$
+
+-- name: after_0003
+-- The migration took the sequence of ids from PUBLIC. Writers with grants of their own need it for sinks with "strict".
+do $$
+declare
+  v_role regrole;
+begin
+  for v_role in
+    select distinct g.grantee::regrole
+      from (select relacl from pg_class where oid = 'relay.outbox'::regclass
+             union all
+            select attacl from pg_attribute where attrelid = 'relay.outbox'::regclass) granted (acl)
+     cross join aclexplode(granted.acl) g
+     where g.privilege_type = 'INSERT' and g.grantee <> 0
+  loop
+    execute format('grant usage on sequence relay.outbox_id_seq to %s', v_role);
+  end loop;
+end
+$$;
+
+-- Relays of schema 2 name the former primary key in "on conflict". end_rollout drops this index.
+create unique index rollout_stuck_keys on relay.stuck_keys (sink, key_hash);
+
+-- name: before_0008
+-- The migration drops claim_token, which users' views and running relays need. It gets an empty column of that name instead.
+alter table relay.outbox rename column claim_token to kept_claim_token;
+alter table relay.outbox add column claim_token uuid;
+
+-- name: after_0008
+alter table relay.outbox rename column kept_claim_token to claim_token;
+
+-- name: before_0016
+-- The migration drops these two functions, and makes them again with more arguments. Users' views and functions may depend on
+-- them, and a transaction may be inside one. So they stay, and the migration gets empty ones to drop. They need new names: a
+-- call that fits two functions of one name is ambiguous.
+alter function relay.publish(text, json, text, jsonb, uuid, text) rename to publish_v1;
+alter function relay.enqueue(text, json, timestamptz, integer, text, jsonb, text, text) rename to enqueue_v1;
+create function relay.publish(text, json, text, jsonb, uuid, text) returns uuid return null::uuid;
+create function relay.enqueue(text, json, timestamptz, integer, text, jsonb, text, text) returns uuid return null::uuid;
+
+-- name: record_migration
+insert into relay.migrations (version, name) values ({version}, '{name}')
+
+-- name: record_version
+-- Not a row of relay.migrations: relays of schema 20 refuse to start on a version there that they do not know. Unlike a row,
+-- a function also survives a schema-only dump.
+create or replace function relay.schema_version() returns integer
+language sql stable set search_path = pg_catalog, pg_temp
+as 'select {version}';
+comment on function relay.schema_version is 'Number of the newest migration that was applied.'
+
+-- name: begin_rollout
+-- Guards that let relays of schemas 1 to 7 ("old relays") run beside newer ones, until end_rollout drops them. An old relay
+-- marks the rows of its claim in claim_token, and knows no other claims of rows. A newer one writes relay.claims alone.
+
+create view relay.rollout_old_relays as
+select r.worker, r.seen_at
+  from relay.relays r
+ where r.version is null or r.started_at < (select m.applied_at from relay.migrations m where m.version = 8);
+
+-- The row is locked by now, and the function has a younger snapshot: the second look of relay.newly_claimed.
+create function relay.rollout_skip_claimed() returns trigger
+language plpgsql set search_path = pg_catalog, pg_temp
+as $$
+begin
+  if exists (select from relay.claims c where c.sink = new.sink and new.id = any(c.ids)) then
+    return null;
+  end if;
+  return new;
+end
+$$;
+create trigger rollout_skip_claimed before update of claim_token on relay.outbox
+  for each row when (new.claim_token is not null) execute function relay.rollout_skip_claimed();
+
+-- An old relay that reaps a newer one's claim finds no marked rows. The messages need its token, or no fence is asked about it.
+create function relay.rollout_keep_tokens() returns trigger
+language plpgsql set search_path = pg_catalog, pg_temp
+as $$
+declare
+  v_claim record;
+begin
+  for v_claim in
+    select c.token, c.sink, c.ids from relay.claims c where c.locked_until < now() and c.shards is null for update skip locked
+  loop
+    update relay.outbox o
+       set prior_tokens = array_append(o.prior_tokens, v_claim.token)
+     where o.sink = v_claim.sink and o.shard = 0 and o.run_at is null and o.id = any(v_claim.ids)
+       and array_position(array_append(o.prior_tokens, o.claim_token), v_claim.token) is null;
+  end loop;
+  return null;
+end
+$$;
+create trigger rollout_keep_tokens after update of claim_token on relay.outbox
+  for each statement execute function relay.rollout_keep_tokens();
+
+-- A newer relay that reaps an old one's claim counts an attempt, which the old one had counted when it claimed.
+create function relay.rollout_unmark() returns trigger
+language plpgsql set search_path = pg_catalog, pg_temp
+as $$
+begin
+  new.attempts := old.attempts;
+  new.claim_token := null;
+  return new;
+end
+$$;
+create trigger rollout_unmark before update of deaths on relay.outbox
+  for each row when (new.claim_token = any(new.prior_tokens)) execute function relay.rollout_unmark();
+
+-- Kafka with exactly_once: an old relay cannot read a newer one's claim log, so it must not resolve a message in doubt. The
+-- tokens of such claims are UUIDs of version 8.
+create function relay.rollout_refuse_doubt() returns trigger
+language plpgsql security definer set search_path = pg_catalog, pg_temp
+as $$
+begin
+  if exists (select from relay.rollout_old_relays r where starts_with(new.worker, r.worker || ':'))
+     and exists (select from relay.outbox o cross join unnest(o.prior_tokens) as prior (token)
+                  where o.sink = new.sink and o.shard = any(coalesce(new.shards, '{0}')) and o.run_at is null
+                    and o.id = any(new.ids) and substr(prior.token::text, 15, 1) = '8') then
+    raise exception 'a message may be in Kafka already, and only a newer relay can find out: upgrade this relay';
+  end if;
+  return new;
+end
+$$;
+create trigger rollout_refuse_doubt before insert on relay.claims
+  for each row execute function relay.rollout_refuse_doubt();
+
+-- name: restore_migrations
+-- The rows that a schema-only dump or a truncation lost. Relays of schema 20 need them.
+insert into relay.migrations (version, name)
+select listed.version, listed.name
+  from unnest('{{{names}}}'::text[]) with ordinality as listed (name, version)
+ where listed.version < all (select version from relay.migrations)
+
+-- name: end_rollout
+-- Drop what begin_rollout and after_0003 made, once no old relay runs or has left a claim. Such a relay reports
+-- every ten seconds.
+do $rollout$
+begin
+  if to_regclass('relay.rollout_old_relays') is null then
+    return;
+  end if;
+  if exists (select from relay.rollout_old_relays where seen_at > clock_timestamp() - interval '1 minute')
+     or exists (select from relay.claims c
+                 where c.claimed_at < (select m.applied_at from relay.migrations m where m.version = 8)
+                    or exists (select from relay.rollout_old_relays r where starts_with(c.worker, r.worker || ':'))) then
+    raise notice 'relays of the earlier schema still run or hold claims; when new ones have taken over, run relay migrate again';
+    return;
+  end if;
+  execute $tables$
+{lock_outbox}$tables$;
+  drop trigger rollout_skip_claimed on relay.outbox;
+  drop trigger rollout_keep_tokens on relay.outbox;
+  drop trigger rollout_unmark on relay.outbox;
+  drop trigger rollout_refuse_doubt on relay.claims;
+  drop function relay.rollout_skip_claimed, relay.rollout_keep_tokens, relay.rollout_unmark, relay.rollout_refuse_doubt;
+  drop view relay.rollout_old_relays;
+  if to_regclass('relay.rollout_stuck_keys') is not null then
+    drop index relay.rollout_stuck_keys;
+  end if;
+end
+$rollout$
+
+-- name: migration_script
+-- One statement, which is all or nothing: run it by psql -v ON_ERROR_STOP=1 -f, or in a migration of your own tool.
+do $relay_migration$
+declare
+  v_settings constant pg_catalog.text[] := '{{lock_timeout,statement_timeout,idle_in_transaction_session_timeout,search_path,'
+                                'standard_conforming_strings}}';
+  v_state pg_catalog.record;
+  v_before constant pg_catalog.text[] := array(select pg_catalog.current_setting(s) from pg_catalog.unnest(v_settings) s);
+begin
+execute $begin$
+{begin}
+$begin$;
+
+-- Looked at before anything is done, and again after: somebody may make the schema in between.
+for v_time in 1 .. 2 loop
+if v_time = 2 then
+{steps}
+end if;
+execute $state$
+{state}
+$state$ into v_state;
+if v_state.foreign_owners is not null or v_state.odd is not null or v_state.others is not null then
+  raise exception 'schema relay might run code of others with your rights, so nothing was changed: %',
+    concat_ws('; ', v_state.foreign_owners, v_state.odd, v_state.others)
+    using hint = 'It must belong to the connected role, a member of it, a superuser, the owner of the database, or a role that '
+                 'another role granted to it; and be empty, or have an ordinary table relay.migrations without rules, '
+                 'triggers, children and policies.';
+end if;
+end loop;
+-- Whoever runs it inside a transaction goes on with the settings of before.
+perform pg_catalog.set_config(s.name, s.before, true) from rows from (unnest(v_settings), unnest(v_before)) s (name, before);
+end
+$relay_migration$;
+
+-- name: indexes_and_constraints
+-- Each index and each check or foreign key of the schema, and whether it is valid. Names say pg_catalog, as in schema_state.
+select c.relname::pg_catalog.text, i.indisvalid
+  from pg_catalog.pg_namespace n
+  join pg_catalog.pg_class c on c.relnamespace operator(pg_catalog.=) n.oid
+  join pg_catalog.pg_index i on i.indexrelid operator(pg_catalog.=) c.oid
+ where n.nspname operator(pg_catalog.=) 'relay'
+ union all
+select c.conname::pg_catalog.text, pg_catalog.bool_and(c.convalidated)
+  from pg_catalog.pg_namespace n
+  join pg_catalog.pg_constraint c on c.connamespace operator(pg_catalog.=) n.oid
+ where n.nspname operator(pg_catalog.=) 'relay' and c.contype operator(pg_catalog.=) any('{c,f}')
+ group by c.conname
+
+-- name: create_index
+-- A concurrent index build, inside a transaction. It locks nothing if the index is there.
+do $index$
+begin
+  if not exists (select from pg_index where indexrelid = to_regclass('relay.{name}') and indisvalid) then
+    if to_regclass('relay.{name}') is not null then
+      drop index relay.{name};
+    end if;
+    {create}
+  end if;
+end
+$index$
+
+-- name: try_lock_builds
+-- Not the lock of begin_migration: a session that waits for that one holds a snapshot, which a build would wait for.
+select pg_catalog.pg_try_advisory_lock(pg_catalog.hashtextextended('relay.migrations', 2))
+
+-- name: nobody_builds
+-- Stands in for try_lock_builds behind a pooler.
+select not exists (select from pg_catalog.pg_stat_progress_create_index p
+                     join pg_catalog.pg_class c on c.oid operator(pg_catalog.=) p.relid
+                     join pg_catalog.pg_namespace n on n.oid operator(pg_catalog.=) c.relnamespace
+                    where p.datname operator(pg_catalog.=) pg_catalog.current_database()
+                      and n.nspname operator(pg_catalog.=) 'relay')
+
+-- name: begin_builds
+-- A build blocks no writer, so it may wait and work without a limit. Returns the former settings, as a literal for end_builds.
+with former as materialized (
+  select s.name, s.setting, wanted.value
+    from (values ('lock_timeout', '0'), ('statement_timeout', '0'), ('transaction_timeout', '0'),
+                 ('search_path', 'pg_catalog, pg_temp')) wanted (name, value)
+    join pg_catalog.pg_settings s on s.name operator(pg_catalog.=) wanted.name
+)
+select pg_catalog.quote_literal(pg_catalog.json_object_agg(name, setting)::pg_catalog.text)
+  from former
+ where pg_catalog.set_config(name, value, false) is not null
+
+-- name: end_builds
+select pg_catalog.pg_advisory_unlock(pg_catalog.hashtextextended('relay.migrations', 2)),
+       pg_catalog.count(pg_catalog.set_config(key, value, false))
+  from pg_catalog.json_each_text({before})
+
+-- name: long_transactions
+-- The oldest transactions that an index build would wait for, if they have been open for five seconds.
+select a.pid, a.application_name, extract(epoch from pg_catalog.now() operator(pg_catalog.-) a.xact_start)::pg_catalog.int4
+  from pg_catalog.pg_stat_activity a
+ where a.datname operator(pg_catalog.=) pg_catalog.current_database()
+   and a.backend_type operator(pg_catalog.=) 'client backend'
+   and (a.backend_xmin is not null or a.backend_xid is not null)
+   and a.xact_start operator(pg_catalog.<) (pg_catalog.now() operator(pg_catalog.-) interval '5 seconds')
+ order by a.xact_start
+ limit 5
+
+-- name: invalid_indexes
+-- Indexes that an interrupted "create index concurrently" or "reindex concurrently" left invalid. The half-built copy of a
+-- reindex must be dropped: its original still exists.
+select c.relname, c.relname ~ '_cc(new|old)[0-9]*$'
+  from pg_index i
+  join pg_class c on c.oid = i.indexrelid
+  join pg_namespace n on n.oid = c.relnamespace
+ where n.nspname = 'relay' and not i.indisvalid
+   and not exists (select from pg_stat_progress_create_index p where p.relid = i.indrelid)
+
+-- name: drop_index
+drop index concurrently if exists relay.{index}
+
+-- name: rebuild_index
+reindex index concurrently relay.{index}

@@ -1,0 +1,196 @@
+-- Periodic jobs that any relay runs for all: reaping, promotion, expiry, partitions, replica identities.
+-- Run by relay/maintenance/.
+
+-- name: expired_claims
+select c.token from relay.open_claims(%(server)s::timestamptz, %(since)s, %(older_xids)s::bigint[]) c where c.locked_until < now()
+
+-- name: lock_expired_claim
+select token, sink, shards, counts, worker, ids
+  from relay.claims
+ where locked_until < now()
+   and token = any(array({maintenance/maintenance/expired_claims}))
+ order by locked_until
+ limit 1
+   for update skip locked
+
+-- name: reap_rows
+-- Count an attempt and a death for the messages of an expired claim. Their outcome is unknown, so the token is stored. A
+-- message without attempts left dies at its next claim: only a worker can ask the broker about it, and settle its key with it.
+-- `ctids` are from lock_rows in claims/settle.sql.
+update relay.outbox
+   set attempts = least(attempts, 2147483646) + 1,
+       deaths = least(coalesce(deaths, 0), 32766) + 1,
+       prior_tokens = relay.add_token(prior_tokens, %(token)s::uuid),
+       failed_attempts = relay.add_attempt(failed_attempts, true, attempts + 1::bigint, %(reason)s, null),
+       past_errors = relay.remember(past_errors, last_error, %(reason)s, attempts),
+       last_error = %(reason)s
+ where ctid = any(%(ctids)s)
+
+-- name: promote
+-- Make due scheduled messages ready. It compares with now() because clock_timestamp() could not use the index.
+update relay.outbox
+   set due_at = run_at, run_at = null, returned_xid = pg_current_xact_id()::text::bigint
+ where ctid = any(array(
+         select ctid from relay.outbox
+          where run_at >= {maintenance/floors/due_from} and run_at <= now() and run_at < 'infinity'
+            and sink <> all(array(select name from relay.sinks where resharding))
+          order by run_at
+          limit %(messages)s
+            for update skip locked))
+
+-- name: promote_each_sink
+-- As `promote`, for the first `each` scheduled and retrying messages of every sink. It reads the index outbox_by_state.
+update relay.outbox
+   set due_at = run_at, run_at = null, returned_xid = pg_current_xact_id()::text::bigint
+ where ctid = any(array(
+         select due.place
+           from unnest(array(select name from relay.sinks where not resharding)) as named (sink)
+          cross join unnest('{later,retrying}'::text[]) as states (state)
+          cross join lateral (
+                select o.ctid as place
+                  from relay.outbox o
+                 where (o.run_at is not null) is true and o.sink = named.sink and o.run_at >= {maintenance/floors/due_from} and o.run_at <= now()
+                   and {admin/messages/waiting_state} = states.state
+                 order by o.run_at
+                 limit %(each)s
+                   for update skip locked) due))
+
+-- name: next_due
+-- Seconds until the next scheduled message, tick, stuck key or probe is due; the rows of relay.destinations, as JSON; and the time before
+-- which no message or key is due. Relays keep far fewer than 1,000 destinations for a sink, but earlier releases had no limit.
+-- With min(), the planner reads all rows if it expects that none passes the filter, as it does for an outbox with one sink.
+select date_part('epoch', least(
+         first.at,
+         ({admin/schedules/next_due}),
+         (select min(retry_at) from relay.destinations
+           where sink = any(array(select name from relay.sinks where paused_at is null and not resharding))))) - date_part('epoch', now()),
+       (select json_agg(json_build_array(d.sink, d.destination, d.reason, d.failures, d.retry_at is null))
+          from unnest(array(select name from relay.sinks)) as named (sink)
+         cross join lateral (select * from relay.destinations k where k.sink = named.sink order by k.destination limit 1000) d),
+       date_part('epoch', least(first.at, now()))
+  from (select least(
+          (select run_at from relay.outbox
+            where run_at >= {maintenance/floors/due_from} and run_at < {maintenance/floors/due_until} and run_at < 'infinity'
+              and sink <> all(array(select name from relay.sinks where resharding))
+            order by run_at limit 1),
+          (select retry_at from relay.stuck_keys
+            where retry_at >= {maintenance/floors/due_from} and retry_at < {maintenance/floors/due_until}
+              and sink <> all(array(select name from relay.sinks where resharding))
+            order by retry_at limit 1)) as at
+        offset 0) first
+
+-- name: ended_holds
+-- Holds that are over. A settle can park messages for a hold that was deleted meanwhile, so the ids that messages and keys name
+-- are searched too, with one index probe for each distinct id.
+with recursive of_messages (hold) as (
+  select min(o.hold) from relay.outbox o
+   union all
+  select (select min(o.hold) from relay.outbox o where o.hold > before.hold) from of_messages before where before.hold is not null
+), of_keys (hold) as (
+  select min(k.hold) from relay.stuck_keys k
+   union all
+  select (select min(k.hold) from relay.stuck_keys k where k.hold > before.hold) from of_keys before where before.hold is not null
+)
+select named.hold
+  from (table of_messages union table of_keys union select h.id from relay.holds h where h.until <= now()) named
+ where named.hold is not null
+   and not exists (select from relay.holds h where h.id = named.hold and h.until > now())
+
+-- name: is_expired
+-- The condition that the row `o` of relay.outbox has expired, above the floor.
+o.expires_at >= to_timestamp(%(expiring_from)s::float8 - 0.001) and o.expires_at <= now() and o.prior_tokens is null
+
+-- name: any_expired
+-- A check without a transaction block or a lock, for relays that are idle.
+select exists (select from relay.outbox o where {maintenance/maintenance/is_expired})
+
+-- name: lock_expired_messages
+-- Lock expired messages that are in no claim. The sizes let the caller bound the bytes that it copies.
+select o.ctid, o.id, o.sink, coalesce(pg_column_size(o.payload), pg_column_size(o.body))::bigint
+                             + coalesce(pg_column_size(o.headers), 0) + coalesce(pg_column_size(o.key), 0)
+  from relay.outbox o
+ where {maintenance/maintenance/is_expired}
+   and o.id not in (select unnest(array(select unnest(c.ids) from ({maintenance/floors/claims}) c)))
+ order by o.expires_at
+ limit %(messages)s
+   for update of o skip locked
+
+-- name: wake_keys
+-- Handle rows of relay.withdrawn: a stuck key is due at once if the withdrawn message was its first. A blocked key stays
+-- blocked. A row whose key is locked by a settle is left for the next run. The row count is the number of rows handled.
+with notes as materialized (
+  select w.nth, w.sink, w.key_hash, w.id,
+         (select count(*) from relay.stuck_keys k where k.sink = w.sink and k.key_hash = w.key_hash) as keys,
+         array(select k.ctid from relay.stuck_keys k where k.sink = w.sink and k.key_hash = w.key_hash
+                  for update skip locked) as locked
+    from (select * from relay.withdrawn order by nth limit %(messages)s for update skip locked) w
+), woken as (
+  update relay.stuck_keys
+     set retry_at = now()
+   where retry_at is not null
+     and ctid = any(array(
+           select unnest(n.locked) from notes n
+            where (select o.id from relay.outbox o
+                    where o.sink = n.sink and relay.hash_of(o.key, null) = n.key_hash and o.run_at = 'infinity' and o.id < n.id
+                    limit 1) is null))
+)
+delete from relay.withdrawn where nth = any(array(select nth from notes where keys = cardinality(locked)))
+
+-- name: ledger_partitions
+select relay.keep_ledger()::text where exists (select from relay.cutovers)
+
+-- name: prune_ledger
+-- Delete up to `rows` rows that no running cut-over needs. Returns their number.
+with moves as (
+  delete from relay.moves
+   where ctid = any (array(
+           select old.ctid
+             from relay.cutovers c
+            cross join lateral (select m.ctid from relay.moves m
+                                 where m.adoption = c.adoption and m.at < coalesce(c.finished_at, c.started_at)
+                                 limit %(rows)s for update skip locked) old))
+  returning 1
+), copies as (
+  delete from relay.shadow_jobs
+   where ctid = any (array(
+           select s.ctid from relay.shadow_jobs s
+            where s.adoption <> all (array(select c.adoption from relay.cutovers c where c.shadow))
+            limit %(rows)s for update skip locked))
+  returning 1
+)
+select (select count(*) from moves) + (select count(*) from copies)
+
+-- name: history_partitions
+-- Create and drop partitions of the history. Returns true if more is left to do.
+select relay.keep_history()
+
+-- name: missing_identities
+-- The tables that need replica identity full and lack it. The view relay.identities shows that too, but reads all of pg_class.
+select from relay.publications() p
+ where (select c.relreplident not in ('f', 'i') from pg_class c where c.oid = p.published)
+   and (p.is_filtered or (select true from pg_index i where i.indrelid = p.published and i.indisprimary) is null)
+
+-- name: set_identities
+-- Set one wrong replica identity. Returns true, or false if the table is locked, or null if another session is at it. No row if
+-- all are right. With `back`, an identity is also wrong if it is full without need.
+select relay.set_identities(back => %(back)s)
+ where exists ({maintenance/maintenance/missing_identities})
+    or %(back)s and exists (select from relay.identities i where i.is_full and not i.needs_full)
+
+-- name: stalled_sessions
+-- The sessions of relays that hold locks while they wait for their client: the pid, the sink if it is a worker's, and the seconds
+-- since the statement began or ended. A session whose URL has set another application_name is known by its claim.
+select a.pid, substring(a.application_name from '^outbox-relay ([a-z0-9_-]+)/') as sink,
+       date_part('epoch', clock_timestamp() - a.state_change) as seconds, a.usesysid
+  from pg_stat_activity a
+ where case when a.datname = current_database() and a.wait_event in ('ClientWrite', 'ClientRead') and a.xact_start is not null
+                 and (starts_with(a.application_name, 'outbox-relay ')
+                      or a.query ~ '^select [*]\s+from relay[.](take|claim)_(rows|shards)[(]')
+            then a.backend_xid is not null or a.pid in (select l.pid from pg_locks l where l.locktype = 'advisory') end
+
+-- name: end_stalled_sessions
+-- Terminate those of this role that have waited for longer than the lease of their sink, or else than `timeout` seconds.
+select s.pid, s.sink, s.seconds
+  from ({maintenance/maintenance/stalled_sessions}) s
+ where case when s.seconds > coalesce((%(leases)s::jsonb -> s.sink)::float8, %(timeout)s) and pg_has_role(s.usesysid, 'usage')
+            then pg_terminate_backend(s.pid) end

@@ -1,0 +1,139 @@
+-- A relay process: its registration, the sinks that it may serve, notifications, and `--drain`. Run by relay/process/.
+
+-- name: known_sinks
+select name, shards, case when resharding then 'its messages are being moved: relay reshard' else paused_reason end as paused
+  from relay.sinks
+
+-- name: register
+-- Returns, for each sink, since when this relay has registered its current destination.
+with said as (
+  insert into relay.relays as r (worker, host, version, schema_version, backend_pid, idle_until, circuits, adoptions, sinks)
+  select %(worker)s, %(host)s, %(version)s, %(schema_version)s, %(backend_pid)s,
+         clock_timestamp() + make_interval(secs => %(idle_for)s), %(circuits)s, %(adoptions)s,
+         (select coalesce(jsonb_object_agg(n.name, n.said || jsonb_build_object('since',
+                   case when before.sinks -> n.name -> 'destination' = n.said -> 'destination'
+                        then before.sinks -> n.name -> 'since'
+                        else to_jsonb(extract(epoch from clock_timestamp())::float8) end)), '{}')
+            from jsonb_each(%(sinks)s::jsonb) as n (name, said)
+            left join relay.relays before on before.worker = %(worker)s)
+  on conflict (worker) do update
+     set seen_at = clock_timestamp(), idle_until = excluded.idle_until, circuits = excluded.circuits,
+         sinks = excluded.sinks, adoptions = excluded.adoptions, backend_pid = excluded.backend_pid
+  returning r.sinks
+)
+select s.name, (s.said ->> 'since')::float8
+  from said
+ cross join lateral jsonb_each(said.sinks) as s (name, said)
+
+-- name: other_relays
+-- The destinations of the other relays' sinks. A relay may outlive its session, so only the age of its row shows that it is
+-- gone. The last column is true if that relay measures the sink's lag.
+select s.name, r.worker, s.said ->> 'destination', (s.said ->> 'since')::float8, s.said ->> 'waits',
+       case when s.said #>> '{lag,lag}' is null then false else {process/process/is_live} end
+  from relay.relays r
+ cross join lateral jsonb_each(r.sinks) as s (name, said)
+ where r.worker <> %(worker)s
+   and r.seen_at > clock_timestamp() - interval '30 seconds'
+   and s.said ->> 'destination' is not null
+
+-- name: is_live
+-- Whether the row `r` of relay.relays is in the view relay.live_relays. Frequent statements use this condition, because the view
+-- describes every session of the server. Replacing the view would make an upgrade deadlock with the polls of running relays.
+(r.seen_at > clock_timestamp() - interval '30 seconds'
+ and (r.backend_pid is null or exists (select pg_stat_get_activity(r.backend_pid))))
+
+-- name: covered_sinks
+-- The sinks that a younger relay can deliver, and for which it listens or is busy. The youngest relay usually covers all sinks, and
+-- then no other row is unpacked: `younger` is evaluated only as far as it is read.
+with younger as materialized (
+  select array(select s.name from jsonb_each(r.sinks) as s (name, said)
+                where s.said ->> 'watch' in ('listens', 'busy') and s.said ->> 'waits' is null and not r.circuits ? s.name) as sinks
+    from (select * from relay.relays
+           where (started_at, worker) > (select me.started_at, me.worker from relay.relays me where me.worker = %(worker)s)
+           order by started_at desc
+          offset 0) r
+   where {process/process/is_live}
+)
+select s.name
+  from unnest(%(sinks)s::text[]) as s (name)
+ where (select true from younger where s.name = any(younger.sinks) limit 1)
+
+-- name: call_for_help
+-- Notify the next older relay that can run this sink's jobs, on its own channel: see relay/process/call_for_help.py.
+select pg_notify(next.channel, %(sink)s)
+  from (select r.sinks -> %(sink)s ->> 'channel' as channel
+          from (select * from relay.relays
+                 where (started_at, worker) < (select me.started_at, me.worker from relay.relays me where me.worker = %(worker)s)
+                 order by started_at desc, worker desc
+                offset 0) r
+         where r.sinks -> %(sink)s ->> 'channel' is not null and r.sinks -> %(sink)s ->> 'waits' is null
+           and not r.circuits ? %(sink)s and {process/process/is_live}
+         limit 1) next
+
+-- name: ready_sinks
+-- The sinks that have a ready message which is older than their number of seconds in `waits`.
+select asked.name
+  from unnest(%(sinks)s::text[], %(waits)s::float8[]) as asked (name, wait)
+ where (select true
+          from relay.sinks s
+         cross join lateral ({maintenance/floors/shards}) slice
+         cross join lateral (
+               select from relay.outbox o
+                where o.sink = s.name and o.shard = slice.shard and o.run_at is null and o.id > slice.after
+                  and (asked.wait = 0 or o.created_at not between now() - make_interval(secs => asked.wait) and clock_timestamp())
+                order by o.id
+                limit 1) first
+         where s.name = asked.name and s.paused_at is null and not s.resharding
+         limit 1)
+
+-- name: poll
+-- All that an idle relay has to know each second: see relay/process/poll.py.
+select array_remove(array[case when exists ({maintenance/maintenance/missing_identities}) then 'replica_identity' end,
+                          case when exists ({maintenance/sink_switches/list}) then 'handovers' end,
+                          case when exists ({maintenance/maintenance/ended_holds}) then 'holds' end,
+                          case when ({maintenance/maintenance/any_expired}) then 'expiry' end,
+                          case when (select min(w.nth) from relay.withdrawn w) is not null then 'withdrawals' end,
+                          case when exists ({maintenance/maintenance/expired_claims}) then 'reaper' end], null),
+       array({process/process/ready_sinks}), array({process/process/covered_sinks}),
+       (select json_agg(json_build_array(known.name, known.shards, known.paused)) from ({process/process/known_sinks}) known),
+       next_due.*, (select id from ({claims/claims/last_id}) drawn (id, server)), open_xids.*, date_part('epoch', clock_timestamp())
+  from ({maintenance/maintenance/next_due}) next_due (seconds, destinations, due_from)
+ cross join ({claims/claims/open_xids}) open_xids (server, claims, running, next_xid)
+
+-- name: ping
+-- No row on a read-only server. After a switch-over, the former primary may keep running.
+select true where not current_setting('transaction_read_only')::boolean
+
+-- name: listen
+listen relay
+
+-- name: listen_to_probe
+listen "$probe"
+
+-- name: unlisten
+unlisten *
+
+-- name: unlisten_to_writers
+unlisten relay
+
+-- name: notify_probe
+-- Reading the usage of the notification queue also trims the queue; without that, a queue that was full once may stay full.
+select pg_notification_queue_usage(), pg_notify(%(channel)s, ''), current_setting('transaction_read_only')::boolean
+
+-- name: is_drained
+-- True if no message of these sinks is due, claimed, or parked for a destination. An unrouted message whose time has come may
+-- be theirs: that shows once it is ready. So may a tick that is due.
+select not exists (select from relay.outbox o where o.sink = any(%(sinks)s) and o.run_at is null)
+   and not exists (select from relay.outbox o
+                    where o.run_at <= now() and o.run_at < 'infinity' and (o.sink = any(%(sinks)s) or o.sink = 'unrouted'))
+   and (({admin/schedules/next_due}) <= now()) is not true
+   and (select true from relay.stuck_keys k where k.retry_at <= now() and (k.sink = any(%(sinks)s)) is true limit 1) is null
+   and not exists (select from relay.withdrawn w where w.nth > 0 and w.sink = any(%(sinks)s))
+   and not exists (select from relay.claims c where c.sink = any(%(sinks)s))
+   and not exists (select from relay.outbox o
+                    where o.sink = any(%(sinks)s) and o.run_at = 'infinity' and o.destination is not null)
+   and (select true from relay.stuck_keys k
+         where k.sink = any(%(sinks)s) and k.destination is not null order by k.sink, k.destination limit 1) is null
+
+-- name: deregister
+delete from relay.relays where worker = %(worker)s or seen_at < clock_timestamp() - interval '5 minutes'

@@ -1,0 +1,352 @@
+-- Statistics for gauges and the dashboard: one elected relay collects and stores them, and anybody reads them.
+-- Run by relay/telemetry/.
+
+-- name: add_counters
+-- Store this relay's counters since its last call, one row a sink. As in `store`, the commit waits for no standby.
+insert into relay.figures_tallies (worker, sink, delivered, failed, latencies)
+select %(worker)s, t.*
+  from set_config('synchronous_commit', 'local', true),
+       jsonb_to_recordset(%(tallies)s::jsonb) as t (sink text, delivered bigint, failed bigint, latencies bigint[])
+
+-- name: add_losses
+-- Store the messages that a broker has deleted before this relay's consumers ran them. The row must outlast the relay, so it is a point
+-- of the sink 'lost:NAME', with the number as `due`. The commit waits for no standby.
+insert into relay.figures_minutes as m (minute, sink, due, waiting, dead, oldest_due_seconds, delivered, failed)
+select date_trunc('minute', now(), 'UTC'), 'lost:' || l.sink, l.messages, 0, 0, 0, 0, 0
+  from set_config('synchronous_commit', 'local', true), unnest(%(sinks)s::text[], %(messages)s::bigint[]) as l (sink, messages)
+    on conflict (minute, sink) do update set due = m.due + excluded.due
+
+-- name: losses
+-- The sum of `add_losses` for each of these sinks over the last seconds, through the primary key.
+select substr(sink, length('lost:') + 1), sum(due)::bigint
+  from relay.figures_minutes
+ where minute > now() - make_interval(secs => %(seconds)s) and sink = any(array(select 'lost:' || unnest(%(sinks)s::text[])))
+ group by sink
+
+-- name: reports
+-- As `delivery/consuming/reports`, without the view.
+select {delivery/consuming/report}
+  from relay.relays r
+ cross join jsonb_each(r.sinks) as s (name, said)
+ where {process/process/is_live} and s.said ->> 'waits' is null
+ order by r.started_at
+
+-- name: elect
+-- True if this process is the collector. The author of the newest snapshot stays it. If that relay is gone, the oldest relay takes over; if
+-- the snapshot is stale, anybody. A relay that serves /metrics takes over from one that does not. If two begin at once, the one that stores
+-- last wins.
+select coalesce((select f.worker = %(worker)s
+                        or f.read_at not between clock_timestamp() - make_interval(secs => %(stale)s) and clock_timestamp()
+                        or %(exported)s and not f.exported
+                        or not exists (select from relay.relays r where r.worker = f.worker and {process/process/is_live})
+                           and %(worker)s = (select r.worker from relay.live_relays r order by r.started_at, r.worker limit 1)
+                   from relay.figures f
+                  order by f.read_at desc
+                  limit 1), true)
+
+-- name: sinks
+-- Each sink's pause and open circuit, and its numbers of relays, claimed messages and unavailable destinations.
+with live as materialized (
+  select r.circuits, array(select s.name from jsonb_each(r.sinks) as s (name, said) where s.said ->> 'waits' is null) as served
+    from relay.relays r
+   where {process/process/is_live}
+)
+select s.name,
+       case when s.resharding then 'its messages are being moved: relay reshard' else s.paused_reason end,
+       extract(epoch from clock_timestamp() - s.paused_at)::float8,
+       (select min(live.circuits ->> s.name) from live),
+       (select count(*) from live where s.name = any(live.served)),
+       (select count(*) from live where s.name = any(live.served) and live.circuits ->> s.name is null),
+       (select coalesce(sum(cardinality(c.ids)), 0)::bigint from ({maintenance/floors/claims}) c where c.sink = s.name collate "C"),
+       (select count(*) from relay.destinations d where d.sink = s.name and d.failures > 0),
+       extract(epoch from clock_timestamp())::float8
+  from relay.sinks s
+ order by s.name
+
+-- name: counts
+-- The number of messages or keys in each of `states`, for each sink, up to that state's entry in `most`. Every count has an index
+-- range and a limit of its own. Writers may name any number of other sinks: those are counted as the ranges between the known
+-- names, with a null sink. The expressions are those of the indexes outbox_by_state and stuck_keys_by_state.
+-- A `keyed` message is parked for its key. Those of keys on hold are `keyed_held`, the others `keys`.
+-- `surplus` is the part of `held` that only waits for a slow destination, and `keyed_surplus` that of `keys`.
+with claimed as materialized (
+  select array(select unnest(c.ids) from ({maintenance/floors/claims}) c) as ids
+), keys as not materialized (
+  select k.sink, k.key_hash, k.key,
+         case when k.retry_at is null then 'blocked_keys' when k.hold is null then 'stuck_keys' else 'held_keys' end as state
+    from relay.stuck_keys k
+   where (k.upto is not null) is true
+), items (sink, state) as not materialized (
+  select o.sink, 'due'::text from relay.outbox o where o.run_at is null and o.id not in (select unnest(claimed.ids) from claimed)
+  union all
+  select o.sink, {admin/messages/waiting_state}
+    from relay.outbox o
+   where (o.run_at is not null) is true and o.run_at >= {maintenance/floors/due_from}
+  union all
+  select s.sink, 'surplus' from ({claims/destinations/surplus}) s
+  union all
+  select s.sink, 'keyed_surplus' from ({claims/destinations/keyed_surplus}) s
+  union all
+  select d.sink, 'dead' from relay.dead d where not d.expired
+  union all
+  select d.sink, 'expired' from relay.dead d where d.expired
+  union all
+  select k.sink, k.state from keys k
+  union all
+  select k.sink, 'keyed_held'
+    from keys k
+   cross join lateral (
+         select from relay.outbox o
+          where o.sink = k.sink and relay.hash_of(o.key, null) = k.key_hash and o.key = k.key and o.run_at = 'infinity'
+            and o.hold is null and o.destination is null
+         offset 0) parked
+   where k.state = 'held_keys'
+  union all
+  select k.sink, 'keys'
+    from keys k
+   cross join lateral (
+         select from relay.messages m
+          where m.sink = k.sink and relay.hash_of(m.key, null) = k.key_hash and m.key = k.key and m.run_at = 'infinity'
+            and m.state = 'keys'
+         offset 0) parked
+   where k.state in ('blocked_keys', 'stuck_keys')
+), known (sink) as (
+  select name from relay.sinks union select 'unrouted'
+), ranges (sink, after, before) as (
+  select sink, null, null from known
+  union all
+  select null, sink, lead(sink) over (order by sink) from (table known union all select '') bounds
+)
+select r.sink, wanted.state,
+       case when wanted.state = 'due' and r.sink <> 'unrouted'
+            then (select count(*)
+                    from (select
+                            from relay.sinks s
+                           cross join lateral (
+                                 select o.id from ({maintenance/floors/shards}) slice
+                                  cross join lateral (select o.id from relay.outbox o
+                                                       where o.sink = s.name and o.shard = slice.shard and o.run_at is null
+                                                         and o.id > slice.after
+                                                      offset 0) o
+                                  union all
+                                 select o.id from relay.outbox o
+                                  where o.sink = s.name and o.shard >= greatest(s.shards, 1) and o.run_at is null) ready
+                           where s.name = r.sink and ready.id not in (select unnest(claimed.ids) from claimed)
+                           limit wanted.most) i)
+            when r.sink is not null
+            then (select count(*) from (select from items i where i.state = wanted.state and i.sink = r.sink limit wanted.most) i)
+            when r.before is not null
+            then (select count(*) from (select from items i
+                                         where i.state = wanted.state and i.sink > r.after and i.sink < r.before
+                                         limit wanted.most) i)
+            else (select count(*) from (select from items i where i.state = wanted.state and i.sink > r.after limit wanted.most) i)
+       end
+  from ranges r
+ cross join unnest(%(states)s::text[], %(most)s::integer[]) as wanted (state, most)
+
+-- name: oldest
+-- The age of each sink's oldest due message among the first 1000 by id, split over the shards that have messages. It ignores a run_at
+-- that was already past at the insert. A scheduled message whose time has come counts too. If relays fail to make such messages ready,
+-- nothing else shows it. So does the first message that is parked for a slow destination.
+-- The last column is true if no unread message can be more than a second older. A message with a higher id was inserted later, so it
+-- is not due before `unread_from`. That proves nothing if those that were read became due long after their insert, as by a requeue.
+with recursive claimed as materialized (
+  select array(select unnest(c.ids) from ({maintenance/floors/claims}) c) as ids
+), stranded (sink, shard, is_found) as (
+  select name, greatest(shards - 1, 0)::smallint, false from relay.sinks
+  union all
+  select stranded.sink, next.shard, true
+    from stranded
+   cross join lateral (
+         select o.shard from relay.outbox o
+          where o.sink = stranded.sink and o.run_at is null and o.shard > stranded.shard
+          order by o.shard limit 1) next
+), shards (sink, shard, after) as (
+  select sink, shard, 0 from stranded where is_found
+  union all
+  select s.name, slice.shard, first.id - 1
+    from relay.sinks s
+   cross join lateral ({maintenance/floors/shards}) slice
+   cross join lateral (
+         select o.id from relay.outbox o
+          where o.sink = s.name and o.shard = slice.shard and o.run_at is null and o.id > slice.after
+          order by o.id limit 1) first
+), due (sink, due_at, unread_from) as (
+  select slice.sink, min(first.due_at), case when count(*) > 1000 / slice.shards then max(first.created_at) end
+    from (select *, count(*) over (partition by sink) as shards from shards) slice
+   cross join lateral (
+         select greatest(o.due_at, o.created_at, 'epoch',
+                         case when current_setting('track_commit_timestamp')::boolean
+                              then pg_xact_commit_timestamp(o.xmin) end) as due_at, o.created_at
+           from relay.outbox o
+          where o.sink = slice.sink and o.shard = slice.shard and o.run_at is null and o.id > slice.after
+            and o.id not in (select unnest(claimed.ids) from claimed)
+          order by o.id
+          limit 1000 / slice.shards + 1) first
+   group by slice.sink, slice.shard, slice.shards
+  union all
+  select s.name, overdue.due_at, null
+    from relay.sinks s
+   cross join unnest(array['later', 'retrying']) as wanted (state)
+   cross join lateral (
+         select greatest(o.run_at, o.created_at, 'epoch') as due_at
+           from relay.outbox o
+          where (o.run_at is not null) is true and o.sink = s.name and o.run_at >= {maintenance/floors/due_from} and o.run_at <= now()
+            and {admin/messages/waiting_state} = wanted.state
+          order by o.run_at
+          limit 100) overdue
+  union all
+  select s.sink, s.due_at, null from ({claims/destinations/oldest_surplus}) s where s.due_at is not null
+)
+select sink, extract(epoch from now() - least(min(due_at), now()))::float8,
+       coalesce(min(due_at) - interval '1 second' <= min(unread_from), true)
+  from due
+ group by sink
+
+-- name: present
+-- The fields of `Present`. An idle relay then skips the statements for what its database lacks. This also notes new triggers.
+select exists (select from relay.rewinds), exists (select from relay.cutovers),
+       relay.note_source_tables() is not null and exists (select from relay.source_tables s where s.adoption = ''),
+       exists (select from relay.source_tables s where s.adoption <> '') or exists (select from relay.relays r where r.adoptions <> '{}')
+
+-- name: holds
+-- The number of holds in force, and the age of the oldest.
+select count(*), coalesce(extract(epoch from now() - least(min(since), now())), 0)::float8 from relay.holds where until > now()
+
+-- name: rewinds
+-- When a relay last found that the database had gone back in time; 0 if none has.
+select coalesce(date_part('epoch', max(noticed_at)), 0) from relay.rewinds
+
+-- name: estimates
+-- Like `counts`, but estimated from about `pages` pages of each table, however large it is. The same pages are taken each time: they stay
+-- in the cache, and the estimate does not jump. The last column is the age of the oldest due message on these pages.
+with shares as (
+  select least(1, %(pages)s::float8 / greatest(pg_relation_size('relay.outbox') / page, 1)) as outbox,
+         least(1, %(pages)s::float8 / greatest(pg_relation_size('relay.dead') / page, 1)) as dead,
+         least(1, %(pages)s::float8 / greatest(pg_relation_size('relay.stuck_keys') / page, 1)) as keys
+    from (select current_setting('block_size')::bigint as page) block
+), sample (sink, state, weight, due_at) as (
+  select o.sink,
+         case when o.run_at is null or {claims/destinations/is_surplus} then 'due'
+              when {admin/messages/waiting_state} <> 'keyed' then {admin/messages/waiting_state}
+              when (select k.hold is not null from relay.stuck_keys k
+                     where k.sink = o.sink and k.key_hash = relay.hash_of(o.key, null) and k.key = o.key) then 'held'
+              else 'keys' end,
+         (select 1 / outbox from shares),
+         case when o.run_at is null
+              then greatest(o.due_at, o.created_at, 'epoch',
+                            case when current_setting('track_commit_timestamp')::boolean then pg_xact_commit_timestamp(o.xmin) end) end
+    from relay.outbox o tablesample system ((select 100 * outbox from shares)) repeatable (0)
+  union all
+  select d.sink, case when d.expired then 'expired' else 'dead' end, (select 1 / dead from shares), null
+    from relay.dead d tablesample system ((select 100 * dead from shares)) repeatable (0)
+  union all
+  select k.sink, case when k.retry_at is null then 'blocked_keys' else 'stuck_keys' end, (select 1 / keys from shares), null
+    from relay.stuck_keys k tablesample system ((select 100 * keys from shares)) repeatable (0)
+)
+select case when sink = 'unrouted' or sink in (select name from relay.sinks) then sink else '' end, state,
+       round(sum(weight))::bigint, extract(epoch from now() - least(min(due_at), now()))::float8
+  from sample
+ group by 1, 2
+
+-- name: tallies
+-- The counters of all relays over one minute. The minute ends half an interval ago: the collector has just stored its own counters, and a
+-- row at the very edge would be inside in some snapshots and outside in others.
+select sink, delivered, failed, latencies
+  from relay.figures_tallies
+ where told_at > now() - interval '62.5 seconds' and told_at <= now() - interval '2.5 seconds'
+
+-- name: tables
+-- Size and vacuum of our tables, from the server's statistics. The days of a history or of the ledger count towards their parent.
+-- The tables come from pg_depend, because pg_class has no index by schema.
+select coalesce((select (select parent.relname from pg_class parent where parent.oid = i.inhparent)
+                   from pg_inherits i where i.inhrelid = c.oid and i.inhseqno = 1), c.relname)::text,
+       sum(pg_stat_get_live_tuples(c.oid))::bigint, sum(pg_stat_get_dead_tuples(c.oid))::bigint,
+       coalesce(sum(pg_total_relation_size(c.oid)), 0)::bigint,
+       extract(epoch from max(pg_stat_get_last_autovacuum_time(c.oid)))::float8
+  from (select classid, objid from pg_depend
+         where refclassid = 'pg_namespace'::regclass and refobjid = 'relay'::regnamespace
+        offset 0) d
+ cross join lateral (select oid, relname from pg_class where oid = d.objid and relkind = 'r' offset 0) c
+ where d.classid = 'pg_class'::regclass
+ group by 1
+ order by 1
+
+-- name: wal
+-- The WAL position in bytes. A statement of its own, because some managed servers refuse these functions.
+select (case when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_lsn() end - '0/0')::bigint
+
+-- name: server
+-- The server's own statistics, as the class ServerStats names them. What the role may not see is null. `wal` is the result of the
+-- statement above, or null. Of too many standbys and slots, those are listed that an alert would name.
+select json_build_object(
+         'at', extract(epoch from clock_timestamp()),
+         'connections', (select sum(numbackends) from pg_stat_database),
+         'max_connections', current_setting('max_connections')::integer
+                            - current_setting('superuser_reserved_connections')::integer,
+         'wal_bytes', coalesce(wal.bytes, 0),
+         'next_xid', pg_snapshot_xmax(pg_current_snapshot())::text::bigint,
+         'notification_queue', pg_notification_queue_usage(),
+         'standbys', array(select json_build_object(
+                                    'name', left(r.application_name, 63),
+                                    'lag_bytes', max(case when wal.bytes is not null and r.replay_lsn is not null
+                                                          then greatest(wal.bytes - (r.replay_lsn - '0/0'), 0) end),
+                                    'lag_seconds', max(case when r.replay_lsn is not null
+                                                            then coalesce(extract(epoch from r.replay_lag), 0) end))
+                             from pg_stat_replication r
+                            group by r.application_name
+                            order by max(r.replay_lag) desc nulls last, r.application_name
+                            limit 50),
+         'slots', array(select json_build_object('name', s.slot_name, 'active', s.active,
+                                                 'retained_bytes', greatest(wal.bytes - (s.restart_lsn - '0/0'), 0))
+                          from pg_replication_slots s
+                         where not s.temporary
+                         order by s.active, s.restart_lsn
+                         limit 50))::text
+  from (select %(wal)s::bigint) wal (bytes)
+
+-- name: store
+-- Replace the newest snapshot. The first one of a minute also becomes the points of that minute, and removes old rows. Rows that another
+-- process is deleting are left to it. The commit waits for no synchronous standby. While that is away, no time-out ends such a wait: there
+-- would be no stats, and each attempt would leave a session behind.
+with stored as (
+  insert into relay.figures (worker, exported, reading) values (%(worker)s, %(exported)s, %(reading)s::jsonb)
+  returning read_at
+), replaced as (
+  delete from relay.figures
+   where read_at in (select read_at from relay.figures for update skip locked)
+), points as (
+  insert into relay.figures_minutes
+  select date_trunc('minute', stored.read_at, 'UTC'), p.*
+    from stored
+   cross join jsonb_to_recordset(%(points)s::jsonb)
+           as p (sink text, due bigint, waiting bigint, dead bigint, oldest_due_seconds float8, delivered float8,
+                 failed float8, latency_p50 float8, latency_p99 float8)
+      on conflict do nothing
+  returning 1
+), old_points as (
+  delete from relay.figures_minutes
+   where ctid = any(array(select ctid from relay.figures_minutes
+                           where minute < now() - interval '24 hours' and exists (table points) for update skip locked))
+), old_tallies as (
+  delete from relay.figures_tallies
+   where ctid = any(array(select ctid from relay.figures_tallies
+                           where told_at < now() - interval '2 minutes' and exists (table points) for update skip locked))
+)
+select extract(epoch from read_at)::float8 from stored, set_config('synchronous_commit', 'local', true)
+
+-- name: newest
+-- The newest snapshot, and its age by the clock of this server.
+select extract(epoch from read_at)::float8, greatest(extract(epoch from clock_timestamp() - read_at), 0)::float8, worker,
+       reading::text
+  from relay.figures
+ order by read_at desc
+ limit 1
+
+-- name: minutes
+-- The points of one sink, or of all (*), through the primary key. Where a point stands for several minutes, it has their peaks.
+select date_part('epoch', max(minute)), max(due), max(waiting), max(dead), max(oldest_due_seconds), max(delivered), max(failed),
+       max(latency_p50), max(latency_p99)
+  from relay.figures_minutes
+ where minute > now() - make_interval(secs => %(seconds)s) and sink = %(sink)s
+ group by date_bin(make_interval(mins => %(step)s), minute, 'epoch')
