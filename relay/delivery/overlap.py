@@ -25,23 +25,25 @@ class Overlap:
     def __init__(self, batch_messages: int, *, fenced: bool) -> None:
         self._full = batch_messages
         self._part = batch_messages if fenced else batch_messages // 2
-        self._fenced = fenced
         self._lock = threading.Lock()
-        self._is_wanted = self._second_is_active = False
+        self._is_divided = self._is_wanted = self._second_is_active = False
         self.wake_second: Callable[[], None] = lambda: None
 
-    def first_claimed(self, messages: int, size: int, *, has_backlog: bool) -> None:
-        """Note the first worker's only claim, which has `size` bytes. Wake the second worker if there is room."""
-        # Halving a full batch would slow down a single hot key, which a second worker cannot help with.
-        has_room = self._fenced or messages < self._part
+    def first_claimed(self, messages: int, *, is_divisible: bool) -> None:
+        """Note the first worker's only claim, and wake the second worker if it can help and there is room.
+
+        Args:
+            is_divisible: True if the claim is part of a backlog that two workers would send faster.
+        """
         with self._lock:
-            self._is_wanted = has_backlog and has_room and size >= LARGE_BATCH_BYTES
+            self._is_divided = is_divisible and self._part > 0
+            self._is_wanted = self._is_divided and messages <= self._part
         if self._is_wanted:
             self.wake_second()
 
     def room_of_first(self) -> int:
         with self._lock:
-            return self._part if self._is_wanted or self._second_is_active else self._full
+            return self._part if self._is_divided or self._second_is_active else self._full
 
     def room_of_second(self) -> int:
         """Return the most messages of the second worker's next claim, and reserve them until `second_stopped`."""
@@ -65,13 +67,16 @@ class FirstEngine(_OverlapEngine):
 
     def run_once(self) -> float | None:
         if (wait := super().run_once()) != 0.0:
-            self._overlap.first_claimed(0, 0, has_backlog=False)
+            self._overlap.first_claimed(0, is_divisible=False)
         return wait
 
     def _start(self, active: ActiveClaim, decided: Mapping[int, Outcome]) -> None:
+        claim = active.claim
         # A message above `batch_bytes` calls no second worker, so that two of them are rarely in memory at once.
-        size = active.claim.size if len(active.claim.rows) > 1 else 0
-        self._overlap.first_claimed(len(active.claim.rows), size, has_backlog=self.queue.has_backlog)
+        is_large = len(claim.rows) > 1 and claim.size >= LARGE_BATCH_BYTES
+        # A second worker cannot help with a hot key, and halving that key's batches would slow it down.
+        is_spread = not claim.ordered or len(claim.shards) > 1
+        self._overlap.first_claimed(len(claim.rows), is_divisible=self.queue.has_backlog and is_large and is_spread)
         super()._start(active, decided)
 
     def _batch_messages(self) -> int:

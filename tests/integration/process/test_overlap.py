@@ -3,7 +3,7 @@
 import pytest
 
 from relay.config.load import load
-from relay.delivery.overlap import LARGE_BATCH_BYTES, Overlap
+from relay.delivery.overlap import Overlap
 from tests.faults.test_order_two_workers import first_copies
 from tests.harness.outbox import LONG_LEASE
 from tests.servers.base import wait_until
@@ -38,12 +38,12 @@ def test_which_sinks_overlap(outbox, sink, workers):
 
 def test_two_workers_share_the_messages_of_one_batch():
     overlap = Overlap(100, fenced=False)
-    overlap.first_claimed(100, LARGE_BATCH_BYTES, has_backlog=True)
-    assert (overlap.room_of_first(), overlap.room_of_second()) == (100, 0)
-    overlap.first_claimed(40, LARGE_BATCH_BYTES, has_backlog=True)
+    overlap.first_claimed(100, is_divisible=True)
+    assert (overlap.room_of_first(), overlap.room_of_second()) == (50, 0)
+    overlap.first_claimed(50, is_divisible=True)
     assert (overlap.room_of_first(), overlap.room_of_second()) == (50, 50)
-    # The messages get smaller, while the second worker is still sending.
-    overlap.first_claimed(50, LARGE_BATCH_BYTES, has_backlog=True)
+    # The backlog ends while the second worker is still sending.
+    overlap.first_claimed(20, is_divisible=False)
     assert (overlap.room_of_first(), overlap.room_of_second()) == (50, 0)
     overlap.second_stopped()
     assert overlap.room_of_first() == 100
