@@ -142,7 +142,7 @@ BY_HAND = [
         "delivery/running/lock_message",
         "maintenance/history/prune",
     ),
-    *("dashboard/dashboard/blockers", "dashboard/dashboard/sample_dead_groups", "telemetry/bottlenecks/top_key"),
+    *("dashboard/dashboard/blockers", "dashboard/dashboard/sample_dead_groups"),
 ]
 """Statements whose callers need a broker, a framework or a rare event. They get `VALUES`, and else null."""
 VALUES = {
@@ -204,6 +204,7 @@ class Work:
         """Read the outbox in every way, and change nothing."""
         self.poll()
         StatsCollector(self.database, "a test").collect()
+        self.database.query(statement("telemetry/bottlenecks/top_key"), {**NO_FLOORS, "sink": "keys", "rows": 16})
         nothing = uuid4()
         for line in (
             *("status --check", "doctor", "holds", "audit", "keys blocked --all", "dead list", "dead list --sink rows"),
