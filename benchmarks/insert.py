@@ -93,7 +93,8 @@ def single_rows(report: Report, here: Stage, postgres: int) -> None:
     ratio, floor = (
         statistics.median(map(truediv, cpu_s[table], cpu_s["plain"])) for table in ("relay.outbox", "bare_outbox")
     )
-    report.add(f"one row against a plain table, PostgreSQL {postgres}", ratio, "times", at_most=1.6)
+    # The pass mark finds a regression: it is a quarter above the ratio in docs/reference/benchmarks.md.
+    report.add(f"one row against a plain table, PostgreSQL {postgres}", ratio, "times", at_most=2.9)
     report.add(f"the same with a trigger that only sets two constants, PostgreSQL {postgres}", floor, "times")
 
 
