@@ -345,7 +345,7 @@ class Service:
         )
         self._shutdown.stop()
         self._parent.stop()
-        self._wake()
+        self._supervisor.stop()
         self._adoptions.wake_all()
         is_hurried = self._end_work(at)
         # Before the claims go back, because a job that does not stop runs until the process ends.

@@ -233,6 +233,11 @@ class Supervisor:
         """Return whether any thread of any sink still runs."""
         return any(not group.ended() for group in self._groups())
 
+    def stop(self) -> None:
+        """Ask the workers of all sinks to finish their current claims and end."""
+        for group in self._groups():
+            group.stop()
+
     def reload(self) -> None:
         """Make the next `reconcile` read the configuration again. Safe to call in a signal handler."""
         self._reload_requested = True

@@ -1,5 +1,7 @@
 """With `overlap`, a second worker helps with a backlog of large batches, and costs nothing otherwise."""
 
+import signal
+
 import pytest
 
 from relay.config.load import load
@@ -52,7 +54,7 @@ def test_two_workers_share_the_messages_of_one_batch():
 def test_a_quiet_sink_has_one_worker_and_a_backlog_two(outbox):
     outbox.configure(**LARGE, lease=LONG_LEASE, keep_data=False)
     sessions = "select from pg_stat_activity where datname = current_database() and application_name ~ 'main/1'"
-    with outbox.relay() as relay:
+    with outbox.relay("--grace", "10m") as relay:
         for _ in range(3):
             outbox.sql(WRITE, 4000, 5)
             outbox.wait_until_empty(60)
@@ -65,6 +67,8 @@ def test_a_quiet_sink_has_one_worker_and_a_backlog_two(outbox):
         wait_until(lambda: relay.events("sink_unavailable"), timeout=60)
         outbox.broker.script()
         outbox.wait_until_empty(60)
+        relay.signal(signal.SIGTERM)
+        assert relay.exit_code() == 0
     assert len(outbox.broker.deliveries()) == 1015
     assert all(ids == sorted(ids) for ids in first_copies(outbox.broker.deliveries()).values())
 
