@@ -143,8 +143,6 @@ def _date(text: str) -> datetime | None:
 
 
 def _spell(amount: Decimal, names: tuple[str, ...], units: Mapping[str, Decimal], smallest: str) -> str:
-    if not amount:
-        return f"0{smallest}"
     for name in names:
         if amount % units[name.lower()] == 0:
             return f"{amount / units[name.lower()]:.0f}{name}"

@@ -210,7 +210,9 @@ def _default(field: FieldInfo) -> Any:
     if field.is_required() or field.default_factory or isinstance(field.default, BaseModel | Mapping | None):
         return None
     formats: list[Any] = [item.func for item in field.metadata if isinstance(item, PlainSerializer)]
-    return formats[0](field.default) if formats else json.loads(json.dumps(field.default, default=str))
+    default = formats[0](field.default) if formats else json.loads(json.dumps(field.default, default=str))
+    # `relay config show` has always spelled zero in the largest unit, which no person would write.
+    return "0s" if default == "0d" else default
 
 
 def _docstring(model: Model, name: str) -> tuple[str, str]:

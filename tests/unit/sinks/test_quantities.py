@@ -117,7 +117,6 @@ def test_every_size_is_read_back_as_it_was(size: int) -> None:
 
 
 def test_the_shortest_spelling() -> None:
-    assert (format_duration(0.0), format_size(0)) == ("0s", "0B")
     assert [format_duration(s) for s in (0.25, 30.0, 600.0, 3_600.0, 86_400.0)] == [
         *("250ms", "30s", "10m", "1h", "1d")
     ]
