@@ -66,20 +66,23 @@ class Interrupter:
                 return False
             now, in_cleanup = time.monotonic(), is_cleaning_up(stack)
             self._is_overdue |= is_overdue
-            if not self._seen:
+            if is_first := not self._seen:
                 if is_cleaning_up(list(filter(is_ours, stack))):  # The handler may have ended in time.
                     return False
                 self._began_in_cleanup = in_cleanup
-                self.may_have_committed = any(may_commit(one, one.f_lasti, self._packages) for one in stack)
+                self._note_commit(stack)
                 for frame in stack:
                     self.traceback = TracebackType(self.traceback, frame, frame.f_lasti, frame.f_lineno or 0)
             self._seen = {frame: self._seen.get(frame, now) for frame in stack}
             may_disturb, query = self._may_disturb(in_cleanup=in_cleanup), query_of(stack)
             if self._error is not None or query is not None:
                 self._thread.watch([frame for frame in stack if not is_ours(frame)], self._step)
+            if is_first:  # The thread has run unwatched since its stack was read, and may have begun to commit.
+                self._note_commit(self.stack())
             if query is not None and (may_disturb or is_overdue):
                 self.queries.cancel(query, self.stack)
             self.is_spared = query is not None or not may_disturb
+            now = time.monotonic()  # The thread could not stop at a safe place before it was watched.
             self._waits_since = now if self.is_spared else min(self._waits_since, now)
             return query is not None
 
@@ -105,6 +108,10 @@ class Interrupter:
                 return stack[: depth + 1]
         return []
 
+    def _note_commit(self, stack: list[FrameType]) -> None:
+        if any(may_commit(frame, frame.f_lasti, self._packages) for frame in stack):
+            self.may_have_committed = True
+
     def _may_disturb(self, *, in_cleanup: bool) -> bool:
         """Return whether to interrupt now. Cleanup that began after the stop gets its full time."""
         if not in_cleanup:
@@ -115,8 +122,9 @@ class Interrupter:
 
     def _step(self, frame: FrameType, offset: int) -> None:
         self.queries.step(frame, offset)
-        if offset in places_of(frame.f_code).calls and sys.exception() is None:
-            self.may_have_committed |= may_commit(frame, offset, self._packages)
+        is_call = offset in places_of(frame.f_code).calls
+        if is_call and sys.exception() is None and may_commit(frame, offset, self._packages):
+            self.may_have_committed = True
         if self._error is not None and self._is_safe(frame, offset) and (error := self._error()) is not None:
             self._error = None
             self._thread.unwatch(self._step)

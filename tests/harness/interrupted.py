@@ -167,6 +167,35 @@ class Job:
         assert self.error is Stop, self.error
 
 
+@check
+def a_commit_that_begins_while_the_stack_is_examined_is_noticed():
+    steps, reached = queue.SimpleQueue(), queue.SimpleQueue()
+
+    def commit():
+        reached.put(None)
+        steps.get()
+
+    def work():
+        reached.put(this_thread())
+        steps.get()
+        commit()
+
+    job = Job(work)
+    thread = reached.get()
+    watch = thread.watch
+
+    def watch_late(*arguments):
+        steps.put(None)
+        reached.get()
+        watch(*arguments)
+
+    thread.watch = watch_late
+    job.interrupter.advance()
+    assert job.interrupter.may_have_committed
+    steps.put(None)
+    job.thread.join()
+
+
 def library(source):
     """Return the function `work` of an installed module."""
     exec(compile(source, "/venv/site-packages/library.py", "exec"), names := {"__name__": "library", "time": time})
