@@ -274,6 +274,7 @@ class CallEngine(Engine):
         if self._read(active, self._settings.batch_bytes):
             active.claim.unsent.clear()
             self._settler.settle(Sent(active, active.claim, [self._suspects.postponement()] * len(active.claim.rows)))
+            self._suspects.note_postponed(active)
 
     def _jobs_of(self, active: ActiveClaim, decided: Mapping[int, Outcome]) -> list[ScheduledJob]:
         origin = origin_of(active, self._settings.max_attempts, self._shutdown.is_set)

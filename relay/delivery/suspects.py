@@ -17,9 +17,13 @@ from relay.delivery.active import START_WITHIN_S, ActiveClaim
 from sinks.base import Retry
 
 SPACING_S = 0.05
-"""Postponed suspects become due this many seconds apart. Each suspect needs a claim of its own, and is claimed before
-newer jobs. If many suspects became due together, the newer jobs would have to wait for all those claims.
+"""Postponed suspects become due at least this many seconds apart. Each suspect needs a claim of its own, and is claimed
+before newer jobs. If suspects became due faster than the worker postpones them, the newer jobs would never be claimed.
 """
+SPACING_FACTOR = 8
+"""With a slow database, the spacing is this many times the duration of the last postponement."""
+MAX_SPACING_S = 5.0
+"""The longest spacing in seconds, so that one stalled statement does not delay all later suspects."""
 POSTPONED = "not started: relays have died with it, and another such message is running"
 
 
@@ -30,6 +34,7 @@ class Suspects:
         self._in_flight = in_flight
         self._admitted: ActiveClaim | None = None
         self._quiet_until = self._postponed_until = -math.inf
+        self._spacing_s = SPACING_S
 
     @property
     def current(self) -> ActiveClaim | None:
@@ -74,5 +79,10 @@ class Suspects:
         count against both.
         """
         now = time.monotonic()
-        self._postponed_until = max(self._postponed_until, now) + SPACING_S
+        self._postponed_until = max(self._postponed_until, now) + self._spacing_s
         return Retry(POSTPONED, self._postponed_until - now, counted=False)
+
+    def note_postponed(self, active: ActiveClaim) -> None:
+        """Adjust the spacing to the time that it took to postpone this suspect."""
+        duration_s = time.monotonic() - active.received_at
+        self._spacing_s = min(max(SPACING_FACTOR * duration_s, SPACING_S), MAX_SPACING_S)

@@ -281,11 +281,23 @@ def test_messages_with_which_relays_have_died_run_one_at_a_time_and_stop_no_othe
 def test_a_series_of_such_messages_stops_no_others_either(outbox, receiver):
     receiver.answer = lambda request: time.sleep(0.4 if request.body == b"{}" else 0) or 204
     outbox.configure({"main": {"type": "http", "url": receiver.url}}, **PATIENT)
-    outbox.insert(100, payload="{}", deaths=2)
+    outbox.insert(60, payload="{}", deaths=2)
     write(outbox, 20)
     with outbox.relay():
         wait_until(lambda: outbox.count("deaths is null") == 0)
-        assert outbox.count() > 50
+    suspects_before = [request.body == b"{}" for request in receiver.requests].index(False)
+    assert suspects_before < 55
+
+
+@pytest.mark.parametrize("sink", ["http"], indirect=True)
+def test_such_messages_stop_no_others_with_a_slow_database(outbox, sink):
+    keys, got = sink
+    outbox.configure({"main": keys})
+    outbox.insert(6, payload='"slow"', deaths=2)
+    write(outbox, 20)
+    with FaultProxy.before(outbox.url, 0.05) as proxy, outbox.relay("--grace", "0s", url=proxy.url(outbox.url)):
+        wait_until(lambda: outbox.count("deaths is null") == 0)
+        assert got.count("slow") == 1
 
 
 @ORDERS
