@@ -440,6 +440,9 @@ declare
   v_state pg_catalog.record;
   v_before constant pg_catalog.text[] := array(select pg_catalog.current_setting(s) from pg_catalog.unnest(v_settings) s);
 begin
+-- Applications that start together all run this script, and none retries it. So wait for the others' whole migration.
+perform pg_catalog.set_config('lock_timeout', '5min', true),
+        pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtextextended('relay.migrations', 1));
 execute $begin$
 {begin}
 $begin$;

@@ -10,6 +10,7 @@ import pytest
 from relay.basics.statements import statement
 from relay.database import migrations
 from release.schema_script import schema_script
+from tests.servers.base import wait_until
 from tests.servers.postgres import new_database
 
 SCRIPT = schema_script("1.2.3")
@@ -45,8 +46,15 @@ def test_from_any_version(postgres, database_url, installed):
 
 
 def test_applications_that_start_together_do_not_collide(database_url):
-    with ThreadPoolExecutor(2) as threads:
-        assert list(threads.map(run, [database_url] * 2, [SCRIPT] * 2)) == [None, None]
+    waiting = """
+        select pid from pg_locks join pg_stat_activity using (pid)
+         where datname = current_database() and waitstart < now() - interval '3 s'
+    """
+    with ThreadPoolExecutor(1) as threads, psycopg.connect(database_url) as first:
+        first.execute(SCRIPT.encode())
+        second = threads.submit(run, database_url, SCRIPT)
+        wait_until(lambda: second.done() or run(database_url, waiting))
+    assert second.result() is None
 
 
 def test_a_current_or_newer_schema_is_neither_changed_nor_locked(relay_database_url):
