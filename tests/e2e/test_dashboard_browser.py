@@ -62,6 +62,7 @@ select 'jobs', now() - (120 - n) * interval '15 s', share, n * 600, sum(share * 
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
+    expect.set_options(timeout=PATIENCE_MS)
     with chromium() as running:
         yield running
 
@@ -102,9 +103,9 @@ def tab(browser: Browser, served: Served, start: str = "/", **options: Any) -> I
 
 def tab_to(page: Page, target: Locator) -> None:
     """Press Tab until it has the focus, which must be visible."""
-    handle = target.first.element_handle()
     for _ in range(40):
-        outline, is_behind = handle.evaluate(FOCUS)
+        # Look the element up each time, because a refresh replaces it.
+        outline, is_behind = target.first.evaluate(FOCUS)
         if outline is not None:
             assert outline == "solid"
             return
@@ -186,6 +187,7 @@ def test_the_page_of_a_failed_job(browser: Browser, stage: Stage) -> None:
     with outbox.relay():
         wait_until(lambda: stage.count("dead"))
     with stage.serve() as served, tab(browser, served, f"/dead/{id}") as page:
+        page.add_init_script(NO_REFRESH)
         sign_in(page)
         attempts = page.locator("#attempts")
         expect(attempts.locator("time")).to_have_count(3)
@@ -273,14 +275,14 @@ def test_progress_follows_by_itself(browser: Browser, served: Served, stage: Sta
         with stage.conn.transaction():
             stage.sql("select from relay.dead for update")
             page.get_by_role("button", name="Confirm: discard 7").click()
-            expect(page.get_by_role("progressbar")).to_be_visible(timeout=PATIENCE_MS)
-        expect(page.locator(".outcome")).to_have_text("7 done", timeout=PATIENCE_MS)
+            expect(page.get_by_role("progressbar")).to_be_visible()
+        expect(page.locator(".outcome")).to_have_text("7 done")
         if scripts:
             page.clock.install()
             page.goto("/dead")
             stage.dead(error="a new one")
             page.clock.run_for(10_000)
-            expect(page.get_by_role("link", name="a new one")).to_be_visible(timeout=PATIENCE_MS)
+            expect(page.get_by_role("link", name="a new one")).to_be_visible()
 
 
 def test_a_page_that_cannot_refresh_says_so(browser: Browser, served: Served) -> None:
@@ -297,7 +299,7 @@ def test_a_page_that_cannot_refresh_says_so(browser: Browser, served: Served) ->
         page.goto("/routes")
         page.route("**/routes", lambda route: route.fulfill(status=502))
         page.clock.run_for(5000)
-        expect(page.locator(".failing > .overdue")).to_be_visible(timeout=PATIENCE_MS)
+        expect(page.locator(".failing > .overdue")).to_be_visible()
 
 
 def test_behind_nginx_a_page_is_live_but_keeps_a_selection(browser: Browser, stage: Stage) -> None:
@@ -317,16 +319,16 @@ def test_behind_nginx_a_page_is_live_but_keeps_a_selection(browser: Browser, sta
         page.mouse.move(0, 0)
         stage.dead(error="a new one")
         page.clock.run_for(5000)
-        expect(page.get_by_text("paused while you work")).to_be_visible(timeout=PATIENCE_MS)
+        expect(page.get_by_text("paused while you work")).to_be_visible()
         page.get_by_label("3 selected").uncheck()
         page.get_by_role("switch", name="Live").focus()
         page.clock.run_for(5000)
-        expect(page.get_by_role("link", name="a new one")).to_be_visible(timeout=PATIENCE_MS)
+        expect(page.get_by_role("link", name="a new one")).to_be_visible()
         expect(page.get_by_role("switch", name="Live")).to_be_focused()
         page.get_by_label("Select message").first.check()
         page.get_by_role("button", name="Discard selected").click()
         page.get_by_role("button", name="Confirm: discard").click()
-        expect(page.locator(".outcome")).to_have_text("1 done", timeout=PATIENCE_MS)
+        expect(page.locator(".outcome")).to_have_text("1 done")
     assert stage.count("dead") == 3
 
 
@@ -341,18 +343,18 @@ def test_a_search_goes_on_by_itself_and_can_be_stopped(
     with stage.serve() as served, tab(browser, served) as page:
         sign_in(page)
         page.goto("/messages?sink=emails&key=k99")
-        expect(page.get_by_text("The search is complete")).to_be_visible(timeout=PATIENCE_MS)
+        expect(page.get_by_text("The search is complete")).to_be_visible()
         expect(page.get_by_role("cell", name="k99")).to_be_visible()
         with stage.conn.transaction():
             stage.sql("lock table relay.dead")
             enter(page, page.get_by_label("Find a message"), "k99")
-            expect(page.get_by_text("Reading dead messages")).to_be_visible(timeout=PATIENCE_MS)
+            expect(page.get_by_text("Reading dead messages")).to_be_visible()
             expect(page.locator("article .tag")).to_have_text("due")
             page.get_by_role("button", name="Stop").click()
             expect(page.get_by_text("Stopped. The search is not complete.")).to_be_visible()
             stage.deliver("key = 'k99'")
         page.get_by_role("button", name="Continue").click()
-        expect(page.get_by_text("The search is complete")).to_be_visible(timeout=PATIENCE_MS)
+        expect(page.get_by_text("The search is complete")).to_be_visible()
         expect(page.locator("article .tag")).to_have_text(["delivered"])
         expect(page.get_by_role("button", name="Stop")).to_be_hidden()
 
@@ -370,7 +372,7 @@ def find_the_key(browser: Browser, stage: Stage) -> None:
         sign_in(page)
         look(page, "large_overview", Axe())
         enter(page, page.get_by_label("Find a message"), large.KEY)
-        expect(page.get_by_text("The search is complete")).to_be_visible(timeout=PATIENCE_MS)
+        expect(page.get_by_text("The search is complete")).to_be_visible()
         expect(page.locator("article .tag")).to_have_text(["behind a key", "dead", "delivered"])
         traces = ("its key is blocked", "mailbox 1 is full", "to orders at 3:1")
         expect(page.get_by_role("list", name="Trace of message")).to_contain_text(traces)
