@@ -19,8 +19,9 @@ SEEDS ?= 20
 SECONDS ?= 60
 HOURS ?= 8
 INPUTS ?= 1000000
-# Six processes keep two cores busy. Each process has servers of its own. In the order of their names the long files come first.
-AT_ONCE ?= --numprocesses 6 --dist loadfile --no-loadscope-reorder
+# Each process has servers of its own, so more than four would starve each other on two slow cores.
+# In the order of their names the long files come first.
+AT_ONCE ?= --numprocesses 4 --dist loadfile --no-loadscope-reorder
 # The slowest tests are printed, and the times of all are kept.
 DURATIONS = --durations 10 --junit-xml build/$@.xml
 # Tests start thousands of processes, and each would compile the sources again.
@@ -137,7 +138,7 @@ test-touched: venv
 	@parts=$$($(BIN)/python -m tests.harness.touched $(SINCE)) && { [ -z "$$parts" ] || $(MAKE) --no-print-directory test-long PART="$$parts"; }
 
 # Single files take many minutes here, so the processes share them. Beside so many servers, a small test is slow too.
-long-%: AT_ONCE = --numprocesses 6 --dist worksteal
+long-%: AT_ONCE = --numprocesses 4 --dist worksteal
 long-%:
 	$(BIN)/pytest $(AT_ONCE) $(DURATIONS) --timeout 600 --part $* $(if $(filter commands,$*),--real-processes)
 

@@ -57,7 +57,7 @@ class Relay:
     def signal(self, number: int) -> None:
         os.kill(self.pid, number)
 
-    def exit_code(self, timeout: float = 30.0) -> int:
+    def exit_code(self, timeout: float = 60.0) -> int:
         """Wait for its end."""
         return self.server.process.wait(timeout)
 
@@ -238,7 +238,7 @@ class Outbox:
         """Whether nothing is live or claimed."""
         return self.count() == 0 and self.count(table="claims") == 0
 
-    def wait_until_empty(self, timeout: float = 40.0) -> None:
+    def wait_until_empty(self, timeout: float = 60.0) -> None:
         wait_until(self.is_empty, timeout=timeout, interval=0.05, what="the outbox being empty")
 
 

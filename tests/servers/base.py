@@ -142,7 +142,7 @@ def _keeping_connections() -> Iterator[None]:
 def wait_until(
     true: Callable[[], object],
     *,
-    timeout: float = 30.0,
+    timeout: float = 60.0,
     interval: float = 0.02,
     what: str = "the condition",
 ) -> None:
