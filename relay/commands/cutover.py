@@ -51,7 +51,7 @@ def start(options: Globals, name: str, as_json: bool) -> None:
         log_counts(database, adoption, steps.start(database, adoption, print_notice), print_notice, settings)
         for caution in (*adoption.at.cautions(), *head_start.questions(adoption)):
             print_notice(f"warning: {caution}")
-    text = f'the cut-over "{name}" has started: native workers run every job. Next: relay cutover set {name} 10'
+    text = f'the cut-over "{name}" has started: existing workers run every job. Next: relay cutover set {name} 10'
     print_result(text, {"adoption": name, "share": 0}, as_json=as_json)
 
 
@@ -143,9 +143,9 @@ def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool)
     if as_json:
         print_json({"back": done.back, "refused": dict(done.refused), "sent": left.waiting, "dead": left.dead})
         return
-    click.echo(f'native workers run every job of "{name}"; {counted(done.back, "job")} went back')
+    click.echo(f'existing workers run every job of "{name}"; {counted(done.back, "job")} went back')
     for why, jobs in done.refused.items():
-        click.echo(f"{counted(jobs, 'job')} did not go back, as the native table refuses them ({one_line(why)})")
+        click.echo(f"{counted(jobs, 'job')} did not go back, because the jobs table rejects them ({one_line(why)})")
     if left.waiting:
         hint = (
             "; --force puts back those that the broker may have" if left.waiting > left.can_return and not force else ""
@@ -260,7 +260,7 @@ def leaks(options: Globals, name: str, as_json: bool) -> None:
     else:
         _print_leaks(found)
     if any(found):
-        raise CheckFailed(f'the native table of "{name}" was used since the last change of share')
+        raise CheckFailed(f'the jobs table of "{name}" was used since the rollout percentage last changed')
 
 
 def _change(options: Globals, name: str, share: int, step: str, done: str, as_json: bool) -> None:
@@ -275,7 +275,7 @@ def _change(options: Globals, name: str, share: int, step: str, done: str, as_js
 
 def _print_leaks(found: Leaks) -> None:
     if not any(found):
-        click.echo("no new jobs, and nobody but relays was seen at the native table since the last change of share")
+        click.echo("no new jobs, and only relays were seen using the jobs table since the percentage last changed")
         click.echo("short-lived clients can be missed, as can most readers if relays lack pg_read_all_stats")
     if found.sessions:
         titles = ("ROLE", "APPLICATION", "ADDRESS", "ACCESS", "FIRST SEEN", "LAST SEEN")
@@ -308,7 +308,7 @@ def _print(name: str, sink: str, adoption: AdoptionSettings, current: CutoverSta
         f"{ours.per_second:.2f} delivered per second in the last minute"
     )
     if ours.shared_rate is not None:
-        why = "the share is below 100" if state.share < 100 else "they may still run"
+        why = "the rollout percentage is below 100" if state.share < 100 else "they may still run"
         limit = f"each takes at most {ours.shared_rate:,} jobs per second without a head start (shared_rate)"
         click.echo(f"relays are throttled for native workers, because {why}: {limit}")
     if state.shadow:

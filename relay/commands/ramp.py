@@ -132,7 +132,7 @@ def _parse_steps(text: str, seconds: float | None) -> list[Step]:
     from relay.adopt.cutover.ramp.state import Step
 
     steps: list[Step] = []
-    wrong = f'expected rising shares from 1 to 100, such as 1,10,50,100 or 1:10m,100:1h, got "{cut(text, 100)}"'
+    wrong = f'expected rising percentages from 1 to 100, such as 1,10,50,100 or 1:10m,100:1h, got "{cut(text, 100)}"'
     # A space separates steps only before a share, as a time may have one: "10:1h 30m 50".
     for part in re.split(r"\s*[,;]\s*|(?<![:=\s])\s+(?=\d+\s*(?:[%:=,;]|\s\d|$))", text.strip().rstrip(",; ")):
         share, *own = re.split("[:=]", part, maxsplit=1)

@@ -83,14 +83,14 @@ class AdoptKeys(Frozen):
 class Gates(Frozen):
     """A *gate* is a condition for `relay cutover finish`.
 
-    Besides these gates, some are fixed, such as a share of 100% and no dead jobs.
+    Besides these gates, some are fixed, such as a 100% rollout and no dead jobs.
 
-    If producers will keep writing to the native table, set `quiet = "0s"`, and set `lag` above zero. Otherwise their
+    If producers will keep writing to the jobs table, set `quiet = "0s"`, and set `lag` above zero. Otherwise their
     new jobs keep those two gates from passing.
     """
 
     verified: Seconds = 86_400.0
-    """The period that clean runs of `relay verify` must cover without a gap, at a share of 100%.
+    """The period that clean runs of `relay verify` must cover without a gap, at a 100% rollout.
 
     The period must reach into the last hour. 0 turns this gate off.
     """

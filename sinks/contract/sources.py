@@ -44,7 +44,7 @@ class Consume(SinkOptions):
     """The broker from which a local sink also takes messages. See docs/jobs/brokers.md."""
 
     sink: str
-    """The name of the Kafka, SQS or Redis Streams sink whose messages are read. Its keys give the connection."""
+    """The name of the Kafka, SQS or Redis Streams sink to read from. Its connection settings are used."""
     group: Annotated[str, AfterValidator(_check_group)] | None = None
     """The consumer group. The default is this sink's name. SQS has no groups: there it only labels the failures."""
     destinations: Names = ()
@@ -55,7 +55,7 @@ class Consume(SinkOptions):
     kinds: Annotated[Names, Field(min_length=1)] = ("*",)
     """The patterns of the kinds to run. Other messages are acknowledged without a run, but stay in an SQS queue."""
     foreign_kind: Annotated[str, Field(min_length=1, max_length=255)] | None = None
-    """The kind under which the records run that are neither our messages nor CloudEvents.
+    """The kind given to records that are neither the relay's messages nor CloudEvents.
 
     Without it, `kinds` skips them, or else they become dead messages.
     """

@@ -103,14 +103,14 @@ class RequestOptions(SinkOptions):
     signing_secrets: Secrets = Field(default=(), repr=False)
     """The `whsec_…` secrets of Standard Webhooks, each of which signs every request.
 
-    One string may hold several, with white space between them. With `endpoints`, set this key in each endpoint.
+    One string may hold several, with white space between them. With `endpoints`, set this in each endpoint.
     """
     headers: Annotated[dict[str, Template], AfterValidator(_check_headers)] = Field(default_factory=dict, repr=False)
     """Further request headers, such as `{ X-Event = "{kind}" }`."""
     secret_headers: Annotated[dict[str, str], AfterValidator(_check_headers)] = Field(default_factory=dict, repr=False)
     """Further request headers with fixed values that are never shown, such as `Authorization`.
 
-    With `endpoints`, set this key in each endpoint.
+    With `endpoints`, set this in each endpoint.
     """
 
 
@@ -122,7 +122,7 @@ class Endpoint(RequestOptions):
 
 
 class HttpOptions(RequestOptions):
-    """The keys of an HTTP sink, which needs either `url` or `endpoints`. See docs/sinks/http.md."""
+    """The settings of an HTTP sink, which needs either `url` or `endpoints`. See docs/sinks/http.md."""
 
     endpoints: Annotated[dict[str, Endpoint], AfterValidator(_check_names)] = Field(default_factory=dict)
     """Several endpoints by name, in place of `url`."""
@@ -135,7 +135,7 @@ class HttpOptions(RequestOptions):
     endpoint: Template = Template("{header.endpoint}")
     """The template of the name by which a message chooses one of `endpoints`."""
     in_flight: Annotated[int, Field(ge=1, le=256)] = 16
-    """The most concurrent requests of a worker to one endpoint."""
+    """The maximum number of concurrent requests from a worker to one endpoint."""
     slow_after: Annotated[Seconds, Field(gt=0)] = 1.0
     """It has no effect, and is accepted for the configurations of earlier releases."""
     dead_statuses: tuple[Annotated[int, Field(ge=400, le=599)], ...] = (413, 414, 431)

@@ -71,7 +71,7 @@ ConnectSchema = Annotated[str | None, AfterValidator(_only_debezium), AfterValid
 
 
 class KafkaOptions(SinkOptions):
-    """The keys of a Kafka sink, which also needs `bootstrap.servers` in `client`. See docs/sinks/kafka.md."""
+    """The settings of a Kafka sink, which also needs `bootstrap.servers` in `client`. See docs/sinks/kafka.md."""
 
     envelope: Literal["raw", "cloudevents", "cloudevents-structured", "debezium"] = "raw"
     """The format in which a message is sent. See docs/sinks/envelopes.md."""

@@ -21,13 +21,13 @@ Modules = Annotated[tuple[str, ...], BeforeValidator(lambda value: [value] if is
 
 
 class LocalOptions(base.SinkOptions):
-    """The keys of a sink that calls Python functions. See docs/jobs/workers.md."""
+    """The settings of a sink that calls Python functions. See docs/jobs/workers.md."""
 
     jobs: Modules = ()
     """The modules that have functions with `@job`, such as `["shop.jobs"]`."""
     handlers: dict[str, str] = Field(default_factory=dict, validate_default=True)
     """The handler of each kind, as `module:function`. A sink may have both `jobs` and `handlers`. With neither, it
-    is a queue for `@job(queue="NAME")`, and takes them from the other local sinks.
+    is a queue for `@job(queue="NAME")`, and inherits both from the other local sinks.
 
     A kind may be a pattern: `*` matches any characters, `?` one. An exact kind wins, then a job of that kind, then the
     first matching pattern in the order of the file.
@@ -42,7 +42,7 @@ class LocalOptions(base.SinkOptions):
     "process" suits CPU-bound handlers, and those that may crash or hang.
     """
     concurrency: Annotated[int, Field(ge=1, le=1000)] = 1
-    """The most messages that one worker runs at the same time. `batch_messages` is by default 1,000 more."""
+    """The maximum number of messages that one worker runs at once. `batch_messages` defaults to this plus 1,000."""
     jobs_per_process: Annotated[int, Field(ge=1)] | None = None
     """The number of jobs after which a child process is replaced, to free the memory that they have leaked. It needs
     `executor = "process"`."""
@@ -50,7 +50,7 @@ class LocalOptions(base.SinkOptions):
     """The time limit of one job, up to 30 days, unless the job has its own. The job is then stopped, and the attempt
     counts as failed."""
     cleanup_timeout: Seconds = 5.0
-    """The time that a job has to end once it is stopped. Its processes are then killed. `on_stop` has as long."""
+    """How long a stopped job may take to exit before its processes are killed. `on_stop` has the same limit."""
     log_error_text: bool = False
     """Whether the log of a failed job has the exception's text, which may quote the payload."""
     store_error_text: bool | None = Field(default=None, validate_default=True)

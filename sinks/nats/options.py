@@ -19,7 +19,7 @@ _SEED: Final = re.compile(r"^\s*(SU[A-Z2-7]{56})\s*$", re.MULTILINE)
 
 
 class NatsOptions(BrokerOptions):
-    """The keys of a NATS JetStream sink. See docs/sinks/nats.md.
+    """The settings of a NATS JetStream sink. See docs/sinks/nats.md.
 
     The scheme of `url` is `nats://`, or `tls://` to require TLS. `nats://TOKEN@host` logs in with a token. The sink
     tries the URL's servers in random order, and uses no others that the cluster announces.
@@ -42,7 +42,7 @@ class NatsOptions(BrokerOptions):
     domain: str | None = None
     """The JetStream domain that has the streams, if it is not that of the servers in `url`, as behind a leaf node."""
     inbox_prefix: str = "_INBOX"
-    """The beginning of the subjects on which acknowledgements arrive. The user must be allowed to subscribe there."""
+    """The prefix of the subjects on which acknowledgements arrive. The user must be allowed to subscribe there."""
     tls_first: bool = False
     """True for a server with `handshake_first`, which expects TLS before it sends its greeting."""
 

@@ -28,7 +28,7 @@ def is_exchange_for_messages(name: str) -> bool:
 
 
 class RabbitMqOptions(NamingOptions, BrokerOptions):
-    """The keys of a RabbitMQ sink. See docs/sinks/rabbitmq.md.
+    """The settings of a RabbitMQ sink. See docs/sinks/rabbitmq.md.
 
     The scheme of `url` is `amqp://`, or `amqps://` for TLS. Its path is the virtual host.
     """

@@ -20,7 +20,7 @@ _NUMBER: Final = re.compile(r"\s*([0-9]{1,15})(?:\.0+)?\s*")
 
 
 class Properties(SinkOptions):
-    """The templates of AMQP properties. A message that lacks a template's value lacks the property."""
+    """The templates of AMQP properties. A property is omitted if the message has no value for its template."""
 
     priority: Template | None = None
     """The priority in the queue, from 0 to 255.

@@ -52,7 +52,7 @@ def is_queue_name(name: str) -> bool:
 
 
 class CeleryOptions(NamingOptions, RedisOptions):
-    """The keys of a sink for Celery on Redis. See docs/sinks/celery.md."""
+    """The settings of a sink for Celery on Redis. See docs/sinks/celery.md."""
 
     url: Annotated[RedisUrl, no_cluster("this sink")]
     """The URL of one Redis server, or of sentinels. A cluster is refused."""

@@ -44,7 +44,7 @@ def _check_retry(retry: Any) -> Any:
 
 
 class SidekiqOptions(NamingOptions, RedisOptions):
-    """The keys of a Sidekiq sink. See docs/sinks/sidekiq.md."""
+    """The settings of a Sidekiq sink. See docs/sinks/sidekiq.md."""
 
     names_ruby_classes = True
 
@@ -65,7 +65,7 @@ class SidekiqOptions(NamingOptions, RedisOptions):
     """The place where a job waits for its `run_at`: the outbox, or Sidekiq's own schedule, where its Web UI shows
     it."""
     name_separator: str = "::"
-    """The text that `naming` puts between namespaces. In a kind, dots, slashes, backslashes and colons part them."""
+    """The namespace separator for `naming`. It replaces the dots, slashes, backslashes and colons in a kind."""
 
 
 class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed):

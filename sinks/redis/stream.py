@@ -48,7 +48,7 @@ def is_stream_name(name: str) -> bool:
 
 
 class RedisStreamOptions(RedisOptions, StructuredOptions):
-    """The keys of a Redis Streams sink. See docs/sinks/redis-streams.md."""
+    """The settings of a Redis Streams sink. See docs/sinks/redis-streams.md."""
 
     stream: Template = Template("{sink}")
     """The template that gives the Redis key of each message's stream."""

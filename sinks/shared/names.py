@@ -40,11 +40,11 @@ class NamingOptions(SinkOptions):
     naming: Naming = "unchanged"
     """The spelling of a kind that `names` does not list. `"PascalCase"` turns `send_receipt` into `SendReceipt`."""
     name_separator: str = "."
-    """The text that `naming` puts between namespaces. In a kind, dots, slashes, backslashes and colons part them."""
+    """The namespace separator for `naming`. It replaces the dots, slashes, backslashes and colons in a kind."""
     name_prefix: str = ""
-    """The beginning of the name of a kind that `names` does not list, such as a module."""
+    """A prefix for the name of any kind that `names` does not list, such as a module."""
     name_suffix: str = ""
-    """The end of the name of a kind that `names` does not list, such as `Job`."""
+    """A suffix for the name of any kind that `names` does not list, such as `Job`."""
 
     def name_of(self, kind: str) -> str:
         """Return the consumer's name for a kind."""

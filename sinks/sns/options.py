@@ -26,7 +26,7 @@ def is_topic(arn: str) -> bool:
 
 
 class SnsOptions(AwsOptions):
-    """The keys of an Amazon SNS sink. See docs/sinks/sqs.md."""
+    """The settings of an Amazon SNS sink. See docs/sinks/sqs.md."""
 
     topic: Template
     """The template of the topic's ARN, which also gives the region. Only the topic's name may have placeholders."""

@@ -58,14 +58,14 @@ client's endpoint.
 
 
 class SqsOptions(NamingOptions, AwsOptions):
-    """The keys of an Amazon SQS sink. See docs/sinks/sqs.md."""
+    """The settings of an Amazon SQS sink. See docs/sinks/sqs.md."""
 
     envelope: Annotated[Literal["raw", "cloudevents-structured", "celery"], BeforeValidator(check_structured)] = "raw"  # type: ignore[assignment]
     queue: Template
     """The template of the queue's name, URL or ARN.
 
     A URL or an ARN also gives the default region. A URL gives the endpoint too, unless its host is AWS's usual one for
-    the region. That includes VPC, FIPS and dual-stack URLs. With the Celery envelope, the key is optional, and its
+    the region. That includes VPC, FIPS and dual-stack URLs. With the Celery envelope, the setting is optional, and its
     default is `"{header.queue:celery}"`.
     """
     region: str | None = None

@@ -124,12 +124,12 @@ def test_who_still_uses_the_native_table_is_shown(queue: Outbox, tmp_path: Path)
         wait_until(lambda: queue.sql("select 1 from relay.native_sessions where application = 'shop' and writes"))
         found = queue.run_relay("cutover", "leaks", "jobs")
         assert found.returncode == 3
-        assert found.stderr.splitlines() == [Facts('native table ... "jobs" ... used')]
+        assert found.stderr.splitlines() == [Facts('jobs table ... "jobs" ... used')]
         assert "postgres  shop" in found.stdout
         assert "native worker 1 is alive" in found.stdout
         run(queue, "set", "jobs", "100")
         told = run(queue, "finish", "jobs", code=3)
-        assert "quiet: nobody but relays was seen" in told
+        assert "quiet: only relays have been seen" in told
         assert told == Facts("deployed: ... connections")
         run(queue, "pause", "jobs")
         assert "relays take 0 % since" in run(queue, "status", "jobs")
@@ -161,7 +161,7 @@ def test_reset_of_the_statistics_hides_no_later_insert(outbox: Outbox) -> None:
 def test_rollback_does_not_depend_on_what_relays_say_of_themselves(outbox: Outbox) -> None:
     cutover = Cutover(outbox, {})
     outbox.sql("""insert into relay.relays (worker, adoptions) values ('odd', '{"jobs": {"shared_rate": 1.5}}')""")
-    assert "native workers run every job" in cutover("rollback", "--yes")
+    assert "existing workers run every job" in cutover("rollback", "--yes")
 
 
 def test_what_has_no_cutover_is_told(queue: Outbox) -> None:

@@ -112,10 +112,10 @@ def of_table(database: Database, adoption: AdoptionSettings, share: int, *, has_
         cause = f'{ours} does nothing: {adoption.at.no_head_start()}; change that, or set head_start = "0s", and run'
         return [Fault("cutover_trigger_unfit", cause, command)]
     if not installed.is_enabled:
-        cause = f"{ours} is disabled, so native workers take the relays' jobs; run"
+        cause = f"{ours} is disabled, so existing workers take the relays' jobs; run"
         return [Fault("cutover_trigger_lost", cause, f"{_ddl(database, 'enable', adoption)};")]
     if why := _misfit(adoption.at, installed, wanted.source if wanted else ""):
-        cause = f"{ours} does not fit it, so native workers can take the relays' jobs: {why}; as its owner, run"
+        cause = f"{ours} does not fit it, so existing workers can take the relays' jobs: {why}; as its owner, run"
         return [Fault("cutover_trigger_unfit", cause, command)]
     return []
 
@@ -141,7 +141,7 @@ def _lost(database: Database, asked: dict[str, Any], share: int) -> list[Fault]:
         return []
     where = f"stayed on {other_table}" if other_table else "was dropped"
     cause = (
-        f"{asked['schema']}.{asked['table']} lacks the head start's trigger, which {where}, so native workers take "
+        f"{asked['schema']}.{asked['table']} lacks the head start's trigger, which {where}, so existing workers take "
         "the relays' jobs; run"
     )
     return [Fault("cutover_trigger_lost", cause, _set(asked["adoption"], share))]

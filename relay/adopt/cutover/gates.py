@@ -105,8 +105,8 @@ def recorded_gates(database: Database, adoption: AdoptionSettings) -> Iterator[G
     asked, is_used_for_good = {"adoption": adoption.name}, adoption.native_workers != "stop"
     gates = (adoption.cutover or CutoverSettings()).gates
     for name, wanted, words in (
-        ("verified", gates.verified, "clean runs of relay verify at this share cover"),
-        ("quiet", 0.0 if is_used_for_good else gates.quiet, "nobody but relays was seen at the native table for"),
+        ("verified", gates.verified, "clean runs of relay verify at this percentage cover"),
+        ("quiet", 0.0 if is_used_for_good else gates.quiet, "only relays have been seen using the jobs table for"),
     ):
         if wanted:
             seconds = max(database.query(statement(f"adopt/cutover/gates/{name}"), asked)[0][0], 0.0)
@@ -114,7 +114,7 @@ def recorded_gates(database: Database, adoption: AdoptionSettings) -> Iterator[G
     if gates.deployed and not is_used_for_good:
         old = database.query(statement("adopt/cutover/gates/old_sessions"), asked)
         names = ", ".join(name or role for role, name in old[:3])
-        found = f"connections older than the last change of share: {names or 'none'}"
+        found = f"connections opened before the rollout percentage last changed: {names or 'none'}"
         yield Gate("deployed", not old, found)
 
 

@@ -42,8 +42,8 @@ APPEND_ONLY: Final = (
     "save, cancel or poll a job after inserting it, and no unique index may keep out duplicates of a waiting job"
 )
 LOW_SHARE_WARNING: Final = (
-    "idle native workers take jobs before a relay sees them, so expect a share near 0 % while they keep up with new "
-    "jobs, and the full share only of a backlog"
+    "your idle workers take jobs before a relay sees them, so expect a rollout percentage near 0 % while they keep up "
+    "with new jobs. The full percentage applies only to a backlog"
 )
 
 
@@ -333,6 +333,6 @@ def _alter(database: Database, statements: Sequence[str], on_notice: NoticeCallb
     try:
         retry_for_locks(work, database, on_notice, LOCK_WAIT_S)
     except RelayError as error:
-        reason = "this role lacks the rights" if isinstance(error.__cause__, pg.InsufficientPrivilege) else error
+        reason = "this role lacks the privileges" if isinstance(error.__cause__, pg.InsufficientPrivilege) else error
         on_notice(one_line(f"warning: {otherwise}: {reason}. Run this as the owner of the table:"))
         on_notice("".join(f"{change};\n" for change in statements))

@@ -115,7 +115,7 @@ def reported_obstacles(
     return obstacles + [
         (
             "slow_poll",
-            f"relays use no head start, because a look at the table takes {seconds:g} s. Index the waiting jobs, or "
+            f"relays use no head start, because polling the table takes {seconds:g} s. Index the waiting jobs, or "
             f"set head_start to more than {math.ceil(4 * seconds)}s",
         )
         for (seconds,) in database.query(statement("adopt/cutover/status/slow_poll"), asked)
@@ -165,10 +165,10 @@ def _reasons(database: Database, adoption: AdoptionSettings, share: int, signs: 
         lacks = head_start.missing_grants(conn, adoption)
     yield from (("no_grants", lack.warning("head start")) for lack in lacks)
     if signs.skipped:
-        yield "skipped", "some jobs cannot move, and are left to native workers"
+        yield "skipped", "some jobs cannot move, and are left to the existing workers"
     yield (
         "unknown",
-        "native workers get jobs that have no head start, such as scheduled jobs and retries, or their claim ignores "
+        "existing workers get jobs that have no head start, such as scheduled jobs and retries, or their claim ignores "
         "it; see: relay docs migrating/cutover.md#head-start",
     )
 
@@ -177,7 +177,7 @@ def _excess(database: Database, adoption: AdoptionSettings, signs: Signs) -> Ite
     """Yield the code and the text of each reason for a share that is too high, the most likely first."""
     yield from _few_keys(database, adoption)
     if signs.native_due:
-        yield "native_backlog", f"native workers do not keep up with their part; due jobs: {signs.native_due:,}"
+        yield "native_backlog", f"existing workers do not keep up with their jobs; due jobs: {signs.native_due:,}"
     yield "unknown", "some keys have most of the jobs, or PostgreSQL has not counted the latest inserts yet"
 
 
@@ -191,4 +191,4 @@ def _few_keys(database: Database, adoption: AdoptionSettings) -> Iterator[tuple[
             counts += conn.execute(query, adoption.at.values()).fetchall()
     keys, jobs = max(keys for keys, _ in counts), max(jobs for _, jobs in counts)
     if jobs >= MIN_MEASURED_JOBS and keys <= min(FEW_KEYS, jobs // 2):
-        yield "few_keys", f"the share is one of keys, and there are few: {keys} in a sample of {jobs:,} jobs"
+        yield "few_keys", f"the percentage applies to keys, and there are few: {keys} in a sample of {jobs:,} jobs"

@@ -92,7 +92,7 @@ def turn_on(database: Database, adoption: AdoptionSettings, on_notice: NoticeCal
         with steps.running(database, adoption.name) as (conn, state):
             if state.share:
                 raise ActionRequired(
-                    f"expected a share of 0 for shadow copies, got {state.share}; "
+                    f"expected a rollout percentage of 0 for shadow copies, got {state.share}; "
                     f"run: relay cutover pause {adoption.name}"
                 )
             if not has_trigger(database, adoption):

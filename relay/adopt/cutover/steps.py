@@ -117,7 +117,7 @@ def _rehearse_moves(conn: psycopg.Connection[Any], adoption: AdoptionSettings, o
     if refused:
         on_doubt(f"some jobs cannot move, such as {refused[0].id}, as {refused[0].reason}")
     elif not batch.moved:
-        on_doubt("no job waits that could move, so no move was rehearsed; after the first set, check the status")
+        on_doubt("no job is ready to move, so no move was rehearsed; after the first set, check the status")
 
 
 def refuse_missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> None:
@@ -203,8 +203,8 @@ def roll_back(
         columns = adoption.at.installed.get(adoption.at.table, {})
         if wrong and not (adoption.at.identity() and adoption.at.identity().keys() <= columns.keys()):
             raise ActionRequired(
-                f"the share is 0, but no job went back: {'; '.join(wrong)}. Correct [adopt.{adoption.name}], and run "
-                "this again"
+                f"the rollout percentage is 0, but no job went back: {'; '.join(wrong)}. "
+                f"Correct [adopt.{adoption.name}], and run this again"
             )
 
     retry_for_locks(read_tables, database, on_notice, schema=adoption.at.table[0])

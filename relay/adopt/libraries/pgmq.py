@@ -23,7 +23,7 @@ class PgmqOptions(LibraryOptions):
     queue: Annotated[str, Field(min_length=1, max_length=61)]
     """The name of the queue: its tables are `q_NAME` and `a_NAME`."""
     kind_field: str | None = None
-    """The JSON field of a message that holds its kind. Without this key or that field, the queue's name is the kind."""
+    """The JSON field of a message that holds its kind. If it is unset or missing, the kind is the queue's name."""
     archive: bool = False
     """If true, moved messages are archived instead of deleted."""
 

@@ -21,13 +21,13 @@ _OUTSIDE_THE_ROW: Final = re.compile(
 
 
 class Expression(BaseModel):
-    """An SQL expression, which any key that names a column also takes, as in `{ sql = "to_timestamp(due)" }`."""
+    """An SQL expression, accepted by any setting that names a column, as in `{ sql = "to_timestamp(due)" }`."""
 
     model_config = ConfigDict(extra="forbid", frozen=True, title="expression")
 
     sql: str
-    """The expression. It can name the row's columns, and the row itself as `t`. Functions, types and tables of your
-    own need their schema, as in `public.task_name(payload)`.
+    """The expression. It can name the row's columns, and the row itself as `t`. Qualify custom functions, types and
+    tables with their schema, as in `public.task_name(payload)`.
     """
 
 
@@ -58,7 +58,7 @@ class TableOptions(LibraryOptions):
     id: Annotated[Column | tuple[Column, ...] | Expression, _expecting("a column, a list of columns")] = "id"
     """The column with a job's id, or the columns of a key that has several."""
     kind: Source | None = None
-    """The column with a job's kind. Set either this key or `kind_is`."""
+    """The column with a job's kind. Set either this or `kind_is`."""
     kind_is: Annotated[str, Field(min_length=1, max_length=255)] | None = None
     """The kind of every job, for a table without a `kind` column."""
     body: Source = "payload"
@@ -83,7 +83,7 @@ class TableOptions(LibraryOptions):
     attempts: Source | None = None
     """The column with the number of a job's attempts so far."""
     max_attempts: Source | None = None
-    """The column with the most attempts that a job may have."""
+    """The column with a job's maximum number of attempts."""
     state: Source | None = None
     """The column with a job's state."""
     waiting: States = ()
@@ -91,7 +91,7 @@ class TableOptions(LibraryOptions):
     running: States = ()
     """The values of the `state` column that mark a job as running. Or an SQL condition."""
     failed: States = ()
-    """The values of the `state` column that mark a job as given up. Or an SQL condition."""
+    """The values of the `state` column that mark a job as permanently failed. Or an SQL condition."""
     where: Annotated[str | Expression, _expecting("a condition")] | None = None
     """An SQL condition that a job must also meet to move, such as `"attempts < max_attempts"`."""
     empty: tuple[Source, ...] = ()
@@ -118,7 +118,7 @@ class TableOptions(LibraryOptions):
     For another payload, give the whole call, as in `{ sql = "pg_notify('jobs', queue)" }`.
     """
     head_start_by: Literal["auto", "delay", "condition", "reservation"] = "auto"
-    """How a cut-over keeps the new jobs of its share from your workers. See docs/migrating/cutover.md.
+    """How a cut-over hides the new jobs that should move from your workers. See docs/migrating/cutover.md.
 
     With `"delay"`, a trigger sets `run_at` or `locked_until` a few seconds ahead. `"auto"` does that only with
     `run_at`, and only if nothing else in the database depends on it. With `"condition"`, you add the plan's condition
@@ -126,7 +126,7 @@ class TableOptions(LibraryOptions):
     your application never reads or changes a job that it has inserted.
     """
     left_behind: tuple[Column, ...] = ()
-    """Columns whose values need not move with a job. Any other column that no key uses causes a warning."""
+    """Columns whose values need not move with a job. Any other column that no setting uses causes a warning."""
 
     @property
     def changes(self) -> dict[str, Scalar | Expression]:

@@ -37,7 +37,7 @@ class _Strict(BaseModel):
 
 
 class Backoff(_Strict):
-    """BullMQ's delay before it retries a job. A worker's own strategy may have further keys."""
+    """BullMQ's delay before it retries a job. A custom strategy may have additional settings."""
 
     model_config = ConfigDict(extra="allow")
     __pydantic_extra__: dict[str, Setting]
@@ -63,16 +63,16 @@ class KeepJobs(_Strict):
     age: Amount | None = None
     """The age in seconds up to which jobs are kept."""
     count: Count | None = None
-    """The most jobs that are kept."""
+    """The maximum number of jobs that are kept."""
     limit: Count | None = None
-    """The most jobs that one finished job removes for their age."""
+    """The maximum number of jobs older than `age` that are removed each time a job finishes."""
 
 
 class JobOptions(_Strict):
-    """Those of BullMQ's job options, by its names, that neither choose a job's id or time nor touch another job."""
+    """BullMQ's job options, under their BullMQ names, except those that set an id or time, or affect other jobs."""
 
     attempts: Count | None = None
-    """The most times that BullMQ's workers try a job."""
+    """The maximum number of times that BullMQ's workers try a job."""
     backoff: Count | Backoff | None = None
     """The delay between those attempts. A number is a fixed delay in milliseconds."""
     priority: Annotated[int, Field(ge=0, lt=2**21), BeforeValidator(_whole)] | None = None
@@ -85,13 +85,13 @@ class JobOptions(_Strict):
     BullMQ recognizes a repeated send only while it has the job, so avoid `true` and small numbers.
     """
     removeOnFail: bool | Count | KeepJobs | None = None
-    """The same as `removeOnComplete`, for a job that has failed for good."""
+    """The same as `removeOnComplete`, for a job that has failed permanently."""
     keepLogs: Count | None = None
-    """The most log entries that a job keeps."""
+    """The maximum number of log entries that a job keeps."""
     stackTraceLimit: Count | None = None
-    """The most stack traces that a job keeps."""
+    """The maximum number of stack traces that a job keeps."""
     sizeLimit: Count | None = None
-    """The most bytes of a job's data."""
+    """The maximum size of a job's data, in bytes."""
 
     def given(self) -> dict[str, Any]:
         """Return the options that are set, as BullMQ's client takes them."""
@@ -99,7 +99,7 @@ class JobOptions(_Strict):
 
 
 class BullMqOptions(NamingOptions, RedisOptions):
-    """The keys of a BullMQ sink. See docs/sinks/bullmq.md."""
+    """The settings of a BullMQ sink. See docs/sinks/bullmq.md."""
 
     queue: Template = Template("{header.queue:default}")
     """The template that gives each job's queue."""

@@ -36,9 +36,9 @@ class AwsOptions(StructuredOptions):
     is a group of its own in a FIFO destination, and has no group in a standard one.
     """
     in_flight: Annotated[int, Field(ge=1, le=64)] = 8
-    """The most concurrent calls of each worker, over all destinations."""
+    """The maximum number of concurrent calls per worker, across all destinations."""
     size_limit: Annotated[Size, Field(ge=1024)] | None = None
-    """The most bytes of one message, and of all messages of one call together. A larger message becomes dead.
+    """The maximum size of one message, and of all messages in one call together. A larger message becomes dead.
 
     By default, the sink reads the destination's `MaximumMessageSize` every five minutes, and assumes 1 MiB if it
     cannot. A topic's limit is 256 KiB unless you have raised it.

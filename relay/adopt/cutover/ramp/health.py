@@ -73,7 +73,7 @@ class Health:
         except BadOption as error:
             yield "finished", f"{error.name}: expected {error.expected}"
         if self._plan.needs_results and isinstance(self._broker, Measured):
-            yield "finished", "its type cannot tell which jobs have finished; --check can add a check of your own"
+            yield "finished", "its type cannot tell which jobs have finished; use --check to add a custom check"
         yield from self._queues.unmeasurable()
 
     def _tracker(self, notes: dict[str, Any]) -> Tracker | None:

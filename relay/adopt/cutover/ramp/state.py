@@ -190,15 +190,15 @@ class Ramp(NamedTuple):
             return f"the ramp has reached {step.share} %"
         if self.state == "stepped_back" and (recheck := progress.recheck):
             then = {
-                "running": "It checks that share now",
-                "passed": "That share has passed the checks",
+                "running": "It is now checking that percentage",
+                "passed": "That percentage has passed the checks",
                 "failed": f"It then went to 0 %, because of {recheck.reason}",
             }[recheck.state]
             return (
-                f"the ramp stepped back from {step.share} % to {recheck.share} %, because of {progress.reason}. {then}"
+                f"the ramp rolled back from {step.share} % to {recheck.share} %, because of {progress.reason}. {then}"
             )
         if self.state == "stepped_back":
-            return f"the ramp stepped back from {step.share} % to {progress.good_share} %, because of {progress.reason}"
+            return f"the ramp rolled back from {step.share} % to {progress.good_share} %, because of {progress.reason}"
         if self.state == "overridden":
             return f"an operator took over from the ramp, whose last step was {step.share} %"
         return (

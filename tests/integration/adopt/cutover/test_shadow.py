@@ -39,7 +39,7 @@ def test_stream_and_the_way_on(outbox: Outbox, redis_url: str, redis_client: Any
     assert "shadow copies are on" in cutover("status")
     cutover("shadow", "--off")
     cutover("set", "100")
-    assert "expected a share of 0" in cutover("shadow", code=1)
+    assert "expected a rollout percentage of 0" in cutover("shadow", code=1)
     cutover.add(1)
     cutover.drain()
     assert (redis_client.xlen("main"), redis_client.xlen("main-shadow")) == (3, 5)
