@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import closing
 
 from relay.admin.status import Status
@@ -66,26 +66,31 @@ def lag_problems(status: Status, lags: Mapping[str, SourceStats], *, max_age: fl
             yield f"{name} has a message that waits in {broker} for {about}{one.oldest_seconds:,.0f} seconds"
 
 
+def ask_concurrently(ask: Callable[[str], None], sinks: Iterable[str], timeout_s: float) -> None:
+    """Call `ask` with each sink's name in a separate thread, and wait at most `timeout_s` seconds for all calls."""
+    # A client library may wait much longer, and must not keep the command from ending.
+    threads = [threading.Thread(target=ask, args=(name,), name=f"broker of {name}", daemon=True) for name in sinks]
+    deadline = time.monotonic() + timeout_s
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join(deadline - time.monotonic())
+
+
 def _ask_brokers(settings: BaseSettings, sinks: Collection[str]) -> dict[str, SourceStats]:
-    lags, threads = {}, []
+    lags, loaded = {}, {}
     for name in sinks:
         if (source := source_name(settings.sources, name)) is None:
             continue
         try:
-            sink = reload_sink(settings, name)
+            sink = loaded[name] = reload_sink(settings, name)
         except ConfigError as error:
             reason = f"this command cannot load the sink: {error.problems[0]}"
             lags[name] = SourceStats(source=source, group=None, reason=reason)
             continue
         reason = f"the broker did not answer within {TIMEOUT_S:g} s"
         lags[name] = SourceStats(source=source, group=sink.subscription.group, reason=reason)
-        # A client library may wait much longer, and must not keep the command from ending.
-        threads.append(threading.Thread(target=_ask, args=(sink, lags), name=f"lag of {name}", daemon=True))
-    deadline = time.monotonic() + TIMEOUT_S
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join(deadline - time.monotonic())
+    ask_concurrently(lambda name: _ask(loaded[name], lags), loaded, TIMEOUT_S)
     return dict(lags)
 
 

@@ -7,12 +7,10 @@ would not do: a copy inherits a stored id, and a failover or an upgrade changes 
 
 from __future__ import annotations
 
-import threading
-import time
 from collections.abc import Collection
 from contextlib import closing, suppress
 
-from relay.admin.lags import TIMEOUT_S
+from relay.admin.lags import TIMEOUT_S, ask_concurrently
 from relay.basics.statements import statement
 from relay.config.consume import open_source, source_name
 from relay.config.load import reload_sink
@@ -61,11 +59,5 @@ def _ask_brokers(settings: BaseSettings, sinks: Collection[str], timeout_s: floa
         with suppress(Exception), closing(open_source(reload_sink(settings, name))) as source:
             members[name] = set(source.relay_ids())
 
-    # A client library may wait much longer, and must not keep the command from ending.
-    threads = [threading.Thread(target=ask, args=(name,), name=f"group of {name}", daemon=True) for name in sinks]
-    deadline = time.monotonic() + timeout_s
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join(deadline - time.monotonic())
+    ask_concurrently(ask, sinks, timeout_s)
     return dict(members)
