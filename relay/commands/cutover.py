@@ -310,7 +310,7 @@ def _print(name: str, sink: str, adoption: AdoptionSettings, current: CutoverSta
     if ours.shared_rate is not None:
         why = "the rollout percentage is below 100" if state.share < 100 else "they may still run"
         limit = f"each takes at most {ours.shared_rate:,} jobs per second without a head start (shared_rate)"
-        click.echo(f"relays are throttled for native workers, because {why}: {limit}")
+        click.echo(f"relays are throttled for existing workers, because {why}: {limit}")
     if state.shadow:
         click.echo(f"shadow copies are on; jobs not yet copied: {ours.to_copy:,}")
     for one in current.skipped:

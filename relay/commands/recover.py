@@ -36,7 +36,7 @@ def recover(options: Globals, name: str, sources: tuple[str, ...], renamed: tupl
     with adoption_of(options, name) as (database, adoption, _):
         done = recovery.recover(database, adoption, sources, names)
         left = stranded.find(database, name, adoption)
-    text = f"{counted(done.back, 'job')} went back; sent, as the native table refuses them: {done.sent:,}"
+    text = f"{counted(done.back, 'job')} went back; sent, as the jobs table refuses them: {done.sent:,}"
     print_result(text, {"adoption": name, **done._asdict()}, as_json=as_json)
     if left:
         hint = "; if a column was renamed or dropped, say so with --renamed OLD=NEW or --renamed OLD="

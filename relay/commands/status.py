@@ -243,7 +243,7 @@ def _adoption_line(report: dict[str, Any]) -> str:
         return str(report["waits"])
     parts = [f"{counted(report['moved'], 'job')} of {report['library']} moved from {report['table']}"]
     if rate := report.get("shared_rate"):
-        parts.append(f"throttled for native workers: at most {counted(rate, 'job')} per second (shared_rate)")
+        parts.append(f"throttled for existing workers: at most {counted(rate, 'job')} per second (shared_rate)")
     parts += [f"{counted(one['jobs'], 'job')} of {one['kind']} left: {one['reason']}" for one in report["staying"]]
     return "; ".join([*parts, *([f"waits: {report['waits']}"] if report["waits"] else [])])
 

@@ -64,7 +64,7 @@ def verify(
         )
         warnings = delivered_kind_warnings(database, name, settings)
         warnings += [f"the order was checked only from the outbox to the broker: {doubt}"] if doubt else []
-        warnings += [f"jobs may be left in the native table: {one}" for one in refusals]
+        warnings += [f"jobs may be left in the jobs table: {one}" for one in refusals]
         state = steps.running_state(database, name)
         broken = [] if refusals else faults.of_table(database, adoption, state.share, has_shadow=state.shadow)
         warnings += [fault.text() for fault in (*stranded.find(database, name, adoption), *broken)]

@@ -45,8 +45,8 @@ PLOTS: Final[Layout] = (
 )
 SHARE_PLOT: Final[Layout] = (("Share", _percent, {"share": "set", "measured_share": "measured"}),)
 SIDES_PLOTS: Final[Layout] = (
-    ("Jobs a second", number, {"relay_rate": "relays", "native_rate": "native workers"}),
-    ("Due jobs", _backlog, {"relay_due": "outbox", "native_due": "native table"}),
+    ("Jobs per second", number, {"relay_rate": "relays", "native_rate": "existing workers"}),
+    ("Due jobs", _backlog, {"relay_due": "outbox", "native_due": "jobs table"}),
 )
 
 

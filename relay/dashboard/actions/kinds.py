@@ -185,7 +185,7 @@ def _count_rollback(database: BoundedDatabase, given: Mapping[str, str]) -> Coun
     ((may, role),) = database.query(statement("dashboard/dashboard/may_roll_back"))
     if not may:
         raise UsageError(
-            "Nothing was changed. A rollback writes to the native table, so it needs the rights of a relay: "
+            "Nothing was changed. A rollback writes to the jobs table, so it needs the privileges of a relay: "
             f"grant relay_worker to {role}. Without them, pause the cut-over here, and run relay cutover rollback"
         )
     return _count_cutover(database, given)
@@ -367,7 +367,7 @@ KINDS: Final = {
     ),
     "rollback": ActionKind(
         "Roll back", "relay cutover rollback",
-        "Relays take no more jobs, and those in the outbox return to the native table. It first waits for claims "
+        "Relays take no more jobs, and those in the outbox return to the jobs table. It first waits for claims "
         "under way, and nothing is sent to the sink meanwhile. Jobs that the broker has stay there. This ends a ramp.",
         "cut-over", "/cutovers", ("adoption",), _count_rollback, _roll_back, destroys=True,
     ),
@@ -376,7 +376,7 @@ KINDS: Final = {
 
 OUTCOME_LABELS: Final = {
     "changed": "done",
-    "back": "jobs went back to the native table",
+    "back": "jobs went back to the jobs table",
     "not_back": "stay in the outbox, and are sent: the broker may have them, or the table refuses them",
     "not_written": "not written: its dedupe_key is in use, or no route matches its kind",
     "parked": "due messages are held",

@@ -47,7 +47,7 @@ def test_the_plan_and_both_sides_are_shown(stage, started):
     vera = served.user("vera")
     page = vera.page("/cutovers")
     assert words(page) == Facts("1 % ... passed ... 10 % ... passed ... 50 % ... 5,120 ... 100 % ... not checked")
-    assert words(page) == Facts("set 50 % ... measured 25 % ... outbox 15 ... native table 40")
+    assert words(page) == Facts("set 50 % ... measured 25 % ... outbox 15 ... jobs table 40")
     assert words(page) == Facts("Moved Finished Failed Unknown 50 % 5,200 5,120 3 77")
     assert "<button name" not in page
     assert words(vera.page("/")) == Facts("Cut-overs ... jobs 50 % ... running")
