@@ -50,6 +50,8 @@ from sinks.contract.sources import Consumable
 
 _FOR_DATABASE: Final = frozenset({"type", "order", "shards", "strict", "max_attempts", "schedule"})
 """The keys of a sink that `relay apply` stores. Their `${…}` references must resolve even with `brokers=False`."""
+_FOR_DRIFT: Final = _FOR_DATABASE | {"history", "fair_by", "consumer_groups"}
+"""All settings of a sink that affect what is stored. A sink is checked for drift only if their references resolve."""
 
 
 class _Sections(BaseModel):
@@ -150,7 +152,7 @@ def reload_stored(settings: BaseSettings) -> tuple[Settings, bool]:
     if sources.file and Path(START_FOLDER.locate_config(sources.file)).is_file():
         with suppress(ConfigError):
             sources = load_base(Path(sources.file), sources.env).sources
-    sinks, broken = _each(sources, "sinks", partial(_sink, brokers=False))
+    sinks, broken = _each(sources, "sinks", partial(_sink, brokers=False, needed=_FOR_DRIFT))
     schedules, broken_schedules = _each(sources, "schedules", read_schedule)
     routes, written = [], len(sources.at("routes") or ())
     for index in range(written):
@@ -210,10 +212,12 @@ def _each(sources: Sources, section: str, read: Callable[[Sources, str], Any]) -
     return usable, broken
 
 
-def _sink(sources: Sources, name: str, *, brokers: bool = True) -> SinkSettings | None:
+def _sink(
+    sources: Sources, name: str, *, brokers: bool = True, needed: frozenset[str] = _FOR_DATABASE
+) -> SinkSettings | None:
     path = ("sinks", name)
     for key in list(sources.at(*path) or ()):
-        sources.resolve((*path, key), needed=brokers or key in _FOR_DATABASE)
+        sources.resolve((*path, key), needed=brokers or key in needed)
     if not NAME.fullmatch(name) or name == UNROUTED:
         expected = f'a sink name of 1 to 63 characters from a-z, 0-9, "_" and "-", not "{UNROUTED}"'
         sources.problem(path, expected, json.dumps(name, ensure_ascii=False))
@@ -237,7 +241,7 @@ def _sink(sources: Sources, name: str, *, brokers: bool = True) -> SinkSettings 
         values["ordered_consumers"] = ordered_consumers(sources, name)
     if options is None:
         table = sources.at(*path)
-        options = sink_class.Options.model_construct(**{key: table[key] for key in _FOR_DATABASE & table.keys()})
+        options = sink_class.Options.model_construct(**{key: table[key] for key in _FOR_DRIFT & table.keys()})
     sink = SinkSettings(**values, name=name, sink_class=sink_class, options=options)
     if brokers:
         problems = list(find_problems(sink.new_sink, sink.config))

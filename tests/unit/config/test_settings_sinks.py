@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from relay.config.load import load
+from relay.config.load import load, reload_stored
 from relay.errors import ConfigError
 from tests.unit.configured import DATABASE, MEMORY, plug_in, problems, settings, write
 
@@ -98,3 +98,20 @@ def test_without_its_broker_a_sink_needs_no_more_than_the_database_keeps_of_it(t
     assert [line.split(": ")[1] for line in caught.value.problems] == [
         *("sinks.a.max_attempts", "sinks.a.schedule", "sinks.c.workers", "sinks.c.colour"),
     ]
+
+
+def test_an_unset_variable_does_not_change_what_is_compared_with_the_database(tmp_path):
+    text = """
+    [sinks.a]
+    type = "redis-stream"
+    url = "${NOT_SET}"
+    order = "key"
+    consumer_groups = ["billing"]
+    [sinks.b]
+    type = "memory"
+    history = "${NOT_SET}"
+    """
+    loaded = load(write(tmp_path, DATABASE + text), {}, brokers=False)
+    assert loaded.sinks["a"].awaits_consumers
+    compared, is_valid = reload_stored(loaded)
+    assert (list(compared.sinks), compared.sinks["a"].awaits_consumers, is_valid) == (["a"], True, False)
