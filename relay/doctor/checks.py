@@ -1,7 +1,7 @@
 """Runs the database checks in sequence. A check that fails becomes a finding, and does not stop the others.
 
 Most checks are one SQL statement without parameters, named after its finding code. It returns one row per finding: a
-description and the command that fixes it. An optional third column overrides the code.
+description and the command that fixes it. An optional third column overrides the code, and a fourth names the sink.
 """
 
 from __future__ import annotations
@@ -75,8 +75,8 @@ class Examination:
             if kind is None:
                 yield KINDS["status_check"].found(": ".join(filter(None, [what, *more])), "relay status --check")
             else:
-                command, *code = more
-                yield (KINDS[code[0]] if code else kind).found(what, command)
+                command, code, sink = [*more, None, None][:3]
+                yield (KINDS[code] if code else kind).found(what, command)._replace(sink=sink)
 
     def _ping(self) -> bool:
         try:

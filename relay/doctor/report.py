@@ -45,6 +45,8 @@ def examine(
         database = connect(settings.database_url, pooled=is_pooled, origin=settings.database_origin())
         standbys = {name: connect(url) for name, url in settings.standby_urls().items()}
         examination = examine_database(database, standbys, limits)
+        if only:
+            examination.findings = [one for one in examination.findings if one.sink in (None, *only)]
         if settings.database.notify:
             listener = connect(partial(settings.database_url, listen=True))
             origin = settings.database_origin(listen=True)

@@ -20,7 +20,7 @@ select format('relays have not made tomorrow''s table for %s; these event trigge
 
 -- name: sink_unavailable
 -- The failures that relays have recorded. The doctor sends nothing, so its broker checks cannot see a refusal of the send itself.
-select format('relays cannot deliver to sink "%s": %s', s.name, f.reason), 'relay status'
+select format('relays cannot deliver: %s', f.reason), 'relay status', 'sink_unavailable', s.name
   from relay.sinks s
  cross join lateral (
        select min(r.circuits ->> s.name) from relay.live_relays r
@@ -30,7 +30,7 @@ select format('relays cannot deliver to sink "%s": %s', s.name, f.reason), 'rela
         where d.sink = s.name and d.failures > 0
         order by d.destination
         limit 5)) f (reason)
- where f.reason is not null
+ where f.reason is not null and s.paused_at is null
  order by s.name, f.reason
 
 -- name: unknown_sink

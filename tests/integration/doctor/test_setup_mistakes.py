@@ -168,11 +168,12 @@ def test_the_doctor_reports_what_the_relays_have_found(outbox, receiver, refused
             "destination": ("401", {"type": "http", "url": receiver.url}),
             "sink": ("OOM", {"type": "redis-stream", "url": server.url}),
         }[refused]
-        outbox.configure({"main": sink})
+        outbox.configure({"main": sink, "other": {}})
         doctor.environment = outbox.environment
         outbox.insert()
         with outbox.relay():
             wait_until(lambda: doctor.doctor().all("sink_unavailable", cause), timeout=90, interval=1)
+            assert not doctor.doctor("--sink", "other").all("sink_unavailable")
             receiver.answer = lambda request: 204
             client.config_set("maxmemory", 0)
             wait_until(lambda: not doctor.doctor().all("sink_unavailable"), timeout=90, interval=1)
