@@ -104,6 +104,8 @@ def judge(loads: Sequence[Load], top: TopKey | None, limit: LimitState | None) -
     if in_sink and not total.runs_jobs and total.send_s >= total.sends * slow_s + total.messages * MESSAGE_S:
         setting = "in_flight" if total.slots or total.is_fifo else "workers"
         remedy = f"Speed up the receiver. If it can take more requests at once, raise the sink's {setting}"
+        if setting == "workers":
+            remedy += ". An ordered sink needs a shard for each worker: relay reshard"
         return Bottleneck(cause="slow_receiver", evidence=times, remedy=remedy)
     usage = f"{times}. Each relay process uses {cpu:.0%} of a core"
     if is_busy and cpu >= BUSY_CPU:
