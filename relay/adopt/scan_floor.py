@@ -16,6 +16,7 @@ from psycopg.sql import SQL, Composable, Identifier
 
 from relay.adopt.libraries.table import Table
 from relay.adopt.own_table.checks import TIMES
+from relay.adopt.own_table.filters import filter_columns
 from relay.adopt.own_table.fragments import LOCAL, TRUE, literal, part, raw
 from relay.adopt.own_table.options import can_change
 from relay.adopt.transfer import filters
@@ -78,6 +79,9 @@ class ScanFloor:
         if self._has_nulls or table.failing is not None:
             return None
         if self.keeps_order and (table.order_doubt or any(map(can_change, table.options.conditions))):
+            return None
+        # An update can release a row that the conditions have left out, together with later rows of its key.
+        if self.keeps_order and table.definition and filter_columns(table.definition, table.options):
             return None
         return table.floor_column
 

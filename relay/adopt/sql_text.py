@@ -33,6 +33,23 @@ def strings_in(source: str) -> list[str]:
     return [token[1:-1].replace("''", "'") for token in code_tokens(source) if len(token) > 1 and token[0] == "'"]
 
 
+def conjuncts(source: str) -> list[str]:
+    """Split a condition at each top-level `and`. A condition with a top-level `or` is returned whole."""
+    terms, start, depth, in_between = [], 0, 0, False
+    for found in _TOKEN.finditer(source):
+        word = found[0].lower()
+        depth += (word in ("(", "[", "case")) - (word in (")", "]", "end"))
+        if depth or word not in ("and", "or", "between"):
+            continue
+        if word == "or":
+            return [source]
+        if word == "and" and not in_between:
+            terms.append(source[start : found.start()])
+            start = found.end()
+        in_between = word == "between"
+    return [*terms, source[start:]]
+
+
 def is_one_expression(source: str) -> bool:
     """Return whether SQL text stays inside parentheses that are put around it. Its syntax is not checked further."""
     depth, tokens = 0, code_tokens(source)

@@ -13,6 +13,7 @@ from psycopg.sql import SQL, Composable, Identifier, Literal
 
 from relay.adopt.own_table import vocabulary as words
 from relay.adopt.own_table.catalog import Definition
+from relay.adopt.own_table.filters import filter_columns
 from relay.adopt.own_table.fragments import COMMA, LOCAL
 from relay.adopt.own_table.options import NOW, NULL, Expression, Source, TableOptions, columns_of
 from relay.adopt.sql_text import names_in
@@ -74,7 +75,7 @@ def plan_capture(adoption: AdoptionSettings, definition: Definition, facts: Capt
         "switch", **names, finish=finish, quote=SQL(quote), timing=SQL("before" if options.changes else "after"),
         arguments=COMMA.join(map(Literal, arguments)),
     )  # fmt: skip
-    cautions = [*CAUTIONS, f"{grants}. Otherwise the inserts fail."]
+    cautions = [*CAUTIONS, *_lost_headers(options), f"{grants}. Otherwise the inserts fail."]
     return Capture([], cautions, arguments, switch.as_string(), _part("rollback", **names).as_string())
 
 
@@ -86,10 +87,7 @@ def _obstacles(adoption: AdoptionSettings, definition: Definition, facts: Captur
             yield f"The trigger only copies columns, and {setting} is not a plain column."
     if due := sorted(one for one in columns_of(options.run_at) & columns if not words.RETRY_TIME.search(one.lower())):
         yield f"The trigger would send a delayed row at once, without waiting for {', '.join(due)}."
-    # The poller's own bookkeeping does not hold a new row back.
-    own = set(options.changes).union(*map(columns_of, (options.attempts, options.max_attempts)))
-    selecting = {name for one in (*options.conditions, *options.empty) for name in columns_of(one) & columns} - own
-    filters = sorted(one for one in selecting if words.meaning_of_mark(one) in (None, "withheld"))
+    filters = sorted(filter_columns(definition, options))
     if filters := filters + [one for one in ("queues", "kinds", "stay_if") if getattr(adoption, one)]:
         yield f"The trigger would also send the rows that are left out by {', '.join(filters)}."
     if facts.is_subscribed:
@@ -100,6 +98,16 @@ def _obstacles(adoption: AdoptionSettings, definition: Definition, facts: Captur
         yield "Marking a new row as sent would change its partition, which fails the insert."
     if not options.changes and (definition.referenced_by or definition.has_row_security):
         yield "A foreign key or row security may prevent deleting a new row, which hides it from the poller."
+
+
+def _lost_headers(options: TableOptions) -> Iterator[str]:
+    if options.queue not in (None, "queue"):
+        yield (
+            "The trigger does not write the adoption's queue header. If the sink's destination uses {header.queue}, "
+            "as those of Sidekiq, Celery and BullMQ do by default, change it before you switch."
+        )
+    if isinstance(options.headers, Expression):
+        yield "The trigger does not run the SQL of the headers setting. Headers that it renames or computes are lost."
 
 
 def _column(definition: Definition, source: Source | None) -> str | None:

@@ -85,6 +85,11 @@ def test_the_plan_says_where_the_trigger_is_needless_or_does_not_fit(shop):
     assert 'order = ["created_at", "id"]' in plans["blocks"]["configuration"]
 
 
+def test_the_plan_names_the_headers_that_the_trigger_cannot_write(shop):
+    shop.create(f"create table outbox ({ID}, {EVENT}, {SENT}, event_type text, queue_name text, trace_id text)")
+    assert " ".join(shop.plan()[0]["capture"]["cautions"]) == Facts("{header.queue} ... headers setting")
+
+
 def test_a_replica_session_is_told_why_it_cannot_write_a_message(shop):
     shop.sql(f"create table outbox ({ID}, {EVENT}); {CAPTURE}; set session_replication_role = replica")
     shop.sql(f"{THREE.format('outbox')}; alter table outbox enable always trigger relay")

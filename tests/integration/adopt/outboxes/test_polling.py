@@ -159,8 +159,13 @@ def test_a_full_scan_finds_a_row_below_the_floor(outbox, start, keys, change):
             "insert into events (key, run_at) values ('late', '2999-01-01'); commit",
             "update events set run_at = now() where key = 'late'",
         ),
+        (
+            {"where": "kind <> 'draft'"},
+            "insert into events (key, kind) values ('late', 'draft'); commit",
+            "update events set kind = 'paid' where key = 'late'",
+        ),
     ],
-    ids=["late commit", "early id", "old time", "scheduled", "running", "condition"],
+    ids=["late commit", "early id", "old time", "scheduled", "running", "condition", "released"],
 )
 def test_the_floor_lets_no_row_of_a_key_be_overtaken(outbox, start, keys, first, last):
     mover = start(**keys)
