@@ -20,6 +20,7 @@ from relay.adopt.libraries.table import Table
 from relay.adopt.library import identifier
 from relay.adopt.limits import message_of
 from relay.adopt.own_table.catalog import Definition, read_definition
+from relay.adopt.own_table.filters import filter_terms
 from relay.adopt.own_table.fragments import AND, COMMA, TRUE, raw
 from relay.adopt.own_table.options import Expression, TableOptions, columns_of
 from relay.adopt.own_table.write_order import find_counters
@@ -96,6 +97,11 @@ def _has_fed_relay(database: Database, table: tuple[str, str]) -> bool:
     return bool(database.query(statement("adopt/compare/has_fed_relay"), {"schema": table[0], "table": table[1]})[0][0])
 
 
+def _unrouted_kinds(database: Database, sink: str, rows: Iterable[SampleRow | SkippedJob]) -> set[str]:
+    asked = {"sink": sink, "kinds": list({one.message.kind for one in rows if isinstance(one, SampleRow)})}
+    return {kind for (kind,) in database.query(statement("adopt/compare/unrouted_kinds"), asked)}
+
+
 def _new_sample(rows: int) -> Sample:
     limit = f"rows before the newest {rows:,}, except a few of each event type among the newest {SEARCHED_ROWS:,}"
     return Sample(not_checked={"older_rows": limit})
@@ -137,9 +143,12 @@ def of_adoption(database: Database, adoption: AdoptionSettings, sink: str, rows:
     except ActionRequired as error:
         raise ActionRequired(table_checks.explain(error, table)) from error
     sample.table, has_fed = table, _has_fed_relay(database, table.table)
+    unrouted = set() if adoption.sink else _unrouted_kinds(database, sink, found.values())
     for one in found.values():
         if isinstance(one, SkippedJob):
             sample.unsent[one.reason].append(one.id)
+        elif one.message.kind in unrouted and one.scope == "included":
+            sample.unsent[f'no route sends their kind to "{sink}"; add one, and run relay apply'].append(one.id)
         else:
             sample.by_sink[sink].append(one._replace(may_be_relayed=has_fed))
     sample.not_checked["older_rows"] += f"; and rows beyond {MOST_BYTES >> 20} MiB in total"
@@ -164,10 +173,10 @@ def _read_adopted(
     given, names = table.options, dict(table.names())
     where = Expression(sql=given.where) if isinstance(given.where, str) else given.where
     # A `where` can select the adoption's rows, tell unsent rows from sent ones, or do both.
-    columns = columns_of(where) & definition.columns.keys()
-    is_only_state = bool(columns) and columns <= given.changes.keys()
-    is_only_filter = columns.isdisjoint(given.changes) and bool(given.waiting or given.empty)
-    names["included"] = TRUE if where is None or is_only_state else raw(where)
+    has_sent_mark = not columns_of(where).isdisjoint(given.changes)
+    terms = [] if where is None else filter_terms(definition, given, where) if has_sent_mark else [where]
+    is_only_filter = has_sent_mark or bool(given.waiting or given.empty)
+    names["included"] = AND.join([TRUE, *map(raw, terms)])
     names["eligible"] = AND.join([_sql("eligible", names), names["included"] if is_narrow else TRUE])
     names["event_type"] = TRUE if is_narrow else COMMA.join([names["kind"], names["queue"], *_type_columns(definition)])
     asked = {**table.values(), **filters(adoption), "rows": rows, "searched": SEARCHED_ROWS}

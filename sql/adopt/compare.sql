@@ -81,6 +81,10 @@ select {id} from {jobs} t where {among_ids} and ({waiting})
 select exists (select from (select name from relay.source_tables union all select name from relay.triggered_tables) s
                 where s.name in (format('%%I.%%I', %(schema)s::text, %(table)s::text), %(schema)s || '.' || %(table)s))
 
+-- name: unrouted_kinds
+select k.kind from unnest(%(kinds)s::text[]) k (kind)
+ where not exists (select from relay.routes r where r.sink = %(sink)s and k.kind like r.kind_like)
+
 -- name: strict_sinks
 select s.name from relay.sinks s where s.strict and s.shards > 0
 

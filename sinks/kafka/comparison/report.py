@@ -80,6 +80,10 @@ TEXTS: Final = {
         "the relay would send them, but Kafka has deleted any records of that age",
         "find out whether the producer has sent them, and if so, mark or delete them",
     ),
+    "undated": (
+        "no record of their kind was found, and they have no time that would show whether Kafka has deleted it",
+        "check whether the producer sends them to another --topic; if they are only old, accept this difference",
+    ),
     "absent": (
         "their topic has no record with their id or a similar value",
         "check whether a poller has claimed them without sending them, or sends them to another --topic",

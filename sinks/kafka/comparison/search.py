@@ -91,6 +91,7 @@ class Search:
         oldest_anywhere = max((age[id(pair.row)] for pair in self.pairs if pair.row.is_recent), default=-1)
         newest = {(pair.theirs.topic, pair.theirs.key): age[id(pair.row)] for pair in reversed(by_age)}
         last = max((pair.row.position for pair in self.pairs if pair.row.position), default=None)
+        paired_kinds = {pair.row.message.kind for pair in self.pairs}
         for row, record in self.missing():
             topic, nth, created_us = record.topic, age[id(row)], row.message.created_us
             if topic not in self.partitions:
@@ -117,7 +118,8 @@ class Search:
             elif "unread" in gaps:
                 yield row, "unread"
             elif self.pairs and "expired" in gaps:
-                yield row, "expired"
+                is_excused = created_us or row.is_recent or row.is_waiting or row.message.kind in paired_kinds
+                yield row, "expired" if is_excused else "undated"
             elif has_key and newest.get((topic, record.key), -1) < nth and sending.is_compacted(topic):
                 is_replaced = (topic, record.key) in newest or not row.is_recent
                 yield row, "expired" if is_replaced else "absent"

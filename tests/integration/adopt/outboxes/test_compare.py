@@ -316,6 +316,36 @@ def test_rows_outside_where_count_only_if_the_producer_sends_them(team):
     assert (team.compare(), "rare_types" in team.result["not_checked"]) == ((0, {}), True)
 
 
+def test_a_where_with_the_sent_mark_hides_no_missing_or_excluded_rows(team):
+    team.configure(adoption='where = "published_at is null and id between 1 and 50"', without="empty = .*")
+    team.write()
+    team.poll(query=POLL.replace("from sent", "from sent where id <> 7"))
+    assert {code: one["rows"] for code, one in team.compare()[1].items()} == {"missing": 1, "excluded": 10}
+
+
+def test_an_adoption_without_a_sink_needs_a_route(team):
+    team.write()
+    team.poll()
+    for kind, expected in (("other", {"unsent": None}), ("*", {})):
+        team.configure(adoption=f'[[routes]]\nkind = "{kind}"\nsink = "events"', without="(?m)^sink = .*")
+        team.relay("apply", "--yes")
+        assert causes(team, "--sink", "events") == expected
+
+
+def test_retention_does_not_excuse_a_rare_kind_of_unknown_age(team, kafka):
+    team.topic, admin = kafka.new_topic(), kafka.admin()
+    team.configure(f'topic = "{team.topic}"', without="(?m)^created_at = .*")
+    team.write()
+    team.sql(
+        "alter table outbox drop created_at; update outbox set topic = 'refund', published_at = now() where id = 9"
+    )
+    team.poll()
+    (deleted,) = admin.delete_records([TopicPartition(team.topic, 0, 2)]).values()
+    deleted.result(60)
+    assert causes(team, "--rows", "30") == {"missing": "undated"}
+    assert team.compare("--rows", "30", "--accept", "missing:refund") == (0, {})
+
+
 def test_a_wrong_topic_or_column_is_not_blamed_on_the_producer(team):
     team.write()
     team.poll(lambda *_: {"value": "something else"})
