@@ -115,10 +115,11 @@ def test_one_of_several_relays_measures_and_another_takes_over(outbox, tmp_path,
         asked = len(askers())
         soon(lambda: len(askers()) >= asked + 2)
         assert set(askers()) == {relays[0].pid}
-        assert sum(relay.metric("relay_backlog_messages", sink="billing", state="due") for relay in relays) == 7
+        # The gauges come from a snapshot, which a slow database makes less frequent than the measurements.
+        soon(lambda: sum(relay.metric("relay_backlog_messages", sink="billing", state="due") for relay in relays) == 7)
         relays.pop(0).kill()
         soon(lambda: len(askers()) > asked + 6 and set(askers()[-3:]) == {relays[0].pid})
-        assert sum(relay.metric("relay_source_lag_messages") for relay in relays) == 7
+        soon(lambda: sum(relay.metric("relay_source_lag_messages") for relay in relays) == 7)
 
 
 def test_an_unknown_lag_is_not_zero(outbox, redis_url):
