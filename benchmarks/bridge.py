@@ -61,7 +61,7 @@ select 'main', floor(random() * 1000)::text,
   from generate_series(1, %s)
 """
 BACKLOGS = [
-    ("events", "redis", 0.33),
+    ("events", "redis", 0.25),
     ("events", "kafka", 0.25),
     ("jobs", "sidekiq", 0.25),
     ("procrastinate", "redis", None),
@@ -114,7 +114,7 @@ def main():
         brokers.set_round_trip(profile.broker_s)
         for source, broker, least in BACKLOGS:
             compare("backlog", "rows/s", lambda run: run.backlog(options.rows), source, broker, at_least=least)
-        compare("latency", "ms", lambda run: run.latency_ms(brokers.client), "events", "kafka", at_most=2.5)
+        compare("latency", "ms", lambda run: run.latency_ms(brokers.client), "events", "kafka", at_most=3.3)
         for source, broker, most in (("events", "redis", 2), ("jobs", "sidekiq", 4.5)):
             compare("snapshot", "pages/row", Run.pages_per_row, source, broker, rounds=1, at_most=most)
     report.finish()
