@@ -88,6 +88,8 @@ def fill(release, postgres, kafka, elasticmq, folder, migrated_by=None):
             for schema, add_states in enumerate(later, 40):
                 if release.schema >= schema:
                     add_states(filled)
+            if release.schema >= 46:
+                _states_of_schema_46(filled)
             with deployment.refusing_settles(), ExitStack() as inserts:
                 _in_doubt(filled, kafka, elasticmq)
                 if release.schema >= 39:
@@ -244,6 +246,19 @@ def _states_of_schema_43(filled):
     filled.written["by a lost trigger"] = "paused"
     wait_until(lambda: deployment.count("source_tables", "name = 'public.events'"), what="a remembered table")
     deployment.sql("drop trigger relay on events")
+
+
+def _states_of_schema_46(filled):
+    capture = "relay.capture('kind=topic', 'key=order_id')"
+    filled.deployment.sql("create table captured (id uuid, order_id text, topic text, payload jsonb)")
+    filled.deployment.sql(f"create trigger relay after insert on captured for each row execute function {capture}")
+    write_captured(filled, "captured")
+
+
+def write_captured(filled, name):
+    """Write a message through the capture trigger, whose arguments name the columns."""
+    filled.deployment.sql(f"""insert into captured values (gen_random_uuid(), 'c', 'paused.made', '["{name}"]')""")
+    filled.written[name] = "paused"
 
 
 @contextmanager

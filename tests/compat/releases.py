@@ -34,6 +34,7 @@ COMMITS = {
     42: "2d82842",
     43: "fd8538b",
     45: "8377b74",
+    46: "2e33635",
 }
 """The commit of each release, by its schema version."""
 PREVIOUS = max(COMMITS)

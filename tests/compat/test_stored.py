@@ -11,7 +11,7 @@ import requests
 
 from relay import job_state
 from tests.compat.deployment import Deployment, copies, in_stream
-from tests.compat.filled import IN_DOUBT, JID, fill
+from tests.compat.filled import IN_DOUBT, JID, fill, write_captured
 from tests.compat.releases import PREVIOUS, TREE, with_migration
 from tests.servers.base import LOCALHOST, autocommit, wait_until
 from tests.servers.postgres import new_database
@@ -96,6 +96,7 @@ COMMANDS = {
     ],
     43: ["adopt forget events --json", "adopt forget no_such_table", "compare notes", "migrate --beside-debezium"],
     45: ["doctor --sink main --json"],
+    46: ["adopt plan captured --sink-type kafka --json", "compare captured --switch-steps"],
 }
 """Command lines by the schema of the first release that had them."""
 ROUTES = {2: ["healthz", "readyz", "metrics"], 20: ["livez"]}
@@ -141,6 +142,8 @@ def test_each_message_is_delivered_once(release, just_filled, kafka, elasticmq):
     deployment.must(TREE, "migrate")
     (deployment.folder / "relay.toml").rename(deployment.folder / "replaced.toml")
     deployment.configure(filled.sinks | {"nowhere": {"type": "file"}}, **filled.sections)
+    if release.schema >= 46:
+        write_captured(filled, "captured after the upgrade")
     if release.schema >= 43:
         assert "public.events" in deployment.run(TREE, "status", "--check").stdout, "its trigger is missing"
     if release.schema >= 42:
