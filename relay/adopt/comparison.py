@@ -123,7 +123,7 @@ def of_adoption(database: Database, adoption: AdoptionSettings, sink: str, rows:
             conn.execute(statement("adopt/inventory/begin"))
             table_checks.check(conn, adoption, thorough=False)
         if not (isinstance(table, Table) and table.definition and table.definition.is_table):
-            raise UsageError(f'expected the adoption of a table of your own, got "{adoption.name}"')
+            raise UsageError(f'expected the adoption of a custom table, got "{adoption.name}"')
         for nth in count():
             with snapshot(database) as conn:
                 conn.execute(statement("adopt/inventory/begin"))

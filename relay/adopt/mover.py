@@ -375,7 +375,7 @@ class Mover:
             if library.drain_first is not None:
                 workers = [name for name, _ in conn.execute(library.statement("workers"), library.values())]
                 if workers:
-                    return f"native workers still run ({', '.join(workers[:3])}): {library.drain_first}", None
+                    return f"existing workers still run ({', '.join(workers[:3])}): {library.drain_first}", None
             if not state.has_turn:
                 return None, None
             if not state.has_head_starts:

@@ -356,8 +356,9 @@ def _explain_head_start(conn: psycopg.Connection[Any], plan: Plan, adoption: Ado
         plan.changes.append(f"With this head start, {head_start.APPEND_ONLY}.")
     elif isinstance(library, Table) and library.delay_column:
         plan.changes.append(
-            f"A trigger sets {library.delay_column.name} of a new job in the share up to {adoption.head_start:g} s "
-            "ahead. The share is reached only if your workers leave such a job alone, also on its first attempt."
+            f"A trigger sets {library.delay_column.name} up to {adoption.head_start:g} s ahead for each new job that "
+            "is selected for the relay. The rollout percentage is reached only if your workers wait until that time, "
+            "even for a job's first attempt."
         )
 
 

@@ -204,7 +204,7 @@ def explain(error: RelayError, library: Library) -> str:
     if isinstance(cause, pg.InsufficientPrivilege) and cause.diag.source_function == "inv_open":
         return f"{text}: grants on the table do not cover its large objects; see {large_objects.GUIDE}"
     if isinstance(cause, pg.InsufficientPrivilege):
-        return f"{text}: the relay's role needs rights on the tables of {library.title}; see: relay adopt plan"
+        return f"{text}: the relay's role needs privileges on the tables of {library.title}; see: relay adopt plan"
     if isinstance(cause, pg.UndefinedTable | pg.UndefinedColumn | pg.UndefinedFunction):
         return f"{text}: the tables are not those of {library.title}"
     return str(error)

@@ -133,7 +133,7 @@ def _print(found: Inventory) -> None:
     scope = "all that wait" if found.complete else "the oldest"
     lines = [f"{counted(found.sampled, 'job')} examined: {scope}"]
     lines += [*map(skipped_line, found.problems), *(f"warning: {line}" for line in [*found.unknown, *found.warnings])]
-    lines += [f"native {worker['name']}" for worker in found.workers]
+    lines += [f"existing {worker['name']}" for worker in found.workers]
     lines += [
         f"{counted(one['sessions'], 'session')} of {one['role']}, {one['application'] or 'unnamed'}"
         for one in found.sessions

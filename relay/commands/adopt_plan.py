@@ -112,7 +112,7 @@ def _print_plan(found: Plan, *, is_one_of_several: bool) -> None:
     queues = [f"The new workers must listen to these queues: {', '.join(found.queues)}."] if found.queues else []
     remain = [f'If existing workers will keep running these, set native_workers = "remain" in [adopt.{found.name}].']
     command = shlex.join(["relay", "adopt", "plan", *([found.table] if is_one_of_several else []), "--sql"])
-    trigger = [f"-- The share also needs a trigger. Once relay.toml is complete, this prints all of it: {command}"]
+    trigger = [f"-- The rollout also needs a trigger. Once relay.toml is complete, this prints all of it: {command}"]
     guesses = ["Answer the question of each line that is marked as a guess, and correct the line if it is wrong."]
     sections = {
         "Read this first": [found.warning] if found.warning else [],

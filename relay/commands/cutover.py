@@ -285,7 +285,7 @@ def _print_leaks(found: Leaks) -> None:
         ]
         print_table(titles, rows)
     for worker in found.workers:
-        click.echo(one_line(f"native {worker} is alive"))
+        click.echo(one_line(f"existing {worker} is alive"))
     if found.inserted_at is not None:
         click.echo(f"new jobs were last written there at {utc(found.inserted_at)}")
 
@@ -298,7 +298,7 @@ def _print(name: str, sink: str, adoption: AdoptionSettings, current: CutoverSta
     click.echo(f"cut-over {name}: relays take {state.share} %{measured} since {utc(state.changed_at)}{ended}")
     rate = "" if native.per_second is None else f"; {native.per_second:.2f} new per second"
     click.echo(
-        f"native, {table}: {native.due:,} due, {native.scheduled:,} scheduled, {native.retrying:,} retrying, "
+        f"jobs table {table}: {native.due:,} due, {native.scheduled:,} scheduled, {native.retrying:,} retrying, "
         f"{native.running:,} running, {native.failed:,} failed; oldest {age(native.oldest_seconds)}{rate}"
     )
     click.echo(
@@ -338,6 +338,6 @@ def _print(name: str, sink: str, adoption: AdoptionSettings, current: CutoverSta
         )
         for step in current.log
     ]
-    print_table(("AT", "STEP", "SHARE", "BY"), steps)
+    print_table(("AT", "STEP", "ROLLOUT", "BY"), steps)
     if command := current.next_step(name):
         click.echo(f"next: {command}")

@@ -57,7 +57,7 @@ SKIP_REASONS: dict[ChangeResult, str] = {
 MOVE_SKIP_REASONS: dict[ChangeResult, str] = {
     "too_late": SKIP_REASONS["too_late"],
     "in_doubt": "the old broker may have them, as an earlier send was not confirmed; --force moves them too",
-    "in_order": "a key moves whole, and theirs is blocked, is in a hand-over, or has another message that stays",
+    "in_order": "their key is blocked, is already moving between sinks, or has another message that cannot move",
     "fanned_out": "they were written to several sinks; if the new sink was none of them, add --copies",
     "duplicate": "a pending message of the new sink has their dedupe_key; cancel one of the two",
     "consumed": "they failed in a consumer of the new sink, whose other consumers would get them again",

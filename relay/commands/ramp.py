@@ -171,7 +171,7 @@ def _unfinished(options: Globals, database: Database, ended: Ramp, sink: str) ->
 def print_tallies(found: Ramp) -> None:
     """Print the numbers of jobs in each step as a table."""
     if rows := [[f"{number:,}" for number in tally.document().values()] for tally in found.progress.tallies]:
-        print_table(("SHARE", "MOVED", "FINISHED", "FAILED", "UNKNOWN"), rows)
+        print_table(("ROLLOUT", "MOVED", "FINISHED", "FAILED", "UNKNOWN"), rows)
 
 
 def _report(ended: Ramp, jobs: list[MovedJob] | None, advice: str, as_json: bool) -> None:

@@ -233,7 +233,7 @@ def _schedule_line(one: ScheduleStatus) -> str:
     if one.next_tick is None or one.due_in_seconds is None:
         return f"{title}: paused for {age(one.paused_seconds)}: {one_line(one.paused or '')}"
     when = f"in {age(one.due_in_seconds)}" if one.due_in_seconds >= 0 else f"{age(-one.due_in_seconds)} late"
-    line = f"{title}: next tick {timestamp(one.next_tick)}, {when}"
+    line = f"{title}: next run {timestamp(one.next_tick)}, {when}"
     return f"{line}: {one.error}" if one.error else line
 
 

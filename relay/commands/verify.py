@@ -78,7 +78,7 @@ def verify(
         click.echo(report.summary())
         rows = [[str(cell or "-") for cell in finding] for finding in report.findings]
         if rows:
-            print_table(("PROBLEM", "ID", "MESSAGE_ID", "NATIVE ID", "DETAIL"), rows)
+            print_table(("PROBLEM", "ID", "MESSAGE_ID", "SOURCE ID", "DETAIL"), rows)
         for warning in warnings:
             click.echo(one_line(f"warning: {warning}"))
     if report.reserved:

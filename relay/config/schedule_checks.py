@@ -35,7 +35,7 @@ def _check(schedule: Schedule, settings: Settings) -> Iterator[tuple[str, str]]:
         yield "cron", text
     routed = [route.sink for route in settings.routes if matches(route.kind, schedule.kind)]
     if schedule.sink is None and not routed:
-        yield "kind", "no route matches it, so no tick is written: add a route"
+        yield "kind", "no route matches it, so the schedule cannot run: add a route"
     for name in [schedule.sink] if schedule.sink else routed:
         sink = settings.sinks[name]
         for consumer in settings.sinks.values():
@@ -53,7 +53,7 @@ def _either_day(cron: str) -> str | None:
     if days[0] == "*" or weekdays[0] == "*" or not (len(fields) == 6 or (span and int(span[2]) - int(span[1]) == 6)):
         return None
     return (
-        f"it ticks on the days {days} of each month, and also on every {weekdays}, as in cron and unlike in Spring: "
+        f"it runs on the days {days} of each month, and also on every {weekdays}, as in cron and unlike in Spring: "
         'the first Monday is "0 9 * * MON#1"'
     )
 
@@ -77,7 +77,7 @@ def _check_sink(
             job = find_job(options, schedule.kind)
             if job is None and not is_shared:
                 meant = nearest(schedule.kind, [*read_jobs(options).jobs, *options.handlers])
-                yield "kind", f'sink "{sink.name}" has no job "{schedule.kind}" ({meant}), so its ticks would wait'
+                yield "kind", f'sink "{sink.name}" has no job "{schedule.kind}" ({meant}), so its runs would wait'
             if isinstance(job, SourceJob):
                 for misfit in _misfits(schedule.payload, job.parameters, job.required, job.takes_any):
                     yield "payload", f"{job.function} {misfit}"

@@ -38,12 +38,12 @@ Layout = tuple[tuple[str, Callable[[float | None], str], dict[str, str]], ...]
 """For each plot: its title, the format of its values, and the name of each line by the field of a point."""
 
 PLOTS: Final[Layout] = (
-    ("Messages a second", number, {"delivered": "delivered", "failed": "failed"}),
+    ("Messages per second", number, {"delivered": "delivered", "failed": "failed"}),
     ("From insert to broker", about_span, {"latency_p50": "median", "latency_p99": "99th percentile"}),
-    ("Messages that wait", _backlog, {"due": "due", "waiting": "others"}),
+    ("Waiting messages", _backlog, {"due": "due", "waiting": "others"}),
     ("Age of the oldest due message", span, {"oldest_due_seconds": "oldest"}),
 )
-SHARE_PLOT: Final[Layout] = (("Share", _percent, {"share": "set", "measured_share": "measured"}),)
+SHARE_PLOT: Final[Layout] = (("Rollout percentage", _percent, {"share": "set", "measured_share": "measured"}),)
 SIDES_PLOTS: Final[Layout] = (
     ("Jobs per second", number, {"relay_rate": "relays", "native_rate": "existing workers"}),
     ("Due jobs", _backlog, {"relay_due": "outbox", "native_due": "jobs table"}),

@@ -38,7 +38,7 @@ WORK_INTERVAL_S: Final = 0.05
 """Seconds that a simulated native worker waits between two batches of five jobs."""
 REDIS_PAUSE_MS: Final = 60_000
 """The longest time for which Redis is told to accept no writes, in milliseconds."""
-TITLES: Final = ("JOBS", "BY NATIVE WORKERS", "BY THE STREAM", "TWICE", "LOST")
+TITLES: Final = ("JOBS", "BY EXISTING WORKERS", "BY THE STREAM", "TWICE", "LOST")
 
 
 def play(database: Database, url: str, settings: Settings, stream: Any) -> None:
@@ -65,13 +65,13 @@ def play(database: Database, url: str, settings: Settings, stream: Any) -> None:
     def waiting() -> int:
         return count_messages(database, adoption).waiting
 
-    with threads("a native worker", WORKERS, work):
+    with threads("an existing worker", WORKERS, work):
         steps.start(database, adoption)
         database.run(statement("demo/demo/add_jobs"), {"first": 1, "last": JOBS})
-        click.echo(f"{JOBS:,} jobs in a table, {WORKERS} native workers; relays may take half of them")
+        click.echo(f"{JOBS:,} jobs in a table, {WORKERS} existing workers; relays may take half of them")
         steps.set_share(database, adoption.name, 50, step="set")
         wait_for(lambda: len(ran) + stream.xlen(SINK) == JOBS, "running the first jobs")
-        click.echo(f"native workers ran {len(ran):,}, the stream has {stream.xlen(SINK):,}")
+        click.echo(f"existing workers ran {len(ran):,}, the stream has {stream.xlen(SINK):,}")
         paused.set()
         stream.client_pause(REDIS_PAUSE_MS, all=False)
         steps.set_share(database, adoption.name, 100, step="set")
@@ -80,10 +80,10 @@ def play(database: Database, url: str, settings: Settings, stream: Any) -> None:
         click.echo(f"{JOBS:,} more jobs; Redis takes nothing now, so {waiting():,} wait in the relay")
         back = roll_back(database, adoption, SINK, on_notice=click.echo, advance=lambda _: None).back
         stream.client_unpause()
-        click.echo(f"rolled back: {counted(back, 'job')} went back into the table, for the native workers")
+        click.echo(f"rolled back: {counted(back, 'job')} went back into the table, for the existing workers")
         paused.clear()
         wait_for(lambda: len(ran) + stream.xlen(SINK) >= 2 * JOBS, "running the other jobs")
-        click.echo("\nThird act: a ramp raises the share by itself, while the stream's consumer finishes the jobs.")
+        click.echo("\nThird act: a ramp raises the rollout percentage as long as the consumer finishes its jobs.")
         jobs = _ramp(database, settings, stream, lambda: len(ran) + stream.xlen(SINK))
         wait_for(lambda: len(ran) + stream.xlen(SINK) >= jobs, "running the last jobs")
     wait_for(lambda: not waiting(), "settling the last jobs")
@@ -120,7 +120,7 @@ def _ramp(database: Database, settings: Settings, stream: Any, done: Callable[[]
             state = ramp.state
             click.echo(ramp.summary())
             rows = [[f"{number:,}" for number in tally.document().values()] for tally in ramp.progress.tallies]
-            print_table(("SHARE", "MOVED", "FINISHED", "FAILED", "UNKNOWN"), rows)
+            print_table(("ROLLOUT", "MOVED", "FINISHED", "FAILED", "UNKNOWN"), rows)
         elif (new := ramp.progress.share) < share:
             click.echo(f"the jobs of {share} % do not finish, so back to {new} %; now the consumer runs again")
         elif new > share:

@@ -37,7 +37,7 @@ MAX_PENDING: Final = 1000
 """The number of pending messages at which the traffic waits, so that a paused sink does not fill the disk."""
 MAX_LOG_BYTES: Final = 2**20
 WELCOME: Final = """
-The demo places two orders a second. Their events go to a Redis stream, and their jobs to a Sidekiq queue.
+The demo places two orders per second. Their events go to a Redis stream, and their jobs to a Sidekiq queue.
 
   dashboard: http://{host}:{DEMO_PORT}/
   user:      demo

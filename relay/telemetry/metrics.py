@@ -75,7 +75,7 @@ class Metrics:
         self.lost = counter("relay_lease_lost", "Claims that were lost before their settle.", sink)
         self.reaped = counter("relay_reaped", "Messages freed from expired claims.", sink)
         self.clients_replaced = counter(
-            "relay_clients_replaced", "Clients of brokers that failed for good and were replaced.", sink
+            "relay_clients_replaced", "Broker clients that were replaced after a fatal error.", sink
         )
         self.messages_dropped = counter(
             "relay_unroutable_dropped", "Events that RabbitMQ had no queue for. They also count as `delivered`.", sink
@@ -109,7 +109,7 @@ class Metrics:
         )
         self.rate = gauge(
             "relay_rate_limit",
-            "Messages a second that all relays together may send now. During a slow start, this is below the sink's "
+            "Messages per second that all relays together may send now. During a slow start, this is below the sink's "
             "`rate`.",
             sink,
         )

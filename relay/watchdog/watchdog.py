@@ -99,7 +99,7 @@ class Watchdog:
         ((role, database, sees, signals),) = server.query(statement("watchdog/watchdog/rights"))
         needs = {"pg_read_all_stats": sees, "pg_signal_backend": signals or self.settings.dry_run}
         if missing := ", ".join(right for right, has in needs.items() if not has):
-            raise ActionRequired(f'the role "{role}" lacks rights: grant {missing} to it, or set watchdog.url')
+            raise ActionRequired(f'the role "{role}" lacks privileges: grant {missing} to it, or set watchdog.url')
         return str(database)
 
     def _decide(self, server: Database, late: Overdue) -> Decision | None:

@@ -97,7 +97,7 @@ def horizon_gates(database: Database, adoption: AdoptionSettings) -> Iterator[Ga
     """Yield the gate `horizon` if the configuration turns it on."""
     if horizon := (adoption.cutover or CutoverSettings()).gates.horizon:
         soon = _due_within(database, adoption, horizon)
-        yield Gate("horizon", not soon, f"native jobs due within {format_duration(horizon)}: {soon:,}")
+        yield Gate("horizon", not soon, f"jobs in the table that are due within {format_duration(horizon)}: {soon:,}")
 
 
 def recorded_gates(database: Database, adoption: AdoptionSettings) -> Iterator[Gate]:
@@ -128,7 +128,7 @@ def _native(counts: list[KindCount], lag: float, skipped: int, *, workers_remain
     """
     late = sum(one.due for one in counts if not lag or one.oldest_seconds is None or one.oldest_seconds >= lag)
     jobs = max(late - skipped, 0) if workers_remain else late + sum(one.running for one in counts)
-    return Gate("native", not jobs, f"{counted(jobs, 'job')} in the native table due or running")
+    return Gate("native", not jobs, f"{counted(jobs, 'job')} due or running in the jobs table")
 
 
 def _due_within(database: Database, adoption: AdoptionSettings, seconds: float) -> int:

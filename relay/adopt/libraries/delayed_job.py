@@ -61,8 +61,8 @@ class DelayedJob(ActiveJobLibrary):
     other_tables = ("delayed_job_groups",)
     suggested_sink: ClassVar = {"type": "sidekiq"}
     changes = (
-        "Schedules (delayed_cron_job, delayed_job_recurring) and job groups stay: keep a native worker for them.",
-        "Only jobs of ActiveJob move. Those of delay and handle_asynchronously need a native worker.",
+        "Schedules (delayed_cron_job, delayed_job_recurring) and job groups stay: keep an existing worker for them.",
+        "Only jobs of ActiveJob move. Those of delay and handle_asynchronously need an existing worker.",
         "A job has the sink's retries, less the attempts that it failed before it moved.",
         "Plug-ins of Delayed Job's workers do not run in Sidekiq, and a check for duplicates finds no moved job.",
         *IN_SIDEKIQ,

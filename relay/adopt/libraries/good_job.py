@@ -95,7 +95,7 @@ class GoodJob(ActiveJobLibrary):
     suggested_sink: ClassVar = {"type": "sidekiq", "retry": 0}
     changes = (
         "Cron needs a process of GoodJob until you move its entries. Their jobs move like any other.",
-        "Jobs of batches and jobs with a concurrency key stay: keep a native worker for them.",
+        "Jobs of batches and jobs with a concurrency key stay: keep an existing worker for them.",
         'A concurrency rule by label is not in the row, so its jobs move. With stay_if = ["labels"] they stay.',
         "Sidekiq's process needs queue_adapter = :sidekiq. With :good_job, retry_on of a moved job fails on its row.",
         "Then jobs that a moved job enqueues have no concurrency limit, unless their class sets :good_job itself.",

@@ -57,7 +57,7 @@ class Que(ActiveJobLibrary):
     other_tables = ("que_values", "que_scheduler_*")
     suggested_sink: ClassVar = {"type": "sidekiq", "retry": 15}
     changes = (
-        "The job of que-scheduler stays: keep a native worker for it. The jobs that it enqueues move like any other.",
+        "The job of que-scheduler stays: keep an existing worker for it. The jobs that it enqueues move as usual.",
         "Jobs of Que's own classes stay. With plain = true they move, and the keys of their hashes become strings.",
         "A job has the sink's retries, less its errors before it moved. maximum_retry_count of its class is not used.",
         "A job no longer ends in the transaction of its own work, so it may run twice: make it idempotent.",

@@ -51,7 +51,7 @@ class QueueClassic(ActiveJobLibrary):
     table_prefix = "queue_classic_"
     suggested_sink: ClassVar = {"type": "sidekiq", "retry": 0}
     changes = (
-        "Only jobs of ActiveJob move to Sidekiq. Calls of other methods (QC.enqueue) need a native worker.",
+        "Only jobs of ActiveJob move to Sidekiq. Calls of other methods (QC.enqueue) need an existing worker.",
         "A job that failed, or whose worker died, stays locked until QC.unlock_jobs_of_dead_workers frees it.",
         "With retry = 0 a failed job goes to Sidekiq's dead set. With retry = false it would be in neither system.",
         "A worker's own handle_failure does not run in Sidekiq.",

@@ -78,7 +78,7 @@ class SolidQueue(ActiveJobLibrary):
     changes = (
         "Recurring tasks need Solid Queue's scheduler until you move them. Their jobs move like any other.",
         "Recurring commands, such as the clean-up, are jobs of the queue solid_queue_recurring: add it to Sidekiq's.",
-        "Jobs of batches and jobs with limits_concurrency stay: keep a native worker and a dispatcher for them.",
+        "Jobs of batches and jobs with limits_concurrency stay: keep an existing worker and a dispatcher for them.",
         "With queue_adapter = :sidekiq, jobs that a moved job enqueues have no concurrency limit and join no batch.",
         "With retry = 0 a failed job goes to Sidekiq's dead set. With retry = false it would be in neither system.",
         *IN_SIDEKIQ,

@@ -43,10 +43,10 @@ class Table(Library):
     """The adapter for a table of your own. Call `check` and `inspect` before `statement`, which needs the types."""
 
     name = "table"
-    title = "a jobs table of your own"
+    title = "a custom jobs table"
     tables: ClassVar = {"jobs": ""}
     changes = (
-        "Whatever your workers do beside running a job, such as retries and limits, is the new consumer's.",
+        "The new consumer must take over everything else that your workers do, such as retries and limits.",
         "A worker's claim must check a column that done changes, such as the state, or it can take a moved job.",
         "A row that stands for a schedule moves like any job, and is then finished: leave it out with where.",
     )

@@ -66,7 +66,7 @@ def _counting_up(draft: Draft, attempts: Column, *, is_clear: bool) -> None:
         _hidden_limit(draft, attempts, limits)
         if not limits and "failed" not in draft.keys:
             draft.notes.append(
-                f"Do jobs that are given up stay in the table? Then add {used} < N to where, or they run again."
+                f"Do permanently failed jobs stay in the table? Then add {used} < N to where, or they run again."
             )
         return
     draft.set("max_attempts", most.name)
@@ -90,7 +90,7 @@ def _hidden_limit(draft: Draft, attempts: Column, limits: list[str]) -> None:
     else:
         return
     if most > 0:
-        draft.set("max_attempts", sql(str(most)), f"Is every job given up after {most} attempts, {source}?")
+        draft.set("max_attempts", sql(str(most)), f"Is every job limited to {most} attempts, {source}?")
 
 
 def _counting_down(draft: Draft, left: Column) -> None:
@@ -101,5 +101,5 @@ def _counting_down(draft: Draft, left: Column) -> None:
     draft.set("max_attempts", sql(f"{left.quoted} + 1") if _counts_retries(left) else left.name, question)
     if "failed" not in draft.keys:
         test = f"{left.quoted} > 0"
-        question = f"Is a job given up once {left.name} is 0? Such rows stay."
+        question = f"Has a job failed permanently once {left.name} is 0? Such rows stay."
         draft.add_condition(test if left.not_null else f"({test}) is not false", question)

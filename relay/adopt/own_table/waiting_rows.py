@@ -181,7 +181,7 @@ def _failed_question(draft: Draft, state: Column, failed: list[Any]) -> str | No
     has_count = used and most and draft.sample.has_rows(rows)
     if has_count and not draft.sample.has_rows(rows, condition("is_below", *used, *most)):
         return None
-    return "Are these jobs given up? If your workers retry them, move the state to waiting."
+    return "Have these jobs failed permanently? If your workers retry them, move the state to waiting."
 
 
 def _known_states(draft: Draft, column: Column) -> list[str]:

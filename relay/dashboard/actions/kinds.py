@@ -177,7 +177,7 @@ def _count_cutover(database: BoundedDatabase, given: Mapping[str, str]) -> Count
 
 def _count_share(database: BoundedDatabase, given: Mapping[str, str]) -> Count:
     if not (share := re.fullmatch(r"\s*(100|[0-9]{1,2})\s*%?\s*", given.get("share", ""))):
-        raise UsageError("expected a share, which is a whole number from 0 to 100")
+        raise UsageError("expected a rollout percentage, which is a whole number from 0 to 100")
     return Count(1, True, _count_cutover(database, given).chosen | {"share": int(share[1])})
 
 
@@ -304,17 +304,17 @@ KINDS: Final = {
     ),
     "discard": ActionKind(
         "Discard", "relay dead discard",
-        "The messages are deleted for good. A key that one of them blocks waits until you release it.",
+        "The messages are permanently deleted. Any keys that they block stay blocked until you release them.",
         *_DEAD, _count_dead, _discard, destroys=True,
     ),
     "cancel": ActionKind(
         "Cancel", "relay messages cancel",
-        "The messages are deleted for good. Those that are being sent, or that the broker may have, stay.",
+        "The messages are permanently deleted, except those that are being sent or that the broker may already have.",
         *_LIVE, _count_live, partial(_change, messages.CANCEL), destroys=True,
     ),
     "stop": ActionKind(
         "Stop", "relay messages cancel",
-        "The job is interrupted, and its message is deleted for good. Its key goes on once the job has ended.",
+        "The job is interrupted and permanently deleted. The next job with the same key starts once it has stopped.",
         "running job", "/running", ("sink", "kind", "message_id"), _count_jobs, _stop_jobs, destroys=True,
     ),
     "send": ActionKind(
@@ -323,7 +323,7 @@ KINDS: Final = {
     ),
     "release": ActionKind(
         "Release", "relay keys release",
-        "Each key goes on with its next waiting message. The dead message that blocked it is skipped: to send "
+        "Each key continues with its next waiting message. The dead message that blocked it is skipped: to send "
         "that one first, requeue it instead.",
         "blocked key", "/keys", ("sink", "digest", "key"), _count_keys, _release_keys, destroys=True,
     ),
@@ -332,32 +332,33 @@ KINDS: Final = {
         "sink", "/", ("sink",), _count_sink, _pause, needs_reason=True,
     ),
     "resume": ActionKind(
-        "Resume", "relay resume", "Relays deliver the messages of the sink again.",
+        "Resume", "relay resume", "Relays resume delivering messages to the sink.",
         "sink", "/", ("sink",), _count_sink, _resume,
     ),
     "pause_schedule": ActionKind(
-        "Pause", "relay schedules pause", "No tick is written until you resume the schedule.",
+        "Pause", "relay schedules pause", "The schedule does not run until you resume it.",
         *_SCHEDULE, _pause_schedule, needs_reason=True,
     ),
     "resume_schedule": ActionKind(
-        "Resume", "relay schedules resume", "It goes on with its next tick. Those of its pause are not made up for.",
+        "Resume", "relay schedules resume", "The schedule resumes. Runs that were missed while paused are skipped.",
         *_SCHEDULE, _resume_schedule,
     ),
     "run_schedule": ActionKind(
-        "Run", "relay schedules run", "Its message is written once, now. Its next tick stays.",
+        "Run", "relay schedules run", "The schedule runs once now. Its next scheduled run does not change.",
         *_SCHEDULE, _run_schedule,
     ),
     "hold": ActionKind(
         "Create", "relay hold",
-        "Messages that match all filters wait, also those that are written later. Claimed ones are still sent.",
+        "Current and future messages that match all filters are held. Claimed messages are still sent.",
         "hold", "/keys", ("sink", "kind", "key", "header", "for"), _count_new_hold, _hold, needs_reason=True,
     ),
     "end": ActionKind(
-        "End", "relay release-hold", "Its messages are sent in their order, unless another hold matches them.",
+        "End", "relay release-hold", "The held messages are sent in order, unless another hold matches them.",
         "hold", "/keys", ("hold",), _count_hold, _release_hold,
     ),
     "set": ActionKind(
-        "Set the share of", "relay cutover set", "Relays take this percentage of the jobs. This ends a ramp.",
+        "Set the rollout percentage of", "relay cutover set",
+        "Relays take this percentage of the jobs. This ends a ramp.",
         "cut-over", "/cutovers", ("adoption", "share"), _count_share, partial(_set_share, "set"),
     ),
     "pause_cutover": ActionKind(
@@ -367,8 +368,9 @@ KINDS: Final = {
     ),
     "rollback": ActionKind(
         "Roll back", "relay cutover rollback",
-        "Relays take no more jobs, and those in the outbox return to the jobs table. It first waits for claims "
-        "under way, and nothing is sent to the sink meanwhile. Jobs that the broker has stay there. This ends a ramp.",
+        "Relays take no more jobs, and those in the outbox return to the jobs table. The rollback first waits for "
+        "active claims, and delivery to the sink stops until it is done. Jobs that are already in the broker stay "
+        "there. This ends a ramp.",
         "cut-over", "/cutovers", ("adoption",), _count_rollback, _roll_back, destroys=True,
     ),
 }  # fmt: skip

@@ -12,7 +12,7 @@ groups:
         for: 3m
         labels: { severity: critical }
         annotations:
-          summary: "No relay reports figures: none runs, none reaches the database, or Prometheus scrapes none."
+          summary: "No relay is reporting metrics. The relays are down, cannot reach the database, or are not being scraped."
           runbook: relay docs operations/troubleshooting.md#relaynofigures
 
       - alert: RelayStuck
@@ -54,7 +54,7 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "Some figures cannot be read, so other alerts may stay silent."
+          summary: "Some metrics cannot be read, so other alerts may stay silent."
           runbook: relay docs operations/troubleshooting.md#relayfiguresincomplete
 
   - name: relay-sinks
@@ -202,7 +202,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "The ramp of {{ $labels.adoption }} stepped back, because of these checks: {{ $labels.checks }}."
+          summary: "The ramp of {{ $labels.adoption }} rolled back automatically, because these checks failed: {{ $labels.checks }}."
           runbook: relay docs operations/troubleshooting.md#relayrampsteppedback
 
       - alert: RelayRampUnattended
@@ -210,7 +210,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "No command drives the ramp of {{ $labels.adoption }}, so it can neither go on nor step back."
+          summary: "No process is running the ramp of {{ $labels.adoption }}, so it cannot advance or roll back."
           runbook: relay docs operations/troubleshooting.md#relayrampunattended
 
   - name: relay-database

@@ -18,7 +18,7 @@ OPTIONAL = {"info", "config", "client"}
 
 def rights(row):
     """Return the words in the code of a row of the manual's table."""
-    table = MANUAL.read_text().partition("| broker | rights of a consumer |")[2]
+    table = MANUAL.read_text().partition("| broker | permissions that a consumer needs |")[2]
     return " ".join(re.findall("`(.*?)`", re.search(rf"(?m)^\| {row} \|.*", table)[0])).split()
 
 

@@ -182,7 +182,7 @@ def test_both_sides_of_a_cut_over(stage: Stage) -> None:
         said = words(vera.page("/cutovers"))
     for part in (
         "jobs relays take 10 %",
-        "Native: public.jobs table due 7",
+        "Jobs table: public.jobs table due 7",
         "Relay: sink emails",
         "later 3",
         "set 10 %",
