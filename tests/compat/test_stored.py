@@ -142,10 +142,7 @@ def test_each_message_is_delivered_once(release, just_filled, kafka, elasticmq):
     deployment.must(TREE, "migrate")
     (deployment.folder / "relay.toml").rename(deployment.folder / "replaced.toml")
     deployment.configure(filled.sinks | {"nowhere": {"type": "file"}}, **filled.sections)
-    if release.schema >= 46:
-        write_captured(filled, "captured after the upgrade")
-    if release.schema >= 43:
-        assert "public.events" in deployment.run(TREE, "status", "--check").stdout, "its trigger is missing"
+    use_source_tables(filled)
     if release.schema >= 42:
         assert_jobs_have_their_states_and_attempts(filled)
         assert deployment.sql("select name, reason from relay.schedule_pauses") == [("written", "for the upgrade")]
@@ -215,6 +212,14 @@ def test_what_a_release_stores_in_the_new_schema_is_delivered_once(
 ):
     with fill(release, postgres_server(18), kafka, elasticmq, tmp_path, migrated_by=TREE) as filled:
         test_each_message_is_delivered_once(release, filled, kafka, elasticmq)
+
+
+def use_source_tables(filled):
+    deployment = filled.deployment
+    if deployment.release.schema >= 43:
+        assert "public.events" in deployment.run(TREE, "status", "--check").stdout, "its trigger is missing"
+    if deployment.release.schema >= 46:
+        write_captured(filled, "captured after the upgrade")
 
 
 def free_what_waits(deployment):
