@@ -78,7 +78,7 @@ def retry_for_locks(
     except RetryError as error:
         raise ActionRequired(
             f"no lock within {time_limit:g} s, nothing was changed. Locks are held by: {holders(database, schema)}. "
-            "End those that are no relays, or try again when they are done"
+            "End the sessions that are not relays, or try again when they have finished"
         ) from error.last_attempt.exception()
 
 

@@ -7,6 +7,7 @@ import pytest
 from tests.compat.deployment import Deployment
 from tests.compat.releases import LOCKED, MIGRATED, TREE, install
 from tests.servers.base import wait_until
+from tests.servers.proxy import FaultProxy
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -20,6 +21,8 @@ SLOW_SETTLES = """
 create function public.slow() returns trigger language plpgsql as $$ begin perform pg_sleep(0.3); return null; end $$;
 create trigger slow after delete on relay.outbox for each statement execute function public.slow()
 """
+# A relay that takes a while from a settle to its next claim falls out of step with the others.
+ROUND_TRIP_S = 0.01
 
 
 @pytest.mark.parametrize("schema", [LOCKED, MIGRATED, *(pytest.param(one, marks=pytest.mark.long) for one in (25, 37))])
@@ -32,6 +35,8 @@ def test_an_upgrade_beside_busy_relays(schema, database_url, redis_url, redis_cl
     deployment.must(release, "apply")
     deployment.sql(f"{FILL}; {SLOW_SETTLES}")
     with ExitStack() as stack:
+        proxy = stack.enter_context(FaultProxy.before(database_url, ROUND_TRIP_S))
+        deployment.environment["RELAY_DATABASE_URL"] = proxy.url(database_url)
         relays = [stack.enter_context(deployment.relay(release)) for _ in range(4)]
         wait_until(lambda: deployment.count("claims") >= 10, timeout=120)
         print(deployment.must(TREE, "migrate").stderr)
