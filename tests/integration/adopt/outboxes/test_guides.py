@@ -163,3 +163,32 @@ def test_a_jobs_table_reaches_sidekiq(shop):
             wait_until(lambda: client.llen("notes") >= 50, timeout=60)
         assert sorted(json.loads(one)["args"] for one in client.lrange("notes", 0, -1)) == [[n] for n in range(1, 51)]
     assert shop.sql("select number from jobs where status <> 'done'") == [(51,)]
+
+
+@pytest.mark.parametrize("with_cutover", [True, False])
+def test_a_jobs_table_is_bridged_permanently(shop, redis_url, redis_client, with_cutover):
+    def insert_and_wait(number):
+        job = json.dumps({"task": "note", "arguments": [number]})
+        shop.app.execute("insert into jobs values (1, %s, %s, 0)", [number, job])
+        wait_until(lambda: redis_client.llen("queue:default") == number)
+
+    page = blocks("Describe the table", "migrating/libraries/table.md")
+    shop.create(page["sql"])
+    adoption = page["toml"].replace("redis://localhost:6379/0", redis_url).partition("[cutover.jobs]")[0]
+    bridge = adoption + 'native_workers = "none"\n'
+    if with_cutover:
+        cutover = '[cutover.jobs.gates]\nverified = "0s"\n'
+        shop.owner.configure(adoption + cutover)
+        shop.start(100)
+        shop.owner.configure(bridge + cutover)
+    else:
+        shop.owner.configure(bridge)
+        shop.owner("apply")
+    with running_relay(shop):
+        insert_and_wait(1)
+        if with_cutover:
+            shop.owner("cutover", "finish", "jobs")
+        insert_and_wait(2)
+    assert [json.loads(one)["args"] for one in redis_client.lrange("queue:default", 0, -1)] == [[2], [1]]
+    assert shop.sql("select distinct status from jobs") == [("done",)]
+    assert shop.sql("select tgname from pg_trigger where tgrelid = 'jobs'::regclass") == []
