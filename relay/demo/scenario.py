@@ -97,7 +97,7 @@ def run(messages: int) -> dict[str, Totals]:
         click.echo(f"ready after {time.monotonic() - began:.1f} s: 2 relays, {len(scene.transactions)} transactions")
         _play(scene)
         totals = _add_up(scene)
-        click.echo("\nSecond act: jobs of a table move to a stream, by share and back.")
+        click.echo("\nSecond act: a table queue migrates gradually to a stream, and then rolls back.")
         cutover.play(scene.database, scene.servers.database, scene.settings, scene.redis)
         code = end(scene.survivor.process)
         if code:
