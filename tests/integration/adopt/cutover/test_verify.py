@@ -194,7 +194,7 @@ def test_gates_and_the_end_of_the_ledger(outbox: Outbox, redis_url: str, redis_c
     outbox.sql("insert into jobs (kind, payload, run_at) values ('Send', '[]', now() + interval '30 min')")
     told = cutover("finish", code=3)
     assert re.search(r"verified: .*relay verify.* 7,2\d\d\b", told), told
-    assert "horizon: jobs in the table that are due within 1h: 1" in told
+    assert told == Facts("horizon: ... 1h: 1")
     cutover.verify("--to", "90m")
     outbox.sql("update jobs set run_at = now()")
     assert "next: relay cutover finish jobs\n" in cutover("status")
