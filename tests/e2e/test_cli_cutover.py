@@ -126,7 +126,7 @@ def test_who_still_uses_the_native_table_is_shown(queue: Outbox, tmp_path: Path)
         assert found.returncode == 3
         assert found.stderr.splitlines() == [Facts('jobs table ... "jobs" ... used')]
         assert "postgres  shop" in found.stdout
-        assert "worker 1 is alive" in found.stdout
+        assert "existing worker 1 is alive" in found.stdout
         run(queue, "set", "jobs", "100")
         told = run(queue, "finish", "jobs", code=3)
         assert "quiet: only relays have been seen" in told
