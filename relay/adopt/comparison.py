@@ -23,6 +23,7 @@ from relay.adopt.own_table.catalog import Definition, read_definition
 from relay.adopt.own_table.filters import filter_terms
 from relay.adopt.own_table.fragments import AND, COMMA, TRUE, raw
 from relay.adopt.own_table.options import Expression, TableOptions, columns_of
+from relay.adopt.own_table.vocabulary import STATE, meaning_of_mark, plain
 from relay.adopt.own_table.write_order import find_counters
 from relay.adopt.rows import UNREAD, MessageIds, read_facts
 from relay.adopt.transfer import MOVE_ALL, SkippedJob, filters, message_headers, plan_move, read_jobs
@@ -148,7 +149,8 @@ def of_adoption(database: Database, adoption: AdoptionSettings, sink: str, rows:
         if isinstance(one, SkippedJob):
             sample.unsent[one.reason].append(one.id)
         elif one.message.kind in unrouted and one.scope == "included":
-            sample.unsent[f'no route sends their kind to "{sink}"; add one, and run relay apply'].append(one.id)
+            cause = f'no route sends their kind to "{sink}", or the shares of its routes leave a gap'
+            sample.unsent[f"{cause}; correct the routes, and run relay apply"].append(one.id)
         else:
             sample.by_sink[sink].append(one._replace(may_be_relayed=has_fed))
     sample.not_checked["older_rows"] += f"; and rows beyond {MOST_BYTES >> 20} MiB in total"
@@ -235,6 +237,7 @@ def of_table(database: Database, name: str, columns: Sequence[str], rows: int) -
         ):
             columns = bytes(given).decode(conn.info.encoding).split("\0")[:-1]
         counters = find_counters(definition, TableOptions())
+        has_order = bool(counters) or _is_append_only(conn, (schema, table), definition)
         types = [one.partition("=")[2].strip() for one in columns if re.search(r"(type|kind|by\.field)\s*=", one)]
         names = {
             **dict.fromkeys(("id", "eligible", "included"), TRUE),
@@ -260,7 +263,7 @@ def of_table(database: Database, name: str, columns: Sequence[str], rows: int) -
         for nth, row in enumerate(converted):
             headers = dict(row.message.headers)
             source = picked[headers.pop("relay_nth") - 1]
-            position = None if sink in strict else _insert_position(source, has_counter=bool(counters))
+            position = None if sink in strict or not has_order else _insert_position(source, has_counter=bool(counters))
             message = row.message._replace(headers=headers)
             converted[nth] = SampleRow(
                 row.id, message, position, source.is_recent, row.id in waiting, may_be_relayed=has_fed
@@ -268,6 +271,16 @@ def of_table(database: Database, name: str, columns: Sequence[str], rows: int) -
     if sample.by_sink.keys() - strict:
         sample.not_checked["commit_order"] = COMMIT_ORDER
     return sample
+
+
+def _is_append_only(conn: psycopg.Connection[Any], table: tuple[str, str], definition: Definition) -> bool:
+    """Return whether rows seem to stay where they were inserted. An update moves a row, and a delete frees its slot."""
+    # The statistics lag by some seconds, so a column that a poller would update also counts.
+    has_mark = any(meaning_of_mark(name) or STATE.search(plain(name)) for name in definition.columns)
+    ((has_changes,),) = conn.execute(
+        statement("adopt/compare/has_changed_rows"), {"schema": table[0], "table": table[1]}
+    )
+    return not (has_mark or has_changes)
 
 
 def _insert_position(row: Picked, *, has_counter: bool) -> Position:

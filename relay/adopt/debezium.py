@@ -161,9 +161,11 @@ def steps(setup: Setup, sink: str, columns: Sequence[str]) -> Iterator[Step]:
         )
     yield Step(
         "configure",
-        "Change only these settings of the outbox connector, and wait until it is running again. From now on, add any "
-        "new table or separately listed partition that it should read to this publication yourself.",
-        [f"publication.name={private}", "publication.autocreate.mode=disabled"],
+        "The outbox connector needs heartbeats to confirm its last event. If it sends none yet, create the topic "
+        "__debezium-heartbeat.PREFIX, where PREFIX is its topic.prefix, and allow it to write there. Then change only "
+        "these settings of the connector, and wait until it is running again. From now on, add any new table or "
+        "separately listed partition that it should read to this publication yourself.",
+        [f"publication.name={private}", "publication.autocreate.mode=disabled", "heartbeat.interval.ms=1000"],
     )
     pause = shlex.join(["relay", "pause", sink, "--reason", "Debezium is not done"])
     yield Step("pause", "Once relay compare passes, pause the sink, so that new events wait.", commands=[pause])

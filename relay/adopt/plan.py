@@ -292,7 +292,8 @@ class Planner:
             plan.warning = IS_CAPTURED
         elif doubt and adoption.native_workers == "none" and not find_counters(definition, library.options):
             # With a problem, the settings from which the trigger is derived may be wrong.
-            plan.capture = None if plan.problem else plan_capture(adoption, definition, facts)
+            with self._database.transaction() as conn:
+                plan.capture = None if plan.problem else plan_capture(conn, adoption, definition, facts)
         return [doubt] if doubt else []
 
     def _add_grants(self, plan: Plan, adoption: AdoptionSettings) -> list[str]:

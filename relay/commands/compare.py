@@ -141,13 +141,18 @@ def _print_steps(
     as_json: bool,
 ) -> None:
     from relay.adopt import comparison, debezium
+    from relay.adopt.own_table.capture import check_arguments
 
     settings = options.base()
     sink = _only_kafka_sink(options, [one for one in settings.sources.at("sinks") or () if sink in (None, one)])
     if sink is None:
         raise UsageError("expected a configured Kafka sink: see relay docs guides/debezium.md")
     with closing(open_database(settings, name="relay compare")) as database:
-        setup = debezium.inspect(database, comparison.find_table(database, name)[:2], slot, publication)
+        table = comparison.find_table(database, name)[:2]
+        setup = debezium.inspect(database, table, slot, publication)
+        with database.transaction() as conn:
+            if problem := check_arguments(conn, table, columns):
+                raise UsageError(f"the switch would not work: {problem}; name them as in: --column aggregateid=COLUMN")
     checks = list(debezium.checks(setup, sink))
     *steps, rollback = debezium.steps(setup, sink, columns)
     if as_json:

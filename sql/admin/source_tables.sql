@@ -86,7 +86,11 @@ with triggers as (
    cross join lateral (select * from pg_trigger t where t.oid = d.objid offset 0) g
    where p.pronamespace = to_regnamespace('relay') and p.proname in ('capture', 'accept_debezium')
      and g.tgparentid = 0 and g.tgenabled <> 'D'
-), names (name, aliases, default_column, required) as (
+), {admin/source_tables/check_triggers}
+
+-- name: check_triggers
+-- The rest of a statement that begins with the CTE `triggers`.
+names (name, aliases, default_column, required) as (
   values ('id', '{table.field.event.id}'::text[], 'id', true), ('aggregateid', '{key,table.field.event.key}', 'aggregateid', true),
          ('type', '{kind,table.field.event.type}', 'type', false), ('payload', '{table.field.event.payload}', 'payload', true),
          ('aggregatetype', '{route.by.field}', 'aggregatetype', false), ('headers', '{}', '', false),

@@ -82,8 +82,16 @@ select exists (select from (select name from relay.source_tables union all selec
                 where s.name in (format('%%I.%%I', %(schema)s::text, %(table)s::text), %(schema)s || '.' || %(table)s))
 
 -- name: unrouted_kinds
+-- The kinds that no route sends to the sink, or whose routes together cover only some of the messages.
 select k.kind from unnest(%(kinds)s::text[]) k (kind)
  where not exists (select from relay.routes r where r.sink = %(sink)s and k.kind like r.kind_like)
+    or (select count(distinct bucket) from relay.routes r, generate_series(r.lo::integer, r.hi - 1) bucket
+         where k.kind like r.kind_like and not r.shadow) < 100
+
+-- name: has_changed_rows
+select sum(pg_stat_get_tuples_updated(p.relid) + pg_stat_get_tuples_deleted(p.relid)) > 0
+  from to_regclass(format('%%I.%%I', %(schema)s::text, %(table)s::text)) t (oid)
+ cross join lateral (select t.oid union select relid from pg_partition_tree(t.oid)) p (relid)
 
 -- name: strict_sinks
 select s.name from relay.sinks s where s.strict and s.shards > 0

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Any, Final, NamedTuple
@@ -53,7 +53,18 @@ def read_facts(conn: psycopg.Connection[Any], table: tuple[str, str]) -> Capture
     return CaptureFacts(*found.fetchone() or ())
 
 
-def plan_capture(adoption: AdoptionSettings, definition: Definition, facts: CaptureFacts) -> Capture:
+def check_arguments(conn: psycopg.Connection[Any], table: tuple[str, str], arguments: Sequence[str]) -> str | None:
+    """Return why a capture trigger with these arguments would not fit the table's columns; None if it would."""
+    trigger = _part(
+        "planned_trigger", schema=Literal(table[0]), table=Literal(table[1]), arguments=Literal([*arguments])
+    )
+    row = conn.execute(trigger + SQL(statement("admin/source_tables/check_triggers"))).fetchone()
+    return row[1] if row else None
+
+
+def plan_capture(
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, definition: Definition, facts: CaptureFacts
+) -> Capture:
     """Return the triggers that can replace the adoption of a custom table, or the reasons why none can."""
     if obstacles := list(_obstacles(adoption, definition, facts)):
         return Capture(obstacles)
@@ -71,6 +82,8 @@ def plan_capture(adoption: AdoptionSettings, definition: Definition, facts: Capt
         grants += ", which also needs SELECT and DELETE on the table"
     quote: Any = next(tag for length in count() if (tag := f"${'_' * length}$") not in finish.as_string())
     arguments = _arguments(definition, options)
+    if problem := check_arguments(conn, adoption.at.table, arguments):
+        return Capture([f"The {problem}."])
     switch = _part(
         "switch", **names, finish=finish, quote=SQL(quote), timing=SQL("before" if options.changes else "after"),
         arguments=COMMA.join(map(Literal, arguments)),

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
-from difflib import SequenceMatcher
 from typing import Final
 
 from sinks.base import SinkUnavailable
@@ -15,7 +15,12 @@ from sinks.kafka.reader import TopicReader
 FIRST_OFFSETS: Final = 2000
 """The fewest offsets that are first read from each partition. Each further pass reads ten times as many."""
 SIMILAR_TOPICS: Final = 10
-"""The number of topics with names like ours that are searched for missing records. They share one topic's limit."""
+"""The number of topics whose names extend ours that are searched for missing records, within one topic's limit."""
+
+
+def _extends(name: str, topic: str) -> bool:
+    """Return whether `name` is `topic` with a prefix or a suffix, as in `shop.orders`. The case may differ."""
+    return not name.startswith("__") and bool(re.search(rf"(?i)(^|[._-]){re.escape(topic)}($|[._-])", name))
 
 
 class Search:
@@ -38,8 +43,8 @@ class Search:
         for topic in named:
             self._read(topic, self._max_records, for_all_rows=topic in topics)
         lacking = sorted({record.topic for _, record in self.missing()})[:SIMILAR_TOPICS]
-        others = [name for name in self.partitions if lacking and name not in named and not name.startswith("__")]
-        others.sort(key=lambda name: -max(SequenceMatcher(None, one, name).ratio() for one in lacking))
+        others = [name for name in self.partitions if name not in named and any(_extends(name, own) for own in lacking)]
+        others.sort(key=len)
         for topic in others[:SIMILAR_TOPICS]:
             try:
                 self._read(topic, self._max_records // SIMILAR_TOPICS, for_all_rows=True)

@@ -326,10 +326,34 @@ def test_a_where_with_the_sent_mark_hides_no_missing_or_excluded_rows(team):
 def test_an_adoption_without_a_sink_needs_a_route(team):
     team.write()
     team.poll()
-    for kind, expected in (("other", {"unsent": None}), ("*", {})):
-        team.configure(adoption=f'[[routes]]\nkind = "{kind}"\nsink = "events"', without="(?m)^sink = .*")
+    for kind, share, expected in (("other", 100, {"unsent": None}), ("*", 50, {"unsent": None}), ("*", 100, {})):
+        route = f'[[routes]]\nkind = "{kind}"\nsink = "events"\nshare = [0, {share}]'
+        team.configure(adoption=route, without="(?m)^sink = .*")
         team.relay("apply", "--yes")
         assert causes(team, "--sink", "events") == expected
+
+
+def test_an_unrelated_topic_is_read_only_on_request(team):
+    team.write()
+    team.poll()
+    team.configure(f'topic = "{team.topic[:-1]}"')
+    assert (causes(team), team.result["topics"]) == ({"topic": "no_topic"}, [])
+    team.compare("--topic", team.topic)
+    assert (team.result["compared"], team.result["topics"]) == (60, [team.topic])
+
+
+def test_the_order_of_rows_that_a_poller_has_moved_is_not_checked(team):
+    team.write()
+    team.sql("alter table outbox drop id, add id uuid default gen_random_uuid()")
+    team.poll(query="select id, topic, aggregate_id, payload::text from outbox order by (payload ->> 'number')::int")
+    for first in (41, 21, 1):
+        team.sql(
+            "update outbox set published_at = now() where (payload ->> 'number')::int - %s between 0 and 19", first
+        )
+    team.configure(adoption='[[routes]]\nkind = "*"\nsink = "events"', without=r"(?s)\[adopt.*")
+    team.relay("apply")
+    _, differences = team.compare("--column=kind=topic", "--column=key=aggregate_id")
+    assert (team.result["compared"], "order" in differences, "order" in team.result["not_checked"]) == (60, False, True)
 
 
 def test_retention_does_not_excuse_a_rare_kind_of_unknown_age(team, kafka):

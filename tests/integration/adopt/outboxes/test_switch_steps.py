@@ -69,3 +69,23 @@ def test_no_steps_are_printed_where_they_could_be_wrong(site):
         done = relay.run(*STEPS)
         assert (done.returncode, done.stdout, words in done.stderr) == (code, "", True), done.stderr
     assert "Out%box" in relay.run("compare", "part", "--switch-steps").stderr
+
+
+def test_a_trigger_that_would_fail_every_insert_is_not_printed(site):
+    relay, conn = site
+    conn.execute("create table outbox (id uuid, aggregate_id text, event_type text, payload jsonb)")
+    conn.execute("create publication events for table outbox")
+    conn.execute(SLOT, ["one"])
+    command, columns = (
+        ("compare", "outbox", "--switch-steps"),
+        ("--column=key=aggregate_id", "--column=kind=event_type"),
+    )
+    for wrong in ((), columns[:1], (*columns, "--column=body=payload")):
+        done = relay.run(*command, *wrong)
+        assert (done.returncode, done.stdout, "--column" in done.stderr) == (2, "", True)
+    steps = {step["code"]: step for step in relay.json(*command, *columns)["steps"]}
+    assert "heartbeat.interval.ms=1000" in steps["configure"]["properties"]
+    relay("migrate")
+    conn.execute(steps["switch"]["sql"])
+    conn.execute("insert into outbox values (gen_random_uuid(), '7', 'Paid', '{}')")
+    assert conn.execute("select kind, key from relay.outbox").fetchall() == [("Paid", "7")]
