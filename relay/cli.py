@@ -37,7 +37,7 @@ class LazyCommand(NamedTuple):
 
 SECTIONS: Final = {
     "Set up": {
-        "init": LazyCommand("init:init", "Write a commented relay.toml."),
+        "init": LazyCommand("init:init", "Bridge an existing table to a broker, or write a relay.toml."),
         "config": LazyCommand("config:config", "Check or show the configuration."),
         "migrate": LazyCommand("migrate:migrate", 'Create or upgrade the schema "relay".'),
         "grants": LazyCommand("grants:grants", "Print the SQL that grants the group roles their privileges."),

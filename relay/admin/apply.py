@@ -9,7 +9,7 @@ import json
 import os
 import shlex
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import partial
 from typing import Any, LiteralString, NamedTuple
 
@@ -155,6 +155,33 @@ def apply(
     return retry_for_locks(
         lambda: _apply(database, settings, may_remove, keep_history, unless_replaced), database, on_notice
     )
+
+
+def add_missing(database: Database, settings: Settings, sinks: Collection[str], on_notice: NoticeCallback) -> None:
+    """Apply `settings` to a database without sinks. Any other database only gets those of `sinks` that it lacks.
+
+    Nothing is changed or removed. Nor is a route added to others, because an outdated one would duplicate messages.
+    """
+
+    def additions(query: Callable[[LiteralString], Iterable[tuple[Any, ...]]]) -> Difference:
+        changes = difference(query, settings)
+        has_only_additions = not any(old for old, _ in (*changes, *changes.schedules))
+        if has_only_additions and not list(query(statement("admin/apply/configured_sinks"))):
+            return changes
+        new_sinks = [change for change in changes.sinks if not change.old and change.new and change.new.name in sinks]
+        return Difference(new_sinks, [], [], [])
+
+    def write() -> None:
+        with database.transaction() as conn:
+            conn.execute(statement("admin/apply/begin"))
+            conn.execute(statement("admin/apply/lock_configuration"))
+            changes = additions(partial(conn.execute, binary=True))
+            _write(conn, changes)
+            schedules.store(conn, changes.schedules)
+            audit.record(conn, len(lines := changes.summary()), changes=lines)
+
+    if additions(database.query):
+        retry_for_locks(write, database, on_notice)
 
 
 def remove_drained(

@@ -67,6 +67,21 @@ def has_native_workers(adoption: AdoptionSettings, share: int) -> bool:
     return share < 100 or adoption.native_workers == "remain"
 
 
+def partial_share_warning(name: str, share: int) -> str:
+    """Return the warning for an adoption that has no other reader, but moves only some of its rows."""
+    return (
+        f'relays take only {share}% of the rows, and with native_workers = "none", nothing else reads the table. '
+        f"Stop any old reader, and run: relay cutover set {name} 100. If workers run the rest, remove that setting"
+    )
+
+
+def not_started_notice(name: str) -> str:
+    return (
+        f"no rows move until you run relay cutover start {name}, and set a percentage. For a permanent bridge, see "
+        "relay docs start/bridge.md"
+    )
+
+
 class BacklogWatch:
     """A relay's latest count of one adoption's backlog, which it reports in its registration."""
 
@@ -82,8 +97,10 @@ class BacklogWatch:
     def count(self, database: Database, share: int, skipped: Sequence[str]) -> None:
         """Count again. Raises as `Database.query` does."""
         has_workers = has_native_workers(self._adoption, share)
+        # Without another reader, the rows outside the share become late too.
+        counted_share = 100 if self._adoption.native_workers == "none" else share
         try:
-            found = count_backlog(database, self._adoption, share, skipped if has_workers else ())
+            found = count_backlog(database, self._adoption, counted_share, skipped if has_workers else ())
         except RelayError:
             self.last = None
             raise
@@ -147,11 +164,20 @@ def _counted(
     schema, name = adoption.at.table
     asked = {"adoption": adoption.name, "sink": adoption.sink, "schema": schema, "table": name}
     ((share, is_paused, has_relays, exists),) = database.query(statement("admin/source_tables/share"), asked)
-    if share is None:
-        share = 100 if adoption.cutover is None else 0
+    if share is None and adoption.cutover is not None:
+        table = known or SourceTable(
+            name=f"{schema}.{name}", adoption=adoption.name, sink=adoption.sink, is_paused=True
+        )
+        return table.model_copy(update={"notice": not_started_notice(adoption.name)})
+    share = 100 if share is None else share
     if not share:
         return None
     table = known or SourceTable.without_relay(f"{schema}.{name}", adoption.name, adoption.sink, is_paused)
+    if adoption.native_workers == "none" and share < 100:
+        with suppress(RelayError):
+            if (whole := count_backlog(database, adoption, 100)).rows:
+                counts = {"backlog": whole.rows, "oldest_seconds": whole.oldest_seconds}
+                return table.model_copy(update={**counts, "problem": partial_share_warning(adoption.name, share)})
     if table.backlog is not None and has_native_workers(adoption, share):
         return table  # Only a relay knows which jobs it has skipped.
     try:

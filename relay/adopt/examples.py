@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from relay.adopt.jobs import Content, Job
 from relay.adopt.limits import message_of
-from relay.adopt.transfer import content_of, job_of, message_headers
+from relay.adopt.transfer import SkippedJob, content_of, job_of, message_headers
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from sinks.base import Message, Sink, Unsendable
@@ -60,7 +60,7 @@ def examples(
     for row in rows:
         if row["kind"] in found or row["body"] is None or len(found) >= MOST_EXAMPLES:
             continue
-        job = job_of({name: value for name, value in row.items() if name not in ("size", "age", "body")}, row["body"])
+        job = sampled_job(row)
         if isinstance(job, Job) and isinstance(content := content_of(adoption, job), Content):
             example = found[row["kind"]] = Example(job.id, content.kind, key=content.key)
             try:
@@ -70,6 +70,10 @@ def examples(
             except Exception as error:  # noqa: BLE001 - one odd job must not end the inventory
                 example.refusal = f"it could not be encoded ({type(error).__name__})"
     return list(found.values())
+
+
+def sampled_job(row: dict[str, Any]) -> Job | SkippedJob:
+    return job_of({name: value for name, value in row.items() if name not in ("size", "age", "body")}, row["body"])
 
 
 def _fill(example: Example, sink: Sink | None, message: Message, *, payload: bool) -> None:

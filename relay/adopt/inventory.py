@@ -22,6 +22,7 @@ from relay.adopt.library import Library
 from relay.adopt.own_table.abandoned import find_abandoned
 from relay.adopt.own_table.definers import definer_warnings
 from relay.adopt.own_table.sample import Spread
+from relay.adopt.own_table.unsent_columns import dropped_headers_warning
 from relay.adopt.ruby.base import RubyLibrary
 from relay.adopt.skipped import SAMPLE, Skipped, list_skipped, sampled
 from relay.adopt.transfer import LenientText, filters
@@ -143,6 +144,8 @@ def read_inventory(
         warnings.append(library.order_doubt)
     if isinstance(library, Table) and library.message_id_warning:
         warnings.append(library.message_id_warning)
+    if isinstance(library, Table) and sink and (dropped := dropped_headers_warning(library, sink)):
+        warnings.append(dropped)
     warnings += [abandoned.text] if abandoned else []
     known = {one.reason for one in skipped}
     warnings += [

@@ -217,17 +217,19 @@ class Library:
         """Return `runs_first`. A library overrides this if the direction depends on its options."""
         return self.runs_first
 
+    def ordinary_priority(self) -> int:
+        """Return `default_priority`. A library overrides this if the number depends on its options or its table."""
+        return self.default_priority
+
     def priority_of(self, job: Job) -> Literal["high", "low"] | None:
         """Return the priority of a job's message: "high" if native workers would run the job before one with
         `default_priority`, "low" if after it, and None (normal) otherwise.
         """
-        if (
-            job.priority is None
-            or job.priority == self.default_priority
-            or not (direction := self.priority_direction())
-        ):
+        if job.priority is None or not (direction := self.priority_direction()):
             return None
-        return "high" if (job.priority < self.default_priority) == (direction == "smaller") else "low"
+        if job.priority == (ordinary := self.ordinary_priority()):
+            return None
+        return "high" if (job.priority < ordinary) == (direction == "smaller") else "low"
 
     @classmethod
     def at(cls, schema: str | None, table: str | None, sink_type: str | None, options: LibraryOptions) -> Self:

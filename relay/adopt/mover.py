@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 import psycopg
 
 from relay.adopt import table_checks
-from relay.adopt.backlog import BacklogWatch, has_native_workers
+from relay.adopt.backlog import BacklogWatch, has_native_workers, not_started_notice
 from relay.adopt.batch_sql import BatchSql
 from relay.adopt.cutover.delays import Delays, Ended
 from relay.adopt.cutover.head_start import method_of
@@ -29,6 +29,7 @@ from relay.adopt.cutover.shadow import copy
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import Library
 from relay.adopt.limits import SinkLimits
+from relay.adopt.own_table.unsent_columns import dropped_headers_warning
 from relay.adopt.pacing import BUSY_PAUSE_S, MIN_PAUSE_S, BatchSize, Sleep
 from relay.adopt.room import Room
 from relay.adopt.scan_floor import ScanFloor
@@ -136,7 +137,8 @@ class Mover:
         self.ended = threading.Event()
         """It is set once `run` has left all jobs to native workers and to other relays."""
         self._has_keys = isinstance(adoption.at, Table) and adoption.at.options.key is not None
-        ordered = [one for one in ([sink] if sink else routed_to) if one.ordered and self._has_keys]
+        self._sinks = [sink] if sink else routed_to
+        ordered = [one for one in self._sinks if one.ordered and self._has_keys]
         # Skipping a job for workers that stop would let the later jobs of its key pass it for good.
         self._is_outbox = adoption.native_workers == "none" or (adoption.native_workers == "stop" and bool(ordered))
         self._blocks_keys = any(one.after_dead == "block" for one in ordered)
@@ -146,7 +148,7 @@ class Mover:
         self._mode = MoveMode(share)
         self._share = share
         self._limits = SinkLimits(sink)
-        self._size = BatchSize(adoption, [sink] if sink else routed_to)
+        self._size = BatchSize(adoption, self._sinks)
         self._room = Room(floors)
         self._sql = BatchSql(adoption)
         self._floor = ScanFloor(adoption, keeps_order=bool(ordered))
@@ -349,10 +351,14 @@ class Mover:
             ((is_free, *_),) = conn.execute(statement("adopt/transfer/begin"), {"adoption": self.adoption.name})
             if not is_free:  # Its share is being changed.
                 return None, None
+            is_first_round = not self._checked
             self._check_tables(conn)
             (row,) = conn.execute(self._sql.state(conn), {"sink": self.adoption.sink, "adoption": self.adoption.name})
             state = _State(*row)
             share = self._share if state.share is None else state.share
+            if is_first_round and state.share is None and not share:
+                name = self.adoption.name
+                log.warning("rows wait", code="cutover_not_started", adoption=name, reason=not_started_notice(name))
             self._mode = MoveMode(share, state.may_return, state.shadow, self._is_outbox and share == 100)
             if not state.has_sink:
                 raise ActionRequired(f'sink "{self.adoption.sink}" is not in the database; run: relay apply')
@@ -440,6 +446,11 @@ class Mover:
                 )
             if isinstance(adoption.at, Table) and (reason := adoption.at.message_id_warning):
                 log.warning("message ids may repeat", code="adoption_serial_ids", adoption=adoption.name, reason=reason)
+            for sink in self._sinks if isinstance(adoption.at, Table) else ():
+                if reason := dropped_headers_warning(adoption.at, sink):
+                    log.warning(
+                        "columns are lost", code="adoption_drops_headers", adoption=adoption.name, reason=reason
+                    )
 
     def _scan_sessions(self) -> None:
         if self._mode.may_return and self._session_scan.fire():

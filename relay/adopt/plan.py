@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import product
-from typing import Any, Final
+from typing import Any
 
 import psycopg
 from psycopg.sql import SQL, Identifier
@@ -15,19 +15,20 @@ from psycopg.sql import SQL, Identifier
 from relay.adopt import plan_sinks, table_checks
 from relay.adopt.cutover import claim_condition, head_start
 from relay.adopt.cutover.producers import Lack
+from relay.adopt.cutover.steps import read_state
 from relay.adopt.inventory import read_inventory
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import Library
 from relay.adopt.obstacles import no_table
 from relay.adopt.own_table.capture import Capture, plan_capture, read_facts
 from relay.adopt.own_table.catalog import read_definition
-from relay.adopt.own_table.contents import draft_contents, draft_id, draft_topic
 from relay.adopt.own_table.discovery import is_queue
 from relay.adopt.own_table.draft import Draft
+from relay.adopt.own_table.drafting import draft_columns, fit_to_sink
 from relay.adopt.own_table.indexes import missing_indexes
 from relay.adopt.own_table.outbox import IS_CAPTURED, draft_outbox, first_warning
 from relay.adopt.own_table.sample import Sample
-from relay.adopt.own_table.waiting_rows import draft_waiting
+from relay.adopt.own_table.unsent_columns import unsent_columns
 from relay.adopt.own_table.write_order import find_counters, find_write_order
 from relay.adopt.skipped import Skipped
 from relay.adopt.sql_text import names_in
@@ -44,13 +45,6 @@ from relay.errors import ActionRequired, ConfigError, UsageError
 from sinks.base import BadOption
 
 Relation = tuple[str, str]
-
-KEY_ORDER: Final[tuple[str, ...]] = (
-    *("id", "message_id", "kind", "kind_is", "body", "otherwise", "headers", "queue", "key", "priority", "run_at"),
-    *("created_at", "time_zone", "attempts", "max_attempts", "state", "waiting", "running", "failed", "empty"),
-    *("locked_until", "where", "order", "done", "notify", "left_behind", "native_workers"),
-)
-"""The order in which the draft for a table of your own lists its keys."""
 
 
 @dataclass
@@ -96,6 +90,8 @@ class Plan:
     """The statements for the indexes that polling needs, and the table lacks."""
     capture: Capture | None = None
     """The alternative to adopting an outbox in which no column records the order of writing."""
+    unsent_columns: list[str] = field(default_factory=list)
+    """All columns of a drafted table that consumers do not receive, including those that only the relay uses."""
 
 
 class Planner:
@@ -132,7 +128,7 @@ class Planner:
             return list(self._library_plans(load_library(wanted), str(wanted), is_wanted=True))
         plans = [plan for name in libraries for plan in self._plans_if_installed(name)]
         if wanted not in (None, Table.name):
-            table = self._table_named(str(wanted), libraries)
+            table = self.table_named(str(wanted), libraries)
             return [one for one in plans if one.table == ".".join(table)] or [self._own_plan(table)]
         configured = {one.at.table for one in self._adoptions() if isinstance(one.at, Table)}
         own = [
@@ -142,7 +138,8 @@ class Planner:
         ] + [self._own_plan(table) for table in self._others if table in configured]
         return own if wanted else [*plans, *own]
 
-    def _table_named(self, wanted: str, libraries: Sequence[str]) -> Relation:
+    def table_named(self, wanted: str, libraries: Sequence[str] = ()) -> Relation:
+        """Return the schema and name of a table. Raises `UsageError`, which may also suggest one of `libraries`."""
         given = wanted.replace('"', "")
         for among, spell in product((self._tables, self._others), (str, str.lower)):
             found: list[Relation] = [one for one in among if spell(given) in (spell(one[1]), spell(".".join(one)))]
@@ -151,7 +148,16 @@ class Planner:
             if found:
                 return found[0]
         known = [*libraries, *(name for _, name in self._tables)]
-        raise UsageError(f'expected a library or a table ({nearest(wanted, known)}), got "{wanted}"')
+        raise UsageError(
+            f'expected {"a library or " if libraries else ""}a table ({nearest(wanted, known)}), got "{wanted}"'
+        )
+
+    def library_of(self, table: Relation) -> str | None:
+        """Return the name of the job library that the table belongs to; None for a custom table."""
+        for name in sorted(installed(LIBRARIES).keys() - {Table.name}):
+            if self._plans_if_installed(name) and table in self._of_libraries:
+                return name
+        return None
 
     def _plans_if_installed(self, name: str) -> list[Plan]:
         """Return the plans for a library. A package that its adapter lacks matters only if it seems in use."""
@@ -164,7 +170,7 @@ class Planner:
 
     def _library_plans(self, found: type[Library], library: str, *, is_wanted: bool) -> Iterator[Plan]:
         for keys in found.discover(self._tables.keys()):
-            name = self._free_name("-".join([library, *map(str, keys.values())]))
+            name = self.free_name("-".join([library, *map(str, keys.values())]))
             suggested = plan_sinks.for_library(found, self._sink_type)
             adoption = _adoption(name, library, found, keys, suggested["type"])
             with self._database.transaction() as conn:
@@ -195,16 +201,14 @@ class Planner:
             if definition is None:
                 raise ActionRequired(f"the table {'.'.join(table)} has just been dropped")
             draft = Draft(table[1], definition, sample)
-            for part in (draft_id, draft_waiting, draft_contents):
-                part(draft)
+            draft_columns(draft)
             if draft.is_outbox:
                 draft_outbox(draft)
-        sink = plan_sinks.for_own_table(draft.keys, self._sink_type, self._existing)
-        if template := plan_sinks.topic_template(self._existing, sink):
-            draft_topic(draft, template)
+            sink = plan_sinks.for_own_table(draft.keys, self._sink_type, self._existing)
+            fit_to_sink(draft, plan_sinks.keys_in_use(self._existing, sink))
         place = {**({} if table[0] == Table.schema else {"schema": table[0]}), "table": table[1]}
-        keys = {key: draft.keys[key] for key in KEY_ORDER if key in draft.keys}
-        name = self._free_name("-".join(place.values()))
+        keys = draft.keys
+        name = self.free_name("-".join(place.values()))
         self._names.add(name)
         plan = Plan(name, Table.name, Table.title, ".".join(table), "", [], [], [])
         cutover: dict[str, Any] = {}
@@ -221,6 +225,7 @@ class Planner:
                 )
             else:
                 plan = self._plan(adoption, plan_sinks.stand_in(self._existing, sink, name))
+                plan.unsent_columns = unsent_columns(adoption.at, plan_sinks.keys_in_use(self._existing, sink))
         plan.guesses = {key: draft.guesses[key] for key in keys if key in draft.guesses}
         plan.questions += [*plan_sinks.questions(self._existing, sink, keys), *draft.notes]
         plan.warning = plan.warning or first_warning(draft)
@@ -228,10 +233,11 @@ class Planner:
         self._configure(plan, sink, escaped(place), escaped(keys), cutover)
         return plan
 
-    def _free_name(self, text: str) -> str:
-        stem = re.sub(r"[^a-z0-9_-]", "_", text.lower())[:55]
-        names = (stem, *(f"{stem}-{n + 2}" for n in range(len(self._names))))
-        return next(one for one in names if one not in self._names)
+    def free_name(self, text: str, also_taken: Collection[str] = ()) -> str:
+        """Return a valid name like `text` that no configured sink or adoption has."""
+        stem, taken = re.sub(r"[^a-z0-9_-]", "_", text.lower())[:55], {*self._names, *also_taken}
+        names = (stem, *(f"{stem}-{n + 2}" for n in range(len(taken))))
+        return next(name for name in names if name not in taken)
 
     def _adoptions(self) -> Iterator[AdoptionSettings]:
         """Yield the valid adoptions of the configuration."""
@@ -244,6 +250,10 @@ class Planner:
 
     def _existing_plan(self, adoption: AdoptionSettings) -> Plan:
         name = adoption.name
+        if is_bridge(self._database, adoption):
+            plan = self._plan(adoption.model_copy(update={"cutover": None}))
+            plan.existing.append(f"[adopt.{name}] bridges this table permanently. See relay docs start/bridge.md")
+            return plan
         cutover = adoption.cutover or CutoverSettings.model_validate(_cutover_keys(adoption))
         plan = self._plan(adoption.model_copy(update={"cutover": cutover}))
         plan.existing.append(f"[adopt.{name}] adopts this table already.")
@@ -257,8 +267,8 @@ class Planner:
         """Return a plan with all but the configuration. The jobs are checked against `sink`, if it is given."""
         library: Library = adoption.at
         table = ".".join(library.table)
-        commands = list(_commands(adoption.name, is_compared=_is_compared(adoption)))
-        plan = Plan(adoption.name, adoption.library, library.title, table, "", [], list(library.changes), commands)
+        changes = library.changes if adoption.cutover else ()
+        plan = Plan(adoption.name, adoption.library, library.title, table, "", [], [*changes], [*_commands(adoption)])
         warnings: list[str] = []
         try:
             inventory = read_inventory(self._database, adoption, sink)
@@ -272,10 +282,13 @@ class Planner:
         withheld = self._add_grants(plan, adoption)
         if adoption.native_workers == "none":
             wake = SQL(statement("adopt/transfer/wake_trigger").strip()).format(jobs=Identifier(*library.table))
-            plan.changes.append(f"A new row waits up to 2 s for an idle relay, unless you run: {wake.as_string()};")
+            plan.changes.append(
+                f"A new row waits up to 2 s for an idle relay, unless the table has this trigger: {wake.as_string()};"
+            )
         if isinstance(library, Table) and not plan.problem:
             plan.indexes = list(missing_indexes(library))
-        doubts = dict.fromkeys([*self._check_order(plan, adoption), *library.cautions(), *warnings, *withheld])
+        cautions = library.cautions() if adoption.cutover else []
+        doubts = dict.fromkeys([*self._check_order(plan, adoption), *cautions, *warnings, *withheld])
         plan.questions = [f"{one[0].upper()}{one[1:]}." for one in doubts]
         plan.questions += head_start.questions(adoption)
         return plan
@@ -315,9 +328,10 @@ class Planner:
                 _explain_head_start(conn, plan, adoption)
                 lacks = head_start.missing_grants(conn, adoption)
                 plan.grants += [*(grant for lack in lacks for grant in lack.grants), *plan.trigger]
-            elif fits and not _is_compared(adoption):
+            elif fits and adoption.cutover and not _is_compared(adoption):
                 plan.changes.append(f"There is no head start: {head_start.why_none(adoption)}")
-            plan.grants.append("grant pg_read_all_stats to relay_worker;")
+            if adoption.cutover:
+                plan.grants.append("grant pg_read_all_stats to relay_worker;")
             plan.problem = (
                 plan.problem or "; ".join(table_checks.hidden_rows(conn, adoption.at, "relay_worker")) or None
             )
@@ -341,6 +355,17 @@ class Planner:
             section(f"cutover.{plan.name}", cutover),
         ]
         plan.configuration = "\n".join(sections)
+
+
+def is_bridge(database: Database, adoption: AdoptionSettings) -> bool:
+    """Return whether the relay is the table's only reader, and no cut-over is planned or running."""
+    if adoption.native_workers != "none":
+        return False
+    # The schema need not exist yet.
+    with suppress(ActionRequired):
+        if state := read_state(database, adoption.name):
+            return state.finished_at is not None
+    return adoption.cutover is None
 
 
 def _explain_head_start(conn: psycopg.Connection[Any], plan: Plan, adoption: AdoptionSettings) -> None:
@@ -391,11 +416,17 @@ def _belongs(table: Relation, library: Library) -> bool:
     return table in library.relations().values() or has_own_schema or is_named
 
 
-def _commands(name: str, *, is_compared: bool) -> Iterator[str]:
+def _commands(adoption: AdoptionSettings) -> Iterator[str]:
+    name = adoption.name
+    if adoption.cutover is None:
+        yield from ("relay migrate", "relay apply", "relay run")
+        return
     yield from ("relay migrate", "relay apply", f"relay cutover start {name}", "relay run")
-    if is_compared:
+    if _is_compared(adoption):
         # A producer that reads the WAL, or keeps its own position, would also send the relays' share.
         yield from (f"relay compare {name}", "# Stop the present producer.")
+    elif adoption.native_workers == "none":
+        yield "# Stop the present producer."
     else:
         yield from (f"relay cutover set {name} 10", f"relay cutover status {name}")
     yield f"relay cutover set {name} 100"

@@ -98,7 +98,7 @@ def stand_in(existing: Sources, suggested: Mapping[str, Any], name: str) -> Sink
 
     None if it cannot be built here, as when its client library is missing. The inventory then makes these checks.
     """
-    keys = {**_keys_in_use(existing, suggested), "url": "redis://localhost", "region": "us-east-1"}
+    keys = {**keys_in_use(existing, suggested), "url": "redis://localhost", "region": "us-east-1"}
     try:
         found = load_sink(keys["type"])
         options = found.Options.model_validate({key: keys[key] for key in keys.keys() & found.Options.model_fields})
@@ -124,7 +124,7 @@ def questions(existing: Sources, suggested: Mapping[str, Any], keys: Mapping[str
     # An event has no attempts that a consumer would keep to.
     if "max_attempts" in keys or ("attempts" not in keys and suggested["type"] not in WITHOUT_LIMIT):
         return []
-    sink = _keys_in_use(existing, suggested)
+    sink = keys_in_use(existing, suggested)
     retry = SIDEKIQ_RETRIES if sink.get("retry", True) is True else sink["retry"] or 0
     most = sink.get("max_attempts", SinkKeys.model_fields["max_attempts"].default)
     instead = WITHOUT_LIMIT.get(sink["type"], "the consumers decide alone").format(retry=retry, max_attempts=most)
@@ -134,9 +134,8 @@ def questions(existing: Sources, suggested: Mapping[str, Any], keys: Mapping[str
     ]
 
 
-def topic_template(existing: Sources, suggested: Mapping[str, Any]) -> str | None:
+def topic_template(sink: Mapping[str, Any]) -> str | None:
     """Return the template of the topic that a custom table's events go to; None if its sink is not for events."""
-    sink = _keys_in_use(existing, suggested)
     if sink["type"] not in TOPIC_SETTINGS or sink.get("envelope") == "celery":
         return None
     setting, default = TOPIC_SETTINGS[sink["type"]]
@@ -144,7 +143,7 @@ def topic_template(existing: Sources, suggested: Mapping[str, Any]) -> str | Non
     return str(sink.get(setting, "outbox.event.{header.aggregatetype}" if is_debezium else default))
 
 
-def _keys_in_use(existing: Sources, suggested: Mapping[str, Any]) -> Mapping[str, Any]:
+def keys_in_use(existing: Sources, suggested: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return the keys of the configured sink that a table of your own gets, or else the `suggested` ones."""
     chosen = choose(existing, suggested, any_keys=True)
     return dict(_sinks(existing))[chosen.name] if chosen else suggested

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import psycopg
 from psycopg.rows import dict_row
-from psycopg.sql import SQL
+from psycopg.sql import SQL, Composable
 
 from relay.adopt.jobs import Job
 from relay.adopt.library import Library
@@ -56,15 +56,16 @@ class Skipped:
 
 
 def sampled(
-    conn: psycopg.Connection[Any], adoption: AdoptionSettings, limit: int | None
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, limit: int | None, **instead: Composable
 ) -> Iterator[list[dict[str, Any]]]:
     """Yield up to `limit` of the adoption's waiting jobs, oldest first, in pages of rows. Nothing is locked.
 
     Once the bodies exceed `SAMPLE_BYTES` in total, `body` is None. `limit=None` reads all jobs, with every body.
+    `instead` overrides placeholders of the library's statement.
     """
     library: Library = adoption.at
     bounds = {"limit": limit, "bytes": SAMPLE_BYTES if limit else sys.maxsize, "copying": False}
-    query = SQL(statement("adopt/inventory/sample")).format(sample=library.statement("sample"))
+    query = SQL(statement("adopt/inventory/sample")).format(sample=library.statement("sample", **instead))
     with conn.cursor("sample", row_factory=dict_row) as cursor:
         cursor.adapters.register_loader("text", LenientText)
         cursor.execute(query, {**library.values(), **filters(adoption), **bounds})

@@ -114,6 +114,11 @@ def _print_plan(found: Plan, *, is_one_of_several: bool) -> None:
     command = shlex.join(["relay", "adopt", "plan", *([found.table] if is_one_of_several else []), "--sql"])
     trigger = [f"-- The rollout also needs a trigger. Once relay.toml is complete, this prints all of it: {command}"]
     guesses = ["Answer the question of each line that is marked as a guess, and correct the line if it is wrong."]
+    unsent = found.unsent_columns or found.left_behind
+    init = shlex.join(["relay", "init", "--table", found.table])
+    bridge = [
+        f"To bridge the table permanently instead, without a cut-over, run: {init} --sidekiq URL (or --kafka HOST)"
+    ]
     sections = {
         "Read this first": [found.warning] if found.warning else [],
         "Problem": [found.problem] if found.problem else [],
@@ -121,7 +126,7 @@ def _print_plan(found: Plan, *, is_one_of_several: bool) -> None:
         "Order of events": _capture_lines(found),
         "Add to relay.toml": found.configuration.splitlines(),
         "Check": [*(guesses if found.guesses else []), *found.questions],
-        "Columns that are not sent": [", ".join(found.left_behind)] if found.left_behind else [],
+        "Columns that are not sent": [", ".join(unsent)] if unsent else [],
         "Create, so that polls do not read the whole table": found.indexes,
         "After relay migrate, grant": [
             *(one for one in found.grants if one not in found.trigger),
@@ -131,6 +136,7 @@ def _print_plan(found: Plan, *, is_one_of_several: bool) -> None:
         "Not known": found.unknown,
         "What changes for the application": [*found.changes, *queues],
         "Next": found.commands,
+        "Alternative": bridge if _is_draft(found) else [],
     }
     for title, lines in sections.items():
         if lines:

@@ -51,7 +51,10 @@ def start(options: Globals, name: str, as_json: bool) -> None:
         log_counts(database, adoption, steps.start(database, adoption, print_notice), print_notice, settings)
         for caution in (*adoption.at.cautions(), *head_start.questions(adoption)):
             print_notice(f"warning: {caution}")
-    text = f'the cut-over "{name}" has started: existing workers run every job. Next: relay cutover set {name} 10'
+    step = f"existing workers run every job. Next: relay cutover set {name} 10"
+    if adoption.native_workers == "none":
+        step = f"relays send no rows yet. Stop the table's old reader, and then run: relay cutover set {name} 100"
+    text = f'the cut-over "{name}" has started: {step}'
     print_result(text, {"adoption": name, "share": 0}, as_json=as_json)
 
 
@@ -264,12 +267,15 @@ def leaks(options: Globals, name: str, as_json: bool) -> None:
 
 
 def _change(options: Globals, name: str, share: int, step: str, done: str, as_json: bool) -> None:
+    from relay.adopt.backlog import partial_share_warning
     from relay.adopt.cutover import steps
     from relay.adopt.cutover.share import after_share_change
 
     with adoption_of(options, name) as (database, adoption, _):
         line = steps.set_share(database, name, share, step=step)
         print_result(done, {"adoption": name, "share": share}, as_json=as_json)
+        if adoption.native_workers == "none" and 0 < share < 100:
+            print_notice(f"warning: {partial_share_warning(name, share)}")
         after_share_change(database, adoption, line, print_notice, with_head_start=share > 0, keep_reserving=False)
 
 

@@ -46,6 +46,7 @@ ALIASES: Final = {
         "migrating/libraries/solid_queue#what-changes-after-solid-queue"
     ),
     "migrating/overview#inventory": "migrating/overview#plan-a-migration",
+    "migrating/libraries/table#bridge-the-table-permanently": "start/bridge",
     "migrating/overview#privileges-on-the-source-table": "migrating/overview#privileges-on-the-native-table",
     "migrating/overview#throttling-while-legacy-workers-run": "migrating/overview#throttling-while-native-workers-run",
     "migrating/verify#the-ledger": "migrating/cutover#verify-that-no-job-was-lost",

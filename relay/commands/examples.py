@@ -8,6 +8,8 @@ _MESSAGE_ID: Final = "6f1d0c3e-8a52-4b7e-9c41-2d5e7a90b3f8"
 
 EXAMPLES: Final[dict[str, list[str]]] = {
     "init": [
+        "relay init --table jobs --sidekiq redis://localhost:6379/0",
+        "relay init --table outbox --kafka localhost:9092 --set sink.topic=orders",
         "relay init",
         "relay init --jobs shop.jobs --url postgresql:///shop --apply",
         "relay init --config /etc/relay.toml",

@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 import os
 from importlib import resources
+from typing import Any
 
 import click
 
 from relay.commands import Globals
+from relay.commands.options import single_option
 from relay.commands.output import print_result
 from relay.errors import UsageError
 
@@ -21,6 +23,22 @@ Wrote {file}. Next:
 
 
 @click.command()
+@click.option("--table", metavar="TABLE", help="Bridge this existing table to a broker.")
+@click.option("--sidekiq", metavar="URL", help="Send its rows to the Sidekiq that uses this Redis.")
+@click.option("--kafka", metavar="HOST:PORT", help="Send its rows to the Kafka with these bootstrap servers.")
+@single_option("--sink", metavar="NAME", help="Send its rows to a configured sink of any type.")
+@click.option(
+    "--set",
+    "answers",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="Correct a setting of the bridge, or with sink.NAME, of its sink.",
+)
+@click.option(
+    "--accept", multiple=True, metavar="NAMES", help="Confirm these guesses or findings, separated by commas."
+)
+@click.option("--yes", is_flag=True, help="Install the bridge without asking. This confirms no guess.")
+@click.option("--no-payload", is_flag=True, help="Mask the values of the example row.")
 @click.option("--jobs", multiple=True, metavar="MODULE", help="Run the Python jobs of this module; may be repeated.")
 @click.option("--url", metavar="URL", help="Write this URL of the database into the file.")
 @click.option("--apply", "applies", is_flag=True, help="Then run `relay migrate` and `relay apply`.")
@@ -28,9 +46,31 @@ Wrote {file}. Next:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_context
 def init(
-    context: click.Context, jobs: tuple[str, ...], url: str | None, applies: bool, force: bool, as_json: bool
+    context: click.Context,
+    /,
+    table: str | None,
+    jobs: tuple[str, ...],
+    url: str | None,
+    applies: bool,
+    force: bool,
+    as_json: bool,
+    **bridge_options: Any,
 ) -> None:
-    """Write a commented relay.toml, and print the next steps. Without --jobs, it delivers to Redis Streams."""
+    """Bridge an existing table to a broker, or write a commented relay.toml.
+
+    With --table, the command infers what the columns mean, shows a row as the consumer will receive it, and checks the
+    broker. If you agree, it adds the bridge to relay.toml, and prepares the database. It sends nothing, and is safe to
+    repeat. See: relay docs bridge
+
+    Without --table or --jobs, the file delivers relay.outbox to Redis Streams.
+    """
+    if table is not None:
+        if jobs or applies:
+            raise UsageError("expected --table without --jobs and --apply; to install without asking, pass --yes")
+        _bridge(context.obj, table, url, force, **bridge_options)
+        return
+    if any(bridge_options.values()):
+        raise UsageError("expected --table with the options of a bridge")
     from relay.commands.apply import apply
     from relay.commands.migrate import migrate
     from relay.config.sources import config_file
@@ -49,6 +89,45 @@ def init(
         context.invoke(apply, as_json=as_json)
     text = f"Wrote and applied {file}. Next: relay run" if applies else NEXT_STEPS.format(file=file)
     print_result(text, {"file": file}, as_json=as_json)
+
+
+def _bridge(
+    options: Globals,
+    table: str,
+    url: str | None,
+    force: bool,
+    *,
+    sidekiq: str | None,
+    kafka: str | None,
+    sink: str | None,
+    answers: tuple[str, ...],
+    accept: tuple[str, ...],
+    yes: bool,
+    no_payload: bool,
+) -> None:
+    from relay.adopt.plan_sinks import FOR_OWN_TABLES
+    from relay.commands.bridge import BridgeSetup
+
+    if len([*filter(None, (sidekiq, kafka, sink))]) > 1:
+        raise UsageError("expected one of --sidekiq, --kafka and --sink, got several")
+    new_sink: dict[str, Any] = {}
+    if sidekiq:
+        new_sink = {"type": "sidekiq", "url": sidekiq.strip(), **FOR_OWN_TABLES["sidekiq"]}
+    elif kafka:
+        new_sink = {"type": "kafka", "client": {"bootstrap.servers": kafka.strip().replace("kafka://", "")}}
+    accepted = {name for names in accept for name in names.replace(",", " ").split()}
+    # A variable of a container holds several answers, one on each line.
+    settings = dict(_answer(line) for text in answers for line in text.splitlines() if line.strip())
+    BridgeSetup(options, table.strip(), url, new_sink, sink, settings, accepted, yes, not no_payload, force).run()
+
+
+def _answer(text: str) -> tuple[str, Any]:
+    from relay.commands.bridge import parse_answer
+
+    name, equals, value = map(str.strip, text.partition("="))
+    if not (name and equals):
+        raise UsageError("--set: expected NAME=VALUE, such as kind=job_class")
+    return name, parse_answer(name, value)
 
 
 def _starter(jobs: tuple[str, ...], url: str | None) -> str:

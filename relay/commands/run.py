@@ -27,6 +27,12 @@ from relay.errors import UsageError
 )
 @click.option("--grace", help="Time for sends and jobs to finish at shutdown. Default: what --stop-timeout allows.")
 @click.option("--processes", type=int, metavar="N", help="Run N relay processes, to use N cores; overrides [run].")
+@click.option(
+    "--setup",
+    is_flag=True,
+    envvar="OUTBOX_RELAY_SETUP",
+    help="First install the schema and the configured bridges, if they are missing. This removes nothing.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Log in JSON, overriding log.format.")
 @click.pass_obj
 def run(
@@ -37,6 +43,7 @@ def run(
     stop_timeout: str | None,
     grace: str | None,
     processes: int | None,
+    setup: bool,
     as_json: bool,
 ) -> None:
     """Deliver messages until stopped.
@@ -59,6 +66,10 @@ def run(
     if not 1 <= processes <= MAX_PROCESSES:
         raise UsageError(f"--processes: expected a number from 1 to {MAX_PROCESSES}, got {processes}")
     leave_first_process()
+    if setup:
+        from relay.commands.setup import set_up_all
+
+        set_up_all(options)
     with forked(processes, base) as role, ExitStack() as beside:
         settings = options.usable()
         options.start_logging(settings.log, with_pid=processes > 1)

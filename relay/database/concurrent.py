@@ -35,7 +35,7 @@ def finish(conn: Any, query_apart: Query, on_notice: Callable[[str], None] = lam
     query = partial(_query, conn)
     if not unfinished(query):
         return
-    with _only_builder(conn, query_apart, on_notice):
+    with only_builder(conn, query_apart, on_notice):
         for step in unfinished(query):
             _run(query, step, on_notice)
         if left := unfinished(query):
@@ -44,7 +44,7 @@ def finish(conn: Any, query_apart: Query, on_notice: Callable[[str], None] = lam
 
 def run(conn: Any, query_apart: Query, step: ConcurrentStep, on_notice: Callable[[str], None]) -> None:
     """Run one step that belongs to no migration. The other arguments are those of `finish`."""
-    with _only_builder(conn, query_apart, on_notice):
+    with only_builder(conn, query_apart, on_notice):
         _run(partial(_query, conn), step, on_notice)
 
 
@@ -80,7 +80,7 @@ def _has_own_session(conn: Any, query_apart: Query) -> bool:
 
 
 @contextmanager
-def _only_builder(conn: Any, query_apart: Query, on_notice: Callable[[str], None]) -> Iterator[None]:
+def only_builder(conn: Any, query_apart: Query, on_notice: Callable[[str], None]) -> Iterator[None]:
     """Wait until no other session builds, and lift this session's time limits meanwhile.
 
     It polls, because a session that waits for a lock holds a snapshot, and a build waits for every older snapshot.

@@ -43,6 +43,14 @@ def examine_brokers(
     return [finding._replace(sink=check.name) for check in checks for finding in check.result(deadline)]
 
 
+def examine_broker(sink: SinkSettings, backlog: Backlog, timeout_s: float) -> list[Finding]:
+    """Return the findings about one broker, for messages that are not in the outbox yet."""
+    check = _BrokerCheck(sink, [], timeout_s)
+    check.backlog = backlog
+    check.start()
+    return check.result(time.monotonic() + timeout_s + GRACE_S)
+
+
 def _subscriptions_to(broker: SinkSettings, sinks: Iterable[SinkSettings]) -> list[Subscription]:
     return [sink.subscription for sink in sinks if sink.source is not None and sink.source.name == broker.name]
 
@@ -56,13 +64,13 @@ class _BrokerCheck(threading.Thread):
         self._subscriptions = subscriptions
         self._timeout_s = timeout_s
         self._sink = settings.new_sink()
-        self._backlog = Backlog()
+        self.backlog = Backlog()
         self._found: list[Finding] = []
 
     def prepare(self, examination: Examination) -> Iterator[Finding]:
         if isinstance(self._sink, Examined):
-            self._backlog = read_backlog(examination.database, self._sink)
-        if not self._sink.sole_destination and len(self._backlog.destinations) > MAX_DESTINATIONS:
+            self.backlog = read_backlog(examination.database, self._sink)
+        if not self._sink.sole_destination and len(self.backlog.destinations) > MAX_DESTINATIONS:
             what = f"destinations beyond the first {MAX_DESTINATIONS}"
             yield NOT_CHECKED.found(what)._replace(sink=self.name)
 
@@ -89,11 +97,11 @@ class _BrokerCheck(threading.Thread):
             yield NOT_CHECKED.found(f'its broker{answered}: type "{self._settings.type}" has no checks')
             return
         sole = self._sink.sole_destination
-        destinations = (sole,) if sole else self._backlog.destinations[:MAX_DESTINATIONS]
+        destinations = (sole,) if sole else self.backlog.destinations[:MAX_DESTINATIONS]
         consumed = tuple(name for one in self._subscriptions for name in one.destinations or destinations)
         # With `for_handlers` alone, the consumer is in another configuration.
         consumed = consumed or (destinations if self._settings.for_handlers else ())
-        backlog = self._backlog._replace(
+        backlog = self.backlog._replace(
             destinations=destinations,
             consumed=consumed,
             has_window=bool(self._settings.window),

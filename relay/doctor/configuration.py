@@ -14,6 +14,7 @@ from relay.adopt.cutover import faults
 from relay.adopt.inventory import kind_warnings, read_kinds, read_unknown
 from relay.adopt.libraries.table import Table
 from relay.adopt.own_table.indexes import missing_indexes
+from relay.adopt.own_table.unsent_columns import dropped_headers_warning
 from relay.basics.statements import statement
 from relay.config.schedule_checks import objections
 from relay.config.settings import Settings
@@ -58,6 +59,8 @@ def adopted_tables(database: Database, settings: Settings) -> Iterator[Finding]:
             if table.message_id_warning:
                 yield KINDS["adoption_serial_ids"].found(f'adoption "{name}": {table.message_id_warning}')
             sinks = [sink for sink in settings.sinks.values() if adoption.sink in (None, sink.name)]
+            for warning in filter(None, (dropped_headers_warning(table, sink) for sink in sinks)):
+                yield KINDS["adoption_drops_headers"].found(f'adoption "{name}": {warning}')
             if (doubt := table.order_doubt) and any(sink.ordered for sink in sinks):
                 yield KINDS["adoption_unordered"].found(f'adoption "{name}": {doubt}', f"relay adopt plan {name}")
 
@@ -70,6 +73,9 @@ def cutovers(database: Database, settings: Settings) -> Iterator[Finding]:
             database, settings.adopt[name], reading_jobs=False
         ):
             yield KINDS[fault.code].found(f'cut-over "{name}": {fault.text()}', fault.command)
+    configured = {"configured": list(settings.sources.at("cutover") or ())}
+    for trigger, table, removal in database.query(statement("adopt/cutover/faults/unused_triggers"), configured):
+        yield KINDS["cutover_trigger_unused"].found(f"nothing uses the trigger {trigger} on {table}", removal)
 
 
 def source_tables(database: Database, settings: Settings, known: Sequence[Finding]) -> Iterator[Finding]:
@@ -77,6 +83,10 @@ def source_tables(database: Database, settings: Settings, known: Sequence[Findin
     for one in current_source_tables(database, settings, thorough=True):
         if (fault := one.fault(LATE_S)) and not (one.problem and any(one.problem in other.what for other in known)):
             yield KINDS["source_table_stopped"].found(fault, "relay status")
+        if one.notice:
+            yield KINDS["cutover_not_started"].found(
+                f"{one.title}: {one.notice}", f"relay cutover start {one.adoption}"
+            )
 
 
 def names(database: Database, settings: Settings) -> Iterator[Finding]:

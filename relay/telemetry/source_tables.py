@@ -35,6 +35,8 @@ class SourceTable(BaseModel):
     """The reason why its rows do not reach the relay, with the remedy."""
     abandoned: str | None = None
     """A description of the rows that a former poller has left unfinished, with the remedy."""
+    notice: str | None = None
+    """The next step for a table whose cut-over is configured, but was never started. It is no fault."""
 
     @classmethod
     def without_relay(cls, name: str, adoption: str, sink: str | None, is_paused: bool) -> Self:
@@ -53,7 +55,7 @@ class SourceTable(BaseModel):
     @property
     def reasons(self) -> str:
         """All known reasons why rows do not reach the relay; empty if there are none."""
-        return "; ".join(filter(None, (self.abandoned, self.problem)))
+        return "; ".join(filter(None, (self.abandoned, self.problem, self.notice)))
 
     def fault(self, max_age: float) -> str | None:
         """Return a line for an operator if the table has stopped, or a row has been due for over `max_age` seconds."""

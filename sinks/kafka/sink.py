@@ -51,6 +51,7 @@ from sinks.kafka.source import KafkaSource
 from sinks.kafka.transactions import TransactionalSender
 from sinks.receipts import Consumed, Consumption, Readable, Receipt, Stored, Traceable, Tracked, Tracker, digest
 from sinks.references import Referring, reference_of
+from sinks.shared.preview import Rendered
 from sinks.window import Load, Measured, Wanted
 from sinks.wire import destination_of
 
@@ -76,6 +77,7 @@ class KafkaSink(
     Consumable,
     Comparable,
     Overwriting,
+    Rendered,
 ):
     """The sink of `type = "kafka"`: one record for each message, at least once or, with `exactly_once`, in
     transactions.
@@ -211,6 +213,19 @@ class KafkaSink(
                 yield from cluster.transactions(self.config.name, self._claims)
             if backlog.consumed or self.config.options.consumer_groups:
                 yield from cluster.offsets_topic()
+
+    def render(self, message: Message) -> dict[str, str | None]:
+        if self._encoder is not None:
+            self._encoder.begin_send()
+        record = self._record(message, self.config.options.topic, None, self._envelope)
+        if isinstance(record, Defer):
+            raise SinkUnavailable(record.reason, unknown=False)
+        parts: dict[str, str | bytes | None] = {"topic": record.topic, "key": record.key, "value": record.value}
+        parts |= {f"header {name}": value for name, value in record.headers}
+        return {
+            name: value.decode(errors="backslashreplace") if isinstance(value, bytes) else value
+            for name, value in parts.items()
+        }
 
     def compare(
         self, rows: Sequence[SampleRow], topics: Sequence[str], *, with_values: bool, max_records: int = MAX_RECORDS

@@ -86,6 +86,23 @@ WRONG_TYPE: Final = _kind(
     "Give the sink another stream, queue or database. The key probably belongs to another program.",
     when="The key of a queue or a stream holds another type of value. This check needs the command `TYPE`.",
 )
+WRONG_DATABASE: Final = _kind(
+    "sidekiq_wrong_database",
+    "problem",
+    "The relay delivers the jobs, but no worker sees them.",
+    "Give the sink the URL that Sidekiq uses. Jobs that were already sent stay in the old database.",
+    when="Sidekiq has never run a job in the sink's Redis database, but is running in another database of that server.",
+    check="Compare the number at the end of the sink's `url` with Sidekiq's `REDIS_URL`. If the other database "
+    "belongs to another application, start your own Sidekiq.",
+)
+NO_WORKERS: Final = _kind(
+    "sidekiq_no_workers",
+    "advice",
+    "The jobs wait in Redis until a worker listens to their queue.",
+    "Start Sidekiq with these queues, or correct the sink's url, namespace or queue.",
+    when="A queue has jobs, or is about to get some, and no running Sidekiq process lists it. This is expected "
+    "while your workers are scaled to zero.",
+)
 
 Write = tuple[str, tuple[str, ...]]
 """An example of a sink's write: the Redis type of its key, and the command, whose first argument is that key."""

@@ -20,9 +20,10 @@ from sinks.redis.fence import SAMPLE_JOBS, JobSink, scaled
 from sinks.redis.plan import Command, Push, check_size
 from sinks.redis.results import SidekiqTracker
 from sinks.redis.sidekiq_job import KIND, OURS, QUEUE_NAMES, JobWriter, attributes, is_queue_name
+from sinks.redis.sidekiq_workers import examine_workers
 from sinks.redis.url import RedisOptions, RedisUrl, no_cluster
 from sinks.shared.names import NamingOptions, is_ruby_class, listed
-from sinks.shared.preview import Preview, Previewed
+from sinks.shared.preview import Preview, Previewed, Rendered
 from sinks.template import Template
 from sinks.window import FailedJob, KeepsFailures, Load, Wanted
 from sinks.wire import DUE_AT, destination_of, digits_kept, due_at, replay_of
@@ -68,7 +69,7 @@ class SidekiqOptions(NamingOptions, RedisOptions):
     """The namespace separator for `naming`. It replaces the dots, slashes, backslashes and colons in a kind."""
 
 
-class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed):
+class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed, Rendered):
     """A sink that pushes each message as a Sidekiq job to Redis. The kind gives the job's class."""
 
     Options = SidekiqOptions
@@ -154,6 +155,8 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed):
 
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
         yield from super().examine(backlog, seconds)
+        (connection,) = self.fence.primaries(None)
+        yield from examine_workers(connection, self._key(""), backlog)
         # A delivered message has left the outbox, so only Sidekiq still knows of it.
         pages = self._read_beside(*(("ZRANGE", self._key(name), -SAMPLE_JOBS, -1) for name in ("retry", "dead")))
         jobs = [job for page in pages for job in page or ()]
@@ -190,11 +193,17 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed):
 
         return push
 
-    def preview(self, message: Message) -> Preview:
+    def render(self, message: Message) -> dict[str, str | None]:
+        return {"job": self._job(message).decode()}
+
+    def _job(self, message: Message) -> bytes:
         asked, template = attributes(message.headers), self.config.options.queue
         queue = asked.get("queue") or template.render(message, self.config.name)
         self._lpush(queue)  # It refuses an invalid name.
-        job = read_headers(self._writer(0).write(message, queue, asked, scheduled=False))
+        return self._writer(time.time_ns() // 1000).write(message, queue, asked, scheduled=False)
+
+    def preview(self, message: Message) -> Preview:
+        job = read_headers(self._job(message))
         arguments, retry = digits_kept(job["args"]).encode(), {"retry": job.pop("retry")}
         others = {name: value for name, value in job.items() if name not in OURS}
         return Preview(job.get("wrapped") or job["class"], arguments, others, retry)

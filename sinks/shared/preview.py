@@ -34,6 +34,14 @@ class Previewed(ABC):
         """Return the job that `send` would make of a message. Raises `Unsendable` if it would reject the message."""
 
 
+class Rendered(ABC):
+    """A mixin for a sink that can show exactly what it would write to its broker."""
+
+    @abstractmethod
+    def render(self, message: Message) -> dict[str, str | None]:
+        """Return the parts of the job or record as text, by name. May raise `Unsendable` or `SinkUnavailable`."""
+
+
 def preview(sink: Sink | Previewed | None, message: Message) -> Preview:
     """Return a message as the sink's consumer would get it, without an envelope for events. May raise `Unsendable`."""
     if isinstance(sink, Previewed):

@@ -273,8 +273,8 @@ class Table(Library):
         ]
         if found and found.referenced_by and not self.options.changes:
             warnings.append(
-                f"{found.referenced_by[0]} has a foreign key to {table}. It can keep a job from moving, or lose rows "
-                "that no rollback restores: set done to keep the rows of moved jobs"
+                f"{found.referenced_by[0]} has a foreign key to {table}. It can keep a job from moving, or delete the "
+                "rows that refer to it: set done to keep the rows of moved jobs"
             )
         if found and self.options.changes:
             warnings += [
@@ -292,10 +292,14 @@ class Table(Library):
             cautions.append("a trigger notifies your workers of new jobs, but not of jobs that go back: set notify")
         return cautions
 
+    @property
+    def sends_whole_row(self) -> bool:
+        return isinstance(self.options.body, Expression) and bool(_WHOLE_ROW.search(self.options.body.sql))
+
     def unused_columns(self) -> list[str]:
         """Return the columns that no key names. Their values do not move with a job."""
         given = self.options
-        if isinstance(given.body, Expression) and _WHOLE_ROW.search(given.body.sql):
+        if self.sends_whole_row:
             return []
         used = set(given.left_behind).union(*(columns_of(source) for _, source in self._sorted.sources()))
         return [name for name in self._column_types if name not in used]
@@ -347,6 +351,12 @@ class Table(Library):
         is_computed = any(isinstance(one, Expression) for one in self._sorted.sorting)
         is_unplaced = is_failing if is_computed else SQL("false")
         return {"candidates": sql.candidates(), "is_failing": is_failing, "any_key": key, "is_unplaced": is_unplaced}
+
+    def ordinary_priority(self) -> int:
+        if self.options.default_priority is not None:
+            return self.options.default_priority
+        column = self.definition.columns.get(str(self.options.priority)) if self.definition else None
+        return (column.default_number if column else None) or 0
 
     def priority_direction(self) -> Literal["smaller", "larger"] | None:
         """Return the direction that `order` gives the priority; None if it does not name the priority."""

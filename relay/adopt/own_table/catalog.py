@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple
@@ -25,6 +26,12 @@ class Column(NamedTuple):
     """The values of its type, if that is an enum."""
     sequence: Literal["ordered", "cached", "blocks", "unordered"] | None = None
     """How the sequence that fills the column hands out its numbers; None if no sequence fills it."""
+
+    @property
+    def default_number(self) -> int | None:
+        """The default, if it is a whole number. PostgreSQL prints a negative one as `'-1'::integer`."""
+        match = re.fullmatch(r"[(']?(-?\d+)[)']?(::\w+)?", self.default or "")
+        return int(match[1]) if match else None
 
 
 class Index(NamedTuple):

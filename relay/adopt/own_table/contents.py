@@ -12,6 +12,7 @@ from relay.adopt.own_table.catalog import Column
 from relay.adopt.own_table.checks import BODIES, NUMBERS
 from relay.adopt.own_table.draft import JSONS, TEXTS, Draft, quoted, sql
 from relay.adopt.own_table.order import draft_order
+from relay.adopt.own_table.unsent_columns import KAFKA_HEADERS
 from relay.adopt.sql_text import code_tokens, name_of
 
 
@@ -49,18 +50,20 @@ def draft_contents(draft: Draft) -> None:
             draft.ask("queue", "Does one of the queues keep failed jobs? Then leave it out with where.")
     _key(draft)
     draft.set_column("priority", words.PRIORITY, NUMBERS)
-    body = _body(draft)
+    body = draft.payload = _body(draft)
     if kind is None and not (body and _kind_in_body(draft, body)):
         queue = draft.keys.get("queue")
         question = "Is this the name by which consumers find a job's code? No column seems to have a kind."
         draft.set("kind" if queue else "kind_is", queue or draft.table, question)
     _headers(draft)
+    useful = [name for name, column in draft.free.items() if _is_useful(column) and name not in draft.id_columns]
     draft_order(draft)
-    _notify(draft)
+    if not draft.is_bridge:
+        _notify(draft)
     draft.take_all(lambda one: one.name in draft.id_columns)
     if draft.free:
         draft.set("left_behind", list(draft.free))
-    if useful := [one.name for one in draft.free.values() if _is_useful(one)]:
+    if useful:
         draft.ask("left_behind", f"Can consumers do without {', '.join(useful)}? If not, add it to body or headers.")
 
 
@@ -73,19 +76,26 @@ def draft_topic(draft: Draft, template: str) -> None:
     if topic and kind and kind != topic.name and not is_kind_topic and "{header.queue" not in template:
         # Consumers still need the event's type, so it becomes a header.
         if isinstance(kind, str):
-            parts = [_json_object([draft.definition.columns[kind]])]
-            if isinstance(headers := keys.get("headers"), str):
-                parts.append(_own_headers(draft.definition.columns[headers]))
-            elif headers:
-                parts.append(headers["sql"])
-            draft.set("headers", sql(" || ".join(parts)))
+            add_header(draft, draft.definition.columns[kind])
         draft.guesses.pop("kind", None)
         draft.set("kind", topic.name)
+    if draft.is_bridge:
+        return
     source = keys.get("kind") or keys["kind_is"]
     draft.notes.append(
         f'Which topic do the events go to today? The sink sends them to "{template}", and their kind is '
         f"{source if isinstance(source, str) else source['sql']}. If that is wrong, change kind, or add another sink."
     )
+
+
+def add_header(draft: Draft, column: Column) -> None:
+    """Add a column to the drafted headers."""
+    parts = [_header_object([column])]
+    if isinstance(headers := draft.keys.get("headers"), str):
+        parts.append(_own_headers(draft.definition.columns[headers]))
+    elif headers:
+        parts.append(headers["sql"])
+    draft.set("headers", sql(" || ".join(parts)))
 
 
 def _kind(draft: Draft) -> Column | None:
@@ -100,16 +110,17 @@ def _kind(draft: Draft) -> Column | None:
 
 def _key(draft: Draft) -> None:
     """Draft the key `key`. All jobs of a key stay on one side, so a column with few values would undo the share."""
-    if (column := next(iter(draft.matching(words.KEY)), None)) is None:
+    if "key" in draft.keys or (column := next(iter(draft.matching(words.KEY)), None)) is None:
         return
     spread, name = draft.sample.spread(column), column.name
     # Outside an outbox, a plain `key` is as often the name of a queue.
     is_clear = words.plain(name) != "key" or bool(words.OUTBOX.search(words.plain(draft.table)))
     question = f"Must jobs with the same {name} run in order? If not, remove this line."
     if is_clear or spread.is_varied:
-        if spread.is_lumpy:
+        is_lumpy = spread.is_lumpy and not draft.is_bridge
+        if is_lumpy:
             question += f" One value has {spread.most:,} of {spread.rows:,} rows, so the real share can be far off."
-        draft.set("key", draft.free.pop(name).name, None if is_clear and not spread.is_lumpy else question)
+        draft.set("key", draft.free.pop(name).name, None if is_clear and not is_lumpy else question)
         return
     remedy = f'If jobs with the same {name} must run in order, set key = "{name}".'
     if "queue" not in draft.keys and column.type in TEXTS and not draft.definition.is_unique([name]):
@@ -184,11 +195,11 @@ def _kind_in_body(draft: Draft, body: Column) -> bool:
     if name := next((usual[one] for one in words.KIND_IN_BODY if one in usual), None):
         is_clear = fields.count(name) == len(values) and words.plain(name) in words.CLEAR_KIND
         question = None if is_clear else f"Does the payload's field {name} say which code runs a job?"
-        draft.set("kind", sql(f"{_as_json(body, 'json')} ->> {quoted(name)}"), question)
+        draft.set("kind", sql(f"{as_json(body, 'json')} ->> {quoted(name)}"), question)
     return name is not None
 
 
-def _as_json(column: Column, wanted: str) -> str:
+def as_json(column: Column, wanted: str) -> str:
     """Return the SQL that converts a column to the `wanted` type, which is json or jsonb."""
     text = f"convert_from({column.quoted}, 'UTF8')" if column.type == "bytea" else column.quoted
     return text if column.type in (wanted, "jsonb") else f"{text}::{wanted}"
@@ -200,7 +211,7 @@ def _headers(draft: Draft) -> None:
     others = draft.take_all(
         lambda one: _is_useful(one) and words.HEADER.search(words.plain(one.name)) and one.name not in draft.id_columns
     )
-    parts = [f"jsonb_strip_nulls({_json_object(others)})"] if others else []
+    parts = [f"jsonb_strip_nulls({_header_object(others)})"] if others else []
     if column:
         # Some languages write an empty map as a list.
         has_lists = any(isinstance(one, Parsed) and one.value == [] for one in draft.sample.contents(column))
@@ -213,12 +224,22 @@ def _headers(draft: Draft) -> None:
 
 
 def _own_headers(column: Column) -> str:
-    own = _as_json(column, "jsonb")
+    own = as_json(column, "jsonb")
     return f"case jsonb_typeof({own}) when 'object' then {own} else '{{}}' end"
 
 
 def _json_object(columns: Sequence[Column]) -> str:
     return f"jsonb_build_object({', '.join(f'{quoted(one.name)}, {one.quoted}' for one in columns)})"
+
+
+def _header_object(columns: Sequence[Column]) -> str:
+    """Return the SQL of headers with these columns. A name that the Kafka sink would overwrite gets a prefix."""
+    return _json_object(
+        [
+            column._replace(name=f"native_{column.name}") if column.name in KAFKA_HEADERS else column
+            for column in columns
+        ]
+    )
 
 
 def _notify(draft: Draft) -> None:

@@ -33,7 +33,11 @@ UNITS: Final = ((1e14, "microseconds", " / 1000000.0"), (1e11, "milliseconds", "
 class Draft:
     """The keys that have been drafted for one table so far."""
 
-    def __init__(self, table: str, definition: Definition, sample: Sample) -> None:
+    def __init__(self, table: str, definition: Definition, sample: Sample, *, is_bridge: bool = False) -> None:
+        self.is_bridge = is_bridge
+        """True if the relay will be the only reader, so that questions about a rollout do not apply."""
+        self.payload: Column | None = None
+        """The column with the whole payload, if there is one."""
         self.table = table
         self.definition = definition
         self.sample = sample
@@ -50,6 +54,10 @@ class Draft:
         self.keys[key] = value
         if question:
             self.ask(key, question)
+
+    def remove(self, key: str) -> None:
+        self.keys.pop(key, None)
+        self.guesses.pop(key, None)
 
     def ask(self, key: str, question: str) -> None:
         """Mark a key as a guess, or add a question to those that it has."""

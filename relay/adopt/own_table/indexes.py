@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 from psycopg.sql import Identifier, Literal
 
@@ -13,15 +15,30 @@ from relay.adopt.sql_text import names_in
 from relay.basics.statements import statement
 
 
+class NeededIndex(NamedTuple):
+    sql: str
+    """The statement that creates it, with a comment."""
+    name: str
+    """A name that depends only on the table and the index's definition, so that a repeated setup finds the index."""
+
+    @property
+    def named_sql(self) -> str:
+        return self.sql.replace(" on ", f" {self.name} on ", 1)
+
+
 def missing_indexes(table: Table) -> Iterator[str]:
     """Yield the statement for each missing index, with a comment. Call `table_checks.problems` first."""
+    return (index.sql for index in needed_indexes(table))
+
+
+def needed_indexes(table: Table) -> Iterator[NeededIndex]:
     given, definition = table.sql.given, table.definition
     if definition is None or not definition.is_table:
         return
     order = {one: is_falling for one, is_falling in given.sorting.items() if isinstance(one, str)}
     order = order or dict.fromkeys(table.sql.id_columns(), False)
 
-    def index_of(rows: str, order: Mapping[str, bool], conditions: Sequence[str]) -> str:
+    def index_of(rows: str, order: Mapping[str, bool], conditions: Sequence[str]) -> NeededIndex:
         create = statement("adopt/own_table/parts/create_index").strip().format(
             # PostgreSQL cannot build a partitioned table's index concurrently.
             how="" if table.is_partitioned else "concurrently ",
@@ -30,7 +47,7 @@ def missing_indexes(table: Table) -> Iterator[str]:
             where=f" where {' and '.join(conditions)}" if conditions else "",
         )  # fmt: skip
         caution = " It blocks writes, unless you first index each partition concurrently." * table.is_partitioned
-        return f"{create};  -- Finds the {rows}.{caution}"
+        return NeededIndex(f"{create};  -- Finds the {rows}.{caution}", f"relay_poll_{zlib.crc32(create.encode()):08x}")
 
     marks = _marks(definition, given) if given.changes else {}
     # No index provides the order of an expression such as a cast, so any index of the waiting rows has to do.

@@ -76,6 +76,10 @@ class TableOptions(LibraryOptions):
     """The column with a job's key."""
     priority: Source | None = None
     """The column with a job's priority."""
+    default_priority: int | None = None
+    """The priority of an ordinary job. Jobs that `order` puts before it get the priority `high`, and those after it
+    `low`. The default is that of the `priority` column, or else 0.
+    """
     run_at: Source | None = None
     """The column with the time at which a job is due."""
     created_at: Source | None = None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Any, Final
 
 from relay.adopt.own_table import vocabulary as words
@@ -21,11 +22,31 @@ CLEAR_MAJORITY: Final = 10
 def draft_order(draft: Draft) -> None:
     """Add the key `order` to `draft`, unless it is simply the due time and then the id."""
     keys = draft.keys
+    is_ordered_outbox = draft.is_outbox and "key" in keys
+    if is_ordered_outbox:
+        _prevent_overtaking(draft)
     order = _write_order(draft) if draft.is_outbox or "key" in keys else _due_order(draft)
-    if priority := draft.column_of("priority"):
-        order = [*_by_priority(draft, priority), *order]
+    if not is_ordered_outbox and (priority := draft.column_of("priority")):
+        counts = draft.sample.numbers(priority)
+        if counts and priority.default_number is None:
+            draft.set("default_priority", next(iter(counts)))
+        order = [*_by_priority(draft, priority, counts.keys()), *order]
     if order != [*filter(None, [keys.get("run_at")]), *draft.id_columns]:
         draft.set("order", order)
+
+
+def _prevent_overtaking(draft: Draft) -> None:
+    """Ignore a former poller's retry time. While a row waits for it, the later rows of its key would be sent."""
+    due = draft.column_of("run_at")
+    if due and words.RETRY_TIME.search(words.plain(due.name)):
+        draft.remove("run_at")
+        draft.free[due.name] = due
+        draft.notes.append(
+            f"Is {due.name} only for retries? The relay ignores it, and sends postponed rows at once, so that each key "
+            "keeps its order."
+        )
+    elif "run_at" in draft.keys:
+        draft.ask("run_at", "May later events of a key overtake one that is not due yet? If not, remove run_at.")
 
 
 def _write_order(draft: Draft) -> list[Any]:
@@ -53,7 +74,7 @@ def _has_random_id(draft: Draft) -> bool:
     return column is not None and column.type not in NUMBERS
 
 
-def _by_priority(draft: Draft, priority: Column) -> list[str]:
+def _by_priority(draft: Draft, priority: Column, numbers: Collection[int]) -> list[str]:
     """Return the entry of `order` for the priority; none if nothing hints at its direction."""
     name = priority.name
     # Each index gives the direction of the priority, followed by those of its later columns.
@@ -66,6 +87,10 @@ def _by_priority(draft: Draft, priority: Column) -> list[str]:
         return ["-" * high_first + name]
     if any(one[:2] == [False, False] for one in indexes):
         draft.ask("order", f'Do low numbers run first, as an index suggests? If high ones do, write "-{name}".')
+        return [name]
+    # A default such as 100 leaves room for urgent jobs below it.
+    if numbers and 0 <= min(numbers) < (priority.default_number or 0) >= max(numbers):
+        draft.ask("order", f'Do low numbers run first, as the default suggests? If high ones do, write "-{name}".')
         return [name]
     draft.ask(
         "priority",

@@ -63,7 +63,7 @@ def _doubts(draft: Draft) -> None:
     """Note what the draft does not know about which rows wait."""
     if sign := sign_of_results(draft.definition):
         draft.notes.append(f"Is this a table of results? Every row has {sign}, so its jobs would run again.")
-    if "run_at" not in draft.keys and not draft.is_outbox:
+    if "run_at" not in draft.keys and not (draft.is_outbox or draft.is_bridge):
         draft.notes.append(
             "Can a job be delayed? No column seems to say when one is due, so it would move at once. If its payload "
             "has that time, give run_at as SQL."
@@ -119,7 +119,7 @@ def _due_time(draft: Draft, due: list[Column]) -> None:
     if len(due) > 1 and first.type in TIMES:
         question = f"Do your workers wait for each of {' and '.join(one.name for one in due)}?"
         draft.set("run_at", sql(f"greatest({', '.join(one.quoted for one in due)})"), question)
-    elif words.RETRY_TIME.search(words.plain(first.name)):
+    elif words.RETRY_TIME.search(words.plain(first.name)) and not draft.is_bridge:
         draft.ask(
             "run_at",
             f"Do your workers wait for {first.name} before a job's first attempt too? If they read it only for "

@@ -7,8 +7,8 @@ import re
 from typing import Final, NamedTuple
 
 from relay.adopt.own_table.catalog import Column, Definition
-from relay.adopt.own_table.options import Source, TableOptions
-from relay.adopt.own_table.vocabulary import CREATED_AT, plain
+from relay.adopt.own_table.options import Source, TableOptions, columns_of
+from relay.adopt.own_table.vocabulary import CREATED_AT, RETRY_TIME, plain
 
 _NUMBERS: Final = ("bigint", "integer", "smallint", "numeric", "double precision")
 _TIME_BASED_UUID: Final = re.compile(r"uuid\w*v7\(\)")
@@ -33,6 +33,13 @@ def find_write_order(definition: Definition, options: TableOptions) -> WriteOrde
     # Sorting by the key itself does not change the order within a key.
     first = next((one for one in order if one != options.key), order[0])
     counters = find_counters(definition, options)
+    retry_times = sorted(
+        filter(RETRY_TIME.search, map(str.lower, columns_of(options.run_at) & definition.columns.keys()))
+    )
+    if options.key and retry_times and _text(first) in counters:
+        return WriteOrder(
+            order, f"later rows of a key overtake a row that waits for {retry_times[0]}. To prevent that, remove run_at"
+        )
     if options.key is None or _text(first) in counters:
         return WriteOrder(order, None)
     remedy = "Use the trigger relay.capture() instead of polling, or add a sequence column"

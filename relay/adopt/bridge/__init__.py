@@ -1,0 +1,1 @@
+"""Sets up a bridge: an adoption that is the only reader of its table, and has no cut-over."""

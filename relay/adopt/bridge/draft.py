@@ -1,0 +1,135 @@
+"""Drafts the configuration of a bridge, and decides which guesses the user must confirm."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from relay.adopt import plan_sinks
+from relay.adopt.obstacles import no_table
+from relay.adopt.own_table import vocabulary as words
+from relay.adopt.own_table.capture import read_facts
+from relay.adopt.own_table.catalog import read_definition
+from relay.adopt.own_table.draft import Draft
+from relay.adopt.own_table.drafting import draft_columns, fit_to_sink
+from relay.adopt.own_table.outbox import IS_CAPTURED, first_warning
+from relay.adopt.own_table.sample import Sample
+from relay.adopt.sql_text import names_in
+from relay.adopt.toml_text import escaped, section
+from relay.basics.statements import statement
+from relay.config.interpolation import strings_of
+from relay.database.connection import Database
+from relay.errors import ActionRequired
+
+SINK_PREFIX: Final = "sink."
+"""The prefix of an answer that is a setting of the sink, and not of the adoption."""
+_HARMLESS: Final = frozenset(
+    {"waiting", "failed", "empty", "key", "priority", "order", "attempts", "max_attempts", "queue"}
+)
+"""The settings for which a wrong guess loses nothing. At worst, rows stay in the table, or change their order."""
+
+
+@dataclass
+class BridgeDraft:
+    adoption: dict[str, Any]
+    """The settings of `[adopt.NAME]` that describe the table."""
+    sink: dict[str, Any]
+    questions: dict[str, str]
+    """The guesses that could lose data, each as a question, by setting."""
+    notes: list[str]
+
+    def value_of(self, setting: str) -> Any:
+        is_of_sink = setting.startswith(SINK_PREFIX)
+        return (self.sink if is_of_sink else self.adoption).get(setting.removeprefix(SINK_PREFIX))
+
+    def toml(self, name: str, table: tuple[str, str], configured_sink: str | None) -> str:
+        """Return the sections to add to the configuration."""
+        location = {**({} if table[0] == "public" else {"schema": table[0]}), "table": table[1]}
+        common = {"library": "table", **location, "sink": configured_sink or name, "native_workers": "none"}
+        comments = {"native_workers": "The relay is the only reader of this table."}
+        adoption = section(f"adopt.{name}", escaped({**common, **self.adoption}), comments)
+        return adoption if configured_sink else f"{section(f'sinks.{name}', self.sink)}\n{adoption}"
+
+
+def draft_bridge(
+    database: Database,
+    table: tuple[str, str],
+    sink: Mapping[str, Any],
+    answers: Mapping[str, Any],
+    *,
+    is_new_sink: bool,
+) -> BridgeDraft:
+    """Infer the settings of a bridge to `sink`. `answers` override them, and an empty answer removes a setting.
+
+    Raises:
+        ActionRequired: the table cannot be bridged.
+    """
+    own_answers = {name: value for name, value in answers.items() if not name.startswith(SINK_PREFIX)}
+    sink = dict(sink)
+    for name in (name for name in answers if name not in own_answers):
+        setting, _, option = name.removeprefix(SINK_PREFIX).partition(".")
+        others = sink[setting] if isinstance(sink.get(setting), dict) else {}
+        sink[setting] = {**others, option: answers[name]} if option else answers[name]
+    with database.transaction() as conn:
+        sample = Sample(conn, table)
+        conn.execute(statement("adopt/inventory/begin"))
+        definition = read_definition(conn, table)
+        if definition is None or no_table(conn, table):
+            raise ActionRequired(f"expected {'.'.join(table)} to be a table of this database, and not a view")
+        if read_facts(conn, table).is_captured:
+            raise ActionRequired(IS_CAPTURED)
+        draft = Draft(table[1], definition, sample, is_bridge=True)
+        if isinstance(key := own_answers.get("key"), str) and key in definition.columns:
+            draft.set("key", key)  # The drafted order depends on it.
+        draft_columns(draft)
+        fit_to_sink(draft, sink)
+    if definition.has_foreign_code(" ".join(strings_of(draft.keys))):
+        raise ActionRequired("the draft would run casts or functions of the table's owner: see relay adopt plan")
+    warning = first_warning(draft) if draft.is_outbox else None
+    _apply_answers(draft, own_answers)
+    harmless = _HARMLESS | ({"done"} if draft.keys.get("done", "delete") != "delete" else set())
+    harmless -= {"waiting"} if draft.keys.get("waiting") == [] else set()
+    questions = {name: text for name, text in draft.guesses.items() if name not in harmless}
+    notes = [*filter(None, [warning]), *draft.notes]
+    notes += [f"{name}: {text}" for name, text in draft.guesses.items() if name in harmless]
+    if sink["type"] == "kafka" and "key" not in draft.keys:
+        notes.append("Must some events stay in order? Without a key, they can arrive in any order: --set key=COLUMN")
+    elif sink["type"] == "kafka" and is_new_sink:
+        sink.setdefault("order", "key")
+    kind = words.plain(str(draft.keys.get("kind")))
+    names_topic = words.TOPIC.search(kind) or kind in words.LIKE_TOPIC
+    if sink["type"] == "kafka" and is_new_sink and "topic" not in sink and not names_topic:
+        sink["topic"] = plan_sinks.topic_template(sink)
+        questions["sink.topic"] = "Do your consumers read one topic for each kind? No column seems to name a topic."
+    return BridgeDraft(draft.keys, {name: value for name, value in sink.items() if value != ""}, questions, notes)
+
+
+def _apply_answers(draft: Draft, answers: Mapping[str, Any]) -> None:
+    def columns_in(settings: Any) -> set[str]:
+        return {name for text in strings_of(settings) for name in (text, *names_in(text))} & set(
+            draft.definition.columns
+        )
+
+    left_behind = draft.keys.pop("left_behind", [])
+    drafted = columns_in(draft.keys)
+    for name, value in answers.items():
+        draft.remove({"kind": "kind_is", "kind_is": "kind"}.get(name, name))
+        draft.remove(name)
+        if value != "":
+            draft.set(name, value)
+    if columns_in(draft.keys.get("headers")) <= columns_in(answers.get("body")):
+        draft.guesses.pop("headers", None)
+    if "left_behind" in answers:
+        return
+    # An answer can give a column a use, or take its only use away.
+    done = draft.keys.get("done")
+    used = columns_in(draft.keys).union(done if isinstance(done, dict) else ())
+    displaced = sorted(drafted - used)
+    left_behind = [name for name in (*left_behind, *displaced) if name not in used]
+    was_asked = draft.guesses.pop("left_behind", None)
+    useful = [name for name in left_behind if not words.BOOKKEEPING.search(words.plain(name))]
+    if left_behind:
+        draft.set("left_behind", left_behind)
+    if useful and (was_asked or displaced):
+        draft.ask("left_behind", f"Can consumers do without {', '.join(useful)}? If not, add it to body.")

@@ -1,0 +1,161 @@
+"""Installs what bridges need in the database. It only adds, is safe to repeat, and may run in several processes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import NamedTuple
+
+import psycopg
+from psycopg.sql import Identifier
+
+from relay.admin import apply
+from relay.admin.apply_plan import difference
+from relay.adopt import table_checks
+from relay.adopt.libraries.table import Table
+from relay.adopt.own_table.indexes import needed_indexes
+from relay.basics.statements import statement
+from relay.config.adoptions import AdoptionSettings
+from relay.config.settings import Settings
+from relay.database import schema
+from relay.database.concurrent import only_builder
+from relay.database.connection import Database
+from relay.database.failures import translated
+from relay.database.locks import NoticeCallback, retry_for_locks
+from relay.errors import ActionRequired, RelayError, SchemaMismatch
+
+
+class Step(NamedTuple):
+    """One statement of the setup."""
+
+    sql: str
+    is_required: bool
+    """False if the bridge works without it, but more slowly."""
+    is_automatic: bool
+    """False if this role may not run it, or if it would block the application."""
+    is_concurrent: bool = False
+
+
+class OwnerNeeded(ActionRequired):
+    """This role lacks the privileges for a required part of the setup."""
+
+    def __init__(self, steps: Sequence[Step]) -> None:
+        super().__init__("this role may not finish the setup: run the printed SQL as the owner, and then try again")
+        self.steps = steps
+
+
+def owner_script(steps: Sequence[Step]) -> str:
+    """Return the steps as input for psql."""
+    wait, reset = (
+        f"{statement(f'adopt/cutover/head_start/{name}').strip()};" for name in ("wait_briefly", "reset_wait")
+    )
+    locking = [step.sql for step in steps if not step.is_concurrent]
+    return "\n".join(
+        [*([wait, *locking, reset] if locking else []), *(step.sql for step in steps if step.is_concurrent)]
+    )
+
+
+def needs_migration(database: Database) -> bool:
+    """Return whether the schema is missing or old. That is unknown, and False, for a role without access to it."""
+    try:
+        schema.check_version(database)
+    except SchemaMismatch:
+        return True
+    except ActionRequired as error:
+        if not _is_denied(error):
+            raise
+    return False
+
+
+def table_steps(database: Database, table: tuple[str, str], *, deletes: bool = True) -> list[Step]:
+    """Return the missing grants and the wake trigger. `deletes` is False if sent rows stay in the table."""
+    parameters = {"schema": table[0], "table": table[1], "deletes": deletes}
+    return [Step(*row) for row in database.query(statement("adopt/bridge/steps"), parameters)]
+
+
+def pending_steps(database: Database, adoption: AdoptionSettings) -> list[Step]:
+    """Return all that a bridged table lacks. Raises `ActionRequired` if the adoption does not fit the table."""
+    table: Table = adoption.at
+    with database.transaction() as conn:
+        conn.execute(statement("adopt/inventory/begin"))
+        if problems := table_checks.problems(conn, table, may_be_hidden=True):
+            raise ActionRequired(f'adoption "{adoption.name}": {"; ".join(problems)}')
+    steps = table_steps(database, table.table, deletes=not table.options.changes)
+    for index in needed_indexes(table):
+        parameters = {"schema": table.table[0], "table": table.table[1], "index": index.name}
+        ((is_owner, is_valid),) = database.query(statement("adopt/bridge/index"), parameters)
+        drop = (
+            statement("adopt/bridge/drop_index")
+            .strip()
+            .format(index=Identifier(table.table[0], index.name).as_string())
+        )
+        # An interrupted build leaves an invalid index behind.
+        statements = [] if is_valid else [index.named_sql] if is_valid is None else [f"{drop};", index.named_sql]
+        steps += [Step(sql, False, is_owner and not table.is_partitioned, is_concurrent=True) for sql in statements]
+    return steps
+
+
+def install(
+    database: Database, settings: Settings, bridges: Sequence[AdoptionSettings], on_notice: NoticeCallback
+) -> list[Step]:
+    """Install the schema, the sinks, and what the tables of `bridges` lack. Returns the optional steps that remain.
+
+    Raises:
+        OwnerNeeded: this role may not take a required step.
+    """
+
+    def pending() -> list[Step]:
+        return list(dict.fromkeys(step for adoption in bridges for step in pending_steps(database, adoption)))
+
+    try:
+        if needs_migration(database):
+            schema.migrate(database, on_notice=on_notice)
+    except ActionRequired as error:
+        if _is_denied(error):
+            raise OwnerNeeded(pending()) from error
+        raise
+    if any(step.is_automatic for step in pending()):
+        with only_builder(database.connection(), database.query_apart, on_notice):
+            for adoption in bridges:
+                _run_steps(database, adoption, on_notice)
+    remaining = pending()
+    if any(step.is_required for step in remaining):
+        raise OwnerNeeded(remaining)
+    apply.add_missing(database, settings, {adoption.sink for adoption in bridges if adoption.sink}, on_notice)
+    if difference(database.query, settings):
+        on_notice(
+            "Warning: the database has other sinks, routes or schedules than this configuration, and they were left as "
+            "they are. Keep all of them in one file, because relay apply removes the rest: see relay apply --dry-run"
+        )
+    return remaining
+
+
+def _run_steps(database: Database, adoption: AdoptionSettings, on_notice: NoticeCallback) -> None:
+    for step in pending_steps(database, adoption):
+        if not step.is_automatic:
+            continue
+        if step.is_concurrent:
+            on_notice("building an index, which waits for older transactions; writers are not blocked")
+        try:
+            retry_for_locks(partial(_execute, database, step), database, on_notice, schema=adoption.at.table[0])
+        except RelayError as error:
+            # The step stays pending, so the caller reports it.
+            on_notice(f"Warning: {error}")
+
+
+def _execute(database: Database, step: Step) -> None:
+    conn = database.connection()
+    sql = step.sql.encode(conn.info.encoding)
+    if step.is_concurrent:
+        try:
+            conn.execute(sql, prepare=False)
+        except psycopg.Error as error:
+            raise translated(error, "owner") from error
+        return
+    with database.transaction():
+        conn.execute(statement("admin/apply/begin"))
+        conn.execute(sql, prepare=False)
+
+
+def _is_denied(error: RelayError) -> bool:
+    return isinstance(error.__cause__, psycopg.errors.InsufficientPrivilege)

@@ -1,0 +1,105 @@
+"""Reads what a bridge will do, for the user to check before it runs. It changes and sends nothing."""
+
+from __future__ import annotations
+
+from contextlib import closing, suppress
+from dataclasses import asdict, dataclass
+from datetime import datetime
+from typing import Any, Final
+
+import psycopg
+from psycopg.sql import SQL
+
+from relay.adopt.examples import sampled_job
+from relay.adopt.inventory import read_inventory
+from relay.adopt.libraries.table import Table
+from relay.adopt.limits import message_of
+from relay.adopt.own_table.fragments import TRUE
+from relay.adopt.own_table.unsent_columns import dropped_header_columns, keys_of, unsent_columns
+from relay.adopt.rows import UNREAD, MessageIds, read_facts
+from relay.adopt.skipped import Skipped, sampled
+from relay.adopt.transfer import MOVE_ALL, Move, message_headers, plan_move
+from relay.basics.statements import statement
+from relay.config.adoptions import AdoptionSettings
+from relay.config.settings import SinkSettings
+from relay.database.connection import Database
+from sinks.base import Message, SinkUnavailable, Unsendable
+from sinks.shared.preview import Rendered
+
+SAMPLE_ROWS: Final = 1000
+"""The number of rows whose destinations are listed and checked."""
+
+
+@dataclass
+class Review:
+    """The field names are JSON keys of `relay init`."""
+
+    example: dict[str, Any]
+    """A row as its consumer would receive it. It is empty if the table has no row that can be sent."""
+    due: int
+    scheduled: int
+    done: Any
+    """The adoption's setting: "delete", or the new values of a sent row."""
+    unsent_columns: list[str]
+    dropped_headers: list[str]
+    """Those of `unsent_columns` that the configuration means to send."""
+    destinations: list[str]
+    refused: list[str]
+    """A description of each group of rows that cannot be sent."""
+    warnings: list[str]
+
+
+def review_bridge(database: Database, adoption: AdoptionSettings, sink: SinkSettings, *, payload: bool) -> Review:
+    """Count and sample the table. Without `payload`, the example's values are masked. Raises `ActionRequired`."""
+    table: Table = adoption.at
+    inventory = read_inventory(database, adoption, sink, payload=payload)
+    sendable = [example for example in inventory.examples if not example.refusal]
+    example = {name: value for name, value in asdict(sendable[0]).items() if value} if sendable else {}
+    destinations: list[str | None] = []
+    with closing(sink.sink_class(sink.config)) as instance:
+        for job_id, message in _sample_messages(database, adoption):
+            with suppress(Unsendable, SinkUnavailable):
+                destination = instance.destination(message)
+                if payload and isinstance(instance, Rendered) and not destinations:
+                    example = {"id": job_id, **instance.render(message)}
+                destinations.append(destination)
+    refused = [*map(_describe, inventory.problems)]
+    refused = refused or [f"row {example.id}: {example.refusal}" for example in inventory.examples if example.refusal]
+    return Review(
+        example=example,
+        due=sum(count.due for count in inventory.counts),
+        scheduled=sum(count.scheduled for count in inventory.counts),
+        done=table.options.model_dump()["done"],
+        unsent_columns=unsent_columns(table, keys_of(sink)),
+        dropped_headers=dropped_header_columns(table, keys_of(sink)),
+        destinations=sorted(set(filter(None, [*destinations, *(example.destination for example in sendable)]))),
+        refused=refused,
+        warnings=[*inventory.warnings, *inventory.unknown],
+    )
+
+
+def _describe(group: Skipped) -> str:
+    return f"{group.jobs:,} of kind {group.kind}, such as row {group.example}: {group.reason}"
+
+
+def _sample_messages(database: Database, adoption: AdoptionSettings) -> list[tuple[str, Message]]:
+    """Return some waiting rows as messages, by id. If none waits because the old reader keeps up, any rows will do."""
+    table: Table = adoption.at
+    messages = []
+    with database.transaction() as conn:
+        conn.execute(statement("adopt/inventory/begin"))
+        pages = list(sampled(conn, adoption, SAMPLE_ROWS))
+        # The configuration's SQL need not work for finished rows.
+        with suppress(psycopg.DataError), conn.transaction():
+            pages = pages or list(sampled(conn, adoption, SAMPLE_ROWS, waiting=TRUE, order=SQL("null::integer")))
+        jobs = [sampled_job(row) for page in pages for row in page if row["body"] is not None]
+        facts = read_facts(conn, adoption, [job.id for job in jobs], with_created_at=True)
+        message_ids = MessageIds(conn.info.dbname, table)
+    for job in jobs:
+        move = plan_move(message_ids, adoption, job, facts.get(job.id, UNREAD), MOVE_ALL, None)
+        if isinstance(move, Move):
+            created = datetime.fromisoformat(move.created_at) if move.created_at else datetime.now().astimezone()
+            message = message_of(move.content, message_headers(adoption, move.job, move.content))
+            created_us = round(created.timestamp() * 1e6)
+            messages.append((job.id, message._replace(message_id=move.message_id, created_us=created_us)))
+    return messages

@@ -1,0 +1,57 @@
+"""The check of `relay doctor` that a Sidekiq process listens where the jobs go."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from importlib.resources import files
+from typing import Any, Final
+
+from sinks.base import SinkUnavailable
+from sinks.doctor import NOT_CHECKED, Backlog, Finding
+from sinks.redis.connection import RedisConnection, request
+from sinks.redis.doctor import NO_WORKERS, WRONG_DATABASE
+from sinks.redis.server import read_info
+from sinks.shared.names import listed
+
+MAX_QUEUES: Final = 100
+"""The number of queues without a worker whose lengths are read."""
+
+
+def examine_workers(connection: RedisConnection, prefix: str, backlog: Backlog) -> Iterator[Finding]:
+    """Yield a finding if jobs wait, or will wait, in a queue without a worker. `prefix` is that of Sidekiq's keys."""
+
+    def read(*command: Any) -> Any:
+        return connection.call(request(*command))[0]
+
+    def processes(*database: str) -> list[dict[str, Any]]:
+        script = files("sinks.redis").joinpath("sidekiq_processes.lua").read_bytes()
+        return [json.loads(info) for info in read("EVAL", script, 0, prefix, *database)]
+
+    queue_prefix = f"{prefix}queue:"
+    try:
+        live = processes()
+        served = {queue for process in live for queue in _queues_of(process)}
+        known = {name.decode(errors="replace") for name in read("SMEMBERS", f"{prefix}queues")}
+        waiting = {name for name in sorted(known - served)[:MAX_QUEUES] if read("LLEN", queue_prefix + name)}
+        # Workers that are scaled to zero have left their counter behind.
+        if not live and not read("GET", f"{prefix}stat:processed"):
+            for name in read_info(connection, "keyspace"):
+                if name.startswith("db") and processes(number := name.removeprefix("db")):
+                    yield WRONG_DATABASE.found(
+                        f"Sidekiq runs in Redis database {number}, but not in the sink's database"
+                    )
+                    return
+    except SinkUnavailable as error:
+        yield NOT_CHECKED.found(f"whether Sidekiq listens to the queues: {error.reason}")
+        return
+    coming = {key.removeprefix(queue_prefix) for key in backlog.destinations if backlog.messages}
+    if unserved := sorted(name for name in (waiting | coming) - served if not name.endswith("-shadow")):
+        yield NO_WORKERS.found(f"no running Sidekiq process listens to these queues: {listed(unserved)}")
+
+
+def _queues_of(process: dict[str, Any]) -> Iterator[str]:
+    yield from process.get("queues") or ()
+    # Sidekiq 8 lists the queues by capsule.
+    for capsule in (process.get("capsules") or {}).values():
+        yield from capsule.get("weights") or ()
