@@ -43,9 +43,10 @@ RUN apt-get update -qq \
 # Libraries ask for the user's name and home. Both also serve a platform that picks its own uid.
 RUN groupadd --gid 10001 relay \
  && useradd --uid 10001 --gid 10001 --home-dir /home/relay --no-create-home --no-log-init relay \
- && install -d -o relay -g relay -m 1777 /home/relay
+ && install -d -o relay -g relay -m 1777 /home/relay \
+ && install -d -m 1777 /app
 COPY --from=build /opt/relay /opt/relay
-COPY docker/entrypoint docker/healthcheck /usr/local/bin/
+COPY docker/bridge docker/entrypoint docker/healthcheck /usr/local/bin/
 
 # A relay without an HTTP address listens at the fallback, which only the health check needs to reach.
 ENV PATH=/opt/relay/bin:$PATH \
@@ -54,7 +55,7 @@ ENV PATH=/opt/relay/bin:$PATH \
     PYTHONDONTWRITEBYTECODE=1 \
     PYTHONUNBUFFERED=1 \
     OUTBOX_RELAY_HTTP_FALLBACK=127.0.0.1:0
-# relay.toml is read from here, and the functions of local workers are imported from here.
+# relay.toml is kept here, and the functions of local workers are imported from here.
 WORKDIR /app
 USER 10001:10001
 EXPOSE 8080

@@ -1,5 +1,7 @@
 # Everything that the relay talks to, and the relay: docker compose up
 #
+#   docker compose exec postgres psql -U app -c "insert into jobs (job_class, args) values ('SendReceipt', '[42]')"
+#   docker compose exec redis redis-cli lrange queue:default 0 -1    # the bridged row, as a Sidekiq job
 #   docker compose exec relay relay publish order.created '{"total": 9.90}' --key 42
 #   docker compose exec relay relay status
 #   docker compose exec dashboard cat /tmp/password    # of the user "team", at http://127.0.0.1:8090
@@ -30,8 +32,13 @@ services:
 
   relay:
     <<: *relay
+    environment:
+      <<: *environment
+      # Gives the bridged table its index and its wake trigger.
+      OUTBOX_RELAY_SETUP: "true"
     depends_on:
       setup: { condition: service_completed_successfully }
+      roles: { condition: service_completed_successfully }
       redis: { condition: service_healthy }
       kafka: { condition: service_healthy }
       sqs: { condition: service_healthy }
@@ -69,13 +76,14 @@ services:
     ports: ["127.0.0.1:8090:8090"]
     restart: unless-stopped
 
+  # Creates the dashboard's role, and the table to bridge.
   roles:
     image: postgres:18-alpine
-    command: ["psql", "--quiet", "--host=postgres", "--username=app", "--file=/roles.sql"]
+    command: ["psql", "--quiet", "--host=postgres", "--username=app", "--file=/roles.sql", "--file=/jobs.sql"]
     environment:
       PGPASSWORD: ${POSTGRES_PASSWORD:-app}
       VIEWER_PASSWORD: ${VIEWER_PASSWORD:-viewer}
-    volumes: ["./docker/roles.sql:/roles.sql:ro"]
+    volumes: ["./docker/roles.sql:/roles.sql:ro", "./docker/jobs.sql:/jobs.sql:ro"]
     depends_on:
       setup: { condition: service_completed_successfully }
 
