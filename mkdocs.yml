@@ -32,6 +32,7 @@ nav:
   - Home: index.md
   - Getting started:
       - Installation: start/install.md
+      - Bridge a table: start/bridge.md
       - Concepts: start/concepts.md
       - Examples: start/examples.md
       - An existing application: start/existing-application.md

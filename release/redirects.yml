@@ -37,6 +37,7 @@ plugins:
       migrating/libraries/oban.md#head-start-in-oban: migrating/libraries/oban.md#what-changes-after-oban
       migrating/libraries/solid_queue.md#head-start-in-solid-queue: migrating/libraries/solid_queue.md#what-changes-after-solid-queue
       migrating/overview.md#inventory: migrating/overview.md#plan-a-migration
+      migrating/libraries/table.md#bridge-the-table-permanently: start/bridge.md
       migrating/overview.md#privileges-on-the-source-table: migrating/overview.md#privileges-on-the-native-table
       migrating/overview.md#throttling-while-legacy-workers-run: migrating/overview.md#throttling-while-native-workers-run
       migrating/verify.md#the-ledger: migrating/cutover.md#verify-that-no-job-was-lost

@@ -63,7 +63,7 @@ def test_compose_starts_things_in_order(compose: dict[str, Any]) -> None:
     assert {name for name, service in services.items() if "healthcheck" in service} == LONG_RUNNING
     waits = {name: on["condition"] for name, on in services["relay"]["depends_on"].items()}
     healthy = dict.fromkeys(("redis", "kafka", "sqs"), "service_healthy")
-    assert waits == {"setup": "service_completed_successfully", **healthy}
+    assert waits == dict.fromkeys(("setup", "roles"), "service_completed_successfully") | healthy
     assert services["setup"]["depends_on"]["postgres"]["condition"] == "service_healthy"
     assert services["setup"]["command"] == ["sh", "-c", "relay migrate && relay apply --keep-history --yes"]
     assert {port["host_ip"] for service in services.values() for port in service.get("ports", ())} == {"127.0.0.1"}
@@ -77,7 +77,7 @@ def test_what_is_mounted_exists(compose: dict[str, Any]) -> None:
     mounts = [mount for service in compose["services"].values() for mount in service.get("volumes", ())]
     files = {Path(mount["source"]) for mount in mounts if mount["type"] == "bind"}
     shipped = {*(ROOT / "docker").iterdir(), *(ROOT / "relay" / "telemetry" / "monitoring").iterdir()}
-    assert files == shipped - {ROOT / "docker" / name for name in ("entrypoint", "healthcheck")}
+    assert files == shipped - {ROOT / "docker" / name for name in ("bridge", "entrypoint", "healthcheck")}
 
 
 @pytest.mark.full

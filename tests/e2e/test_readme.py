@@ -20,7 +20,7 @@ from psycopg.conninfo import conninfo_to_dict
 from tests.harness.command import Command
 from tests.harness.examples import BLOCK, EXAMPLES, REDIS_URL, ROOT, commands
 from tests.harness.installations import build_wheel
-from tests.harness.redis_sinks import entries
+from tests.harness.redis_sinks import entries, jobs
 from tests.servers.base import wait_until
 from tests.servers.postgres import DEFAULT_VERSION, find_programs, new_cluster
 from tests.servers.redis import find_redis, run_redis
@@ -28,7 +28,7 @@ from tests.servers.redis import find_redis, run_redis
 pytestmark = pytest.mark.timeout(300)
 
 README = (ROOT / "README.md").read_text()
-FIRST_MESSAGE = README.partition("## Your first message\n")[2].partition("\n## ")[0]
+QUICK_START = README.partition("## Bridge your table\n")[2].partition("\n## ")[0]
 SECTION = (ROOT / "docs/start/install.md").read_text().partition("## Deliver a message\n")[2].partition("\n## ")[0]
 BLOCKS = dict(re.findall(r"^```(\w+)\n(.*?)^```$", SECTION, re.MULTILINE | re.DOTALL))
 COMMANDS = [
@@ -77,16 +77,21 @@ def test_from_nothing_to_a_delivered_message(
 
 
 @pytest.mark.system
-def test_the_first_message_of_the_readme_arrives_from_a_wheel_in_the_readers_folder(tmp_path):
-    setup, configuration, session = (text for _, text in BLOCK.findall(FIRST_MESSAGE))
+def test_the_quick_start_bridges_a_table_from_a_wheel_in_the_readers_folder(tmp_path):
+    setup, session, insert = (text for _, text in BLOCK.findall(QUICK_START))
+    init, run = commands(session)
+    table = BLOCK.findall((ROOT / "docs/start/bridge.md").read_text())[0][1]
+    row = "insert into jobs (job_class, args) values ('Bridged', '[1]')"
     wheel = build_wheel(tmp_path / "dist")
     with new_cluster() as cluster, cluster.run(), run_redis("redis:6.2") as broker:
         keys = conninfo_to_dict(cluster.url())
         env = {f"PG{name.upper()}": keys[name] for name in ("host", "port", "user", "password") if name in keys}
         script = [
-            setup.replace("'.[redis]'", f"'{wheel}[redis]'"),
-            f"cat > relay.toml <<'END'\n{configuration.replace(REDIS_URL, broker.url)}END",
-            *(line.replace("redis-cli", f"redis-cli -p {broker.port}") for line in commands(session)),
+            f"createdb shop && psql shop -c {shlex.quote(table + row)}",
+            setup.replace("'.[", f"'{wheel}["),
+            f"echo y | {init.replace(REDIS_URL, broker.url)}",
+            f"psql shop -c {shlex.quote(insert)}",
+            f"{run} --drain",
         ]
         programs = [
             Path(sys.executable).resolve().parent,
@@ -99,12 +104,15 @@ def test_the_first_message_of_the_readme_arrives_from_a_wheel_in_the_readers_fol
         own = {name: value for name, value in os.environ.items() if not name.startswith(("RELAY_", "PYTHON"))}
         done = subprocess.run(argv, cwd=tmp_path, env=own | env | {"PATH": path}, capture_output=True, check=False)
         assert done.returncode == 0, done.stderr[-3000:]
-        assert b"order.paid" in done.stdout
+        assert b"Bridged" in done.stdout
         with closing(redis.Redis.from_url(broker.url)) as client:
-            assert stream(client, "orders") == [(b"42", b"{}")]
+            assert sorted((job["class"], job["args"]) for job in jobs(client)) == [
+                ("Bridged", [1]),
+                ("SendReceipt", [42]),
+            ]
 
 
 def test_each_other_relay_command_of_the_readme_is_one_of_a_tested_example() -> None:
-    shown = {command for command in commands(README.replace(FIRST_MESSAGE, "")) if command.startswith("relay ")}
+    shown = {command for command in commands(README.replace(QUICK_START, "")) if command.startswith("relay ")}
     assert shown
     assert shown <= set(commands((EXAMPLES / "leave-a-table-queue" / "README.md").read_text()))

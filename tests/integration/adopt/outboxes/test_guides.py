@@ -161,7 +161,9 @@ def test_a_jobs_table_reaches_sidekiq(shop):
         shop.start(100)
         with sidekiq.running(), running_relay(shop):
             wait_until(lambda: client.llen("notes") >= 50, timeout=60)
-        assert sorted(json.loads(one)["args"] for one in client.lrange("notes", 0, -1)) == [[n] for n in range(1, 51)]
+        assert sorted(json.loads(one)["args"] for one in client.lrange("notes", 0, -1)) == [
+            [1, n] for n in range(1, 51)
+        ]
     assert shop.sql("select number from jobs where status <> 'done'") == [(51,)]
 
 
@@ -189,6 +191,6 @@ def test_a_jobs_table_is_bridged_permanently(shop, redis_url, redis_client, with
         if with_cutover:
             shop.owner("cutover", "finish", "jobs")
         insert_and_wait(2)
-    assert [json.loads(one)["args"] for one in redis_client.lrange("queue:default", 0, -1)] == [[2], [1]]
+    assert [json.loads(one)["args"] for one in redis_client.lrange("queue:default", 0, -1)] == [[1, 2], [1, 1]]
     assert shop.sql("select distinct status from jobs") == [("done",)]
     assert shop.sql("select tgname from pg_trigger where tgrelid = 'jobs'::regclass") == []

@@ -1,0 +1,101 @@
+"""A team with a database that has never seen the relay."""
+
+import json
+import re
+import tomllib
+from contextlib import ExitStack, contextmanager
+from uuid import uuid4
+
+import pytest
+from psycopg.conninfo import make_conninfo
+
+from tests.harness.command import Command
+from tests.harness.examples import BLOCK, ROOT
+from tests.servers.base import autocommit
+from tests.servers.redis import run_redis
+from tests.servers.sidekiq import sidekiq_at
+
+SECTIONS = re.split(r"(?m)^#+ ", (ROOT / "docs/start/bridge.md").read_text())
+PAGE = {text.partition("\n")[0]: dict(BLOCK.findall(text)) for text in SECTIONS}
+"""The code blocks of the manual's page, by heading and language."""
+JOBS = PAGE["Jobs to Sidekiq"]["sql"]
+ADD_JOBS = "insert into jobs (job_class, args) select 'Note', jsonb_build_array(n) from generate_series(1, 20) n"
+MIGRATION_WORDS = re.compile(r"(?i)cut-?over|percent|head.start|rollout|rollback|\bshare\b")
+# Without /proc, Sidekiq's heartbeat fails before it registers the process.
+HEARTBEAT = "\nSidekiq::Launcher.prepend(Module.new { def memory_usage(*) = 0 }) if defined?(Sidekiq::Launcher)\n"
+
+
+class Team:
+    def __init__(self, url, folder, stack):
+        self.url, self.file, self.stack = url, folder / "relay.toml", stack
+        self.conn = stack.enter_context(autocommit(url))
+        self.relay = Command(url, folder)
+
+    def sql(self, text):
+        cursor = self.conn.execute(text.encode())
+        return cursor.fetchall() if cursor.description else None
+
+    def new_role(self, attributes=""):
+        """Its name, and the command as that role."""
+        role = f"team_{uuid4().hex[:12]}"
+        self.sql(f"create role {role} login password 'x' {attributes}")
+        self.stack.callback(
+            self.sql, f"reassign owned by {role} to current_user; drop owned by {role}; drop role {role}"
+        )
+        return role, Command(make_conninfo(self.url, user=role, password="x"), self.file.parent)
+
+    def init(self, *arguments, table="jobs"):
+        """The exit code and the document of an unattended setup."""
+        done = self.relay.run("init", "--table", table, "--yes", "--json", *arguments)
+        print(done.stdout, done.stderr)
+        return done.returncode, json.loads(done.stdout)
+
+    def settings(self, name="jobs"):
+        return tomllib.loads(self.file.read_text())["adopt"][name]
+
+    def findings(self):
+        document = json.loads(self.relay.run("doctor", "--json").stdout)
+        return {finding["code"]: finding for finding in (*document["findings"], *document["advice"])}
+
+    def installed(self, table="jobs"):
+        """The table's triggers, and whether each index of ours is valid."""
+        return self.sql(f"""
+            select array(select tgname::text from pg_trigger where tgrelid = '{table}'::regclass),
+                   array(select indisvalid from pg_index
+                          where indrelid = '{table}'::regclass and indexrelid::regclass::text ~ 'relay_poll')
+        """)[0]
+
+
+@contextmanager
+def running(relay, *arguments, **env):
+    process = relay.start(*arguments, **env)
+    try:
+        yield process
+    finally:
+        process.terminate()
+        print(*process.communicate(timeout=60))
+
+
+@pytest.fixture
+def new_team(database_url, tmp_path):
+    with ExitStack() as stack:
+        yield Team(database_url, tmp_path, stack)
+
+
+@pytest.fixture
+def team(relay_database_url, tmp_path):
+    """One that has the schema already, which saves its migration."""
+    with ExitStack() as stack:
+        yield Team(relay_database_url, tmp_path, stack)
+
+
+@pytest.fixture(scope="module")
+def real_sidekiq():
+    """The URL of a running Sidekiq, which uses Redis database 1."""
+    with run_redis("redis:7.0") as server:
+        url = re.sub(r"(/0)?$", "/1", server.url, count=1)
+        with sidekiq_at("8.1", url) as sidekiq:
+            with (sidekiq.root / sidekiq.files.lstrip("/") / "workers.rb").open("a") as workers:
+                workers.write(HEARTBEAT)
+            with sidekiq.running(["default", "critical"]):
+                yield url
