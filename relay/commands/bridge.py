@@ -170,6 +170,11 @@ class BridgeSetup:
                 f"a relay has read {qualified} with [adopt.{former}], which {self.file} lacks. Use that configuration, "
                 f"because a new draft could differ. To start again, run: relay adopt forget {shlex.quote(qualified)}"
             )
+        if others := [name for name in taken if planner.free_name(name) == name != former]:
+            print_notice(
+                f"Warning: this database also has {', '.join(others)}, which {self.file} lacks. A database has one "
+                "configuration, so add the bridge to that file with --config FILE"
+            )
         # The relays of another configuration would deliver a sink of the same name to their own broker.
         return former or planner.free_name(qualified.removeprefix("public.").replace(".", "-"), taken)
 
@@ -216,16 +221,22 @@ class BridgeSetup:
         self._print_section(title, fields or ["There is no row to show. Run this command again when there is one."])
         outcome = "is deleted" if review.done == "delete" else f"stays in the table, and gets {toml_value(review.done)}"
         later = f", and {review.scheduled:,} more when they are due" if review.scheduled else ""
+        stay = f"It leaves the other rows alone, including {review.failed:,} failed and {review.running:,} running."
+        if review.running and adoption.at.options.key:
+            later += ". Rows behind a running row of their key wait for it"
         self._print_section(
             "What relay run will do",
             [
                 f"It sends {counted(review.due, 'row')} at first{later}.",
+                stay,
                 *([f"The sampled rows go to: {', '.join(review.destinations)}"] if review.destinations else []),
                 f"Once the relay has taken a row, the row {outcome}.",
-                f"Columns that do not arrive: {', '.join(review.unsent_columns) or 'none'}",
+                f"Columns that do not arrive as they are: {', '.join(review.unsent_columns) or 'none'}",
             ],
         )
-        self._print_section("Check", review.warnings)
+        self._print_section(
+            "Check (to correct a setting, use --set NAME=VALUE, or edit the file later)", review.warnings
+        )
         return review
 
     def _find_problems(self, sink: SinkSettings, review: Review) -> dict[str, str]:

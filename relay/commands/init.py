@@ -113,6 +113,8 @@ def _bridge(
     new_sink: dict[str, Any] = {}
     if sidekiq:
         new_sink = {"type": "sidekiq", "url": sidekiq.strip(), **FOR_OWN_TABLES["sidekiq"]}
+    elif kafka and kafka.startswith(("redis://", "rediss://")):
+        raise UsageError("--kafka: expected HOST:PORT, got the URL of Redis; for Sidekiq, use --sidekiq")
     elif kafka:
         new_sink = {"type": "kafka", "client": {"bootstrap.servers": kafka.strip().replace("kafka://", "")}}
     accepted = {name for names in accept for name in names.replace(",", " ").split()}

@@ -97,6 +97,13 @@ def draft_bridge(
         notes.append("Must some events stay in order? Without a key, they can arrive in any order: --set key=COLUMN")
     elif sink["type"] == "kafka" and is_new_sink:
         sink.setdefault("order", "key")
+    if (
+        sink["type"] == "sidekiq"
+        and is_new_sink
+        and "active_job" not in sink
+        and isinstance(draft.keys.get("kind"), str)
+    ):
+        notes.append("Are these Active Job classes, and not plain Sidekiq jobs? Then add --set sink.active_job=true")
     kind = words.plain(str(draft.keys.get("kind")))
     names_topic = words.TOPIC.search(kind) or kind in words.LIKE_TOPIC
     if sink["type"] == "kafka" and is_new_sink and "topic" not in sink and not names_topic:

@@ -135,7 +135,7 @@ def _run_steps(database: Database, adoption: AdoptionSettings, on_notice: Notice
         if not step.is_automatic:
             continue
         if step.is_concurrent:
-            on_notice("building an index, which waits for older transactions; writers are not blocked")
+            on_notice(f"This waits for older transactions, but does not block writers: {step.sql}")
         try:
             retry_for_locks(partial(_execute, database, step), database, on_notice, schema=adoption.at.table[0])
         except RelayError as error:

@@ -15,7 +15,13 @@ from relay.adopt.inventory import read_inventory
 from relay.adopt.libraries.table import Table
 from relay.adopt.limits import message_of
 from relay.adopt.own_table.fragments import TRUE
-from relay.adopt.own_table.unsent_columns import dropped_header_columns, keys_of, unsent_columns
+from relay.adopt.own_table.unsent_columns import (
+    KAFKA_HEADERS,
+    dropped_header_columns,
+    keys_of,
+    unsent_columns,
+    wire_format,
+)
 from relay.adopt.rows import UNREAD, MessageIds, read_facts
 from relay.adopt.skipped import Skipped, sampled
 from relay.adopt.transfer import MOVE_ALL, Move, message_headers, plan_move
@@ -38,11 +44,14 @@ class Review:
     """A row as its consumer would receive it. It is empty if the table has no row that can be sent."""
     due: int
     scheduled: int
+    failed: int
+    running: int
+    """This and `failed` count rows that stay in the table."""
     done: Any
     """The adoption's setting: "delete", or the new values of a sent row."""
     unsent_columns: list[str]
     dropped_headers: list[str]
-    """Those of `unsent_columns` that the configuration means to send."""
+    """The columns and the rows' own headers that the configuration means to send, but that the sink drops."""
     destinations: list[str]
     refused: list[str]
     """A description of each group of rows that cannot be sent."""
@@ -56,8 +65,13 @@ def review_bridge(database: Database, adoption: AdoptionSettings, sink: SinkSett
     sendable = [example for example in inventory.examples if not example.refusal]
     example = {name: value for name, value in asdict(sendable[0]).items() if value} if sendable else {}
     destinations: list[str | None] = []
+    messages = _sample_messages(database, adoption)
+    reserved = KAFKA_HEADERS if wire_format(keys_of(sink)) == "kafka" else ()
+    overwritten = [
+        f"the rows' own header {name}" for name in reserved if any(name in sent.headers for _, sent in messages)
+    ]
     with closing(sink.sink_class(sink.config)) as instance:
-        for job_id, message in _sample_messages(database, adoption):
+        for job_id, message in messages:
             with suppress(Unsendable, SinkUnavailable):
                 destination = instance.destination(message)
                 if payload and isinstance(instance, Rendered) and not destinations:
@@ -69,9 +83,11 @@ def review_bridge(database: Database, adoption: AdoptionSettings, sink: SinkSett
         example=example,
         due=sum(count.due for count in inventory.counts),
         scheduled=sum(count.scheduled for count in inventory.counts),
+        failed=sum(count.failed for count in inventory.counts),
+        running=sum(count.running for count in inventory.counts),
         done=table.options.model_dump()["done"],
         unsent_columns=unsent_columns(table, keys_of(sink)),
-        dropped_headers=dropped_header_columns(table, keys_of(sink)),
+        dropped_headers=dropped_header_columns(table, keys_of(sink)) + overwritten,
         destinations=sorted(set(filter(None, [*destinations, *(example.destination for example in sendable)]))),
         refused=refused,
         warnings=[*inventory.warnings, *inventory.unknown],
@@ -79,7 +95,7 @@ def review_bridge(database: Database, adoption: AdoptionSettings, sink: SinkSett
 
 
 def _describe(group: Skipped) -> str:
-    return f"{group.jobs:,} of kind {group.kind}, such as row {group.example}: {group.reason}"
+    return f'{group.jobs:,} of kind "{group.kind}", such as row {group.example}: {group.reason}'
 
 
 def _sample_messages(database: Database, adoption: AdoptionSettings) -> list[tuple[str, Message]]:

@@ -76,11 +76,12 @@ def find_abandoned(conn: psycopg.Connection[Any], adoption: AdoptionSettings) ->
     marks = [f"{given.state} {one}" if isinstance(given.state, str) else "a running state" for one in states if one]
     marks += [f"{name} set" for columns in locks.values() for name in columns if is_locked]
     if_final = f". If such a state is final, list it in failed of [adopt.{adoption.name}]" if any(states) else ""
+    of_keys = "Later rows of their keys wait for those that match the setting 'running', and overtake the others. "
+    of_keys = of_keys if given.key else ""
     return Abandoned(
         rows,
-        f"rows with {' or '.join(marks)} are never sent: {rows:,}, such as {', '.join(ids)}. Later rows of their keys "
-        "wait for them if the setting running matches them, and otherwise overtake them. Once their poller "
-        f"has stopped, reset them so that they wait again, or mark them as sent{if_final}",
+        f"rows with {' or '.join(marks)} are never sent: {rows:,}, with ids such as {', '.join(ids)}. {of_keys}"
+        f"Once their poller has stopped, reset them so that they wait again, or mark them as sent{if_final}",
     )
 
 

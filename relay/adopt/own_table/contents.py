@@ -52,9 +52,13 @@ def draft_contents(draft: Draft) -> None:
     draft.set_column("priority", words.PRIORITY, NUMBERS)
     body = draft.payload = _body(draft)
     if kind is None and not (body and _kind_in_body(draft, body)):
-        queue = draft.keys.get("queue")
-        question = "Is this the name by which consumers find a job's code? No column seems to have a kind."
-        draft.set("kind" if queue else "kind_is", queue or draft.table, question)
+        # A column that names the claiming process would be null in a new row.
+        like_kind = next(
+            draft.taken(column for column in draft.matching(words.LIKE_KIND, TEXTS) if column.not_null), None
+        )
+        name = like_kind.name if like_kind else draft.keys.get("queue")
+        question = "Is this the job's class or the event's type? If not, set kind to the column that has it."
+        draft.set("kind" if name else "kind_is", name or draft.table, question)
     _headers(draft)
     useful = [name for name, column in draft.free.items() if _is_useful(column) and name not in draft.id_columns]
     draft_order(draft)

@@ -23,6 +23,8 @@ KIND: Final = (
     *_words("task job actor command action operation event name method topic routingkey worker"),
 )
 """The names after those of `CLEAR_KIND` may also mean something else, such as a title."""
+LIKE_KIND: Final = re.compile(r"(worker|handler|processor|[ck]lass)(name|type)?$")
+"""Matches a column that may name a job's code, or else the process that has claimed the job."""
 KIND_IN_BODY: Final = _words(
     "function actorname jobclass taskname task displayname class eventtype jobtype kind type job handler event name"
 )

@@ -78,7 +78,7 @@ def _may_select(draft: Draft, column: Column) -> bool:
     name = words.plain(column.name)
     if words.meaning_of_mark(name):
         return "state" not in draft.keys
-    if words.LAST_CHANGE.search(name) or name in words.KIND:
+    if words.LAST_CHANGE.search(name) or name in words.KIND or (column.not_null and words.LIKE_KIND.search(name)):
         return False
     is_time = column.type in (*TIMES, "date") or (column.type in MOMENTS and name.endswith(("at", "time", "until")))
     return bool(is_time or column.type == "boolean" or column.labels or words.CONDITION.search(name))

@@ -51,7 +51,7 @@ def test_a_guess_that_could_lose_the_tenant_or_the_row_needs_an_answer(team, sid
     team.sql(TENANTS)
     code, document = team.init(*sidekiq)
     assert (code, document["error"]["message"], team.file.exists()) == (2, Facts("--accept done,headers"), False)
-    assert team.init(*sidekiq, "--accept", "done", "--set", PAGE["Columns"]["toml"])[0] == 0
+    assert team.init(*sidekiq, "--accept", "done", "--set", PAGE["Columns"]["toml"].splitlines()[1])[0] == 0
     team.relay("run", "--drain")
     assert [(job["args"], job["tenant_id"]) for job in jobs(redis_client)] == [([77, 1], 77)]
 

@@ -51,7 +51,8 @@ def test_payloads_of_which_only_some_are_whole_jobs_are_asked_about(team, redis_
 def test_urgent_jobs_get_a_higher_priority_than_ordinary_ones(team, redis_url, redis_client, column):
     team.sql(f"""
         {JOBS} alter table jobs add priority int {column};
-        insert into jobs (job_class, args, priority) select 'Mail', to_jsonb(p), p from unnest('{{100,100,1}}'::int[]) p;
+        insert into jobs (job_class, args, priority)
+        select 'Mail', to_jsonb(p), p from unnest('{{100,100,1}}'::int[]) p;
         create table seen (payload text, priority text);
         create function note() returns trigger language plpgsql as
           'begin insert into public.seen values (new.payload, new.priority); return null; end';
@@ -75,6 +76,22 @@ def test_a_postponed_or_less_urgent_event_is_not_overtaken(team, kafka):
     assert [int(record.value) for record in records] == sorted(range(20), key=lambda number: number % 5)
     team.relay.configure(team.file.read_text() + 'run_at = "next_retry_at"\norder = ["id"]')
     assert team.findings()["adoption_unordered"]["what"] == Facts("next_retry_at")
+
+
+def test_a_header_that_kafka_would_overwrite_is_reported(team, kafka):
+    team.sql(
+        "create table outbox (id serial primary key, topic text, payload json, metadata jsonb, sent_at timestamptz)"
+    )
+    team.sql(f"""insert into outbox values (1, '{kafka.new_topic()}', '1', '{{"message_id": "abc"}}')""")
+    code, document = team.init("--kafka", kafka.bootstrap, table="outbox")
+    assert (code, document["dropped_headers"]) == (3, [Facts("message_id")])
+
+
+def test_a_required_worker_column_is_offered_as_the_class(team, redis_url):
+    team.sql("create table jobs (id serial primary key, queue text, worker_name text not null, args json)")
+    assert team.init("--sidekiq", redis_url, "--accept=done")[1]["questions"].keys() == {"kind"}
+    team.init("--sidekiq", redis_url, "--accept=done,kind")
+    assert team.settings()["kind"] == "worker_name"
 
 
 def test_the_capture_trigger_is_named_where_polling_cannot_keep_the_order(team, kafka):
