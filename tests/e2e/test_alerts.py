@@ -20,7 +20,7 @@ import pytest
 
 from relay.telemetry.stats_gauges import METRICS
 from tests.harness import counted_broker
-from tests.harness.outbox import LONG_LEASE, Outbox
+from tests.harness.outbox import Outbox
 from tests.harness.scripted import ScriptedBroker
 from tests.servers.base import free_port, wait_until
 from tests.servers.postgres import migrate
@@ -109,7 +109,6 @@ def scene(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
             sinks | _consumers(stack, redis.url),
             routes=[{"kind": name, "sink": name} for name in sinks],
             adopt={"stuck": {"library": "table", "table": "stuck", "sink": "fine", "kind_is": "a", "run_at": "at"}},
-            lease=LONG_LEASE,
         )
         outbox.sql("create table stuck (id integer primary key, payload text, at timestamptz)")
         outbox.environment |= variables

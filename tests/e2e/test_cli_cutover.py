@@ -17,7 +17,7 @@ import pytest
 
 from tests.harness.cutover import Cutover
 from tests.harness.facts import Facts
-from tests.harness.outbox import LONG_LEASE, Outbox
+from tests.harness.outbox import Outbox
 from tests.integration.adopt import procrastinate
 from tests.servers.base import wait_until
 
@@ -55,7 +55,7 @@ def sent(outbox: Outbox) -> list[int]:
 
 
 def test_jobs_move_by_share_and_come_back(queue: Outbox, tmp_path: Path) -> None:
-    queue.configure(adopt=ADOPT, cutover={"jobs": OPEN}, lease=LONG_LEASE)
+    queue.configure(adopt=ADOPT, cutover={"jobs": OPEN})
     procrastinate.defer(queue.url, 200)
     run(queue, "start", "jobs")
     with queue.relay():
@@ -185,6 +185,7 @@ def test_what_may_have_been_sent_is_not_put_back(queue: Outbox) -> None:
         with pytest.raises(subprocess.TimeoutExpired):
             queue.run_relay("cutover", "rollback", "jobs", "--yes", timeout=1.5)
         relay.kill()
+    queue.expire_claims()
     queue.sql(
         "insert into procrastinate_jobs (queue_name, task_name, queueing_lock) values ('default', 'app.new', 'report')"
     )

@@ -10,7 +10,7 @@ from typing import Any
 import psycopg
 
 from tests.harness.command import Command
-from tests.harness.outbox import LONG_LEASE, Outbox
+from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 
 DOCS = Path(__file__).parents[2] / "docs"
@@ -76,7 +76,7 @@ def test_an_unknown_sink_is_a_warning_and_its_messages_can_be_cancelled(
 
 
 def test_a_relay_obeys_holds_and_expires_messages(outbox: Outbox) -> None:
-    outbox.configure(order="key", shards=2, lease=LONG_LEASE)
+    outbox.configure(order="key", shards=2)
     held = outbox.insert(30, "invoice.sent", key="a")
     assert "held 30 due messages" in outbox.run_relay("hold", "--kind", "invoice.*", "--reason", "wrong tax").stdout
     with outbox.relay() as relay:

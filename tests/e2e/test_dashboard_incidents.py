@@ -9,7 +9,6 @@ from playwright.sync_api import expect
 from tests.e2e.test_dashboard_browser import NO_REFRESH, PATIENCE_MS, browser, sign_in, tab  # noqa: F401
 from tests.e2e.test_local import ROOT, WORK
 from tests.harness.local_handlers import FOLDER, notes
-from tests.harness.outbox import LONG_LEASE
 from tests.servers.base import wait_until
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(600)]
@@ -52,7 +51,7 @@ def press(page, name):
 def run_jobs(outbox, **keys):
     """Make `orders` a sink of Python jobs."""
     orders = {"type": "local", "handlers": WORK, "order": "key", "shards": 8, "after_dead": "block", **keys}
-    outbox.configure({"orders": orders}, lease=LONG_LEASE)
+    outbox.configure({"orders": orders})
     outbox.environment |= {FOLDER: str(outbox.folder), "PYTHONPATH": str(ROOT)}
 
 

@@ -18,7 +18,6 @@ from confluent_kafka import Consumer, TopicPartition
 from relay import migrate, publish_many
 from sinks.local import Message
 from tests.harness.command import Command
-from tests.harness.outbox import LONG_LEASE
 from tests.servers.base import wait_until
 from tests.servers.postgres import new_database
 
@@ -123,7 +122,7 @@ def test_the_recipe_for_failures_retries_them_and_keeps_their_keys_in_order(outb
     sinks, recipe = re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)[:2]
     is_waiting, store = recipe.split("\n\n")
     sink = tomllib.loads(sinks.replace("http://billing.internal", receiver.url))["sinks"]["billing"]
-    outbox.configure({"billing": sink}, lease=LONG_LEASE)
+    outbox.configure({"billing": sink})
     failures, applied = {2: 2, 5: 1}, []
 
     def apply(number):

@@ -13,7 +13,6 @@ from tests.e2e.test_local import ROOT, both_executors, dead, ids, wait_for
 from tests.harness import hosted_jobs
 from tests.harness.facts import Facts
 from tests.harness.local_handlers import FOLDER, notes
-from tests.harness.outbox import LONG_LEASE
 from tests.servers.base import is_running, wait_until
 
 HOOKS = {key: f"tests.harness.hosted_jobs:{key}" for key in ("on_start", "on_stop", "on_error", "on_dead")}
@@ -24,7 +23,7 @@ SECRET = "of-the-payload\nforged line"
 def configure(outbox, **keys):
     """One local sink. A test that writes a job of each of `KINDS` covers threads and tasks, or both in processes."""
     sink = {"type": "local", "jobs": ["tests.harness.hosted_jobs"], "concurrency": 4, "batch_messages": 100, **keys}
-    outbox.configure({"jobs": sink}, lease=LONG_LEASE)
+    outbox.configure({"jobs": sink})
     outbox.environment |= {FOLDER: str(outbox.folder), "PYTHONPATH": str(ROOT)}
 
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from tests.harness.local_handlers import FOLDER, notes
-from tests.harness.outbox import LONG_LEASE, Outbox
+from tests.harness.outbox import Outbox
 from tests.servers.base import is_running, wait_until
 
 ROOT = Path(__file__).parents[2]
@@ -24,7 +24,7 @@ both_executors = pytest.mark.parametrize("executor", ["thread", "process"])
 def configure(outbox: Outbox, handlers: dict[str, str] | None = None, **keys: Any) -> None:
     """One sink of local handlers, by default claims of one."""
     jobs = {"type": "local", "handlers": handlers or WORK, "batch_messages": keys.get("concurrency", 1), **keys}
-    outbox.configure({"jobs": jobs}, lease=LONG_LEASE)
+    outbox.configure({"jobs": jobs})
     outbox.environment |= {FOLDER: str(outbox.folder), "PYTHONPATH": str(ROOT)}
 
 

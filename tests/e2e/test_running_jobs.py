@@ -87,7 +87,7 @@ def test_a_cancelled_job_does_not_run_again_if_its_relay_dies_first(outbox, cli,
         relay.kill()
     outbox.sql("update relay.running_jobs set valid_until = now() + '1 hour'")
     cli("messages", "cancel", "--running", str(hangs), "--yes")
-    outbox.sql("update relay.claims set locked_until = now()")
+    outbox.expire_claims()
     with outbox.relay():
         outbox.wait_until_empty()
     assert (ids(outbox, "begun"), listed(cli, 0), outbox.count(table="dead")) == ([hangs, behind], [], 0)

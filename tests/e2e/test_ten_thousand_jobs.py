@@ -16,7 +16,7 @@ import pytest
 import redis
 
 import relay
-from tests.harness.outbox import Outbox, Relay
+from tests.harness.outbox import SHORT_LEASE, Outbox, Relay
 from tests.servers.base import wait_until
 from tests.servers.node import npm_package
 from tests.servers.redis import RedisServer
@@ -116,6 +116,7 @@ def test_each_job_ran_once(version: str, outbox: Outbox, redis_server: Callable[
     outbox.configure(
         {"jobs": sink, "active": {**sink, "active_job": True}},
         routes=[{"kind": "Note", "sink": "jobs"}, {"kind": "NoteActive", "sink": "active"}],
+        lease=SHORT_LEASE,
     )
     with server.client() as client:
         client.flushall()

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.outbox import LONG_LEASE, Outbox
+from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 
 DEEP = '{"a":' + "[" * 3000 + "]" * 3000 + "}"
@@ -30,7 +30,7 @@ DEEP = '{"a":' + "[" * 3000 + "]" * 3000 + "}"
     ids=lambda what: str(what)[:40],
 )
 def test_one_bad_message_is_dead_and_the_others_are_delivered(outbox: Outbox, what: Any, error: str) -> None:
-    outbox.configure(max_attempts=2, lease=LONG_LEASE)
+    outbox.configure(max_attempts=2)
     outbox.broker.script(kinds={"bad": what})
     with ExitStack() as stack:
         relays = [stack.enter_context(outbox.relay()) for _ in range(3)]
@@ -57,7 +57,7 @@ def test_a_retry_far_away_stays_within_the_timestamps(outbox: Outbox, after: flo
 
 
 def test_headers_that_python_cannot_read_hurt_nobody_else(outbox: Outbox) -> None:
-    outbox.configure(max_attempts=3, lease=LONG_LEASE)
+    outbox.configure(max_attempts=3)
     outbox.insert(5)
     (bad,) = outbox.insert(kind="bad", headers=DEEP)
     outbox.insert(95)

@@ -5,14 +5,14 @@ from __future__ import annotations
 import psycopg
 import pytest
 
-from tests.harness.outbox import LONG_LEASE, Outbox
+from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 from tests.servers.proxy import Direction, FaultProxy
 
 
 @pytest.mark.parametrize("answer", ["deliver", "retry"])
 def test_sessions_end_during_the_last_attempt(outbox: Outbox, answer: str) -> None:
-    outbox.configure(batch_messages=1, lease=LONG_LEASE)
+    outbox.configure(batch_messages=1)
     outbox.broker.script(hang=True, kinds={"last": answer})
     with outbox.relay() as relay:
         (last,) = outbox.insert(kind="last", max_attempts=1, key="k1")
@@ -41,7 +41,7 @@ def waits_for_a_lock(outbox: Outbox) -> bool:
 
 def test_a_claim_whose_answer_was_lost_costs_no_attempt(outbox: Outbox) -> None:
     """The claim was committed, and its relay never heard of it: nobody tried to send."""
-    outbox.configure(lease=LONG_LEASE, database={"notify": False})
+    outbox.configure(database={"notify": False})
     with FaultProxy.before(outbox.url) as proxy, psycopg.connect(outbox.url) as blocker:
         with outbox.relay(url=proxy.url(outbox.url)):
             # By then the claim is prepared: what waits for the lock is its execution.
@@ -61,7 +61,7 @@ def test_a_claim_whose_answer_was_lost_costs_no_attempt(outbox: Outbox) -> None:
 
 
 def test_a_settle_whose_answer_was_lost_is_not_sent_again(outbox: Outbox) -> None:
-    outbox.configure(lease=LONG_LEASE, database={"notify": False})
+    outbox.configure(database={"notify": False})
     outbox.broker.script(hang=True)
     outbox.sql(
         "create function wait() returns trigger language plpgsql as"

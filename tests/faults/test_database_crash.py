@@ -7,7 +7,7 @@ from collections import Counter
 from pathlib import Path
 from typing import Any
 
-from tests.harness.outbox import Outbox
+from tests.harness.outbox import SHORT_LEASE, Outbox
 from tests.harness.scripted import ScriptedBroker
 from tests.integration.adopt import procrastinate
 from tests.servers.base import wait_until
@@ -29,7 +29,7 @@ def test_a_crash_makes_no_copies_where_commits_are_not_waited_for(tmp_path: Path
         with cluster.run(**LAZY) as server:
             migrate(cluster.url())
             outbox = Outbox(cluster.url(), tmp_path, ScriptedBroker(tmp_path / "broker"))
-            outbox.configure({"main": {"type": "redis-stream", "url": redis.url, "stream": "s"}})
+            outbox.configure({"main": {"type": "redis-stream", "url": redis.url, "stream": "s"}}, lease=SHORT_LEASE)
             outbox.sql(
                 "begin; set local synchronous_commit = on; insert into relay.outbox (kind, payload)"
                 f" select 'made', '{{}}' from generate_series(1, {MESSAGES}); commit"

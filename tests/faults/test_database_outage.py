@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from tests.harness.outbox import Outbox
+from tests.harness.outbox import SHORT_LEASE, Outbox
 from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.proxy import FaultProxy
 
@@ -14,7 +14,7 @@ from tests.servers.proxy import FaultProxy
 @pytest.mark.parametrize("kind", ["refused", "silent", "flapping"])
 @pytest.mark.one_case
 def test_work_resumes(outbox: Outbox, kind: str) -> None:
-    outbox.configure(database={"timeout": "1s"})
+    outbox.configure(lease=SHORT_LEASE, database={"timeout": "1s"})
     outbox.broker.script(each=0.01)
     with FaultProxy.before(outbox.url) as proxy, outbox.relay(url=proxy.url(outbox.url)) as relay:
         outbox.insert(200)

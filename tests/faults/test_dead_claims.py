@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.harness.outbox import LONG_LEASE, Outbox
+from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 
 
@@ -47,7 +47,7 @@ def test_a_message_that_kills_its_process_runs_out_of_attempts_alone(outbox: Out
 
 
 def test_a_crash_frees_exactly_what_its_claim_held(outbox: Outbox) -> None:
-    outbox.configure(lease=LONG_LEASE, batch_messages=5)
+    outbox.configure(batch_messages=5)
     outbox.broker.script(hang=True)
     with outbox.relay() as victim, outbox.relay() as survivor:
         ids = outbox.insert(5)

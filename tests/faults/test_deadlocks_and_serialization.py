@@ -9,14 +9,14 @@ from contextlib import ExitStack
 import psycopg
 from psycopg import errors
 
-from tests.harness.outbox import LONG_LEASE, Outbox
+from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 
 
 def test_a_stricter_default_isolation_changes_nothing(outbox: Outbox) -> None:
     database = outbox.url.rpartition("/")[2]
     outbox.sql(f"alter database {database} set default_transaction_isolation = 'serializable'")
-    outbox.configure(batch_messages=50, lease=LONG_LEASE)
+    outbox.configure(batch_messages=50)
     outbox.broker.script(kinds={"bad": "retry"})
     with ExitStack() as stack:
         relays = [stack.enter_context(outbox.relay()) for _ in range(3)]
@@ -30,7 +30,7 @@ def test_a_stricter_default_isolation_changes_nothing(outbox: Outbox) -> None:
 
 
 def test_sessions_that_lock_in_another_order_cost_no_second_sending(outbox: Outbox) -> None:
-    outbox.configure(batch_messages=50, backoff={"base": "50ms", "max": "200ms"}, lease=LONG_LEASE)
+    outbox.configure(batch_messages=50, backoff={"base": "50ms", "max": "200ms"})
     outbox.broker.script(kinds={"bad": "retry"}, each=0.002)
     done = threading.Event()
 

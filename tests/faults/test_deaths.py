@@ -22,7 +22,7 @@ from relay.maintenance.claim_reaper import reap
 from relay.process.worker import new_queue
 from sinks import memory
 from sinks.base import DELIVERED, Message, Outcome
-from tests.harness.outbox import LONG_LEASE, Outbox
+from tests.harness.outbox import Outbox
 from tests.harness.served import Served
 
 ORDERS = pytest.mark.parametrize("order", ["none", "key"])
@@ -238,7 +238,7 @@ def test_a_settle_whose_answer_was_lost_counts_once_and_as_no_lost_claim(
 
 @pytest.mark.long
 def test_a_message_larger_than_the_memory_of_its_relay_runs_out_of_attempts(outbox: Outbox) -> None:
-    outbox.configure({"main": {}, "other": {}}, max_attempts=2, message_bytes="1GiB", lease=LONG_LEASE)
+    outbox.configure({"main": {}, "other": {}}, max_attempts=2, message_bytes="1GiB")
     ((large,),) = outbox.sql(
         "insert into relay.outbox (sink, kind, body)"
         " select 'main', 'made', convert_to(repeat('x', 300000000), 'UTF8') returning id"

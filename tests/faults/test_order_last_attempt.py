@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from tests.harness.outbox import LONG_LEASE, Outbox
+from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 
 
 @pytest.mark.parametrize("after_dead", ["skip", "block"])
 @pytest.mark.parametrize("answer", ["deliver", "retry"])
 def test_sessions_end_during_the_last_attempt_of_a_key(outbox: Outbox, answer: str, after_dead: str) -> None:
-    outbox.configure(order="key", shards=4, batch_messages=1, after_dead=after_dead, lease=LONG_LEASE)
+    outbox.configure(order="key", shards=4, batch_messages=1, after_dead=after_dead)
     outbox.broker.script(hang=True, kinds={"last": answer})
     with outbox.relay(timeout=60) as relay:
         (first,) = outbox.insert(kind="last", max_attempts=1, key="k1")

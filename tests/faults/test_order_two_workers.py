@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.harness.outbox import LONG_LEASE, Outbox
+from tests.harness.outbox import Outbox
 from tests.harness.scripted import Delivery, ScriptedBroker
 from tests.servers.base import wait_until
 
@@ -39,8 +39,8 @@ def write(outbox: Outbox) -> None:
 
 def test_every_key_rises_in_every_run(outbox: Outbox) -> None:
     slow = beside(outbox)
-    outbox.configure(order="key", shards=16, batch_messages=5, lease=LONG_LEASE)
-    slow.configure(order="key", shards=16, batch_messages=5, lease=LONG_LEASE, applied=False)
+    outbox.configure(order="key", shards=16, batch_messages=5)
+    slow.configure(order="key", shards=16, batch_messages=5, applied=False)
     slow.broker.script(delay=0.2)
     with slow.relay(timeout=60), outbox.relay(timeout=60):
         for _ in range(RUNS):
@@ -70,6 +70,7 @@ def test_a_relay_that_is_frozen_for_good_delays_only_its_own_keys(outbox: Outbox
         assert theirs
         with outbox.relay(timeout=60):
             wait_until(lambda: {d.key for d in outbox.broker.deliveries()} >= {"k1", *OTHERS} - theirs)
+            outbox.sql("update relay.claims set locked_until = now() where shards && %s", list(held))
             outbox.wait_until_empty()
             frozen.kill()
     for ids in first_copies(outbox.broker.deliveries()).values():

@@ -10,7 +10,7 @@ import pytest
 
 from relay.database.connection import Database
 from relay.database.poolers import keeps_backend
-from tests.harness.outbox import LONG_LEASE, Outbox
+from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 from tests.servers.pgbouncer import run_pgbouncer
 
@@ -32,7 +32,7 @@ def test_everything_is_delivered_without_an_error(
     outbox: Outbox, version: str, settings: dict[str, Any], listen: str
 ) -> None:
     with run_pgbouncer(version, outbox.url, **settings) as (pooled, _):
-        outbox.configure(batch_messages=50, workers=2, lease=LONG_LEASE)
+        outbox.configure(batch_messages=50, workers=2)
         outbox.broker.script(kinds={"bad": "retry"})
         addresses: dict[str, Any] = {"url": pooled}
         if listen != "none":

@@ -11,7 +11,7 @@ import psycopg
 import pytest
 import redis
 
-from tests.harness.outbox import Outbox
+from tests.harness.outbox import SHORT_LEASE, Outbox
 from tests.harness.redis_sinks import jobs, payloads
 from tests.servers.base import LOCALHOST, wait_until
 from tests.servers.redis import RedisServer, Sentinel, run_redis_cluster, run_redis_sentinel
@@ -121,7 +121,9 @@ def test_cluster_replaces_a_primary_that_goes_on_serving(outbox: Outbox, how: st
     """The old one stops only once it hears of it; there and back again, before all nodes know who replicates whom."""
     with run_redis_cluster(version, replicas=1) as nodes:
         url = "redis+cluster://" + ",".join(f"{LOCALHOST}:{node.port}" for node in nodes)
-        outbox.configure({"events": {"type": "redis-stream", "url": url, "order": "key", "shards": 4}})
+        outbox.configure(
+            {"events": {"type": "redis-stream", "url": url, "order": "key", "shards": 4}}, lease=SHORT_LEASE
+        )
         owner, replica = next((node, replica) for node, replica in pairs(nodes) if serves(node, "events"))
         writer = Writer(outbox.url)
         with outbox.relay():

@@ -17,7 +17,7 @@ from relay.doctor.checks import examine_database
 from relay.maintenance.rewinds import RewindWatch
 from relay.telemetry.stats_collector import StatsCollector
 from relay.telemetry.stats_gauges import Gauges
-from tests.harness.outbox import Outbox
+from tests.harness.outbox import SHORT_LEASE, Outbox
 from tests.harness.scripted import ScriptedBroker
 from tests.servers.base import wait_until
 from tests.servers.postgres import migrate
@@ -81,7 +81,7 @@ def failover(folder):
         url = make_conninfo(pair.primary, **hosts, target_session_attrs="read-write")
         broker = ScriptedBroker(folder)
         scene = Failover(pair, *(Outbox(one, folder, broker) for one in (pair.primary, pair.standby, url)))
-        scene.both.configure({"main": {}})
+        scene.both.configure({"main": {}}, lease=SHORT_LEASE)
         yield scene
 
 

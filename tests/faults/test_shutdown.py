@@ -8,14 +8,14 @@ import signal
 import pytest
 
 from tests.harness.facts import Facts
-from tests.harness.outbox import LONG_LEASE, Outbox
+from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 from tests.servers.proxy import FaultProxy
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_first_signal_finishes_what_is_claimed(outbox: Outbox, number: signal.Signals) -> None:
-    outbox.configure(batch_messages=436, lease=LONG_LEASE)
+    outbox.configure(batch_messages=436)
     outbox.broker.script(hang=True)
     with outbox.relay() as relay:
         ids = outbox.insert(436)
@@ -86,7 +86,7 @@ def test_a_stop_while_the_broker_is_down(outbox: Outbox) -> None:
 
 
 def test_a_stop_while_the_database_is_away(outbox: Outbox) -> None:
-    outbox.configure(workers=3, database={"timeout": "5m"}, lease=LONG_LEASE)
+    outbox.configure(workers=3, database={"timeout": "5m"})
     outbox.broker.script(hang=True)
     with FaultProxy.before(outbox.url) as proxy, outbox.relay("--grace", "2s", url=proxy.url(outbox.url)) as relay:
         outbox.insert(60)
@@ -112,7 +112,7 @@ def test_a_stop_while_it_waits_for_the_database_to_appear(outbox: Outbox) -> Non
 
 
 def test_draining_ends_by_itself(outbox: Outbox) -> None:
-    outbox.configure(backoff={"base": "200ms", "max": "500ms"}, max_attempts=3, lease=LONG_LEASE)
+    outbox.configure(backoff={"base": "200ms", "max": "500ms"}, max_attempts=3)
     outbox.broker.script(kinds={"bad": "retry"}, each=0.002)
     outbox.insert(500)
     outbox.insert(3, run_at="2999-01-01")

@@ -11,6 +11,7 @@ from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.maintenance.stalled_sessions import StalledSessions
 from tests.harness.functions import rewrite
+from tests.harness.outbox import SHORT_LEASE
 from tests.servers.base import wait_until
 from tests.servers.profile import CLOUD
 from tests.servers.proxy import Direction, FaultProxy
@@ -32,7 +33,7 @@ def waiting_for(outbox, event):
 
 @pytest.mark.parametrize(("way", "order"), [("proxy", "key"), ("socket", "key"), ("socket, renamed", "none")])
 def test_another_relay_takes_over(outbox, way, order):
-    outbox.configure(order=order, batch_messages=3000, batch_bytes="32MB")
+    outbox.configure(order=order, batch_messages=3000, batch_bytes="32MB", lease=SHORT_LEASE)
     ids = outbox.insert(3000, payload=CLOUD.padded("[1]"))
     gate = ("  return next v_last;", "  perform pg_advisory_xact_lock_shared(7); return next v_last;")
     rewrite(outbox.url, "take_shards" if order == "key" else "take_rows", gate)

@@ -9,7 +9,6 @@ import sys
 
 import pytest
 
-from tests.harness.outbox import LONG_LEASE
 from tests.servers.base import wait_until
 
 ON_A_TERMINAL = "import fcntl, termios; fcntl.ioctl(0, termios.TIOCSCTTY); from relay.__main__ import main; main()"
@@ -17,7 +16,7 @@ ON_A_TERMINAL = "import fcntl, termios; fcntl.ioctl(0, termios.TIOCSCTTY); from 
 
 @pytest.mark.parametrize("log_on_terminal", [False, True])
 def test_sighup_reloads_and_a_closed_terminal_stops_gracefully(outbox, tmp_path, log_on_terminal):
-    outbox.configure(lease=LONG_LEASE)
+    outbox.configure()
     outbox.broker.script(hang=True)
     ids = outbox.insert(3)
     master, terminal = pty.openpty()

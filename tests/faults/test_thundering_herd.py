@@ -6,7 +6,7 @@ import time
 from collections import defaultdict
 from contextlib import ExitStack
 
-from tests.harness.outbox import LONG_LEASE, Outbox
+from tests.harness.outbox import Outbox
 from tests.harness.scripted import Call
 from tests.servers.base import wait_until
 
@@ -51,7 +51,7 @@ def test_a_broker_that_comes_back_is_not_run_over(outbox: Outbox) -> None:
 
 
 def test_what_fails_together_does_not_come_back_together(outbox: Outbox) -> None:
-    outbox.configure(batch_messages=1000, backoff={"base": "100s", "max": "100s"}, lease=LONG_LEASE)
+    outbox.configure(batch_messages=1000, backoff={"base": "100s", "max": "100s"})
     outbox.broker.script(kinds={"made": "retry"})
     with outbox.relay():
         outbox.insert(1000)

@@ -119,7 +119,7 @@ def test_a_crash_repeats_only_what_had_not_ended(outbox, sink, gate, order):
         wait_until(lambda: outbox.sql("select ids from relay.claims") == [([slow],)] and len(got) == 10)
         relay.kill()
     gate.set()
-    outbox.sql("update relay.claims set locked_until = now()")
+    outbox.expire_claims()
     with outbox.relay():
         outbox.wait_until_empty()
     assert got[10:] == ["slow"]

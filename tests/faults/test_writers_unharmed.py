@@ -10,7 +10,6 @@ import pytest
 from relay.basics.statements import statement
 from relay.database.connection import Database
 from tests.faults.test_write_notify import IDLE, heard
-from tests.harness.outbox import LONG_LEASE
 from tests.harness.pgbench import CONNECTIONS, ORDERS, message, pgbench
 from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.postgres import migrate
@@ -75,7 +74,7 @@ def test_a_burst(outbox, receiver, case):
         "twenty sinks": message("'s' || :n"),
         "two of three sinks": message("'a,b'"),
     }
-    outbox.configure(sinks.get(case), lease=LONG_LEASE)
+    outbox.configure(sinks.get(case))
     with outbox.relay() as relay:
         wait_until_it_listens(outbox)
         if case == "paused":

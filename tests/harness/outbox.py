@@ -18,6 +18,7 @@ import pytest
 from relay.admin.apply import apply
 from relay.config.load import load
 from relay.database.connection import Database
+from sinks.quantities import format_duration, parse_duration
 from tests.harness.scripted import ScriptedBroker
 from tests.servers import forked
 from tests.servers.base import LOCALHOST, Server, autocommit, free_port, run_server, wait_until
@@ -28,16 +29,18 @@ sleep.SHORTEST_S = sleep.LONGEST_S = 3600.0
 watches.Watches.waits = lambda _: {}
 listener.PROBE_INTERVAL_S = registration.RENEW_INTERVAL_S = registration.NOTIFY_FOR_S = 3600.0
 """
+LONG_LEASE = "30s"
+"""The default lease. It outlasts a stall of a busy machine, which would otherwise cause duplicates."""
+SHORT_LEASE = "2s"
+"""For tests of renewal, and for random faults. Other tests end a lease with `Outbox.expire_claims`."""
+SEND_TIMEOUT_S = 10.0
+"""The default `send_timeout`, unless the lease is too short for it."""
 QUICK: Mapping[str, Any] = {
-    "lease": "2s",
-    "send_timeout": "1s",
+    "lease": LONG_LEASE,
     "batch_messages": 20,
     "backoff": {"base": "100ms", "max": "1s"},
 }
-"""Settings of a sink, scaled down."""
-
-LONG_LEASE = "30s"
-"""For tests that count copies or attempts and wait for no lease: a busy machine outlasts the one of `QUICK`."""
+"""The default settings of a sink, with small batches and quick retries."""
 
 
 @dataclass
@@ -151,7 +154,9 @@ class Outbox:
 
     def _sink(self, own: Mapping[str, Any]) -> dict[str, Any]:
         scripted = {"type": "scripted", "folder": str(self.broker.folder)} if "type" not in own else {}
-        return {**scripted, **QUICK, **own}
+        settings = {**scripted, **QUICK, **own}
+        timeout_s = min(SEND_TIMEOUT_S, parse_duration(settings["lease"]) / 2)
+        return {"send_timeout": format_duration(timeout_s), **settings}
 
     @contextmanager
     def relay(
@@ -214,6 +219,10 @@ class Outbox:
             " from (select clock_timestamp() as now, make_interval(secs => %s) as wait) as clock",
             delay,
         )
+
+    def expire_claims(self) -> None:
+        """End the lease of every claim, so that a test need not wait for that of a killed or frozen relay."""
+        self.sql("update relay.claims set locked_until = now()")
 
     def end_sessions(self, of: str = "") -> int:
         """Terminate the database sessions of the relays, or of one kind of their threads; how many."""

@@ -9,7 +9,7 @@ import json
 import signal
 from pathlib import Path
 
-from tests.harness.outbox import Outbox
+from tests.harness.outbox import SHORT_LEASE, Outbox
 from tests.integration.adopt import procrastinate
 from tests.servers.base import wait_until
 
@@ -18,7 +18,7 @@ ADOPT = {"jobs": {"library": "procrastinate", "sink": "main", "batch_messages": 
 
 def test_relays_and_native_workers_run_every_job_once_though_some_are_killed(outbox: Outbox, tmp_path: Path) -> None:
     procrastinate.create(outbox.url)
-    outbox.configure(adopt=ADOPT)
+    outbox.configure(adopt=ADOPT, lease=SHORT_LEASE)
     outbox.broker.script()
     procrastinate.defer(outbox.url, 150)
     with outbox.relay() as killed, outbox.relay(), procrastinate.worker(outbox.url, tmp_path):

@@ -19,8 +19,6 @@ from relay.claims.outages.circuit import PROBE_MESSAGES
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 
-pytestmark = pytest.mark.usefixtures("patient")
-
 BATCH = 200
 HELD = {"do": "hold", "destination": "queue-1", "reason": "denied: AccessDenied"}
 

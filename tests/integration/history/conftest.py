@@ -43,7 +43,7 @@ class Site:
         usual = {"type": "redis-stream", "url": self.redis_url, "order": "key", "shards": 4, "lease": LONG_LEASE}
         own = {"old": {"history": "7d"}, "new": {}, **sinks}
         whole = {name: keys if "type" in keys else usual | keys for name, keys in own.items()}
-        self.outbox.configure(whole, routes=routes, applied=applied, send_timeout="10s", lease=LONG_LEASE)
+        self.outbox.configure(whole, routes=routes, applied=applied, send_timeout="10s")
         for name, value in {**self.outbox.environment, "RELAY_DATABASE_URL": self.url}.items():
             self.patch.setenv(name, value)
 

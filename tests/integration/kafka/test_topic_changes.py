@@ -11,7 +11,6 @@ from sinks.base import DELIVERED
 from sinks.kafka import topics
 from sinks.testing import batch, message
 from tests.harness.kafka_sinks import deliver_all, opened
-from tests.harness.outbox import LONG_LEASE
 from tests.servers.base import wait_until
 
 
@@ -55,7 +54,7 @@ def test_a_busy_sink_learns_of_new_partitions_and_never_goes_back(kafka, monkeyp
 
 def configure(outbox, kafka, **keys):
     sink = {"type": "kafka", "client": kafka.client, "order": "key", **keys}
-    outbox.configure({"main": sink}, lease=LONG_LEASE, send_timeout="15s")
+    outbox.configure({"main": sink}, send_timeout="15s")
 
 
 def test_a_replay_into_a_compacted_topic_gets_a_warning(outbox, kafka):

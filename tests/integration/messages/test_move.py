@@ -18,7 +18,6 @@ from relay.admin.messages import Filters
 from relay.config.load import load
 from relay.database.connection import Database
 from relay.errors import ActionRequired
-from tests.harness.outbox import LONG_LEASE
 from tests.harness.plans import ExplainedDatabase
 from tests.servers.base import wait_until
 
@@ -31,7 +30,7 @@ def route(outbox, *routes, applied=True, sinks=None, **keys):
     routes = [("*", one, [0, 100]) if isinstance(one, str) else one for one in routes]
     every = {"old": {}, "new": {}, "other": {}, **(sinks or {})}
     routes = [{"kind": kind, "sink": sink, "share": share} for kind, sink, share in routes]
-    outbox.configure(every, routes=routes, applied=applied, lease=LONG_LEASE, **keys)
+    outbox.configure(every, routes=routes, applied=applied, **keys)
 
 
 def command(outbox, line):

@@ -11,7 +11,6 @@ from relay.config.load import load
 from relay.database.connection import Database
 from relay.process.registration import Registration, SinkRegistration, register
 from sinks.base import DELIVERED
-from tests.harness.outbox import LONG_LEASE
 from tests.servers.base import wait_until
 
 WRITE = "insert into relay.outbox (kind, key, payload) select 'made', mod(n, %s), '{}' from generate_series(1, %s) n"
@@ -81,7 +80,7 @@ def test_no_shards_are_left_for_relays_that_cannot_deliver(outbox, join):
 
 @pytest.mark.full
 def test_running_relays_make_room_for_a_new_one(outbox):
-    outbox.configure(order="key", shards=16, batch_messages=16, lease=LONG_LEASE)
+    outbox.configure(order="key", shards=16, batch_messages=16)
     outbox.broker.script(delay=0.5)
     outbox.sql(WRITE, 1000, 20_000)
     with ExitStack() as stack:

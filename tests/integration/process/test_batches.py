@@ -4,12 +4,8 @@ from __future__ import annotations
 
 import random
 
-import pytest
-
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
-
-pytestmark = pytest.mark.usefixtures("patient")
 
 KIB = 1024
 

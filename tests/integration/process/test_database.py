@@ -83,7 +83,6 @@ def test_a_restart_of_the_database_while_sending(tmp_path: Path) -> None:
     assert outbox.broker.tries() == dict.fromkeys(ids, 1)
 
 
-@pytest.mark.usefixtures("patient")
 def test_every_session_is_terminated_again_and_again(outbox: Outbox) -> None:
     outbox.configure(batch_messages=10, workers=2)
     outbox.broker.script(each=0.005)
@@ -119,7 +118,6 @@ def test_a_read_only_phase_is_survived(outbox: Outbox, role: str) -> None:
     assert outbox.broker.tries() == dict.fromkeys(ids + later, 1)
 
 
-@pytest.mark.usefixtures("patient")
 def test_a_short_statement_timeout_of_the_role_only_costs_time(outbox: Outbox, role: str) -> None:
     outbox.configure(batch_messages=10)
     outbox.sql(f"alter role {role} set statement_timeout = '200ms'")

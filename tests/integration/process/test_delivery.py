@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-import pytest
-
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
-
-pytestmark = pytest.mark.usefixtures("patient")
 
 
 def test_a_message_is_delivered_and_leaves(outbox: Outbox) -> None:

@@ -6,7 +6,7 @@ from itertools import pairwise
 
 import pytest
 
-from tests.harness.outbox import Outbox
+from tests.harness.outbox import SHORT_LEASE, Outbox
 from tests.harness.scripted import Call
 from tests.servers.base import wait_until
 
@@ -73,7 +73,7 @@ def test_a_probe_is_small_and_alone(outbox: Outbox) -> None:
 
 def test_a_sink_that_hangs_costs_the_others_nothing(outbox: Outbox) -> None:
     routes = [{"kind": "*", "sink": "main"}, {"kind": "*", "sink": "other"}]
-    outbox.configure({"main": {}, "other": {}}, routes=routes)
+    outbox.configure({"main": {}, "other": {}}, routes=routes, lease=SHORT_LEASE)
     outbox.broker.script(hang="main")
     with outbox.relay() as relay:
         outbox.insert(1)

@@ -7,7 +7,6 @@ import pytest
 from relay.config.load import load
 from relay.delivery.overlap import Overlap
 from tests.faults.test_order_two_workers import first_copies
-from tests.harness.outbox import LONG_LEASE
 from tests.servers.base import wait_until
 from tests.servers.proxy import FaultProxy
 
@@ -52,7 +51,7 @@ def test_two_workers_share_the_messages_of_one_batch():
 
 
 def test_a_quiet_sink_has_one_worker_and_a_backlog_two(outbox):
-    outbox.configure(**LARGE, lease=LONG_LEASE, keep_data=False)
+    outbox.configure(**LARGE, keep_data=False)
     sessions = "select from pg_stat_activity where datname = current_database() and application_name ~ 'main/1'"
     with outbox.relay("--grace", "10m") as relay:
         for _ in range(3):

@@ -11,7 +11,6 @@ from relay.database.connection import Database
 from relay.database.pool import Pool, PooledDatabase
 from relay.errors import DatabaseUnavailable
 from tests.harness.facts import Facts
-from tests.harness.outbox import LONG_LEASE
 from tests.servers.base import wait_until
 
 SESSIONS = "from pg_stat_activity where datname = current_database() and application_name like 'outbox-relay %'"
@@ -23,7 +22,7 @@ def sessions(outbox, condition="true"):
 
 def test_a_hundred_sinks_take_about_ten_connections(outbox):
     names = [f"sink-{number}" for number in range(100)]
-    outbox.configure({name: {"order": ("none", "key")[at % 2]} for at, name in enumerate(names)}, lease=LONG_LEASE)
+    outbox.configure({name: {"order": ("none", "key")[at % 2]} for at, name in enumerate(names)})
     seen = []
     with outbox.relay():
         for _ in range(2):

@@ -9,7 +9,6 @@ from functools import partial
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.harness.outbox import LONG_LEASE
 from tests.servers.base import LOCALHOST, free_port, is_running, wait_until
 
 
@@ -67,7 +66,7 @@ def test_a_second_signal_releases_the_claims_of_all(outbox):
 
 
 def test_drain_ends_when_all_have(outbox):
-    outbox.configure(lease=LONG_LEASE)
+    outbox.configure()
     outbox.insert(200)
     done = outbox.run_relay("run", "--drain", RELAY_RUN_PROCESSES="2")
     assert done.returncode == 0, done.stderr

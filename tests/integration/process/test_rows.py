@@ -5,11 +5,10 @@ from __future__ import annotations
 import psycopg
 import pytest
 
-from tests.harness.outbox import Outbox
+from tests.harness.outbox import SHORT_LEASE, Outbox
 from tests.servers.base import wait_until
 
 
-@pytest.mark.usefixtures("patient")
 def test_rows_moved_while_claimed_lose_nothing(outbox: Outbox) -> None:
     """A message that is to be tried again moves to where a delivered one was."""
     outbox.configure(backoff={"base": "1h", "max": "1h"})
@@ -90,7 +89,7 @@ def test_a_row_locked_by_a_session_is_passed_by(outbox: Outbox) -> None:
 
 
 def test_a_settle_that_waits_for_a_lock_costs_other_claims_nothing(outbox: Outbox) -> None:
-    outbox.configure({"main": {}, "other": {}}, database={"timeout": "30s"})
+    outbox.configure({"main": {}, "other": {}}, lease=SHORT_LEASE, database={"timeout": "30s"})
     outbox.broker.script(hang=True)
     with psycopg.connect(outbox.url) as holder, outbox.relay() as relay:
         ids = outbox.insert(2) + outbox.insert(2, sink="other")
@@ -120,7 +119,6 @@ def test_ids_that_commit_out_of_order_are_all_found(outbox: Outbox) -> None:
     assert len(outbox.broker.copies()) == 101
 
 
-@pytest.mark.usefixtures("patient")
 def test_a_paused_sink_is_not_claimed_for(outbox: Outbox) -> None:
     outbox.configure({"main": {}, "other": {}}, routes=[{"kind": "*", "sink": "main"}, {"kind": "*", "sink": "other"}])
     with outbox.relay():

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.harness.facts import Facts
-from tests.harness.outbox import Outbox
+from tests.harness.outbox import SHORT_LEASE, Outbox
 from tests.servers.base import wait_until
 
 REFUSE = """
@@ -24,7 +24,7 @@ create trigger refuse before delete on relay.outbox for each row execute functio
 @pytest.mark.parametrize("order", ["none", "key"])
 def test_what_the_database_refuses_is_found_until_it_takes_it(outbox: Outbox, order: str) -> None:
     shards: dict[str, Any] = {"shards": 2} if order == "key" else {}
-    outbox.configure(order=order, **shards)
+    outbox.configure(order=order, lease=SHORT_LEASE, **shards)
     outbox.sql(REFUSE)
     with outbox.relay(wait=False) as relay:
         ids = outbox.insert(5, key="k")
@@ -86,7 +86,7 @@ def test_only_an_answer_of_the_broker_closes_a_circuit(outbox: Outbox) -> None:
 
 
 def test_a_relay_that_does_not_fit_the_schema_gives_its_claim_back_and_is_not_ready(outbox: Outbox) -> None:
-    outbox.configure({"main": {"workers": 2}, "other": {}})
+    outbox.configure({"main": {"workers": 2}, "other": {}}, lease=SHORT_LEASE)
     outbox.broker.script(kinds={"bad": {"do": "reject", "reason": "no"}})
     with outbox.relay() as relay:
         outbox.sql("alter table relay.dead rename column past_errors to renamed")

@@ -76,7 +76,6 @@ def test_a_scheduled_message_wakes_a_worker_and_is_never_early(outbox: Outbox, n
     assert outbox.count() == 1
 
 
-@pytest.mark.usefixtures("patient")
 def test_many_messages_that_are_due_at_once_all_leave(outbox: Outbox) -> None:
     outbox.configure(batch_messages=500)
     with outbox.relay(), outbox.relay():
@@ -112,7 +111,6 @@ def test_only_the_youngest_relay_listens_and_another_takes_over_when_it_is_kille
         wait_until(lambda: watches(outbox) == ["stands_by", "listens"] and listening(outbox) == 1)
 
 
-@pytest.mark.usefixtures("patient")
 def test_a_relay_that_stands_by_delivers_what_a_frozen_one_leaves(outbox: Outbox) -> None:
     outbox.configure()
     with outbox.relay(), outbox.relay() as youngest:

@@ -16,7 +16,7 @@ from tests.servers.base import wait_until
 from tests.servers.sqs_answers import Call, Fault
 from tests.servers.sqs_stub import SqsStub
 
-pytestmark = [pytest.mark.full, pytest.mark.usefixtures("patient")]
+pytestmark = pytest.mark.full
 
 FAILURES = "select max(failures) from relay.destinations"
 MANY = 20_000

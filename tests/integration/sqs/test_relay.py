@@ -17,7 +17,7 @@ from tests.servers.base import wait_until
 from tests.servers.sqs_answers import Answer, Call, Cut, Failures, Fault
 from tests.servers.sqs_stub import SqsStub
 
-pytestmark = [pytest.mark.full, pytest.mark.usefixtures("patient")]
+pytestmark = pytest.mark.full
 
 
 def sink(stub: SqsStub, **keys: Any) -> dict[str, dict[str, Any]]:

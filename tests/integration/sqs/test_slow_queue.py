@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from tests.harness.outbox import LONG_LEASE
 from tests.servers.base import wait_until
 from tests.servers.sqs_answers import Slow
 
@@ -14,7 +13,7 @@ pytestmark = pytest.mark.full
 def test_a_slow_queue_does_not_cut_the_sink_to_single_messages(outbox, sqs_stub):
     sqs_stub.on_send = lambda call: Slow(2.5) if call.queue == "slow" else None
     sink = {"type": "sqs", "queue": "{header.queue}", "client": sqs_stub.client, "workers": 1}
-    outbox.configure({"main": sink}, lease=LONG_LEASE, send_timeout="10s", batch_messages=500)
+    outbox.configure({"main": sink}, send_timeout="10s", batch_messages=500)
     outbox.insert(headers=json.dumps({"queue": "slow"}))
     with outbox.relay():
         wait_until(sqs_stub.sends)

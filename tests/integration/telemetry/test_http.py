@@ -18,7 +18,6 @@ from tests.servers.proxy import FaultProxy
 pytestmark = pytest.mark.full
 
 
-@pytest.mark.usefixtures("patient")
 def test_metrics_count_every_message_once(outbox: Outbox) -> None:
     outbox.configure(max_attempts=2)
     outbox.broker.script(kinds={"bad": "retry", "worse": "reject"})

@@ -13,7 +13,7 @@ from relay.telemetry.logs import configure, log_failed
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 
-pytestmark = [pytest.mark.full, pytest.mark.usefixtures("patient")]
+pytestmark = pytest.mark.full
 
 
 @pytest.mark.parametrize("order", ["none", "key"])

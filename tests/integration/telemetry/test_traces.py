@@ -16,7 +16,7 @@ from structlog.testing import capture_logs
 
 from relay.telemetry.trace_setup import traces_from
 from relay.telemetry.traces import Traces
-from tests.harness.outbox import LONG_LEASE, Outbox
+from tests.harness.outbox import Outbox
 from tests.servers.base import LOCALHOST, wait_until
 
 TRACE, PARENT = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
@@ -38,7 +38,7 @@ def received(outbox: Outbox) -> Iterator[Received]:
 
     with HTTPServer((LOCALHOST, 0), Receiver) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        outbox.configure({"main": {}, "down": {}}, lease=LONG_LEASE)
+        outbox.configure({"main": {}, "down": {}})
         outbox.environment |= {
             "OTEL_EXPORTER_OTLP_ENDPOINT": f"http://{LOCALHOST}:{server.server_port}",
             "OTEL_EXPORTER_OTLP_HEADERS": "tenant=shop",
@@ -110,7 +110,7 @@ def test_what_cannot_be_exported_stops_no_relay(env: dict[str, str], monkeypatch
 
 def test_latency_begins_at_the_insert_or_when_a_scheduled_message_is_due(outbox: Outbox) -> None:
     sinks = {"main": {}, "ordered": {"order": "key", "shards": 2}}
-    outbox.configure(sinks, lease=LONG_LEASE)
+    outbox.configure(sinks)
     for sink in sinks:
         outbox.insert(3, sink=sink)
         outbox.insert(2, sink=sink, run_at="2999-01-01")

@@ -8,7 +8,6 @@ import psycopg
 import pytest
 
 from relay.adopt.mover import Mover
-from tests.harness.outbox import LONG_LEASE
 from tests.servers.base import wait_until
 
 TABLE = """
@@ -43,7 +42,7 @@ mover.Mover._idle_pause = lambda *_: 3600.0
 def configure(outbox, kafka, after_dead, **keys):
     topic = kafka.new_topic()
     sink = {"type": "kafka", "topic": topic, "client": kafka.client, "order": "key", "after_dead": after_dead}
-    outbox.configure({"main": sink}, adopt={"outbox": ADOPT | keys}, lease=LONG_LEASE, send_timeout="15s")
+    outbox.configure({"main": sink}, adopt={"outbox": ADOPT | keys}, send_timeout="15s")
     return topic
 
 
