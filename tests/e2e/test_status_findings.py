@@ -62,10 +62,11 @@ def test_shares_with_gaps(
     relay: Command, conn: Connection, routes: list[tuple[str, int, int]], found: str | None
 ) -> None:
     """Where every bucket has a route, by this pattern or by a wider one, there is no gap."""
+    (relay.folder / "relay.toml").unlink()  # Routes that differ from the file would be a finding of their own.
     conn.execute("delete from relay.routes")
     conn.cursor().executemany("insert into relay.routes (kind, sink, lo, hi) values (%s, 'emails', %s, %s)", routes)
     text = findings(relay)
-    assert f"leave buckets out: {found};" in text if found else "leave buckets out" not in text
+    assert f"leave buckets out: {found};" in text if found else text == ""
 
 
 def test_a_statement_that_is_refused_is_a_finding(relay: Command, conn: Connection) -> None:

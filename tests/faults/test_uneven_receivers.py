@@ -278,15 +278,23 @@ def test_messages_with_which_relays_have_died_run_one_at_a_time_and_stop_no_othe
     assert (got.count("slow"), len(got)) == (3, 23)
 
 
-def test_a_series_of_such_messages_stops_no_others_either(outbox, receiver):
-    receiver.answer = lambda request: time.sleep(0.4 if request.body == b"{}" else 0) or 204
+def test_a_series_of_such_messages_stops_no_others_either(outbox, receiver, gate):
+    """`unit/process/test_suspects.py` covers the pauses between suspects, which depend on the clock."""
+    answers = threading.Semaphore(10)
+
+    def answer(request):
+        # Only ten suspects can finish, however long a slow machine takes to reach the other messages.
+        if request.body == b"{}" and not answers.acquire(blocking=False):
+            gate.wait()
+        return 204
+
+    receiver.answer = answer
     outbox.configure({"main": {"type": "http", "url": receiver.url}}, **PATIENT)
-    outbox.insert(60, payload="{}", deaths=2)
+    outbox.insert(100, payload="{}", deaths=2)
     write(outbox, 20)
-    with outbox.relay():
+    with outbox.relay("--grace", "0s"):
         wait_until(lambda: outbox.count("deaths is null") == 0)
-    suspects_before = [request.body == b"{}" for request in receiver.requests].index(False)
-    assert suspects_before < 55
+        assert outbox.count() >= 90
 
 
 @pytest.mark.parametrize("sink", ["http"], indirect=True)
