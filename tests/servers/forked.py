@@ -19,6 +19,7 @@ import threading
 from importlib import import_module
 from pathlib import Path
 
+ROOT = Path(__file__).resolve().parents[2]
 READ_AT_START = ("PYTHON", "LD_", "LANG", "LC_", "TZ", "COVERAGE_")
 """Variables that the interpreter reads only once."""
 NOT_IMPORTED = ("redis.bullmq", "testing", "demo", "__main__", "spans", "child", "relay.django", "relay.celery")
@@ -63,8 +64,7 @@ def stop():
 
 def _is_plain(environment):
     """Whether a fork can have this environment. It can add folders to its path, unless they replace our modules."""
-    ours = Path(__file__).resolve().parents[2]
-    folders = [Path(folder) for folder in _added_path(environment) if Path(folder) != ours]
+    folders = [Path(folder) for folder in _added_path(environment) if Path(folder) != ROOT]
     replaces = any((folder / name).exists() for folder in folders for name in ("relay", "sinks", "sitecustomize.py"))
     return not replaces and _read_at_start(environment) | {"PYTHONPATH": ""} == _AT_START | {"PYTHONPATH": ""}
 
@@ -134,6 +134,8 @@ def _serve(channel):
             if not any(part in module.name for part in NOT_IMPORTED):
                 with contextlib.suppress(ModuleNotFoundError):  # An earlier release is installed without some extras.
                     import_module(module.name)
+    if Path(sys.modules["relay"].__file__).resolve().parents[1] == ROOT:  # An earlier release has other caches.
+        _fill_caches()
     gc.freeze()
     while True:
         text, streams, _, _ = socket.recv_fds(channel, 1 << 20, 3)
@@ -150,6 +152,18 @@ def _serve(channel):
         channel.send(os.read(read, 100) or b"the fork failed")
         for descriptor in (read, *streams):
             os.close(descriptor)
+
+
+def _fill_caches():
+    """Read the entry points and the AWS service models once, which is much of the work of a short command."""
+    from relay.config import registry
+    from sinks.shared.aws.client import _models
+
+    for group in (registry.GROUP, registry.LIBRARIES):
+        registry.installed(group)
+    _models().load_data_with_path("endpoints")
+    for model in ("service-2", "endpoint-rule-set-1"):
+        _models().load_service_model("sqs", model, api_version=None)
 
 
 def _become(request, streams, read, write):
