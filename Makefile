@@ -23,7 +23,7 @@ INPUTS ?= 1000000
 # In the order of their names the long files come first.
 AT_ONCE ?= --numprocesses 4 --dist loadfile --no-loadscope-reorder
 # The slowest tests are printed, and the times of all are kept.
-DURATIONS = --durations 10 --junit-xml build/$@.xml
+durations = --durations 10 --junit-xml build/$(1).xml
 # Tests start thousands of processes, and each would compile the sources again.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -33,18 +33,14 @@ ifneq ($(CERTIFICATES),)
 export SSL_CERT_FILE ?= $(CERTIFICATES)
 endif
 
-.PHONY: help venv demo test test-promises test-system test-engine needs compiled test-fast test-long test-touched coverage reference check format docs recording schema release released dist constraints crash drill model soak fuzz bench clean
+.PHONY: help venv demo test test-all test-long needs compiled coverage reference check format docs recording schema release released dist constraints crash drill model soak fuzz bench clean
 .DEFAULT_GOAL := help
 
 help:
 	@echo 'make demo              the main job on embedded servers, in under a minute'
-	@echo 'make test-fast         after each change: the quickest part of make test'
-	@echo 'make test              check, and the product against PostgreSQL, Redis, Kafka and SQS; any user can run it'
-	@echo 'make test-engine       all that CI runs on the engine, jobs and consumers; needs root on Debian'
-	@echo 'make test-promises     kills, the model checker and outages, as in CI; needs root on Debian'
-	@echo 'make test-system       the rest of CI: Rails, the chart, the browser, rollouts; needs root on Debian'
-	@echo 'make test-long         drills, clusters and other versions; PART=clusters runs one part of tests/harness/tiers.py'
-	@echo 'make test-touched      name and run the long parts that changes since the last release touch; SINCE=COMMIT'
+	@echo 'make test              check, and the quick tests against PostgreSQL, Redis, Kafka and SQS; any user can run it'
+	@echo 'make test-all          every test that CI runs; needs root on Debian'
+	@echo 'make test-long         drills, clusters and other versions; PART=clusters runs one part, PART=touched the affected ones'
 	@echo 'make coverage          the tests of CI, with a report of the lines that they miss'
 	@echo 'make reference         write the generated pages of the manual, and the JSON Schema of relay.toml'
 	@echo 'make check             format, lint, types, layers, and the links of the manual'
@@ -99,21 +95,13 @@ demo: $(VENV)/demo-installed
 # Downloads mostly wait for the network, so the checks run meanwhile.
 test: venv
 	@$(MAKE) --no-print-directory --jobs 3 downloads-core check compiled
-	$(BIN)/pytest $(AT_ONCE) $(DURATIONS) --timeout 300 -m core
+	$(BIN)/pytest $(AT_ONCE) $(call durations,$@) --timeout 300 -m core
 
-# Each of these tests runs several relays with short leases. Beside more processes, they would mostly test starvation.
-test-promises: needs downloads-promises
-	$(BIN)/pytest --numprocesses 3 --dist worksteal $(DURATIONS) -m promises
-
-test-engine: needs
-	@$(MAKE) --no-print-directory --jobs 2 downloads-promises compiled
-	$(BIN)/pytest $(AT_ONCE) $(DURATIONS) --timeout 300 -m 'engine and not promises'
-	@$(MAKE) --no-print-directory test-promises
-
-# Some of these tests take over a minute, so the usual limit for a test that hangs would end them on a slow machine.
-test-system: needs
-	@$(MAKE) --no-print-directory --jobs 2 downloads-system compiled
-	$(BIN)/pytest $(AT_ONCE) $(DURATIONS) --timeout 300 -m 'system and not promises and not long'
+# Each test of the promises runs several relays with short leases. Beside more processes, they would mostly test starvation.
+test-all: needs test
+	@$(MAKE) --no-print-directory downloads-system
+	$(BIN)/pytest --numprocesses 3 --dist worksteal $(call durations,test-promises) -m promises
+	$(BIN)/pytest $(AT_ONCE) $(call durations,test-system) --timeout 300 -m 'system and not promises and not long'
 
 needs:
 	@$(PYTHON) -m tests.harness.needs
@@ -125,22 +113,17 @@ downloads-%: venv
 compiled: $(VENV)/compiled
 
 $(VENV)/compiled: $(VENV)/installed
-	@$(BIN)/pytest --collect-only >/dev/null || true
+	@$(BIN)/pytest --collect-only -m core >/dev/null || true
 	@touch $@
 
-test-fast: venv
-	$(BIN)/pytest $(AT_ONCE) -m fast
-
+LIST_PARTS = $(if $(filter touched,$(PART)),$(BIN)/python -m tests.harness.touched $(SINCE),$(if $(PART),echo $(PART),$(BIN)/python -m tests.harness.tiers))
 test-long: needs $(VENV)/fuzz-installed
-	@$(MAKE) --no-print-directory --keep-going $(addprefix long-,$(or $(PART),$(shell $(BIN)/python -m tests.harness.tiers)))
-
-test-touched: venv
-	@parts=$$($(BIN)/python -m tests.harness.touched $(SINCE)) && { [ -z "$$parts" ] || $(MAKE) --no-print-directory test-long PART="$$parts"; }
+	@parts=$$($(LIST_PARTS)) && { [ -z "$$parts" ] || $(MAKE) --no-print-directory --keep-going $$(printf 'long-%s ' $$parts); }
 
 # Single files take many minutes here, so the processes share them. Beside so many servers, a small test is slow too.
 long-%: AT_ONCE = --numprocesses 4 --dist worksteal
 long-%:
-	$(BIN)/pytest $(AT_ONCE) $(DURATIONS) --timeout 600 --part $* $(if $(filter commands,$*),--real-processes)
+	$(BIN)/pytest $(AT_ONCE) $(call durations,$@) --timeout 600 --part $* $(if $(filter commands,$*),--real-processes)
 
 coverage: needs downloads-system
 	$(BIN)/coverage erase

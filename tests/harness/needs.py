@@ -1,4 +1,4 @@
-"""Says what `make test-system` needs of this machine, and fails if something is lacking.
+"""Says what `make test-all` needs of this machine, and fails if something is lacking.
 
 It uses only the standard library, so that it can run before anything is installed.
 """

@@ -1,11 +1,13 @@
 """Which command runs which test. Each test is in one tier: `core`, `promises`, `system` or `long`.
 
-All paths are prefixes, relative to this folder.
+All paths are prefixes, relative to `tests/`. In `CORE`, a path may continue with `::` and a class or a test.
 """
 
 from pathlib import Path
 
 import pytest
+
+from tests.harness import planted
 
 TESTS = Path(__file__).parents[1]
 TIERS = ("core", "system", "promises", "long")
@@ -15,39 +17,28 @@ def _files(folder, names):
     return tuple(f"{folder}/test_{name}.py" for name in names.split())
 
 
-FAST = (
-    "unit/",
-    "integration/claims/",
-    *_files("contract", "contract local_contract"),
-    *_files("contract/adopt", "table"),
-    *_files("integration/order", "claims stuck_keys"),
-    *_files("integration/messages", "cancel expiry"),
-    *_files("integration/write", "routing dedupe"),
-    *_files("integration/process", "worker delivery"),
-    *_files("integration/redis", "fence stream sidekiq"),
-    *_files("e2e", "cli_apply cli_dead cli_write"),
-)
-"""The part of the core tier that `make test-fast` runs, without the tests that are marked `full` or need Java."""
 CORE = (
-    *FAST,
-    *(
-        f"integration/{name}/"
-        for name in ("consuming", "history", "http", "maintenance", "messages", "order", "process", "sqs", "write")
-    ),
-    *_files("contract", "consuming_contract http_contract kafka_contract sqs_contract third_party"),
-    "contract/promises/",
-    *_files("contract/adopt", "delayed_job good_job procrastinate solid_queue"),
-    *_files("integration", "plans"),
-    *_files("integration/admin", "apply"),
-    *_files("integration/adopt/cutover", "head_start rollback verify"),
-    *_files("integration/celery", "options outside transactions"),
-    *_files("integration/database", "concurrent_steps function_files migrate schema_file"),
-    *_files("integration/kafka", "exactly_once order records relay"),
-    *_files("integration/redis", "celery cuts unavailable"),
-    *_files("faults", "bad_message database_crash dead_claims deaths fence_evidence last_attempt_fenced"),
-    *_files("faults", "lease_runs_out order_last_attempt redis_unavailable shutdown"),
-    *_files("security", "attacks inventory"),
-    *_files("e2e", "cli_adopt cli_cutover cli_keys cli_status python_jobs readme"),
+    "unit/",
+    # Bridges and cut-overs.
+    *_files("integration/adopt", "bridge_basics"),
+    *_files("integration/adopt/outboxes", "capture"),
+    *_files("integration/adopt/cutover", "head_start rollback"),
+    *_files("contract/adopt", "solid_queue table"),
+    "e2e/test_cli_cutover.py::test_jobs_move_by_share_and_come_back",
+    *_files("e2e", "readme"),
+    # Sinks.
+    *_files("contract", "contract http_contract"),
+    "contract/test_kafka_contract.py::TestKafka::",
+    "contract/test_sqs_contract.py::TestElasticMq::",
+    *_files("integration/redis", "fence sidekiq stream"),
+    # The engine and the schema.
+    *_files("integration/claims", "claim_races one_call row_queue safeguards settle"),
+    *_files("integration/order", "strict stuck_keys"),
+    *_files("integration/process", "delivery"),
+    *_files("integration/write", "routing"),
+    *_files("integration/database", "schema_file"),
+    *_files("security", "inventory"),
+    *(f"{file}::{name}" for file, name in planted.TESTS.values()),
 )
 """The tests of `make test`, without those that are marked `system` or `long`. Any user can run them."""
 PROMISES = (
@@ -55,28 +46,8 @@ PROMISES = (
     *_files("faults", "consumer_crashes order_two_workers"),
     *_files("survive", "postgres_standby_away"),
 )
-"""The tests of `make test-promises`, without those that are marked `long`. Each runs several relays under faults."""
-ENGINE = (
-    *PROMISES,
-    "faults/",
-    *(f"unit/{name}/" for name in ("claims", "envelopes", "maintenance", "process", "sinks")),
-    *(
-        f"integration/{name}/"
-        for name in ("claims", "consuming", "history", "maintenance", "messages", "order", "process", "rate_limits")
-    ),
-    *_files("integration/django", "connections"),
-    *_files("integration/kafka", "exactly_once"),
-    *_files("integration/redis", "fence"),
-    *_files("integration/write", "dedupe"),
-    *_files("contract", "contract consuming_contract local_contract"),
-    "contract/entries/",
-    "contract/promises/",
-    *_files("integration", "plans"),
-    *_files("e2e", "changed_process jobs local python_jobs running_jobs"),
-)
-"""The tests of `make test-engine`, without those that are marked `long`: the engine, jobs and consumers."""
-PATHS_BY_MARKER = {"fast": FAST, "core": CORE, "promises": PROMISES, "engine": ENGINE}
-JAVA_FIXTURES = {"kafka", "elasticmq"}
+"""Tests that run several relays under faults, and so get more of the machine than those of the system tier."""
+PATHS_BY_MARKER = {"core": tuple(prefix.partition("::")[0] for prefix in CORE), "promises": PROMISES}
 
 LONG_PARTS = {
     "releases": ("compat/",),
@@ -133,16 +104,12 @@ def _markers(item):
     yield path.partition("/")[0]
     if "long" in marked:
         return
-    if path.startswith(ENGINE):
-        yield "engine"
     if path.startswith(PROMISES):
         yield "promises"
-    elif "system" in marked or not path.startswith(CORE):
+    elif "system" in marked or not f"{path}::{item.nodeid.partition('::')[2]}".startswith(CORE):
         yield "system"
     else:
         yield "core"
-        if path.startswith(FAST) and "full" not in marked and JAVA_FIXTURES.isdisjoint(item.fixturenames):
-            yield "fast"
 
 
 def long_part_of(path):

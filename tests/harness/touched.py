@@ -1,4 +1,4 @@
-"""The parts of the long tier that a change touches: `python -m tests.harness.touched [COMMIT]`, or `make test-touched`.
+"""The parts of the long tier that a change touches: `python -m tests.harness.touched [COMMIT]`.
 
 The change is all that differs from the last release, or from COMMIT, whether or not it is committed. The names of the
 parts go to standard output, and the reasons to standard error.

@@ -50,6 +50,7 @@ def pinned(source, ours):
     ]
 
 
+@pytest.mark.system  # Too slow for the core tier.
 def test_no_test_pins_a_sentence_of_the_product():
     ours = {phrase for path in SOURCES for _, text in texts(path.read_text()) for phrase in phrases(text)}
     tests = sorted(set((ROOT / "tests").rglob("test_*.py")) - {Path(__file__)})

@@ -48,12 +48,14 @@ def python(program, *arguments):
 
 
 @pytest.mark.parametrize(("library", "part", "start"), MOVED, ids=[f"{one[0]}.{one[1]}" for one in MOVED])
+@pytest.mark.system  # Too slow for the core tier.
 def test_a_moved_part_is_named(library, part, start):
     error = python(RENAME, library, part, start).stderr.splitlines()[-1]
     assert error.startswith(f"relay.basics.private_parts.UnsupportedLibrary: {library} {version(library)} ")
     assert part in error
 
 
+@pytest.mark.system  # Too slow for the core tier.
 def test_the_check_of_the_configuration_names_the_library(tmp_path: Path):
     file = tmp_path / "relay.toml"
     file.write_text("""
@@ -114,6 +116,7 @@ run(answer, {"task": options, "args": [], "kwargs": {}})
 
 
 @pytest.mark.parametrize(("moved", "shown"), [("_nothing", "42"), ("_return_value", "None")])
+@pytest.mark.system  # Too slow for the core tier.
 def test_a_task_of_django_shows_its_return_value_and_succeeds_also_if_it_cannot(moved, shown):
     done = python(RENAME, "django_tasks", moved, TASK)
     assert (done.returncode, done.stdout.strip()) == (0, shown), done.stderr

@@ -10,8 +10,17 @@ from tests.servers.packages import apt_install
 
 
 def test_every_listed_path_exists():
-    listed = [*tiers.CORE, *tiers.ENGINE, *(path for paths in tiers.LONG_PARTS.values() for path in paths)]
+    listed = [
+        *tiers.PATHS_BY_MARKER["core"],
+        *tiers.PROMISES,
+        *(path for paths in tiers.LONG_PARTS.values() for path in paths),
+    ]
     assert [path for path in listed if not (tiers.TESTS / path).exists()] == []
+
+
+def test_every_listed_test_exists():
+    for file, name, *_ in (prefix.split("::") for prefix in tiers.CORE if "::" in prefix):
+        assert f" {name}(" in (tiers.TESTS / file).read_text()
 
 
 @pytest.mark.parametrize(

@@ -68,6 +68,16 @@ def test_every_worker_gets_shards_even_if_its_relay_joins_late(outbox, join, rel
     assert [worker.claim is not None for worker in workers] == [True] * len(workers)
 
 
+def test_a_hot_key_keeps_flowing_with_more_workers_than_busy_shards(outbox, join):
+    outbox.configure(order="key", batch_messages=64)
+    outbox.sql(WRITE, 1, 1000)
+    join()
+    (worker,) = join()
+    for _ in range(5):
+        worker.round()
+        assert worker.claim is not None
+
+
 def test_no_shards_are_left_for_relays_that_cannot_deliver(outbox, join):
     outbox.configure(order="key", batch_messages=64, shards=16)
     outbox.sql(WRITE, 1000, 1000)

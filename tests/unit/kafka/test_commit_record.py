@@ -59,6 +59,7 @@ def test_token_tells_who_made_it_and_where_its_records_are(partition: int, offse
     assert identity_of(TokenMaker().new_token()) != sender.identity
 
 
+@pytest.mark.system  # Too slow for the core tier.
 def test_no_two_tokens_are_alike_however_many_there_are_and_wherever_the_records_go() -> None:
     """The part that counts them has 16 bits: an idle relay uses it up in less than a day.
 

@@ -15,6 +15,7 @@ ROOT = Path(__file__).parents[3]
 
 
 @pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
+@pytest.mark.system  # Too slow for the core tier.
 def test_with_this_python(check):
     # On Python 3.11, the checks would replace the trace function of a debugger or of coverage.
     program = f"from tests.harness.interrupted import {check.__name__} as check; check()"

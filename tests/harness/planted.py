@@ -1,0 +1,97 @@
+"""The test that catches each bug of `tests/e2e/test_planted_bugs.py`. All these tests are in the core tier."""
+
+TESTS = {
+    "settle without token": (
+        "integration/claims/test_one_call.py",
+        "test_a_lost_claim_does_not_end_the_claim_that_has_its_messages_now",
+    ),
+    "no second look": (
+        "integration/claims/test_claim_races.py",
+        "test_what_was_claimed_since_the_statement_began_is_left_out",
+    ),
+    "no revoke": ("integration/redis/test_fence.py", "test_silent_claim_is_revoked_for_all_its_messages"),
+    "edge too far": ("unit/claims/test_watermarks.py", "test_writers_of_the_former_server_say_nothing_of_the_next"),
+    "a mover reverses its batch": (
+        "contract/entries/test_guarantees.py",
+        "test_two_relays_keep_the_order_of_each_key",
+    ),
+    "forgotten answer": (
+        "integration/redis/test_fence.py",
+        "test_failures_are_in_the_mark_and_come_back_when_asked_again",
+    ),
+    "prior token dropped": ("faults/test_dead_claims.py", "test_a_crash_frees_exactly_what_its_claim_held"),
+    "strict without a lock": ("integration/order/test_strict.py", "test_with_it_the_second_writer_waits_for_the_first"),
+    "join without the backlog": (
+        "integration/history/test_replay.py",
+        "test_a_seeded_sink_gets_history_backlog_and_live_messages_once_and_in_order",
+    ),
+    "replay of a replay": (
+        "integration/history/test_replay.py",
+        "test_a_replay_has_the_same_ids_and_order_and_says_what_it_is",
+    ),
+    "duplicate of the dead": ("integration/write/test_dedupe.py", "test_a_plain_insert_of_a_duplicate_inserts_nothing"),
+    "cancel without a look at claims": (
+        "integration/messages/test_cancel.py",
+        "test_too_late_for_a_claimed_message_and_its_settle_does_not_wait",
+    ),
+    "hold only at the command": (
+        "integration/messages/test_holds.py",
+        "test_old_and_new_messages_wait_outside_of_the_ready_index",
+    ),
+    "expiry only by the sweep": ("integration/messages/test_expiry.py", "test_a_claim_sends_nothing_that_has_expired"),
+    "merge with a claimed message": (
+        "integration/messages/test_on_duplicate.py",
+        "test_a_write_beside_a_claimed_message_gets_its_own_delivery",
+    ),
+    "overtaking within a key": (
+        "integration/claims/test_turns.py",
+        "test_no_message_overtakes_an_earlier_one_of_its_key_that_no_index_by_key_has",
+    ),
+    "low priority starves": ("integration/claims/test_turns.py", "test_each_lower_priority_gets_a_tenth"),
+    "a probe always takes the oldest messages": (
+        "integration/claims/test_liveness.py",
+        "test_refused_messages_in_front_keep_back_no_others",
+    ),
+    "window forgets claims": ("integration/rate_limits/test_window.py", "test_a_batch_on_its_way_counts"),
+    "stuck jobs fill the batch": ("faults/test_stuck_jobs.py", "test_stuck_jobs_count_against_no_limit_of_a_batch"),
+    "no check sees waiting jobs": (
+        "faults/test_stuck_jobs.py",
+        "test_stuck_threads_have_a_bound_and_a_slot_returns_when_any_of_them_ends",
+    ),
+    "a tick without a lock": (
+        "integration/maintenance/test_schedules.py",
+        "test_relays_that_look_at_the_same_moment_write_a_tick_once",
+    ),
+    "a consumer ignores that a key waits": (
+        "contract/promises/test_order.py",
+        "test_a_dead_job_blocks_its_key_until_it_is_requeued",
+    ),
+    "any connection after a lost one": (
+        "faults/test_lost_backends.py",
+        "test_a_claim_that_commits_late_is_released_although_the_pool_has_other_connections",
+    ),
+    "a scan floor ignores open writers": (
+        "integration/adopt/outboxes/test_polling.py",
+        "test_the_floor_lets_no_row_of_a_key_be_overtaken",
+    ),
+    "a publication copy is usable too early": (
+        "integration/adopt/outboxes/test_switch_steps.py",
+        "test_a_shared_publication_stays_as_it_is_and_the_copy_keeps_the_other_tables",
+    ),
+    **dict.fromkeys(
+        ("a transfer resends rows that still wait", "a transfer in steps resends rows that still wait"),
+        (
+            "integration/adopt/test_bridge_basics.py",
+            "test_rows_that_would_still_wait_after_their_transfer_are_not_sent",
+        ),
+    ),
+    "a share of no shards": (
+        "integration/order/test_sharing.py",
+        "test_a_hot_key_keeps_flowing_with_more_workers_than_busy_shards",
+    ),
+    "suspects stop all claims": (
+        "unit/process/test_suspects.py",
+        "test_a_series_of_suspects_stops_claims_for_at_most_half_of_the_time",
+    ),
+}
+"""By bug, the file and the name of a test that fails with it."""
