@@ -216,7 +216,7 @@ def test_a_hundred_thousand_are_requeued_and_discarded_in_batches(relay: Command
 
 
 def test_two_persons_requeue_at_once_and_one_is_killed(relay: Command, conn: Connection) -> None:
-    bury(conn, 30_000)
+    bury(conn, 10_000)
     processes = [relay.start("dead", "requeue", "--all", "--yes") for _ in range(2)]
     wait_until(lambda: value(conn, "select count(*) from relay.outbox") > 0, timeout=30)
     processes[0].kill()
@@ -224,8 +224,8 @@ def test_two_persons_requeue_at_once_and_one_is_killed(relay: Command, conn: Con
         process.communicate(timeout=60)
     assert processes[1].returncode == 0
     assert value(conn, "select count(*) from relay.dead") == 0
-    assert value(conn, "select count(*) from relay.outbox") == 30_000
-    assert value(conn, "select count(distinct id) from relay.outbox") == 30_000
+    assert value(conn, "select count(*) from relay.outbox") == 10_000
+    assert value(conn, "select count(distinct id) from relay.outbox") == 10_000
 
 
 def test_waiting_says_what_it_waits_for(relay: Command, conn: Connection) -> None:

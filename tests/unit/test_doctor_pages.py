@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import cache
+
 from relay.basics.statements import statement_names
 from relay.commands.docs import find_text, read_pages, sections
 from relay.doctor.checks import CATALOG_TOPICS, TABLE_TOPIC
@@ -25,7 +27,10 @@ def test_each_code_has_its_section_and_each_section_its_code() -> None:
     assert {kind.page for kind in ALL} == documented
 
 
-def test_each_section_gives_the_level_of_its_code() -> None:
+def test_each_section_gives_the_level_of_its_code(monkeypatch) -> None:
+    # Each look-up would read and split the whole manual again.
+    monkeypatch.setattr("relay.commands.docs.read_pages", cache(read_pages))
+    monkeypatch.setattr("relay.commands.docs.sections", cache(lambda text: list(sections(text))))
     for kind in ALL:
         assert kind.when, kind.code
         assert f"**{kind.level.capitalize()}.** {kind.when}" in find_text(kind.code)

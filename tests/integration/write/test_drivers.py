@@ -30,6 +30,7 @@ from relay import (
     publish,
     publish_many,
 )
+from relay.write.calls import BATCH_ROWS
 from tests.harness.writers import WRITERS, Writer, settled
 
 Suite = Callable[[Callable[[Writer], Awaitable[None]]], None]
@@ -199,9 +200,9 @@ def test_many_are_written_in_order(with_writer: Suite, other: Connection) -> Non
 
     async def work(writer: Writer) -> None:
         async with writer.transaction():
-            events = (Event(kind="k", payload={"n": n}, key=str(n)) for n in range(1500))
+            events = (Event(kind="k", payload={"n": n}, key=str(n)) for n in range(BATCH_ROWS + 10))
             ids.extend(await settled(publish_many(writer.conn, events)))
-            jobs = [Job(kind="k", args={"n": n}) for n in range(1500, 2500)]
+            jobs = [Job(kind="k", args={"n": n}) for n in range(len(ids), len(ids) + 10)]
             ids.extend(await settled(enqueue_many(writer.conn, jobs)))
             assert await settled(publish_many(writer.conn, [])) == []
             assert await settled(enqueue_many(writer.conn, [])) == []

@@ -196,14 +196,12 @@ def test_it_gets_no_time_that_is_too_far_off(conn: Connection) -> None:
     assert written(conn, "run_at is null, headers is null") == [(True, False), (False, True)]
 
 
-@pytest.mark.parametrize(
-    "sink", ["", ",", "a,", ",a", " a", "a ", "a, b", "A", "emails,,audit", "emails\n", "zoë", "a,b,a", "a,a"]
-)
 @pytest.mark.parametrize("columns", [{}, {"dedupe_key": "d"}, {"run_at": "2099-01-01 00:00Z"}])
-def test_what_is_no_list_of_sinks_is_refused(conn: Connection, sink: str, columns: dict[str, Any]) -> None:
+def test_what_is_no_list_of_sinks_is_refused(conn: Connection, columns: dict[str, Any]) -> None:
     """Taken literally, it would wait for a sink that nobody can configure. What is refused says what was expected."""
-    with pytest.raises(psycopg.errors.CheckViolation, match=r"sink: expected .* got "):
-        insert(conn, sink=sink, **columns)
+    for sink in ("", ",", "a,", ",a", " a", "a ", "a, b", "A", "emails,,audit", "emails\n", "zoë", "a,b,a", "a,a"):
+        with pytest.raises(psycopg.errors.CheckViolation, match=r"sink: expected .* got "):
+            insert(conn, sink=sink, **columns)
     assert written(conn, "sink") == []
 
 
