@@ -52,7 +52,7 @@ SIDES = [
 ]
 WARNED = {"oban": ["grant delete"], "pgboss": ["grant select"]}
 
-pytestmark = [pytest.mark.full, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 
 @pytest.mark.parametrize("suite", SIDES, ids=lambda suite: suite.library.name)

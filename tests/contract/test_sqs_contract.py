@@ -69,7 +69,6 @@ class TestFifoQueue(StubContract):
     queue = "orders.fifo"
 
 
-@pytest.mark.full
 class TestElasticMq(SqsContract):
     send_timeout = 30.0  # its FIFO queues are slow
 

@@ -48,7 +48,7 @@ PAIRS = [
 if "DRILL_JOBS" in os.environ:
     PAIRS += [("procrastinate", "stream"), ("pgqueuer", "kafka")]
 
-pytestmark = [pytest.mark.full, pytest.mark.timeout(4 * LOCK_TIME_LIMIT_S)]
+pytestmark = pytest.mark.timeout(4 * LOCK_TIME_LIMIT_S)
 
 
 def test_no_library_is_forgotten() -> None:

@@ -24,7 +24,6 @@ def timeless(text: str) -> list[str]:
     return re.sub(r"\d{4}-\d\d-\d\d[ T]\S+|\b[\d.]+ ?(ms|s|min|m|h|d)\b", "", text).split()
 
 
-@pytest.mark.full
 @pytest.mark.timeout(600)
 @pytest.mark.long
 def test_page_can_be_followed(database_url: str, tmp_path: Path) -> None:

@@ -28,7 +28,7 @@ from tests.servers.prometheus import Prometheus, promtool, run_prometheus
 from tests.servers.redis import run_redis
 from tests.servers.standby import STANDBY_NAME, Pair, new_pair
 
-pytestmark = [pytest.mark.full, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 ROOT = Path(__file__).parents[2]
 SHIPPED = ROOT / "relay" / "telemetry" / "monitoring"

@@ -29,7 +29,7 @@ from tests.servers.base import wait_until
 from tests.servers.chromium import chromium
 from tests.servers.nginx import run_nginx
 
-pytestmark = [pytest.mark.full, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 PATIENCE_MS = 120_000
 FOCUS = """element => [element === document.activeElement ? getComputedStyle(element).outlineStyle : null,

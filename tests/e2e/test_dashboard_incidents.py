@@ -11,7 +11,7 @@ from tests.e2e.test_local import ROOT, WORK
 from tests.harness.local_handlers import FOLDER, notes
 from tests.servers.base import wait_until
 
-pytestmark = [pytest.mark.full, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 RELAY = """
 insert into relay.relays (worker, version, schema_version, sinks, circuits, seen_at)

@@ -19,7 +19,6 @@ SHORT_LEASE = {"RELAY_SINKS__TASKS__LEASE": "4s", "RELAY_SINKS__TASKS__SEND_TIME
 """Otherwise the test would wait half a minute whenever the relay is killed in the middle of a probe."""
 
 
-@pytest.mark.full
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("source", ["installed", "from git, with the newest Django"])
 @pytest.mark.long

@@ -19,7 +19,7 @@ from tests.servers import prometheus
 from tests.servers.base import free_port, run_server, wait_until
 from tests.servers.postgres import DEFAULT_VERSION, find_programs
 
-pytestmark = [pytest.mark.full, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 PAGES = Path(__file__).parents[2] / "docs" / "operations"
 PASSWORD = "a-password-for-this-test"

@@ -48,10 +48,6 @@ TABLES: dict[str, Any] = {
     "oban": ObanTables,
     "pgmq": PgmqTables,
 }
-LIBRARIES = [
-    pytest.param(name, marks=[pytest.mark.full] if name in ("graphile_worker", "pgboss", "bullmq") else [])
-    for name in TABLES
-]
 
 
 @pytest.fixture
@@ -106,7 +102,7 @@ def test_page_has_a_way_back_and_the_privileges_of_its_library(name: str) -> Non
     assert granted == {".".join(table).removeprefix("public."): privileges for table, privileges in needed.items()}
 
 
-@pytest.mark.parametrize("library", LIBRARIES)
+@pytest.mark.parametrize("library", TABLES)
 @pytest.mark.one_case
 def test_page_can_be_followed(
     library: str, outbox: Outbox, role: str, redis_url: str, redis_client: redis.Redis, tmp_path: Path
@@ -132,7 +128,6 @@ def test_page_can_be_followed(
     assert outbox.count() == 0
 
 
-@pytest.mark.full
 def test_cutover_finds_the_tables_of_an_older_release(outbox: Outbox) -> None:
     tables = OlderGraphileTables()
     tables.create(outbox.url)

@@ -10,7 +10,7 @@ from tests.harness.examples import REDIS_URL, Example
 from tests.servers.base import wait_until
 from tests.servers.postgres import new_database
 
-pytestmark = [pytest.mark.full, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 
 def test_a_worker_runs_the_committed_task(database_url, redis_url, redis_client, tmp_path):

@@ -117,7 +117,6 @@ def check_delivers(drivers, database_url, redis_client):
     return follow
 
 
-@pytest.mark.full
 @pytest.mark.timeout(900)  # the first time it downloads and compiles
 def test_node(check_delivers) -> None:
     check_delivers("node pay.js", NODE_PATH=str(npm_package("pg", "8")))

@@ -13,8 +13,6 @@ from tests.servers.base import wait_until
 from tests.servers.proxy import Direction, FaultProxy
 from tests.servers.sqs_answers import Failures, Fault
 
-pytestmark = pytest.mark.full
-
 
 @pytest.mark.parametrize("order", ["none", "key"])
 @pytest.mark.parametrize("failure", ["HTTP 502", "SQS 500", "SQS entry"])

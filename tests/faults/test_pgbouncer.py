@@ -14,7 +14,6 @@ from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 from tests.servers.pgbouncer import run_pgbouncer
 
-pytestmark = pytest.mark.full
 LENIENT = {"ignore_startup_parameters": "extra_float_digits, options"}
 
 

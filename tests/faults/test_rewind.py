@@ -91,7 +91,6 @@ def wait_for_a_look(outbox):
     wait_until(lambda: outbox.count("written_at > %s", now, table="witnesses"), timeout=60, interval=0.2)
 
 
-@pytest.mark.full
 def test_an_asynchronous_failover_is_reported(tmp_path):
     with failover(tmp_path) as scene, scene.both.relay() as relay:
         scene.old.sql("update relay.sinks set paused_at = now(), paused_reason = 'test'")

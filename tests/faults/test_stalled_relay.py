@@ -16,8 +16,6 @@ from tests.servers.base import wait_until
 from tests.servers.profile import CLOUD
 from tests.servers.proxy import Direction, FaultProxy
 
-pytestmark = pytest.mark.full
-
 LARGE_ANSWER = b"select pg_current_xact_id(), repeat('x', 1000000) from generate_series(1, 100)"
 
 

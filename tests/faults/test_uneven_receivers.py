@@ -22,8 +22,6 @@ from tests.servers.proxy import FaultProxy
 from tests.servers.sqs_answers import Slow
 from tests.servers.webhooks import run_receiver
 
-pytestmark = pytest.mark.full
-
 PATIENT = {"send_timeout": "1h", "lease": "2h", "batch_messages": 500}
 ORDERS = pytest.mark.parametrize("order", [{}, {"order": "key", "shards": 1}], ids=["unordered", "one shard"])
 HANDLER = """

@@ -15,8 +15,6 @@ from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.postgres import migrate
 from tests.servers.standby import STANDBY_NAME, new_pair
 
-pytestmark = pytest.mark.full
-
 WAITING = "select count(*) from pg_locks where locktype = 'object' and objid = 0 and not granted"
 COMMITS_EACH = 50
 

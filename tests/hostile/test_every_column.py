@@ -190,11 +190,11 @@ SINKS = [
     pytest.param("exchange", "none", id="rabbitmq", marks=pytest.mark.long),
     pytest.param("exchange", "key", id="rabbitmq, ordered", marks=pytest.mark.long),
     pytest.param("celery_queue", "none", id="rabbitmq, celery", marks=pytest.mark.long),
-    pytest.param("jetstream", "none", id="nats", marks=pytest.mark.full),
+    pytest.param("jetstream", "none", id="nats"),
     pytest.param("jetstream", "key", id="nats, ordered", marks=pytest.mark.long),
     pytest.param("threads", "none", id="local threads"),
     pytest.param("processes", "none", id="local processes", marks=pytest.mark.long),
-    pytest.param("topic", "none", id="kafka", marks=pytest.mark.full),
+    pytest.param("topic", "none", id="kafka"),
     pytest.param("topic", "key", id="kafka, ordered", marks=pytest.mark.long),
 ]
 

@@ -11,8 +11,6 @@ import pytest
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 
-pytestmark = pytest.mark.full
-
 
 @pytest.mark.long
 def test_relays_route_again_what_nobody_holds(outbox: Outbox) -> None:

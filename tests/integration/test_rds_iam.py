@@ -17,8 +17,6 @@ from relay.watchdog.loop import new_watchdog
 from tests.servers import aws_iam
 from tests.servers.base import wait_until
 
-pytestmark = pytest.mark.full
-
 
 @pytest.fixture
 def use_key(monkeypatch, tmp_path):

@@ -18,8 +18,6 @@ from tests.kubernetes.helm import CHART, EVERYTHING, ROOT, USUAL, Helm
 from tests.kubernetes.pods import Processes, prepare
 from tests.servers.prometheus import promtool
 
-pytestmark = pytest.mark.full
-
 ALERTS = files("relay") / "telemetry" / "monitoring" / "alerts.yml"
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 MANUAL = (ROOT / "docs" / "operations" / "kubernetes.md").read_text(encoding="utf-8")

@@ -22,7 +22,7 @@ from tests.servers.docker import BUILD_S
 from tests.servers.proxy import FaultProxy
 from tests.servers.redis import RedisServer
 
-pytestmark = [pytest.mark.full, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 UPGRADE = ("upgrade", "--install", "relay", str(CHART), "--wait", "--timeout=240s")
 DASHBOARD = {

@@ -9,8 +9,6 @@ from tests.kubernetes.helm import CHART, ROOT
 from tests.kubernetes.test_chart import every_helm
 from tests.unit.test_docs import anchors
 
-pytestmark = pytest.mark.full
-
 INLINE = """
 [sinks.orders]
 topic = "orders"

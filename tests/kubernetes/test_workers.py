@@ -12,8 +12,6 @@ from tests.kubernetes.test_chart import changed, pod_of
 from tests.servers.base import free_port, wait_until
 from tests.servers.prometheus import promtool, run_prometheus
 
-pytestmark = pytest.mark.full
-
 DIGEST = "sha256:" + "0" * 64
 JOBS = {
     "name": "jobs",

@@ -18,7 +18,6 @@ def test_rspec_matchers(gem):
     assert "4 examples, 0 failures" in gem("rspec")
 
 
-@pytest.mark.full
 def test_rubocop():
     with ruby_of(NEWEST) as ruby:
         assert "no offenses detected" in ruby.at("repository/clients/ruby")("rubocop --cache false")

@@ -177,7 +177,7 @@ def test_migrate_with_such_a_path_runs_none_of_it(decoys: World, path: str) -> N
         conn.rollback()
 
 
-@pytest.mark.parametrize("way", ["direct", pytest.param("pooled", marks=pytest.mark.full)])
+@pytest.mark.parametrize("way", ["direct", "pooled"])
 @pytest.mark.parametrize("order", ["none", "key"])
 @pytest.mark.one_case
 def test_a_relay_with_such_a_path_runs_none_of_it(outbox: Outbox, way: str, order: str) -> None:

@@ -26,7 +26,7 @@ SUITES = ("bookworm", "sid")
 RUBY = Path(__file__).with_name("delayed_job")
 
 every_delayed_job = pytest.mark.parametrize(
-    "suite", [pytest.param(one, marks=pytest.mark.full if one == "sid" else pytest.mark.long) for one in SUITES]
+    "suite", [pytest.param(one, marks=() if one == "sid" else pytest.mark.long) for one in SUITES]
 )
 """Runs a test that asks for `suite` once for each Delayed Job."""
 

@@ -19,7 +19,7 @@ from tests.servers.debian import debian_root, loaded
 SUITES = {"1.18": "bookworm", "1.24": "trixie", "1.26": "sid"}
 
 every_pgbouncer = pytest.mark.parametrize(
-    "pgbouncer", [pytest.param(v, marks=pytest.mark.full if v == "1.18" else pytest.mark.long) for v in SUITES]
+    "pgbouncer", [pytest.param(v, marks=() if v == "1.18" else pytest.mark.long) for v in SUITES]
 )
 """Runs a test that takes a version as `pgbouncer` once for each; prepared statements survive it from 1.21 on."""
 

@@ -28,7 +28,7 @@ PACKAGES = (
     "coreutils", "sed", "grep", "git", "ruby-foreman", "puma", "ruby-sqlite3",
 )  # fmt: skip
 ONLY_NEWEST = ("rubocop", "ruby-sentry-rails", "ruby-sentry-sidekiq")
-SUITES = [pytest.param(NEWEST, marks=pytest.mark.full), pytest.param(OLDEST, marks=pytest.mark.long)]
+SUITES = [pytest.param(NEWEST), pytest.param(OLDEST, marks=pytest.mark.long)]
 
 
 @dataclass(frozen=True)

@@ -32,7 +32,7 @@ SETTINGS = """
 """
 
 every_sidekiq = pytest.mark.parametrize(
-    "version", [pytest.param(one, marks=pytest.mark.full if one == "8.1" else pytest.mark.long) for one in SUITES]
+    "version", [pytest.param(one, marks=() if one == "8.1" else pytest.mark.long) for one in SUITES]
 )
 """Runs a test that asks for `version` once for each Sidekiq."""
 

@@ -18,8 +18,6 @@ from tests.servers.node import npm_package
 from tests.servers.packages import run_quietly
 from tests.servers.postgres import DEFAULT_VERSION, find_programs
 
-pytestmark = pytest.mark.full
-
 VERSION = "6.9.0"
 NOW = "(extract(epoch from now()) * 1000)::bigint"
 DUMPS: list[bytes] = []

@@ -21,8 +21,6 @@ from relay.config.adoptions import AdoptionSettings
 from tests.contract.adopt.stand_in import Conn, Described, StandIn, places
 from tests.servers.node import npm_package
 
-pytestmark = pytest.mark.full
-
 VERSION = "0.18.0"
 WORKER = "native worker"
 # Runs its functions with a client that only notes what it is sent.

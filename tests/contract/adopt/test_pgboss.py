@@ -18,8 +18,6 @@ from relay.database.session import OPTIONS
 from tests.contract.adopt.stand_in import Conn, Described, StandIn
 from tests.servers.node import npm_package
 
-pytestmark = pytest.mark.full
-
 VERSION = "12.38.0"
 QUEUES = ("app.send", "app.other", "elsewhere")
 PROGRAM = """

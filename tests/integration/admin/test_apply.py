@@ -19,8 +19,6 @@ from tests.harness.facts import Facts
 from tests.harness.observer import observed_writer
 from tests.servers.base import wait_until
 
-pytestmark = pytest.mark.full
-
 EVERYTHING = '\n[[routes]]\nkind = "*"\nsink = "emails"\n'
 
 

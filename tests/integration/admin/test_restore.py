@@ -20,8 +20,6 @@ from tests.harness.facts import Facts
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 
-pytestmark = pytest.mark.full
-
 
 @pytest.fixture
 def relay(relay_database_url: str, tmp_path: Path) -> Command:

@@ -37,8 +37,8 @@ READ = "select sum(seq_tup_read + idx_tup_fetch) from pg_stat_xact_user_tables"
         pytest.param(test_delayed_job.TestDelayedJob, "'id', n", id="delayed_job"),
         pytest.param(test_procrastinate.TestProcrastinate, "'id', n", id="procrastinate"),
         pytest.param(test_good_job.TestGoodJob, "'id', md5(n::text)", id="good_job"),
-        pytest.param(test_pgboss.TestPgBoss, "'id', md5(n::text)", id="pgboss", marks=pytest.mark.full),
-        pytest.param(test_bullmq.TestBullMq, "'id', n, 'seq', n", id="bullmq", marks=pytest.mark.full),
+        pytest.param(test_pgboss.TestPgBoss, "'id', md5(n::text)", id="pgboss"),
+        pytest.param(test_bullmq.TestBullMq, "'id', n, 'seq', n", id="bullmq"),
     ],
 )
 def test_batch_does_not_read_the_backlog(relay_database_url: str, suite: Any, fresh: str) -> None:

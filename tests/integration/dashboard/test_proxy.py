@@ -9,8 +9,6 @@ from relay.dashboard.app import PAGES
 from tests.harness.dashboard import PASSWORD, Client, links
 from tests.servers.nginx import run_nginx
 
-pytestmark = pytest.mark.full
-
 DOCUMENTED = re.findall(
     r"```nginx\n(.*?)```", (Path(__file__).parents[3] / "docs/operations/dashboard.md").read_text(), re.DOTALL
 )[0]

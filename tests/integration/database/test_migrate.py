@@ -30,8 +30,6 @@ from tests.servers.base import wait_until
 from tests.servers.postgres import DEFAULT_VERSION, find_programs, new_database
 from tests.servers.proxy import FaultProxy
 
-pytestmark = pytest.mark.full
-
 NEWEST = migrations()[-1]
 
 WAITS = (

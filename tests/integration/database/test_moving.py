@@ -16,7 +16,6 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import psycopg
-import pytest
 from psycopg.conninfo import make_conninfo
 
 from tests.harness.command import Command
@@ -26,8 +25,6 @@ from tests.harness.outbox import Outbox
 from tests.harness.scripted import ScriptedBroker
 from tests.servers.base import wait_until
 from tests.servers.postgres import PostgresCluster, find_programs, migrate, new_cluster, new_database
-
-pytestmark = pytest.mark.full
 
 PAGE = (Path(__file__).parents[3] / "docs" / "operations" / "backup-restore.md").read_text(encoding="utf-8")
 COUNT_DDL = """

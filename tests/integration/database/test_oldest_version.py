@@ -13,7 +13,6 @@ from tests.servers.postgres import OLDEST_VERSION
 
 pytestmark = [
     pytest.mark.long,
-    pytest.mark.full,
     pytest.mark.parametrize("postgres", [OLDEST_VERSION], indirect=True, ids=["oldest"]),
 ]
 

@@ -7,8 +7,6 @@ from relay.database import migrations
 from tests.harness.command import SINKS, Command
 from tests.servers.postgres import new_cluster, new_database
 
-pytestmark = pytest.mark.full
-
 OWNERS = """
 select relowner::regrole::text from pg_class where relnamespace = 'relay'::regnamespace
  union select typowner::regrole::text from pg_type where typnamespace = 'relay'::regnamespace

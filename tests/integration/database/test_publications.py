@@ -19,8 +19,6 @@ from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 from tests.servers.postgres import every_postgres, migrate, new_database
 
-pytestmark = pytest.mark.full
-
 PUBLICATIONS = {
     "everything": "for all tables",
     "the schema": "for tables in schema relay",

@@ -25,8 +25,6 @@ from tests.harness.scripted import ScriptedBroker
 from tests.servers.base import wait_until
 from tests.servers.postgres import with_database
 
-pytestmark = pytest.mark.full
-
 SETTINGS = ("lock_timeout", "statement_timeout", "idle_in_transaction_session_timeout", "search_path",
             "standard_conforming_strings")  # fmt: skip
 

@@ -145,7 +145,7 @@ OURS = {
 }
 
 
-@pytest.mark.parametrize("way", ["direct", pytest.param("pooled", marks=pytest.mark.full)])
+@pytest.mark.parametrize("way", ["direct", "pooled"])
 def test_a_session_sets_what_its_statements_rely_on(database_url: str, way: str) -> None:
     """In each transaction where a pooler is in between: its next one may be on another server connection."""
     database = database_url.rpartition("/")[2]

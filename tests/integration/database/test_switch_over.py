@@ -9,15 +9,12 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import psycopg
-import pytest
 
 from tests.harness.outbox import SHORT_LEASE, Outbox
 from tests.harness.scripted import ScriptedBroker
 from tests.servers.base import LOCALHOST, wait_until
 from tests.servers.postgres import PostgresCluster, migrate, new_cluster
 from tests.servers.proxy import FaultProxy
-
-pytestmark = pytest.mark.full
 
 SESSIONS = "select count(*) from pg_stat_activity where application_name like 'outbox-relay%'"
 LISTENS = f"{SESSIONS} and application_name like '%% listener %%'"

@@ -138,7 +138,6 @@ def test_encoding_of_a_database_without_the_schema(quiet_server: str, tmp_path: 
     assert system.sql("show server_encoding", url=with_database(quiet_server, "latin_utf8")) == [("UTF8",)]
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("mode", ["transaction", "session"])
 def test_pooler(system: System, mode: str) -> None:
     with run_pgbouncer("1.26", system.url, pool_mode=mode, pool_size=5) as (pooled, _):
@@ -149,7 +148,6 @@ def test_pooler(system: System, mode: str) -> None:
         assert system.doctor(url=pooled, notify=False).problems == set()
 
 
-@pytest.mark.full
 def test_pooler_in_statement_mode(system: System) -> None:
     with run_pgbouncer("1.26", system.url, pool_mode="statement") as (pooled, _):
         assert system.doctor(url=pooled).problems == {"pooler_statement_mode"}

@@ -49,7 +49,6 @@ def by_sdk(record: Record) -> BaseCloudEvent:
     return from_kafka(KafkaMessage(record.headers, record.key, record.value or b""), JSONFormat())
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("envelope", ["cloudevents", "cloudevents-structured"])
 def test_kafka(kafka: KafkaCluster, envelope: str) -> None:
     topic = kafka.new_topic()
@@ -95,7 +94,6 @@ def test_redis_streams(redis_url: str, redis_client: redis.Redis) -> None:
     }
 
 
-@pytest.mark.full
 def test_sqs(elasticmq: ElasticMq) -> None:
     queue = elasticmq.new_queue()
     with opened(elasticmq.client, queue=queue, envelope="cloudevents-structured") as sink:

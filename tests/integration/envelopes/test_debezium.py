@@ -22,8 +22,6 @@ from tests.servers.kafka import mock_cluster
 from tests.servers.packages import maven_jars
 from tests.servers.postgres import migrate, new_cluster
 
-pytestmark = pytest.mark.full
-
 STRING = "org.apache.kafka.connect.storage.StringConverter"
 JSON = "org.apache.kafka.connect.json.JsonConverter"
 PLAIN = {"key.converter": STRING, "value.converter": STRING}

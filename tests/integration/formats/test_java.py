@@ -18,8 +18,6 @@ from tests.integration.formats.avro_cases import Generator
 from tests.servers.java_formats import run_java_formats
 from tests.unit.kafka.test_codecs import ID, MICROS, MONEY, logical, record, resolved
 
-pytestmark = pytest.mark.full
-
 
 @pytest.fixture(scope="module")
 def java():

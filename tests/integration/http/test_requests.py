@@ -66,7 +66,6 @@ def test_a_quoted_idempotency_key_leaves_the_signed_id_as_it_is(receiver):
     assert Webhook(SECRET).verify(body, dict(headers)) == [1, "payload"]
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("envelope", ["raw", "cloudevents"])
 @pytest.mark.system
 def test_every_header_passes_nginx_with_hyphens(receiver, envelope):

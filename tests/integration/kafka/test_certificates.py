@@ -10,7 +10,7 @@ from tests.servers.base import wait_until
 from tests.servers.certificates import new_certificates
 from tests.servers.kafka import new_cluster
 
-pytestmark = [pytest.mark.full, pytest.mark.system, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(300)]
 
 
 def test_a_consumer_reads_the_new_files_as_the_sending_sink_does(outbox, tmp_path):

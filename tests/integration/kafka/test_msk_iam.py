@@ -18,8 +18,6 @@ from tests.servers.base import LOCALHOST, wait_until
 from tests.servers.kafka import new_name
 from tests.servers.serving import serving
 
-pytestmark = pytest.mark.full
-
 
 @pytest.fixture(scope="module")
 def broker():

@@ -22,8 +22,6 @@ from tests.harness.timeouts import UNHURRIED_S, send_timeout
 from tests.servers.base import wait_until
 from tests.servers.kafka import KafkaCluster, new_cluster, new_name
 
-pytestmark = pytest.mark.full
-
 
 @pytest.fixture(scope="module")
 def single() -> Iterator[KafkaCluster]:

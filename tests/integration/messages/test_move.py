@@ -225,7 +225,6 @@ def test_an_open_transaction_holds_up_only_the_rest_of_its_key(outbox, writer, m
     assert (moved(outbox), pause_reason(outbox)) == ({"changed": 2}, None)
 
 
-@pytest.mark.full
 def test_keys_keep_their_order_beside_relays_and_writers(outbox, monkeypatch):
     monkeypatch.setattr(move, "BATCH_MESSAGES", 25)
     write = "insert into relay.outbox (kind, key, payload) select %s, n %% 20, '1' from generate_series(1, %s) n"

@@ -32,8 +32,6 @@ from sinks.base import DELIVERED, Defer, Delivered, Message, Outcome, Reject, Re
 from tests.harness.ordered import BEHIND, OrderedSink
 from tests.servers.given import given
 
-pytestmark = pytest.mark.full
-
 KEYS = st.sampled_from(["a", "a", "b", "c", None])
 EXAMPLES = int(given("EXAMPLES") or "12")
 STEPS = 80

@@ -88,7 +88,6 @@ def test_no_shards_are_left_for_relays_that_cannot_deliver(outbox, join):
     assert len(workers[0].claim.shards) == 8
 
 
-@pytest.mark.full
 def test_running_relays_make_room_for_a_new_one(outbox):
     outbox.configure(order="key", shards=16, batch_messages=16)
     outbox.broker.script(delay=0.5)

@@ -21,8 +21,6 @@ from tests.servers.base import wait_until
 from tests.servers.kafka import KafkaCluster, new_name
 from tests.servers.postgres import every_postgres
 
-pytestmark = pytest.mark.full
-
 KEYS = 40
 
 

@@ -413,7 +413,6 @@ def node(cluster):
     return next(iter(cluster.values()))
 
 
-@pytest.mark.full
 class TestReplicatedStreamThatWasFull:
     """The duplicate window is an hour, so no test can pass by waiting for its end."""
 
@@ -486,7 +485,6 @@ class TestReplicatedStreamThatWasFull:
         assert sorted(first + numbers(node.read(stream))) == list(range(1, 101))
 
 
-@pytest.mark.full
 class TestStreamInAnotherDomain:
     """The sink talks to a leaf node with a JetStream of its own. The stream is on the hub, 0.6 s away and back."""
 

@@ -9,8 +9,6 @@ import pytest
 from tests.harness.consuming import Broker, Shop, numbered
 from tests.servers.base import wait_until
 
-pytestmark = pytest.mark.full
-
 # A relay that stands by finds no job by itself.
 ONLY_WHEN_CALLED = """
 from relay.process import sleep, watches

@@ -10,8 +10,6 @@ from tests.harness.outbox import SHORT_LEASE, Outbox
 from tests.harness.scripted import Call
 from tests.servers.base import wait_until
 
-pytestmark = pytest.mark.full
-
 
 def circuits(outbox: Outbox) -> dict[str, str]:
     """What the one relay that runs says of its sinks."""

@@ -15,8 +15,6 @@ from relay.telemetry import log_writer
 from tests.harness.outbox import Relay
 from tests.servers.base import LOCALHOST, free_port, run_server, wait_until
 
-pytestmark = pytest.mark.full
-
 RELAY = str(Path(sys.executable).with_name("relay"))
 
 

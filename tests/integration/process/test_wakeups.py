@@ -12,8 +12,6 @@ from tests.harness.functions import rewrite
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 
-pytestmark = pytest.mark.full
-
 
 def deliver_one_by_one(outbox: Outbox, count: int) -> None:
     for _ in range(count):

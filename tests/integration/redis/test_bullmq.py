@@ -44,7 +44,6 @@ def with_queue(url, work, name="default"):
     asyncio.run(run())
 
 
-@pytest.mark.full
 def test_a_node_worker_runs_each_job_once_unless_it_was_removed_or_is_replayed(redis_url, redis_client):
     kept = message(1, key="k", payload='{"a": "zoë 😀"}'.encode(), headers={"n": [], "relay.shadow": "marked"})
     removed = message(2, headers={"bullmq": {"removeOnComplete": True}})
@@ -212,7 +211,6 @@ def test_a_node_worker_gets_the_data_although_the_relay_may_not_wake_it():
             assert [job.get("data") for job in ran()] == [{"order": 42}]
 
 
-@pytest.mark.full
 def test_a_node_worker_gets_the_names_that_the_sink_gives(redis_url):
     with (
         opened(redis_url, naming="kebab-case", names={"mail": "Mailer"}) as sink,

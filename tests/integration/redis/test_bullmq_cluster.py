@@ -36,7 +36,6 @@ def waits(outcome):
     return outcome.destination
 
 
-@pytest.mark.full
 def test_a_node_worker_runs_the_jobs_of_a_tagged_prefix(cluster):
     messages = [job(1, "mail", "a"), job(2, "other", "a"), job(3, "mail", "a")]
     with opened(cluster.url, prefix="{shop}", ordered=True) as sink, run_worker(cluster.url, "mail", "{shop}") as ran:

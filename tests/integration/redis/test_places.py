@@ -29,7 +29,6 @@ def run_tls(folder: Path, *options: str) -> Iterator[str]:
         yield f"rediss://{LOCALHOST}:{port}/0"
 
 
-@pytest.mark.full
 def test_tls_with_a_private_authority(tmp_path: Path) -> None:
     with run_tls(tmp_path, "--tls-auth-clients", "no") as url:
         with pytest.raises(SinkUnavailable, match=r"(?i)certificate.verify.failed") as caught, streams(url):
@@ -39,7 +38,6 @@ def test_tls_with_a_private_authority(tmp_path: Path) -> None:
             assert list(sink.send(batch([message(1)]))) == [DELIVERED]
 
 
-@pytest.mark.full
 def test_tls_with_a_client_certificate(tmp_path: Path) -> None:
     trusted = {"ssl_ca_certs": str(tmp_path / "certificate.pem")}
     own = {"ssl_certfile": str(tmp_path / "certificate.pem"), "ssl_keyfile": str(tmp_path / "key.pem")}

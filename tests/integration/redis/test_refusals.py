@@ -95,7 +95,6 @@ def test_out_of_memory_while_an_earlier_claim_is_looked_at(server: RedisServer, 
     assert len(jobs(client)) == 1
 
 
-@pytest.mark.full
 def test_earlier_claim_that_cannot_be_revoked_refuses_all() -> None:
     """Its sender could wake up, and push a second copy. Rights by command and key need Redis 7."""
     silent = batch([message(1)])
@@ -197,7 +196,6 @@ def test_disk_that_cannot_be_written(tmp_path: Path) -> None:
         client.config_set("save", "")  # or it would try to save when it stops
 
 
-@pytest.mark.full
 def test_too_few_replicas() -> None:
     # Redis 6.2 does not ask for replicas inside scripts.
     with run_redis(REDIS_70, "--min-replicas-to-write", "1") as server, streams(server.url) as sink:

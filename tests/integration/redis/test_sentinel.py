@@ -36,7 +36,6 @@ def sends(sink: RedisStreamSink, what: int | Batch) -> bool:
     return False
 
 
-@pytest.mark.full
 @soon_down
 def test_sentinels_name_the_next_primary_when_one_dies(group: Sentinel) -> None:
     # The first one of them does not answer.
@@ -51,7 +50,6 @@ def test_sentinels_name_the_next_primary_when_one_dies(group: Sentinel) -> None:
         assert [payload[1:2] for payload in payloads(promoted)] == [b"1", b"2"]
 
 
-@pytest.mark.full
 def test_primary_that_was_demoted_is_left(group: Sentinel) -> None:
     with streams(group.url) as sink, group.replica.client() as promoted:
         assert sends(sink, 1)
@@ -65,7 +63,6 @@ def test_primary_that_was_demoted_is_left(group: Sentinel) -> None:
         assert len(payloads(promoted)) == 2
 
 
-@pytest.mark.full
 def test_service_that_no_sentinel_knows(group: Sentinel) -> None:
     with pytest.raises(SinkUnavailable, match=r"0 of 3 sentinels confirm.*other.*No such") as caught:
         with streams(group.url.replace(f"/{group.name}/", "/other/")):
@@ -234,7 +231,6 @@ def _flags(watcher: redis.Redis) -> str:
     return " ".join(fields["flags"]) if isinstance(fields["flags"], list | set) else str(fields["flags"])
 
 
-@pytest.mark.full
 def test_tls_on_the_way_to_sentinels_and_primary(tmp_path: Path) -> None:
     certificate_file, key = certificate(tmp_path)
     port, watcher = free_port(), free_port()

@@ -55,7 +55,6 @@ def test_a_cluster_serves_every_slot() -> None:
         assert all(held)
 
 
-@pytest.mark.full
 def test_sentinels_promote_the_replica_when_the_primary_dies() -> None:
     with run_redis_sentinel(down_after_s=1) as group:
         group.primary.server.kill()

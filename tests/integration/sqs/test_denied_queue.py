@@ -16,8 +16,6 @@ from tests.servers.base import wait_until
 from tests.servers.sqs_answers import Call, Fault
 from tests.servers.sqs_stub import SqsStub
 
-pytestmark = pytest.mark.full
-
 FAILURES = "select max(failures) from relay.destinations"
 MANY = 20_000
 SAMPLES = 10

@@ -17,8 +17,6 @@ from tests.servers.base import LOCALHOST, wait_until
 from tests.servers.elasticmq import ElasticMq
 from tests.servers.proxy import BOTH, FaultProxy
 
-pytestmark = pytest.mark.full
-
 
 def attributes(received: Mapping[str, Any]) -> dict[str, str]:
     return {name: value["StringValue"] for name, value in received["MessageAttributes"].items()}

@@ -2,12 +2,8 @@
 
 import json
 
-import pytest
-
 from tests.servers.base import wait_until
 from tests.servers.sqs_answers import Slow
-
-pytestmark = pytest.mark.full
 
 
 def test_a_slow_queue_does_not_cut_the_sink_to_single_messages(outbox, sqs_stub):

@@ -13,8 +13,6 @@ from relay.telemetry.logs import configure, log_failed
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 
-pytestmark = pytest.mark.full
-
 
 @pytest.mark.parametrize("order", ["none", "key"])
 def test_each_delivered_message_has_a_line_at_level_debug(outbox: Outbox, order: str) -> None:

@@ -29,8 +29,6 @@ from relay.errors import NoTransaction, UsageError
 from tests.harness.orm_writers import django_database
 from tests.servers.postgres import migrate, new_cluster, new_database
 
-pytestmark = pytest.mark.full
-
 
 @pytest.fixture(scope="module")
 def preparing_server() -> Iterator[str]:

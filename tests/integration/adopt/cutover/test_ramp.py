@@ -18,8 +18,6 @@ from tests.integration.adopt.cutover.ramping import FAILED, FINISHED, HOUR, STAR
 from tests.servers.base import wait_until
 from tests.servers.proxy import FaultProxy
 
-pytestmark = pytest.mark.full
-
 
 @pytest.fixture
 def ramping(outbox, redis_url, redis_client):

@@ -21,8 +21,6 @@ from tests.integration.adopt.cutover.ramping import HOUR, WAIVED, ramps
 from tests.servers.base import wait_until
 from tests.servers.kafka import QUIET, SHARE_GROUP_JARS, new_cluster, new_name
 
-pytestmark = pytest.mark.full
-
 ALL = [Step(share=100, seconds=0)]
 
 

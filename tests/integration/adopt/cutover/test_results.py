@@ -17,8 +17,6 @@ from tests.servers.base import wait_until
 from tests.servers.delayed_job import every_delayed_job, shop_at
 from tests.servers.sidekiq import every_sidekiq
 
-pytestmark = pytest.mark.full
-
 SINCE = ("--from", "1h", "--wait", "0s")
 NATIVE_ADAPTER = """
 require_relative "results"

@@ -7,7 +7,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import psycopg
-import pytest
 
 from relay.adopt.cutover import steps
 from relay.adopt.cutover.steps import roll_back
@@ -22,8 +21,6 @@ from tests.servers.kafka import KafkaCluster
 from tests.servers.postgres import every_postgres
 from tests.servers.sqs_answers import Cut, Fault
 from tests.servers.sqs_stub import SqsStub
-
-pytestmark = pytest.mark.full
 
 
 def test_sqs_call_without_an_answer(outbox: Outbox, sqs_stub: SqsStub) -> None:

@@ -16,8 +16,6 @@ from tests.servers.base import wait_until
 from tests.servers.kafka import KafkaCluster
 from tests.servers.sqs_stub import SqsStub
 
-pytestmark = pytest.mark.full
-
 
 def copied(outbox: Outbox, sink: dict[str, Any], **keys: Any) -> Cutover:
     """Five jobs, of which native workers have run three before any relay looks."""

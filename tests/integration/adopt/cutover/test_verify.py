@@ -19,8 +19,6 @@ from tests.servers.postgres import every_postgres
 from tests.servers.redis import DEFAULT_VERSION, run_redis_cluster
 from tests.servers.sqs_stub import SqsStub
 
-pytestmark = pytest.mark.full
-
 T = TypeVar("T")
 OF_ANOTHER_SINK = """
 insert into relay.ledger (at, id, created_at, digest, message_id, adoption, sink, kind, destination)

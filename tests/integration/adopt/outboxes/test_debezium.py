@@ -21,7 +21,7 @@ from tests.servers.base import autocommit, run_server, wait_until
 from tests.servers.debezium import connect
 from tests.servers.postgres import DEFAULT_VERSION, OLDEST_VERSION, new_cluster, new_database
 
-pytestmark = [pytest.mark.full, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 GUIDE = dict(re.findall(r"(?ms)^## (.+?)\n(.*?)(?=^## |\Z)", (ROOT / "docs/guides/debezium.md").read_text()))
 JSON = "org.apache.kafka.connect.json.JsonConverter"
