@@ -10,7 +10,7 @@ from pathlib import Path
 
 import psycopg
 
-from tests.harness.outbox import SHORT_LEASE, Outbox
+from tests.harness.outbox import Outbox
 from tests.harness.scripted import ScriptedBroker
 from tests.servers.base import LOCALHOST, wait_until
 from tests.servers.postgres import PostgresCluster, migrate, new_cluster
@@ -36,7 +36,7 @@ def test_every_session_leaves_a_server_that_became_read_only(tmp_path: Path) -> 
             migrate(cluster.url())
         before, after = (Outbox(cluster.url(), broker.folder, broker) for cluster in (old, new))
         after.configure()
-        before.configure(lease=SHORT_LEASE)  # The heartbeat has a session too, and uses it for each renewal.
+        before.configure()
         with FaultProxy(LOCALHOST, old.port) as proxy, before.relay(url=proxy.url(old.url())) as relay:
             wait_until(lambda: relay.metric("relay_listener_up") == 1)
             before.insert(1)
