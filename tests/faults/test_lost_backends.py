@@ -49,7 +49,7 @@ def admin(pair):
         yield conn
 
 
-@pytest.fixture(params=["direct", "pooled"])
+@pytest.fixture(params=["direct", pytest.param("pooled", marks=pytest.mark.system)])
 def url(request, pair, stack):
     if request.param == "direct":
         return pair.primary
