@@ -283,7 +283,7 @@ class Planner:
         if adoption.native_workers == "none":
             wake = SQL(statement("adopt/transfer/wake_trigger").strip()).format(jobs=Identifier(*library.table))
             plan.changes.append(
-                f"A new row waits up to 2 s for an idle relay, unless the table has this trigger: {wake.as_string()};"
+                f"A new row waits up to 2 s for an idle relay, unless you run: {wake.as_string()};"
             )
         if isinstance(library, Table) and not plan.problem:
             plan.indexes = list(missing_indexes(library))

@@ -106,7 +106,9 @@ def draft_bridge(
         notes.append("Are these Active Job classes, and not plain Sidekiq jobs? Then add --set sink.active_job=true")
     kind = words.plain(str(draft.keys.get("kind")))
     names_topic = words.TOPIC.search(kind) or kind in words.LIKE_TOPIC
-    if sink["type"] == "kafka" and is_new_sink and "topic" not in sink and not names_topic:
+    if sink["type"] == "kafka" and names_topic:
+        questions.pop("kind", None)
+    elif sink["type"] == "kafka" and is_new_sink and "topic" not in sink:
         sink["topic"] = plan_sinks.topic_template(sink)
         questions["sink.topic"] = "Do your consumers read one topic for each kind? No column seems to name a topic."
     return BridgeDraft(draft.keys, {name: value for name, value in sink.items() if value != ""}, questions, notes)
