@@ -55,7 +55,6 @@ def compose() -> dict[str, Any]:
     return config
 
 
-@pytest.mark.full
 def test_compose_starts_things_in_order(compose: dict[str, Any]) -> None:
     services = compose["services"]
     assert services.keys() == {*LONG_RUNNING, "setup", "roles", "prometheus", "grafana"}
@@ -72,7 +71,6 @@ def test_compose_starts_things_in_order(compose: dict[str, Any]) -> None:
         assert services[name]["cap_drop"] == ["ALL"]
 
 
-@pytest.mark.full
 def test_what_is_mounted_exists(compose: dict[str, Any]) -> None:
     mounts = [mount for service in compose["services"].values() for mount in service.get("volumes", ())]
     files = {Path(mount["source"]) for mount in mounts if mount["type"] == "bind"}
@@ -80,7 +78,6 @@ def test_what_is_mounted_exists(compose: dict[str, Any]) -> None:
     assert files == shipped - {ROOT / "docker" / name for name in ("bridge", "entrypoint", "healthcheck")}
 
 
-@pytest.mark.full
 def test_prometheus_takes_what_is_mounted(compose: dict[str, Any], tmp_path: Path) -> None:
     for mount in compose["services"]["prometheus"]["volumes"]:
         shutil.copy(mount["source"], tmp_path / Path(mount["target"]).name)
@@ -167,7 +164,6 @@ def port_of(request: pytest.FixtureRequest) -> Callable[[str], int]:
     return port
 
 
-@pytest.mark.full
 @pytest.mark.parametrize(
     ("service", "original", "add"),
     [

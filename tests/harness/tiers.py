@@ -21,6 +21,7 @@ CORE = (
     "unit/",
     # Bridges and cut-overs.
     *_files("integration/adopt", "bridge_basics"),
+    "integration/adopt/bridge/test_init.py::test_the_example_is_the_job_that_arrives",
     *_files("integration/adopt/outboxes", "capture"),
     *_files("integration/adopt/cutover", "head_start rollback"),
     *_files("contract/adopt", "solid_queue table"),

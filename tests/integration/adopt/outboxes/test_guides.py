@@ -147,7 +147,6 @@ def test_a_uuid_outbox_is_adopted_in_order_with_a_sequence_column(shop, kafka):
     app.assert_once_and_in_order()
 
 
-@pytest.mark.full
 def test_a_jobs_table_reaches_sidekiq(shop):
     page = blocks("Describe the table", "migrating/libraries/table.md")
     shop.create(page["sql"])
