@@ -282,9 +282,7 @@ class Planner:
         withheld = self._add_grants(plan, adoption)
         if adoption.native_workers == "none":
             wake = SQL(statement("adopt/transfer/wake_trigger").strip()).format(jobs=Identifier(*library.table))
-            plan.changes.append(
-                f"A new row waits up to 2 s for an idle relay, unless you run: {wake.as_string()};"
-            )
+            plan.changes.append(f"A new row waits up to 2 s for an idle relay, unless you run: {wake.as_string()};")
         if isinstance(library, Table) and not plan.problem:
             plan.indexes = list(missing_indexes(library))
         cautions = library.cautions() if adoption.cutover else []
