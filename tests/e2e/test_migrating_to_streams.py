@@ -156,8 +156,8 @@ def test_page_of_a_table_can_be_followed(
     )
     with outbox.relay(url=outbox.url.replace("postgres@", f"{role}@")):
         wait_until(lambda: len(jobs(redis_client)) == 70)
-    found = sorted((job["args"][0], job["class"]) for job in jobs(redis_client))
-    assert found == [(n, "SendReceipt") for n in range(1, 101) if n % 10 not in (1, 2, 3)]
+    found = sorted((job["args"], job["class"]) for job in jobs(redis_client))
+    assert found == sorted(([n % 2, n], "SendReceipt") for n in range(1, 101) if n % 10 not in (1, 2, 3))
     assert outbox.sql("select status, count(*), count(finished_at) from jobs group by 1 order by 1") == [
         *(("done", 70, 70), ("new", 20, 0), ("running", 10, 0)),
     ]
