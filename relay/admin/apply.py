@@ -173,6 +173,8 @@ def add_missing(database: Database, settings: Settings, sinks: Collection[str], 
 
     def write() -> None:
         with database.transaction() as conn:
+            # A new sink replaces relay.route(), which fails if a migration changes that function's grants meanwhile.
+            conn.execute(statement("database/migrate/lock_migrations"))
             conn.execute(statement("admin/apply/begin"))
             conn.execute(statement("admin/apply/lock_configuration"))
             changes = additions(partial(conn.execute, binary=True))

@@ -109,7 +109,10 @@ def install(
 
     try:
         if needs_migration(database):
-            schema.migrate(database, on_notice=on_notice)
+            # Only the first of several replicas migrates. The others would renew the grants while it is running.
+            with only_builder(database.connection(), database.query_apart, on_notice):
+                if needs_migration(database):
+                    schema.migrate(database, on_notice=on_notice)
     except ActionRequired as error:
         if _is_denied(error):
             raise OwnerNeeded(pending()) from error

@@ -10,6 +10,7 @@ from contextlib import ExitStack
 import psycopg
 import pytest
 
+from relay.basics.statements import statement
 from tests.harness.command import SINKS
 from tests.harness.examples import ROOT
 from tests.harness.facts import Facts
@@ -182,3 +183,17 @@ def test_a_cutover_without_workers_never_strands_rows_silently(team, sidekiq):
         team.relay("run", "--drain")
         done = team.relay.run("status", "--check")
         assert (done.returncode, "set jobs 100" in done.stderr) == (code, code == 3)
+
+
+def test_the_setup_waits_for_a_migration_that_is_renewing_the_grants(team):
+    team.relay.configure(SINKS)
+    with psycopg.connect(team.url) as migration:
+        migration.execute(statement("database/migrate/lock_migrations"))
+        migration.execute("revoke execute on all functions in schema relay from public")
+        waits = (
+            f"select wait_event from pg_stat_activity where {migration.info.backend_pid} = any (pg_blocking_pids(pid))"
+        )
+        with running(team.relay, "run", "--setup", "--drain") as process:
+            wait_until(lambda: team.sql(waits) == [("advisory",)], timeout=60)
+            migration.commit()
+            assert process.wait(100) == 0
