@@ -1,5 +1,5 @@
 # frozen_string_literal: true
 
 module OutboxRelay
-  VERSION = "1.13.1"
+  VERSION = "1.14.0"
 end
