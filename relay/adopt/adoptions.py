@@ -7,10 +7,10 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import closing, suppress
 from typing import Any, Final, Protocol
 
-from relay.adopt.backlog import has_native_workers
 from relay.adopt.cutover.samples import SAMPLE_INTERVAL_S, add_sample
-from relay.adopt.inventory import read_skipped
-from relay.adopt.mover import Mover
+from relay.adopt.inventory.backlog import has_native_workers
+from relay.adopt.inventory.report import read_skipped
+from relay.adopt.polling.mover import Mover
 from relay.config.settings import Settings
 from relay.database.connection import Database
 from relay.database.scans import NO_FLOORS

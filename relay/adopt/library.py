@@ -17,7 +17,7 @@ type in the table: `%(ids)s::text[]::bigint[]`.
 Required statements:
 
 `take`: locks up to `limit` due jobs as the library's own workers would: the same kind of lock, order and conditions.
-    It waits for no lock, and changes nothing, as it becomes a CTE in `sql/adopt/transfer.sql`. It returns the columns
+    It waits for no lock, and changes nothing, as it becomes a CTE of a larger statement. It returns the columns
     of `TAKEN`, in the order in which the jobs should run. It leaves out jobs that others have locked, and filters by
     `queues` (text[]; null: all), `kinds` (text[] of LIKE patterns; null: all), `staying` (text[] of ids to leave out),
     `scheduled` (boolean; false: only due jobs) and `share` (`relay.bucket_of(key, id, null)` must be below it; 100:
@@ -163,7 +163,7 @@ class Library:
     """The columns of the main table that identify a job, with their types.
 
     With one column, its text is the job's `id`. With several, the library needs its own statement `save`, which finds
-    jobs by `id`: see `save` in `sql/adopt/rows.sql`.
+    jobs by `id`: see `save` in `sql/adopt/polling/rows.sql`.
     """
     run_at: ClassVar[str | None] = None
     """The column of the main table that hides a new job from native workers when it is set to a future time.
@@ -342,7 +342,7 @@ class Library:
 
     def finishing_transaction(self) -> Composable:
         """Return SQL for the id of the transaction that finishes job `j`, by which a rollback knows its row."""
-        return SQL(statement("adopt/rows/this_transaction").strip())
+        return SQL(statement("adopt/polling/rows/this_transaction").strip())
 
     def names(self) -> Mapping[str, Composable]:
         """Return the SQL for each `{placeholder}` of the library's statements."""

@@ -20,7 +20,7 @@ from relay.errors import CheckFailed, ConfigError, UsageError
 from relay.runtime.terminal import counted, one_line, print_table
 
 if TYPE_CHECKING:
-    from relay.adopt.inventory import Inventory, KindCount
+    from relay.adopt.inventory.report import Inventory, KindCount
     from relay.config.adoptions import AdoptionSettings
     from relay.config.settings import Settings
 
@@ -71,7 +71,7 @@ def inventory(options: Globals, name: str, payload: bool, as_json: bool, databas
     The command is read-only. It exits with code 3 if jobs cannot be moved as they are, the sink would refuse them, or
     the relay's role lacks a grant.
     """
-    from relay.adopt.inventory import read_inventory
+    from relay.adopt.inventory.report import read_inventory
     from relay.config.load import load_usable
 
     given = {} if database_url is None else {"RELAY_DATABASE_URL": database_url}

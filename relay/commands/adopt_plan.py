@@ -18,7 +18,7 @@ from relay.errors import CheckFailed, UsageError
 from relay.runtime.terminal import counted, one_line, shown
 
 if TYPE_CHECKING:
-    from relay.adopt.plan import Plan
+    from relay.adopt.planning.plan import Plan
 
 STATEMENT_TIMEOUT_S = 900.0
 """The statement timeout in seconds of `plan` and `inventory`, unless `database.timeout` is longer.
@@ -48,7 +48,7 @@ def plan(
     LIBRARY to see only its queues, or any TABLE to get its draft. Exit code 3 if it finds no queue, or one whose jobs
     cannot be read or cannot move.
     """
-    from relay.adopt.plan import Planner
+    from relay.adopt.planning.plan import Planner
 
     if as_sql + as_toml + as_json > 1:
         raise UsageError("expected one of --sql, --toml and --json, got several")

@@ -13,7 +13,7 @@ from relay.errors import ConfigError, UsageError
 from relay.runtime.terminal import counted
 
 if TYPE_CHECKING:
-    from relay.adopt.skipped import Skipped
+    from relay.adopt.polling.skipped import Skipped
     from relay.config.adoptions import AdoptionSettings
     from relay.config.settings import SinkSettings
     from relay.database.connection import Database
@@ -30,7 +30,7 @@ def adoption_of(options: Globals, name: str) -> Iterator[tuple[Database, Adoptio
         UsageError: no such adoption is configured.
         ConfigError: it is invalid, or has no `sink`.
     """
-    from relay.adopt import table_checks
+    from relay.adopt.libraries import table_checks
     from relay.config.adoptions import usable_adoption
     from relay.config.key_paths import nearest
 

@@ -149,8 +149,8 @@ def _skipping_replaced(as_json: bool, dry_run: bool) -> Iterator[None]:
 
 def _check_expressions(database: Database, settings: Settings) -> None:
     """Raise `ConfigError` if an adoption has SQL among its keys, and does not fit its table."""
-    from relay.adopt import table_checks
-    from relay.adopt.own_table.options import TableOptions
+    from relay.adopt.libraries import table_checks
+    from relay.adopt.libraries.custom_table.options import TableOptions
 
     for name, adoption in settings.adopt.items():
         has_sql = isinstance(adoption.options, TableOptions) and adoption.options.expressions

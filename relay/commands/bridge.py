@@ -20,8 +20,8 @@ from relay.adopt.bridge.draft import SINK_PREFIX, BridgeDraft, draft_bridge
 from relay.adopt.bridge.install import OwnerNeeded, install, needs_migration, owner_script, pending_steps, table_steps
 from relay.adopt.bridge.review import Review, review_bridge
 from relay.adopt.libraries.table import Table
-from relay.adopt.plan import Planner, Relation, is_bridge
-from relay.adopt.toml_text import section, toml_value
+from relay.adopt.planning.plan import Planner, Relation, is_bridge
+from relay.adopt.planning.toml_text import section, toml_value
 from relay.basics.statements import statement
 from relay.commands import Globals
 from relay.commands.output import confirm, print_json, print_notice

@@ -21,7 +21,7 @@ from relay.errors import ActionRequired, CheckFailed, UsageError
 from relay.runtime.terminal import counted, one_line, shown
 
 if TYPE_CHECKING:
-    from relay.adopt.comparison import Sample
+    from relay.adopt.comparison.samples import Sample
     from relay.config.settings import BaseSettings, SinkSettings
     from relay.database.connection import Database
     from sinks.contract.takeover import Comparison, Difference
@@ -140,15 +140,15 @@ def _print_steps(
     *,
     as_json: bool,
 ) -> None:
-    from relay.adopt import comparison, debezium
-    from relay.adopt.own_table.capture import check_arguments
+    from relay.adopt.comparison import debezium, samples
+    from relay.adopt.planning.capture import check_arguments
 
     settings = options.base()
     sink = _only_kafka_sink(options, [one for one in settings.sources.at("sinks") or () if sink in (None, one)])
     if sink is None:
         raise UsageError("expected a configured Kafka sink: see relay docs guides/debezium.md")
     with closing(open_database(settings, name="relay compare")) as database:
-        table = comparison.find_table(database, name)[:2]
+        table = samples.find_table(database, name)[:2]
         setup = debezium.inspect(database, table, slot, publication)
         with database.transaction() as conn:
             if problem := check_arguments(conn, table, columns):
@@ -175,7 +175,7 @@ def _read(
     rows: int,
     wait_s: float,
 ) -> Sample:
-    from relay.adopt import comparison
+    from relay.adopt.comparison import samples
     from relay.config.adoptions import usable_adoption
 
     if name is not None and name in (settings.sources.at("adopt") or ()):
@@ -185,12 +185,12 @@ def _read(
                 f'expected a sink in [adopt.{name}] or by --sink, and no --column: "{name}" is an adoption; '
                 f"for the trigger, name the table with its schema: {'.'.join(adoption.at.table)}"
             )
-        return comparison.of_adoption(database, adoption, sink, rows, wait_s)
+        return samples.of_adoption(database, adoption, sink, rows, wait_s)
     if sink is not None:
         check_sink(database, sink)
     if name is None:
-        return comparison.pending(database, str(sink), rows)
-    return comparison.of_table(database, name, columns, rows)
+        return samples.pending(database, str(sink), rows)
+    return samples.of_table(database, name, columns, rows)
 
 
 def _only_kafka_sink(options: Globals, names: Sequence[str]) -> str | None:

@@ -267,9 +267,9 @@ def leaks(options: Globals, name: str, as_json: bool) -> None:
 
 
 def _change(options: Globals, name: str, share: int, step: str, done: str, as_json: bool) -> None:
-    from relay.adopt.backlog import partial_share_warning
     from relay.adopt.cutover import steps
     from relay.adopt.cutover.share import after_share_change
+    from relay.adopt.inventory.backlog import partial_share_warning
 
     with adoption_of(options, name) as (database, adoption, _):
         line = steps.set_share(database, name, share, step=step)

@@ -105,7 +105,7 @@ def _bridge(
     yes: bool,
     no_payload: bool,
 ) -> None:
-    from relay.adopt.plan_sinks import FOR_OWN_TABLES
+    from relay.adopt.planning.plan_sinks import FOR_OWN_TABLES
     from relay.commands.bridge import BridgeSetup
 
     if len([*filter(None, (sidekiq, kafka, sink))]) > 1:

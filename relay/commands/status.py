@@ -144,7 +144,7 @@ def _read(database: Database, sinks: Sequence[str]) -> Status:
 def _source_tables(database: Database, settings: BaseSettings) -> list[SourceTable]:
     if settings.sources.at("adopt"):
         # Imported here because the adapters of job libraries take long to load.
-        from relay.adopt.backlog import current_source_tables
+        from relay.adopt.inventory.backlog import current_source_tables
 
         return current_source_tables(database, settings)
     from relay.telemetry.source_tables import read_source_tables

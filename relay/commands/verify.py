@@ -47,11 +47,11 @@ def verify(
     reserved. It consumes nothing.
     """
     from relay.admin.dead import resolve_time
-    from relay.adopt import table_checks
-    from relay.adopt.backlog import current_source_tables
     from relay.adopt.cutover import faults, steps, stranded
     from relay.adopt.cutover import verify as work
-    from relay.adopt.inventory import delivered_kind_warnings
+    from relay.adopt.inventory.backlog import current_source_tables
+    from relay.adopt.inventory.report import delivered_kind_warnings
+    from relay.adopt.libraries import table_checks
     from relay.adopt.libraries.table import Table
 
     with adoption_of(options, name) as (database, adoption, sink):

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from relay.adopt.cutover import gates
 from relay.adopt.cutover.gates import Gate
-from relay.adopt.inventory import count_jobs, read_skipped
+from relay.adopt.inventory.report import count_jobs, read_skipped
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.dashboard.queries import BoundedDatabase, Panel, PanelReader

@@ -10,7 +10,7 @@ from typing import Any
 from starlette.requests import Request
 from starlette.responses import HTMLResponse
 
-from relay.adopt.inventory import KindCount, count_jobs
+from relay.adopt.inventory.report import KindCount, count_jobs
 from relay.config.adoptions import AdoptionSettings
 from relay.config.dashboard import DashboardSettings
 from relay.config.settings import Settings

@@ -8,13 +8,13 @@ from typing import Final
 
 from relay.admin.apply_plan import difference
 from relay.admin.drift import drift_problems
-from relay.adopt import table_checks
-from relay.adopt.backlog import current_source_tables
 from relay.adopt.cutover import faults
-from relay.adopt.inventory import kind_warnings, read_kinds, read_unknown
+from relay.adopt.inventory.backlog import current_source_tables
+from relay.adopt.inventory.report import kind_warnings, read_kinds, read_unknown
+from relay.adopt.libraries import table_checks
+from relay.adopt.libraries.custom_table.indexes import missing_indexes
+from relay.adopt.libraries.custom_table.unsent_columns import dropped_headers_warning
 from relay.adopt.libraries.table import Table
-from relay.adopt.own_table.indexes import missing_indexes
-from relay.adopt.own_table.unsent_columns import dropped_headers_warning
 from relay.basics.statements import statement
 from relay.config.schedule_checks import objections
 from relay.config.settings import Settings

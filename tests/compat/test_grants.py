@@ -8,7 +8,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from relay.adopt.inventory import read_inventory
+from relay.adopt.inventory.report import read_inventory
 from relay.adopt.testing.native import SINK
 from relay.basics.statements import statement
 from relay.database.connection import Database

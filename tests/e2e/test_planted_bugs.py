@@ -17,11 +17,15 @@ POOL = [("relay/database/pool.py", "self.last.has_lost_backend", "False")]
 """A worker overtakes its lost statement on another connection. No world has the standby that would show it."""
 CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
     "any connection after a lost one": POOL,
-    "a scan floor ignores open writers": [("relay/adopt/scan_floor.py", ".next, writing)", ".next, [])")],
-    "a publication copy is usable too early": [("sql/adopt/debezium.sql", "age(s.catalog_xmin) < age(d.xmin)", "true")],
-    "a transfer resends rows that still wait": [("relay/adopt/transfer.py", "if still_waiting or not", "if not")],
+    "a scan floor ignores open writers": [("relay/adopt/polling/scan_floor.py", ".next, writing)", ".next, [])")],
+    "a publication copy is usable too early": [
+        ("sql/adopt/comparison/debezium.sql", "age(s.catalog_xmin) < age(d.xmin)", "true")
+    ],
+    "a transfer resends rows that still wait": [
+        ("relay/adopt/polling/transfer.py", "if still_waiting or not", "if not")
+    ],
     "a transfer in steps resends rows that still wait": [
-        ("relay/adopt/transfer.py", 'library.has("unfinished")', "False")
+        ("relay/adopt/polling/transfer.py", 'library.has("unfinished")', "False")
     ],
     "a share of no shards": [("relay/claims/shard_share.py", "max(1, with_messages", "max(0, with_messages")],
     "suspects stop all claims": [

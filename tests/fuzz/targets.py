@@ -20,7 +20,7 @@ from uuid import UUID
 import fastavro
 from google.protobuf import json_format
 
-from relay.adopt.ruby import ruby_yaml
+from relay.adopt.libraries.ruby import ruby_yaml
 from relay.commands import lines
 from relay.commands.times import parse_time
 from relay.config import interpolation

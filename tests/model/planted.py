@@ -72,7 +72,7 @@ PLANTS: Mapping[str, Plant] = {
         ("hold snapshot", "look"),
     ),
     "a mover reverses its batch": Plant(
-        [("sql/adopt/transfer.sql", "order by given.nth", "order by given.nth desc")],
+        [("sql/adopt/polling/transfer.sql", "order by given.nth", "order by given.nth desc")],
         frozenset({"out of order"}),
         ("stream_keys", "jobs_keys"),
         ("look",),

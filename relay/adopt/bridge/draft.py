@@ -6,17 +6,17 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from relay.adopt import plan_sinks
-from relay.adopt.obstacles import no_table
-from relay.adopt.own_table import vocabulary as words
-from relay.adopt.own_table.capture import read_facts
-from relay.adopt.own_table.catalog import read_definition
-from relay.adopt.own_table.draft import Draft
-from relay.adopt.own_table.drafting import draft_columns, fit_to_sink
-from relay.adopt.own_table.outbox import IS_CAPTURED, first_warning
-from relay.adopt.own_table.sample import Sample
-from relay.adopt.sql_text import names_in
-from relay.adopt.toml_text import escaped, section
+from relay.adopt.inventory.obstacles import no_table
+from relay.adopt.inventory.sample import Sample
+from relay.adopt.libraries.custom_table import vocabulary as words
+from relay.adopt.libraries.custom_table.catalog import read_definition
+from relay.adopt.libraries.sql_text import names_in
+from relay.adopt.planning import plan_sinks
+from relay.adopt.planning.capture import read_facts
+from relay.adopt.planning.drafts.draft import Draft
+from relay.adopt.planning.drafts.drafting import draft_columns, fit_to_sink
+from relay.adopt.planning.drafts.outbox import IS_CAPTURED, first_warning
+from relay.adopt.planning.toml_text import escaped, section
 from relay.basics.statements import statement
 from relay.config.interpolation import strings_of
 from relay.database.connection import Database
@@ -73,7 +73,7 @@ def draft_bridge(
         sink[setting] = {**others, option: answers[name]} if option else answers[name]
     with database.transaction() as conn:
         sample = Sample(conn, table)
-        conn.execute(statement("adopt/inventory/begin"))
+        conn.execute(statement("adopt/inventory/report/begin"))
         definition = read_definition(conn, table)
         if definition is None or no_table(conn, table):
             raise ActionRequired(f"expected {'.'.join(table)} to be a table of this database, and not a view")

@@ -11,9 +11,9 @@ from psycopg.sql import Identifier
 
 from relay.admin import apply
 from relay.admin.apply_plan import difference
-from relay.adopt import table_checks
+from relay.adopt.libraries import table_checks
+from relay.adopt.libraries.custom_table.indexes import needed_indexes
 from relay.adopt.libraries.table import Table
-from relay.adopt.own_table.indexes import needed_indexes
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import Settings
@@ -77,7 +77,7 @@ def pending_steps(database: Database, adoption: AdoptionSettings) -> list[Step]:
     """Return all that a bridged table lacks. Raises `ActionRequired` if the adoption does not fit the table."""
     table: Table = adoption.at
     with database.transaction() as conn:
-        conn.execute(statement("adopt/inventory/begin"))
+        conn.execute(statement("adopt/inventory/report/begin"))
         if problems := table_checks.problems(conn, table, may_be_hidden=True):
             raise ActionRequired(f'adoption "{adoption.name}": {"; ".join(problems)}')
     steps = table_steps(database, table.table, deletes=not table.options.changes)

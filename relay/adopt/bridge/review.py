@@ -10,21 +10,21 @@ from typing import Any, Final
 import psycopg
 from psycopg.sql import SQL
 
-from relay.adopt.examples import sampled_job
-from relay.adopt.inventory import read_inventory
-from relay.adopt.libraries.table import Table
-from relay.adopt.limits import message_of
-from relay.adopt.own_table.fragments import TRUE
-from relay.adopt.own_table.unsent_columns import (
+from relay.adopt.inventory.examples import sampled_job
+from relay.adopt.inventory.report import read_inventory
+from relay.adopt.libraries.custom_table.fragments import TRUE
+from relay.adopt.libraries.custom_table.unsent_columns import (
     KAFKA_HEADERS,
     dropped_header_columns,
     keys_of,
     unsent_columns,
     wire_format,
 )
-from relay.adopt.rows import UNREAD, MessageIds, read_facts
-from relay.adopt.skipped import Skipped, sampled
-from relay.adopt.transfer import MOVE_ALL, Move, message_headers, plan_move
+from relay.adopt.libraries.table import Table
+from relay.adopt.polling.limits import message_of
+from relay.adopt.polling.rows import UNREAD, MessageIds, read_facts
+from relay.adopt.polling.skipped import Skipped, sampled
+from relay.adopt.polling.transfer import MOVE_ALL, Move, message_headers, plan_move
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
@@ -103,7 +103,7 @@ def _sample_messages(database: Database, adoption: AdoptionSettings) -> list[tup
     table: Table = adoption.at
     messages = []
     with database.transaction() as conn:
-        conn.execute(statement("adopt/inventory/begin"))
+        conn.execute(statement("adopt/inventory/report/begin"))
         pages = list(sampled(conn, adoption, SAMPLE_ROWS))
         # The configuration's SQL need not work for finished rows.
         with suppress(psycopg.DataError), conn.transaction():

@@ -14,9 +14,9 @@ from typing import Any, Final
 import psycopg
 from psycopg.sql import SQL, Composable, Composed
 
+from relay.adopt.libraries.custom_table.fragments import AND
 from relay.adopt.libraries.table import Table
-from relay.adopt.own_table.fragments import AND
-from relay.adopt.transfer import filters
+from relay.adopt.polling.transfer import filters
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 

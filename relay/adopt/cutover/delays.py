@@ -12,11 +12,11 @@ from typing import Any, Final, NamedTuple
 import psycopg
 from psycopg.sql import SQL, Composable, Composed, Identifier
 
+from relay.adopt.libraries.custom_table.delay_column import DelayColumn
+from relay.adopt.libraries.custom_table.fragments import literal
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import identifier
-from relay.adopt.own_table.delay_column import DelayColumn
-from relay.adopt.own_table.fragments import literal
-from relay.adopt.transfer import JOB_ERRORS, filters
+from relay.adopt.polling.transfer import JOB_ERRORS, filters
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.bisection import bisect_batch
@@ -116,9 +116,9 @@ def _restore(conn: psycopg.Connection[Any], table: Table, notes: list[_Note]) ->
                 free.append((relation, row, originals[nth - 1]))
         if free:
             changes = dict(zip(("relations", "rows", "originals"), map(list, zip(*free, strict=True)), strict=True))
-            conn.execute(statement("adopt/transfer/enter_schema"), {"schema": table.table[0]})
+            conn.execute(statement("adopt/polling/transfer/enter_schema"), {"schema": table.table[0]})
             conn.execute(_sql("restore", **names), changes)
-            conn.execute(statement("adopt/transfer/leave_schema"))
+            conn.execute(statement("adopt/polling/transfer/leave_schema"))
     return len(free), waiting
 
 

@@ -12,11 +12,11 @@ from typing import Any, NamedTuple
 
 from psycopg.sql import SQL, Identifier
 
-from relay.adopt import table_checks
 from relay.adopt.cutover import head_start, shadow, stranded
 from relay.adopt.cutover.stranded import Fault
+from relay.adopt.libraries import table_checks
+from relay.adopt.libraries.sql_text import code_tokens, name_of, names_in, strings_in
 from relay.adopt.library import Library
-from relay.adopt.sql_text import code_tokens, name_of, names_in, strings_in
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings, usable_adoption
 from relay.config.settings import BaseSettings
@@ -91,7 +91,7 @@ def of_table(database: Database, adoption: AdoptionSettings, share: int, *, has_
     """Return the faults of the native table of a running cut-over. This needs no privilege on that table."""
     name, table = adoption.name, ".".join(adoption.at.table)
     with database.transaction() as conn:
-        conn.execute(statement("adopt/inventory/begin"))
+        conn.execute(statement("adopt/inventory/report/begin"))
         if wrong := table_checks.problems(conn, adoption.at, adoption.stay_if, may_be_hidden=True):
             cause = f"{'; '.join(wrong)}; correct [adopt.{name}], restart the relays, and run"
             return [Fault("adoption_unfit", cause, _set(name, share))]

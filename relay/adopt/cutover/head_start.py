@@ -21,12 +21,12 @@ import psycopg
 from psycopg import errors as pg
 from psycopg.sql import SQL, Composable, Identifier, Literal
 
-from relay.adopt import table_checks
 from relay.adopt.cutover import delays, producers, reservations
+from relay.adopt.libraries import table_checks
+from relay.adopt.libraries.sql_text import code_tokens
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import HeadStartMethod, Library, TimeColumn, identifier
-from relay.adopt.sql_text import code_tokens
-from relay.adopt.transfer import MoveMode, filters
+from relay.adopt.polling.transfer import MoveMode, filters
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
@@ -220,7 +220,7 @@ def turn_on(
         keep_reserving: a trigger that reserves jobs stays, although the configuration does not choose it.
     """
     with database.transaction() as conn:
-        conn.execute(statement("adopt/inventory/begin"))
+        conn.execute(statement("adopt/inventory/report/begin"))
         if table_checks.problems(conn, adoption.at):
             return
         method, was_reserving = method_of(adoption), _is_reserving(adoption, _installed(database, adoption))
@@ -278,7 +278,7 @@ def turn_off(database: Database, adoption: AdoptionSettings, on_notice: NoticeCa
     ended = delays.Ended(notes=1)
     while ended.notes:
         with database.transaction() as conn:
-            conn.execute(statement("adopt/transfer/begin"), names(adoption))
+            conn.execute(statement("adopt/polling/transfer/begin"), names(adoption))
             ended = delays.Delays(adoption).end_late(conn, 0)
     _return_reserved(database, adoption)
 
@@ -287,7 +287,7 @@ def _return_reserved(database: Database, adoption: AdoptionSettings) -> None:
     returned = 1
     while returned:
         with database.transaction() as conn:
-            conn.execute(statement("adopt/transfer/begin"), names(adoption))
+            conn.execute(statement("adopt/polling/transfer/begin"), names(adoption))
             returned = reservations.Reservations(adoption).return_late(conn, MoveMode(0, may_return=True))
 
 

@@ -12,7 +12,7 @@ from psycopg.sql import SQL
 from relay.adopt.cutover import head_start
 from relay.adopt.cutover.stranded import Fault
 from relay.adopt.libraries.table import Table
-from relay.adopt.skipped import Skipped
+from relay.adopt.polling.skipped import Skipped
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
@@ -93,7 +93,7 @@ def inserts_per_second(database: Database, adoption: AdoptionSettings) -> float 
     """
     if adoption.queues is not None or adoption.kinds is not None:
         return None
-    query = statement("adopt/cutover/status/insert_rate").format(counts=statement("adopt/throttle/counts"))
+    query = statement("adopt/cutover/status/insert_rate").format(counts=statement("adopt/cutover/throttle/counts"))
     found = database.query(query, {**head_start.names(adoption), "reinserts": inserts_per_move(adoption)})
     return next((float(rate) for (rate,) in found if rate is not None and rate >= 0), None)
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from relay.adopt import table_checks
 from relay.adopt.cutover import steps
 from relay.adopt.cutover.reservations import Reservations
-from relay.adopt.transfer import MoveMode
+from relay.adopt.libraries import table_checks
+from relay.adopt.polling.transfer import MoveMode
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
@@ -53,7 +53,7 @@ def recover(
     gone, jobs = 0, 1
     while jobs:
         with steps.naming_missing_grants(database, adoption), database.transaction() as conn:
-            conn.execute(statement("adopt/transfer/begin"), asked)
+            conn.execute(statement("adopt/polling/transfer/begin"), asked)
             steps.refuse_missing_grants(conn, adoption)
             jobs = reservations.return_late(conn, mode)
         gone += jobs

@@ -13,8 +13,8 @@ from relay.adopt.cutover import claim_condition, head_start
 from relay.adopt.cutover.head_start import method_of, names
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import Library, identifier
-from relay.adopt.skipped import MAX_SKIPPED
-from relay.adopt.transfer import JOB_ERRORS, take
+from relay.adopt.polling.skipped import MAX_SKIPPED
+from relay.adopt.polling.transfer import JOB_ERRORS, take
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
@@ -102,9 +102,9 @@ class HeadStart:
             query = SQL(statement("adopt/cutover/head_start/give_back")).format(**library.names(), **parts)
         asked = {**library.values(), **names(self._adoption), "ids": list(ids), "zone": column.zone}
         with suppress(*JOB_ERRORS, psycopg.errors.InsufficientPrivilege), conn.transaction():
-            conn.execute(statement("adopt/transfer/enter_schema"), {"schema": library.table[0]})
+            conn.execute(statement("adopt/polling/transfer/enter_schema"), {"schema": library.table[0]})
             jobs = conn.execute(query, asked).rowcount
-            conn.execute(statement("adopt/transfer/leave_schema"))
+            conn.execute(statement("adopt/polling/transfer/leave_schema"))
             return jobs
         return 0
 

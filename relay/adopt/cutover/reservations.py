@@ -21,12 +21,12 @@ from psycopg.types.json import Jsonb
 
 from relay.adopt.cutover import rollback
 from relay.adopt.cutover.saved_rows import Shape, read_shapes
+from relay.adopt.libraries.custom_table.fragments import AND, COMMA, literal, literal_array
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import identifier
-from relay.adopt.limits import SinkLimits
-from relay.adopt.own_table.fragments import AND, COMMA, literal, literal_array
-from relay.adopt.rows import saved_columns
-from relay.adopt.transfer import Batch, FinishRefused, MoveMode, filters, move
+from relay.adopt.polling.limits import SinkLimits
+from relay.adopt.polling.rows import saved_columns
+from relay.adopt.polling.transfer import Batch, FinishRefused, MoveMode, filters, move
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.bisection import bisect_batch
@@ -155,7 +155,7 @@ class Reservations:
             rows = _ReservedRows(conn, self._adoption.at, part, shape.native(), any_key=any_key)
             with conn.transaction():
                 batch = move(conn, self._adoption.model_copy(update={"at": rows}), len(part), (), mode, self._limits)
-                conn.execute(statement("adopt/transfer/leave_schema"))
+                conn.execute(statement("adopt/polling/transfer/leave_schema"))
             return batch
 
         parts = [

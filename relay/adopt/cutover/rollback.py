@@ -20,8 +20,8 @@ from psycopg.sql import SQL, Composable, Composed
 from relay.admin import reshard
 from relay.adopt.cutover.saved_rows import Origin, UnclearColumns, kept_versions, read_shapes
 from relay.adopt.library import Library, identifier
-from relay.adopt.rows import COMMA, Column, saved_columns
-from relay.adopt.transfer import JOB_ERRORS
+from relay.adopt.polling.rows import COMMA, Column, saved_columns
+from relay.adopt.polling.transfer import JOB_ERRORS
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.bisection import bisect_batch
@@ -213,7 +213,7 @@ def restore(conn: psycopg.Connection[Any], library: Library, places: Sequence[st
 
 def _restore(conn: psycopg.Connection[Any], library: Library, query: Composed, places: list[str]) -> int:
     schema, table = library.table
-    conn.execute(statement("adopt/transfer/enter_schema"), {"schema": schema})
+    conn.execute(statement("adopt/polling/transfer/enter_schema"), {"schema": schema})
     row = conn.execute(query, {"places": list(places)}).fetchone()
     ids, kinds, queues, back = row or (None, None, None, 0)
     if back != len(ids or ()):
@@ -224,7 +224,7 @@ def _restore(conn: psycopg.Connection[Any], library: Library, query: Composed, p
     if ids and library.has("restored"):
         jobs = {"ids": ids, "their_kinds": kinds, "their_queues": queues}
         conn.execute(library.statement("restored"), {**library.values(), **jobs})
-    conn.execute(statement("adopt/transfer/leave_schema"))
+    conn.execute(statement("adopt/polling/transfer/leave_schema"))
     if ids and library.has("wake"):
         # A job is better off in its table without a notification, whose key may name a column that is gone.
         with suppress(*JOB_ERRORS, psycopg.errors.UndefinedColumn), conn.transaction():

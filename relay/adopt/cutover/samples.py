@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from relay.adopt.cutover.faults import note_table
 from relay.adopt.cutover.real_share import MIN_MEASURED_JOBS, inserts_per_move
-from relay.adopt.inventory import count_jobs
+from relay.adopt.inventory.report import count_jobs
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
@@ -38,7 +38,7 @@ def add_sample(database: Database, adoption: AdoptionSettings) -> None:
         return
     note_table(database, adoption)
     counts, (schema, table) = count_jobs(database, adoption), adoption.at.table
-    ((_, _, inserts),) = database.query(statement("adopt/throttle/counts"), {"schema": schema, "table": table})
+    ((_, _, inserts),) = database.query(statement("adopt/cutover/throttle/counts"), {"schema": schema, "table": table})
     due, scheduled = sum(one.due for one in counts), sum(one.scheduled for one in counts)
     native = {"inserts": inserts, "reinserts": inserts_per_move(adoption), "due": due, "waiting": due + scheduled}
     database.run(statement("adopt/cutover/samples/add"), asked | native)

@@ -15,12 +15,12 @@ from typing import Any, NamedTuple
 import psycopg
 from psycopg.sql import SQL, Composable, Composed
 
+from relay.adopt.libraries.custom_table.fragments import AND, COMMA, TRUE, literal, literal_array
+from relay.adopt.libraries.custom_table.options import NOW, Expression
+from relay.adopt.libraries.sql_text import names_in
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import Library, identifier
-from relay.adopt.own_table.fragments import AND, COMMA, TRUE, literal, literal_array
-from relay.adopt.own_table.options import NOW, Expression
-from relay.adopt.rows import LAYOUT_KEY, Column
-from relay.adopt.sql_text import names_in
+from relay.adopt.polling.rows import LAYOUT_KEY, Column
 from relay.basics.statements import statement
 
 

@@ -16,7 +16,7 @@ from psycopg.sql import SQL, Composed, Identifier, Literal
 from relay.adopt.cutover import producers, steps
 from relay.adopt.jobs import Job
 from relay.adopt.library import Library
-from relay.adopt.transfer import JOB_ERRORS, Batch, Move, MoveMode, SkippedJob, content_of, read_jobs, write
+from relay.adopt.polling.transfer import JOB_ERRORS, Batch, Move, MoveMode, SkippedJob, content_of, read_jobs, write
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings, CutoverSettings
 from relay.database.bisection import bisect_batch

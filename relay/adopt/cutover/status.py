@@ -14,10 +14,10 @@ from relay.adopt.cutover.real_share import ShareGap, Signs, find_gap, inserts_pe
 from relay.adopt.cutover.shadow import missing_grants
 from relay.adopt.cutover.steps import CutoverState, add_details, not_started, read_state, running_state
 from relay.adopt.cutover.stranded import Fault
-from relay.adopt.inventory import KindCount, read_overview
+from relay.adopt.cutover.throttle import record_native_use
+from relay.adopt.inventory.report import KindCount, read_overview
 from relay.adopt.library import Library
-from relay.adopt.skipped import SAMPLE, Skipped
-from relay.adopt.throttle import record_native_use
+from relay.adopt.polling.skipped import SAMPLE, Skipped
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
@@ -206,7 +206,7 @@ def baseline(database: Database, current: CutoverStatus, adoption: AdoptionSetti
     plus those that relays have moved since the change.
     """
     schema, table = adoption.at.table
-    ((_, _, inserts),) = database.query(statement("adopt/throttle/counts"), {"schema": schema, "table": table})
+    ((_, _, inserts),) = database.query(statement("adopt/cutover/throttle/counts"), {"schema": schema, "table": table})
     ((moved, _, _),) = database.query(statement("adopt/cutover/status/measured_share"), {"adoption": adoption.name})
     return {"inserts": inserts, "waiting": current.native.due + current.native.scheduled + moved}
 

@@ -12,10 +12,11 @@ import psycopg
 from psycopg.types.json import Jsonb
 
 from relay.admin import audit
-from relay.adopt import obstacles, table_checks
 from relay.adopt.cutover.rollback import RolledBack, restore, restore_waiting
-from relay.adopt.throttle import FIRST_VERSION_WITH_STATS_FLUSH
-from relay.adopt.transfer import JOB_ERRORS, UNFINISHABLE, FinishRefused, MoveMode, error_summary, move
+from relay.adopt.cutover.throttle import FIRST_VERSION_WITH_STATS_FLUSH
+from relay.adopt.inventory import obstacles
+from relay.adopt.libraries import table_checks
+from relay.adopt.polling.transfer import JOB_ERRORS, UNFINISHABLE, FinishRefused, MoveMode, error_summary, move
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
@@ -85,7 +86,7 @@ def _rehearse(database: Database, adoption: AdoptionSettings, on_doubt: NoticeCa
     """
     asked = {"adoption": adoption.name, "sink": adoption.sink}
     with naming_missing_grants(database, adoption), database.transaction() as conn:
-        conn.execute(statement("adopt/transfer/begin"), asked)
+        conn.execute(statement("adopt/polling/transfer/begin"), asked)
         obstacles.refuse_no_table(conn, adoption.at)
         table_checks.check(conn, adoption)
         refuse_missing_grants(conn, adoption)
@@ -197,7 +198,7 @@ def roll_back(
 
     def read_tables() -> None:
         with database.transaction() as conn:
-            conn.execute(statement("adopt/inventory/begin"))
+            conn.execute(statement("adopt/inventory/report/begin"))
             wrong = table_checks.problems(conn, adoption.at)
         # A job can return without the other keys, and a rollback should work if it can.
         columns = adoption.at.installed.get(adoption.at.table, {})

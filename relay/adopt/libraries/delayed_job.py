@@ -8,10 +8,10 @@ from typing import Any, ClassVar, Final
 from psycopg.sql import SQL, Composable
 
 from relay.adopt.jobs import Content, Job, Untranslatable
+from relay.adopt.libraries.ruby.active_job import IN_SIDEKIQ, ActiveJobLibrary, RailsOptions, json_text
+from relay.adopt.libraries.ruby.base import TEXT, TIME, Rule, has_value
+from relay.adopt.libraries.ruby.ruby_yaml import Unreadable, class_of, read_object
 from relay.adopt.libraries.sql_parts import part
-from relay.adopt.ruby.active_job import IN_SIDEKIQ, ActiveJobLibrary, RailsOptions, json_text
-from relay.adopt.ruby.base import TEXT, TIME, Rule, has_value
-from relay.adopt.ruby.ruby_yaml import Unreadable, class_of, read_object
 from relay.config.types import Seconds
 
 WRAPPER: Final = "ActiveJob::QueueAdapters::DelayedJobAdapter::JobWrapper"

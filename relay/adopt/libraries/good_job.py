@@ -8,9 +8,9 @@ from typing import Any, ClassVar, Final, Literal
 from psycopg import sql
 from psycopg.sql import SQL, Composable
 
+from relay.adopt.libraries.ruby.active_job import IN_SIDEKIQ, ActiveJobLibrary, RailsOptions
+from relay.adopt.libraries.ruby.base import TIME, Rule, has_value
 from relay.adopt.libraries.sql_parts import part
-from relay.adopt.ruby.active_job import IN_SIDEKIQ, ActiveJobLibrary, RailsOptions
-from relay.adopt.ruby.base import TIME, Rule, has_value
 
 NEWER: Final = {
     "job_class": SQL("null::text"),

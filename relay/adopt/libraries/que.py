@@ -8,9 +8,9 @@ from typing import ClassVar, Final
 from psycopg.sql import SQL, Composable, Literal
 
 from relay.adopt.jobs import Content, Job, Untranslatable, parse
+from relay.adopt.libraries.ruby.active_job import IN_SIDEKIQ, ActiveJobLibrary, ActiveJobOptions
+from relay.adopt.libraries.ruby.base import Rule
 from relay.adopt.libraries.sql_parts import part
-from relay.adopt.ruby.active_job import IN_SIDEKIQ, ActiveJobLibrary, ActiveJobOptions
-from relay.adopt.ruby.base import Rule
 
 WRAPPER: Final = Literal("ActiveJob::QueueAdapters::QueAdapter::JobWrapper")
 SCHEDULER: Final = Literal("Que::Scheduler::SchedulerJob")

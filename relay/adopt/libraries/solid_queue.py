@@ -7,9 +7,9 @@ from typing import ClassVar
 
 from psycopg.sql import Composable, Literal
 
+from relay.adopt.libraries.ruby.active_job import IN_SIDEKIQ, ActiveJobLibrary, RailsOptions
+from relay.adopt.libraries.ruby.base import TEXT, TIME, Rule, has_value
 from relay.adopt.library import TimeColumn, is_due
-from relay.adopt.ruby.active_job import IN_SIDEKIQ, ActiveJobLibrary, RailsOptions
-from relay.adopt.ruby.base import TEXT, TIME, Rule, has_value
 
 
 class SolidQueueOptions(RailsOptions):

@@ -11,19 +11,19 @@ import psycopg
 from psycopg.sql import SQL, Composable, Composed
 
 from relay.adopt.jobs import Content, Job, Untranslatable, raw
+from relay.adopt.libraries.custom_table import failing_rows
+from relay.adopt.libraries.custom_table.catalog import Definition, read_definition
+from relay.adopt.libraries.custom_table.checks import NUMBERS, TIMES, Checks, wrong_types
+from relay.adopt.libraries.custom_table.delay_column import DelayColumn, find_deferred_check, find_delay_column
+from relay.adopt.libraries.custom_table.failing_rows import FailingRow
+from relay.adopt.libraries.custom_table.fragments import LOCAL, TRUE, Fragments, literal_array, part
+from relay.adopt.libraries.custom_table.large_objects import unread_large_objects
+from relay.adopt.libraries.custom_table.options import Expression, Source, columns_of
+from relay.adopt.libraries.custom_table.options import TableOptions as TableOptions  # noqa: PLC0414 - its released name
+from relay.adopt.libraries.custom_table.serial_ids import serial_id_warning
+from relay.adopt.libraries.custom_table.versions import next_version, version_columns
+from relay.adopt.libraries.custom_table.write_order import find_write_order
 from relay.adopt.library import HeadStartMethod, Library, Place, Tables, TimeColumn, identifier, is_due
-from relay.adopt.own_table import failing_rows
-from relay.adopt.own_table.catalog import Definition, read_definition
-from relay.adopt.own_table.checks import NUMBERS, TIMES, Checks, wrong_types
-from relay.adopt.own_table.delay_column import DelayColumn, find_deferred_check, find_delay_column
-from relay.adopt.own_table.failing_rows import FailingRow
-from relay.adopt.own_table.fragments import LOCAL, TRUE, Fragments, literal_array, part
-from relay.adopt.own_table.large_objects import unread_large_objects
-from relay.adopt.own_table.options import Expression, Source, columns_of
-from relay.adopt.own_table.options import TableOptions as TableOptions  # noqa: PLC0414 - its released name
-from relay.adopt.own_table.serial_ids import serial_id_warning
-from relay.adopt.own_table.versions import next_version, version_columns
-from relay.adopt.own_table.write_order import find_write_order
 from relay.basics.statements import statement
 from relay.database.failures import is_row_error
 from sinks.base import BadOption
@@ -69,7 +69,7 @@ class Table(Library):
         self.order_doubt: str | None = None
         """Why a key's rows may not move in the order in which they were written; None if they do."""
         self.floor_column: str | None = None
-        """The order column for which a mover can keep a floor; None if there is none. See `relay.adopt.scan_floor`."""
+        """The order column for which a mover can keep a floor; None if there is none."""
         self.has_side_effects = True
         """True if finishing a job can run a trigger or a rule."""
         self.is_partitioned = False
@@ -152,7 +152,7 @@ class Table(Library):
         """Return the condition that a row's `floor_column` is at least the parameter `floor`."""
         if (column := self.floor_column) is None:
             return TRUE
-        above = SQL(statement("adopt/scan_floor/above"))
+        above = SQL(statement("adopt/polling/scan_floor/above"))
         return above.format(column=identifier("t", column), type=SQL(self.sql.id_type(column)))
 
     def hazards(self, conn: psycopg.Connection[Any], filters: Mapping[str, Any]) -> list[str]:

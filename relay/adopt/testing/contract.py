@@ -20,11 +20,11 @@ from typing import Any
 
 import psycopg
 
-from relay.adopt.table_checks import problems
+from relay.adopt.cutover.throttle import FIRST_VERSION_WITH_STATS_FLUSH, POLL_INTERVAL_S
+from relay.adopt.libraries.table_checks import problems
+from relay.adopt.polling.transfer import move, take
 from relay.adopt.testing.cutover import CutoverContract
 from relay.adopt.testing.native import LATER_S, Conn
-from relay.adopt.throttle import FIRST_VERSION_WITH_STATS_FLUSH, POLL_INTERVAL_S
-from relay.adopt.transfer import move, take
 
 
 class LibraryContract(CutoverContract):

@@ -11,9 +11,9 @@ from relay.adopt.cutover.head_start import trigger_of
 from relay.adopt.cutover.renewal import HeadStart
 from relay.adopt.cutover.rollback import restore
 from relay.adopt.cutover.shadow import copy, trigger_statement
-from relay.adopt.table_checks import problems
+from relay.adopt.libraries.table_checks import problems
+from relay.adopt.polling.transfer import MoveMode, move
 from relay.adopt.testing.native import LATER_S, Conn, NativeSide
-from relay.adopt.transfer import MoveMode, move
 from relay.basics.statements import statement
 from relay.config.adoptions import CutoverSettings
 from relay.database.connection import Database

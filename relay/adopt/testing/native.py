@@ -11,7 +11,7 @@ import psycopg
 import pytest
 
 from relay.adopt.library import Library
-from relay.adopt.mover import Mover
+from relay.adopt.polling.mover import Mover
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database

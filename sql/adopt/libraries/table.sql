@@ -1,4 +1,4 @@
--- Statements of the library `table`. relay/adopt/library.py specifies each of them, and relay/adopt/own_table/fragments.py
+-- Statements of the library `table`. relay/adopt/library.py specifies each of them, and relay/adopt/libraries/custom_table/fragments.py
 -- fills their placeholders.
 
 -- name: take

@@ -14,10 +14,10 @@ from psycopg.rows import dict_row
 from psycopg.sql import SQL, Identifier
 
 from relay.adopt.cutover.rollback import restore
+from relay.adopt.libraries.table_checks import problems
 from relay.adopt.library import SKIPPED
-from relay.adopt.table_checks import problems
+from relay.adopt.polling.transfer import MoveMode, move
 from relay.adopt.testing.native import LATER_S, Conn, NativeSide
-from relay.adopt.transfer import MoveMode, move
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 

@@ -12,10 +12,10 @@ import pytest
 from psycopg.rows import dict_row
 
 from relay.adopt.cutover.rollback import restore
-from relay.adopt.table_checks import problems
+from relay.adopt.libraries.table_checks import problems
+from relay.adopt.polling.transfer import MoveMode, move
 from relay.adopt.testing import LibraryContract
 from relay.adopt.testing.native import LATER_S, SINK
-from relay.adopt.transfer import MoveMode, move
 from relay.basics.statements import statement
 from tests.servers.base import wait_until
 

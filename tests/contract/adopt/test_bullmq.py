@@ -11,7 +11,7 @@ import pytest
 
 from relay.adopt.cutover.rollback import restore
 from relay.adopt.libraries.bullmq import BullMq
-from relay.adopt.transfer import MoveMode, move
+from relay.adopt.polling.transfer import MoveMode, move
 from relay.basics.statements import statement
 from tests.contract.adopt.stand_in import Conn, Described, StandIn
 from tests.servers.node import npm_package

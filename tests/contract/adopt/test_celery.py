@@ -13,9 +13,9 @@ import pytest
 from sqlalchemy import NullPool
 from sqlalchemy.exc import OperationalError
 
-from relay.adopt import throttle
+from relay.adopt.cutover import throttle
 from relay.adopt.libraries.celery import Celery
-from relay.adopt.mover import Mover
+from relay.adopt.polling.mover import Mover
 from tests.contract.adopt.stand_in import Conn, Described, StandIn
 from tests.harness.facts import Facts
 from tests.servers.base import wait_until

@@ -15,8 +15,8 @@ from psycopg.rows import dict_row
 
 from relay.adopt.cutover.rollback import restore
 from relay.adopt.libraries.django_tasks_db import DjangoTasksDb
-from relay.adopt.table_checks import problems
-from relay.adopt.transfer import MoveMode, move
+from relay.adopt.libraries.table_checks import problems
+from relay.adopt.polling.transfer import MoveMode, move
 from tests.contract.adopt.stand_in import Described, places
 from tests.harness.django_site import Site
 from tests.servers.base import wait_until

@@ -15,8 +15,8 @@ from psycopg import RawCursor
 
 from relay.adopt.cutover.rollback import restore
 from relay.adopt.libraries.graphile_worker import GraphileWorker
-from relay.adopt.table_checks import problems
-from relay.adopt.transfer import MoveMode, move
+from relay.adopt.libraries.table_checks import problems
+from relay.adopt.polling.transfer import MoveMode, move
 from relay.config.adoptions import AdoptionSettings
 from tests.contract.adopt.stand_in import Conn, Described, StandIn, places
 from tests.servers.node import npm_package

@@ -9,8 +9,8 @@ from psycopg.sql import SQL, Identifier
 
 from relay.adopt.cutover import faults
 from relay.adopt.cutover.rollback import restore
-from relay.adopt.table_checks import problems
-from relay.adopt.transfer import MoveMode, move
+from relay.adopt.libraries.table_checks import problems
+from relay.adopt.polling.transfer import MoveMode, move
 from relay.database.connection import Database
 from tests.contract.adopt.stand_in import places
 

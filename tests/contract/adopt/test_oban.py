@@ -11,8 +11,8 @@ import pytest
 
 from relay.adopt.cutover.rollback import restore
 from relay.adopt.libraries.oban import Oban
-from relay.adopt.table_checks import problems
-from relay.adopt.transfer import MoveMode, move
+from relay.adopt.libraries.table_checks import problems
+from relay.adopt.polling.transfer import MoveMode, move
 from tests.contract.adopt.stand_in import Conn, Described, StandIn, commit_under, places
 from tests.servers.base import wait_until
 

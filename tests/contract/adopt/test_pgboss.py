@@ -12,8 +12,8 @@ import pytest
 from psycopg import RawCursor
 
 from relay.adopt.libraries.pgboss import PgBoss
-from relay.adopt.table_checks import problems
-from relay.adopt.transfer import move
+from relay.adopt.libraries.table_checks import problems
+from relay.adopt.polling.transfer import move
 from relay.database.session import OPTIONS
 from tests.contract.adopt.stand_in import Conn, Described, StandIn
 from tests.servers.node import npm_package

@@ -11,8 +11,8 @@ from psycopg.sql import SQL, Identifier
 
 from relay.adopt.cutover.rollback import restore
 from relay.adopt.libraries.solid_queue import SolidQueue
+from relay.adopt.polling.transfer import MoveMode, move
 from relay.adopt.testing import LibraryContract
-from relay.adopt.transfer import MoveMode, move
 from relay.basics.statements import statement
 from tests.contract.adopt.active_jobs import KINDS, RubySide, WithTimeZones, job_data
 

@@ -9,7 +9,7 @@ import psycopg
 import pytest
 
 from relay.adopt.libraries.table import Table
-from relay.adopt.transfer import move
+from relay.adopt.polling.transfer import move
 from relay.basics.statements import statement
 from tests.contract.adopt.stand_in import Conn, StandIn
 from tests.servers.base import wait_until
@@ -70,7 +70,7 @@ class TestPlainTable(StandIn):
         ids = self.add(conn, 4)
         with self.mover(url, sink="ordered") as second:
             with conn.transaction(force_rollback=True):
-                conn.execute(statement("adopt/transfer/lock_order"), {"adoption": "jobs", "sink": "ordered"})
+                conn.execute(statement("adopt/polling/transfer/lock_order"), {"adoption": "jobs", "sink": "ordered"})
                 move(conn, second.adoption, 2, ())
                 self.move_all(second)
                 assert (second.moved, second.idle) == (0, False)

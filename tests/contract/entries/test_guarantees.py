@@ -11,7 +11,7 @@ from tests.harness.snapshots import snapshot_held
 from tests.servers.base import wait_until
 
 ALWAYS_A_FLOOR = """
-from relay.adopt import scan_floor
+from relay.adopt.polling import scan_floor
 scan_floor.CHEAP_S, scan_floor.RAISE_INTERVAL_S = 0.0, 0.0
 scan_floor.period_s = lambda *_, **limits: 3600.0 if "longest_s" in limits else 0.0
 """

@@ -11,7 +11,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from relay.adopt.transfer import move
+from relay.adopt.polling.transfer import move
 from relay.database.session import OPTIONS
 from tests.contract.adopt import (
     test_bullmq,

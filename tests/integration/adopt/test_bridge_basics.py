@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from relay.adopt.mover import Mover
+from relay.adopt.polling.mover import Mover
 from relay.config.load import load
 from relay.database.connection import Database
 from tests.contract.entries.conftest import ADOPTION, Entry

@@ -6,8 +6,8 @@ from contextlib import closing
 import psycopg
 import pytest
 
-from relay.adopt import table_checks
-from relay.adopt.transfer import move
+from relay.adopt.libraries import table_checks
+from relay.adopt.polling.transfer import move
 from relay.config.load import load
 from tests.harness.cutover import ADOPT, PATIENT, TABLE
 from tests.harness.outbox import Outbox

@@ -5,9 +5,9 @@ from typing import ClassVar
 
 import pytest
 
-from relay.adopt.inventory import read_inventory
+from relay.adopt.inventory.report import read_inventory
 from relay.adopt.library import Library, LibraryOptions
-from relay.adopt.mover import Mover
+from relay.adopt.polling.mover import Mover
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
 

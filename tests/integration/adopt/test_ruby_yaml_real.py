@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from relay.adopt.libraries.delayed_job import WRAPPER
-from relay.adopt.ruby.ruby_yaml import read_object
+from relay.adopt.libraries.ruby.ruby_yaml import read_object
 from tests.servers.delayed_job import Shop, every_delayed_job, shop_at
 
 pytestmark = every_delayed_job

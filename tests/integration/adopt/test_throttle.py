@@ -10,9 +10,9 @@ from typing import Any
 import psycopg
 import pytest
 
-from relay.adopt import throttle
+from relay.adopt.cutover import throttle
 from relay.adopt.library import Library
-from relay.adopt.mover import Mover
+from relay.adopt.polling.mover import Mover
 from relay.config.load import load
 from relay.database.connection import Database
 from tests.harness.cutover import ADOPT, TABLE

@@ -9,7 +9,7 @@ import pytest
 
 from relay.adopt.cutover import steps
 from relay.adopt.cutover.samples import add_sample, read_sides
-from relay.adopt.mover import Mover
+from relay.adopt.polling.mover import Mover
 from relay.config.load import load
 from relay.database.connection import Database
 from tests.harness.cutover import TABLE

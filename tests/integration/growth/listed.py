@@ -109,13 +109,13 @@ NOT_RUN = {
     ),
     **_each(
         "It only names relay.accept_debezium, or the view of the tables with that trigger.",
-        *("adopt/compare/arguments", "adopt/compare/scratch_table", "admin/source_tables/forget"),
-        *("adopt/compare/has_fed_relay", "adopt/debezium/switch"),
+        *("adopt/comparison/samples/arguments", "adopt/comparison/samples/scratch_table", "admin/source_tables/forget"),
+        *("adopt/comparison/samples/has_fed_relay", "adopt/comparison/debezium/switch"),
     ),
     **_each(
         "It is one scan, for a command that a person runs once before a switch or a replay.",
-        *("adopt/compare/converted", "adopt/compare/pending", "history/replay/examples"),
+        *("adopt/comparison/samples/converted", "adopt/comparison/samples/pending", "history/replay/examples"),
     ),
-    "adopt/own_table/capture/switch": "The plan only prints it.",
+    "adopt/planning/capture/switch": "The plan only prints it.",
     "dashboard/dashboard/may_read_headers": "It asks only for privileges.",
 }

@@ -13,7 +13,7 @@ import pytest
 from relay.admin.apply import apply
 from relay.admin.status import read_traffic
 from relay.adopt.cutover.samples import add_sample
-from relay.adopt.mover import Mover
+from relay.adopt.polling.mover import Mover
 from relay.basics.statements import statement
 from relay.claims.shard_queue import ShardQueue
 from relay.cli import main

@@ -7,7 +7,7 @@ from uuid import uuid4
 import pytest
 
 from relay.adopt.jobs import Content
-from relay.adopt.limits import SinkLimits
+from relay.adopt.polling.limits import SinkLimits
 from relay.basics.installation import install_command
 from relay.config.effective import load_effective
 from relay.config.load import load

@@ -2,7 +2,7 @@
 
 import pytest
 
-from relay.adopt.sql_text import conjuncts
+from relay.adopt.libraries.sql_text import conjuncts
 
 
 @pytest.mark.parametrize(

@@ -14,8 +14,8 @@ import pytest
 
 from relay.adopt.jobs import Content, Job, Untranslatable
 from relay.adopt.libraries.delayed_job import WRAPPER, DelayedJob, DelayedJobOptions
+from relay.adopt.libraries.ruby.active_job import DEEPEST
 from relay.adopt.library import Place
-from relay.adopt.ruby.active_job import DEEPEST
 from sinks.base import Message
 from sinks.redis.sidekiq_job import JobWriter, attributes
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from relay.adopt.sql_text import code_tokens
+from relay.adopt.libraries.sql_text import code_tokens
 
 
 def test_comments_and_white_space_do_not_count():

@@ -14,7 +14,7 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relay.adopt.ruby.ruby_yaml import DEEPEST, LARGEST, Unreadable, class_of, read_object
+from relay.adopt.libraries.ruby.ruby_yaml import DEEPEST, LARGEST, Unreadable, class_of, read_object
 
 NAME = "Wrapper"
 HEAD = f"--- !ruby/object:{NAME}\nd:\n"

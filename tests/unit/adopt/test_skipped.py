@@ -2,10 +2,10 @@
 
 import pytest
 
-from relay.adopt import skipped
 from relay.adopt.jobs import Job
-from relay.adopt.skipped import SkipList, Skipped
-from relay.adopt.transfer import SkippedJob, content_of
+from relay.adopt.polling import skipped
+from relay.adopt.polling.skipped import SkipList, Skipped
+from relay.adopt.polling.transfer import SkippedJob, content_of
 from relay.config.adoptions import default_adoption
 
 JOB = Job("7", None, "Send", b"{}", None, None, 0, None, None, {})

@@ -11,7 +11,7 @@ import pytest
 
 from relay.adopt.bridge.draft import draft_bridge
 from relay.adopt.bridge.review import review_bridge
-from relay.adopt.toml_text import section
+from relay.adopt.planning.toml_text import section
 from relay.config.load import load
 from relay.database.connection import Database
 from tests.harness.redis_sinks import bullmq_jobs, jobs, tasks

@@ -17,7 +17,7 @@ from relay.adopt.cutover.renewal import HeadStart
 from relay.adopt.cutover.status import read_status
 from relay.adopt.cutover.steps import roll_back
 from relay.adopt.library import Library
-from relay.adopt.mover import Mover
+from relay.adopt.polling.mover import Mover
 from relay.config.adoptions import AdoptionSettings
 from relay.config.load import load
 from relay.database.connection import Database

@@ -10,7 +10,7 @@ import psycopg
 
 from relay.adopt.cutover import steps
 from relay.adopt.cutover.steps import roll_back
-from relay.adopt.mover import Mover
+from relay.adopt.polling.mover import Mover
 from relay.config.load import load
 from relay.database.connection import Database
 from tests.harness.cutover import ADOPT, TABLE, Cutover

@@ -7,7 +7,7 @@ from datetime import datetime
 import psycopg
 import pytest
 
-from relay.adopt.mover import Mover
+from relay.adopt.polling.mover import Mover
 from tests.servers.base import wait_until
 
 TABLE = """
@@ -28,13 +28,14 @@ ADOPT = {
 FIVE = "insert into outbox (aggregate, payload) select 'a', n from generate_series(1, 5) n"
 OTHER = "insert into outbox (aggregate, payload) values ('b', '9')"
 ONE_COUNT = """
-from relay.adopt import adoptions, skipped
+from relay.adopt import adoptions
+from relay.adopt.polling import skipped
 adoptions.MIN_COUNT_INTERVAL_S = 3600.0
 adoptions.SAMPLE_INTERVAL_S = skipped.OUTBOX_RETRY_AFTER_S = 0.5
 adoptions.COUNT_TIME_FRACTION = 1.0
 """
 NO_POLLS = """
-from relay.adopt import mover
+from relay.adopt.polling import mover
 mover.Mover._idle_pause = lambda *_: 3600.0
 """
 

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from relay.adopt.own_table.catalog import read_definition
-from relay.adopt.own_table.large_objects import unread_large_objects
-from relay.adopt.own_table.options import TableOptions
+from relay.adopt.libraries.custom_table.catalog import read_definition
+from relay.adopt.libraries.custom_table.large_objects import unread_large_objects
+from relay.adopt.libraries.custom_table.options import TableOptions
 from tests.harness.facts import Facts
 from tests.integration.adopt.own_table.conftest import SINK, drain
 

@@ -9,10 +9,10 @@ from uuid import uuid5
 import psycopg
 import pytest
 
-from relay.adopt import backlog, room, scan_floor
-from relay.adopt.mover import Mover
-from relay.adopt.own_table import abandoned
-from relay.adopt.rows import NAMESPACE
+from relay.adopt.inventory import abandoned, backlog
+from relay.adopt.polling import backpressure, scan_floor
+from relay.adopt.polling.mover import Mover
+from relay.adopt.polling.rows import NAMESPACE
 from relay.basics.statements import statement
 from relay.config.load import load
 from relay.database.connection import Database
@@ -97,7 +97,7 @@ def findings(outbox, code):
     ("keys", "index"), [({}, INDEX), (JOBS, "create index on events (run_at, id) where status = 'NEW'")]
 )
 def test_a_poll_reads_no_dead_or_scheduled_rows_behind_a_snapshot(outbox, start, monkeypatch, keys, index):
-    monkeypatch.setattr(room, "COUNT_INTERVAL_S", 0.0)
+    monkeypatch.setattr(backpressure, "COUNT_INTERVAL_S", 0.0)
     outbox.sql(f"{index}; alter table events alter payload set default to_json(repeat('x', 1500))")
     outbox.sql("alter table relay.outbox set (autovacuum_enabled = off)")
     mover = start(**keys)
@@ -217,7 +217,7 @@ def fill(mover):
 
 
 def test_other_messages_neither_stop_the_table_nor_lift_its_limit(outbox, start, monkeypatch):
-    monkeypatch.setattr(room, "PAUSE_PER_ROW_S", 0.0)
+    monkeypatch.setattr(backpressure, "PAUSE_PER_ROW_S", 0.0)
     mover = start(ahead=50)
     outbox.insert(12_000, key="0")
     outbox.sql("insert into events (key) select '0' from generate_series(1, 80)")
@@ -361,7 +361,7 @@ def test_one_mover_at_a_time_serves_an_adoption_that_uses_routes(outbox):
     outbox.sql(WRITE, 3)
     with closing(Database(outbox.url, brief=True)) as database, psycopg.connect(outbox.url) as other:
         mover = Mover(adoption, database, wait=bool)
-        other.execute(statement("adopt/transfer/lock_order"), {"adoption": "events", "sink": None})
+        other.execute(statement("adopt/polling/transfer/lock_order"), {"adoption": "events", "sink": None})
         mover.round()
         assert mover.moved == 0
         other.commit()

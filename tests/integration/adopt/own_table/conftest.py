@@ -8,7 +8,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from relay.adopt.mover import Mover
+from relay.adopt.polling.mover import Mover
 from relay.config.load import load
 from relay.database.connection import Database
 from tests.harness.command import Command

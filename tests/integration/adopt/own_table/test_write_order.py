@@ -1,8 +1,8 @@
 """Only a column that a sequence fills, one number at a time, counts as the order of writing."""
 
-from relay.adopt.own_table.catalog import read_definition
-from relay.adopt.own_table.options import TableOptions
-from relay.adopt.own_table.write_order import find_write_order
+from relay.adopt.libraries.custom_table.catalog import read_definition
+from relay.adopt.libraries.custom_table.options import TableOptions
+from relay.adopt.libraries.custom_table.write_order import find_write_order
 
 UUID, TIME = "id uuid primary key", "created_at timestamptz default now()"
 IDENTITY = "id bigint primary key generated"

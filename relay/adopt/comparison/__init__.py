@@ -1,0 +1,1 @@
+"""The database side of `relay compare`: sample messages, and the steps for switching from Debezium."""

@@ -1,0 +1,53 @@
+"""Finds in the system catalog what a later step of a cut-over would fail on, so that the first step can name it."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import psycopg
+
+from relay.adopt.libraries import table_checks
+from relay.adopt.library import Library
+from relay.basics.statements import statement
+from relay.config.adoptions import AdoptionSettings
+from relay.errors import ActionRequired
+
+_NO_TABLES: Final = {
+    "v": "a view: a rollback cannot restore jobs through it, so name the table behind it, and filter with where",
+    "m": "a materialized view: its rows can be neither locked nor changed, so name the table behind it",
+    "f": "a foreign table: a job cannot leave it in the transaction that writes its message, so run the relay on the "
+    "database that has the jobs",
+}
+"""What a relation is, and the remedy, by its `relkind`."""
+
+
+def no_table(conn: psycopg.Connection[Any], table: tuple[str, str]) -> str | None:
+    """Return why no cut-over can move the jobs of this relation and restore them; None if one can, or it is missing."""
+    asked = {"schema": table[0], "table": table[1]}
+    for name, kind in conn.execute(statement("adopt/inventory/obstacles/no_table"), asked):
+        part = "" if name is None else f"one whose part {name} is "
+        return f"expected {'.'.join(table)} to be a table, got {part}{_NO_TABLES[kind]}"
+    return None
+
+
+def refuse_no_table(conn: psycopg.Connection[Any], library: Library) -> None:
+    """Raise `ActionRequired` with the text of `no_table` for a library's main table, if there is one."""
+    # The installed version can decide which relation has the jobs.
+    table_checks.adapt(conn, library)
+    if obstacle := no_table(conn, library.table):
+        raise ActionRequired(obstacle)
+
+
+def missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[str]:
+    """Return the grants without which the connected role cannot move jobs. Call `table_checks.check` first.
+
+    The list is empty unless it is a role for relays, because any reader may take an inventory.
+    """
+    schema, table = adoption.at.table
+    ((is_relay, may_lock),) = conn.execute(
+        statement("adopt/inventory/obstacles/role"), {"schema": schema, "table": table}
+    )
+    # Without a rollback, fewer privileges may be enough.
+    if not is_relay or (adoption.cutover is None and may_lock):
+        return []
+    return [text for text, is_missing in table_checks.grants(conn, adoption.at) if is_missing]

@@ -1,0 +1,308 @@
+"""Counts and samples the jobs in a library's table. It only reads, so it works on a standby too.
+
+Counts cover the whole table. Sizes, ages and untranslatable jobs come from a sample of the oldest jobs.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, dataclass, field
+from typing import Any, Final
+
+import psycopg
+from psycopg.rows import dict_row
+from psycopg.sql import SQL
+
+from relay.adopt.inventory import obstacles
+from relay.adopt.inventory.abandoned import find_abandoned
+from relay.adopt.inventory.definers import definer_warnings
+from relay.adopt.inventory.examples import Example, examples
+from relay.adopt.inventory.sample import Spread
+from relay.adopt.libraries import table_checks
+from relay.adopt.libraries.custom_table.unsent_columns import dropped_headers_warning
+from relay.adopt.libraries.ruby.base import RubyLibrary
+from relay.adopt.libraries.table import Table
+from relay.adopt.library import Library
+from relay.adopt.polling.skipped import SAMPLE, Skipped, list_skipped, sampled
+from relay.adopt.polling.transfer import LenientText, filters
+from relay.basics.statements import statement
+from relay.config.adoptions import AdoptionSettings
+from relay.config.settings import SinkSettings
+from relay.database.connection import Database
+from relay.errors import ActionRequired
+from sinks.shared.names import name_warnings
+
+HOUR_S: Final = 3600
+
+
+@dataclass
+class KindCount:
+    """Counts of the jobs of one kind in one queue of a native table; see `library.COUNTED`.
+
+    The percentiles are of body sizes in bytes and of ages in seconds. They cover only the `sampled` jobs.
+    """
+
+    kind: str | None
+    queue: str | None
+    due: int
+    scheduled: int
+    furthest: str | None
+    """The latest time for which one of the jobs is scheduled."""
+    retrying: int
+    failed: int
+    running: int
+    oldest_seconds: float | None
+    per_second: float | None
+    """Jobs written per second during the last hour; None if the table does not record when jobs were written."""
+    sampled: int = 0
+    size_p50: int | None = None
+    size_p99: int | None = None
+    age_p50: float | None = None
+    age_p99: float | None = None
+
+
+@dataclass
+class Inventory:
+    """The result of `relay adopt inventory` for one adoption. The field names are its JSON keys."""
+
+    library: str
+    table: str
+    counts: list[KindCount]
+    sampled: int
+    complete: bool
+    """True if the sample includes every waiting job."""
+    problems: list[Skipped]
+    """The jobs that cannot move, counted by kind and reason."""
+    workers: list[dict[str, Any]] = field(default_factory=list)
+    sessions: list[dict[str, Any]] = field(default_factory=list)
+    """The database's sessions other than relays, counted by role and application. They need not use the table."""
+    grants: list[dict[str, Any]] = field(default_factory=list)
+    """The roles that may insert, update or delete jobs, each with these privileges."""
+    unknown: list[str] = field(default_factory=list)
+    """A warning for each column or table that the relay does not know, or lacks a grant for."""
+    version: str | None = None
+    """The version of the library's schema; None if it is unknown."""
+    warnings: list[str] = field(default_factory=list)
+    """Warnings of jobs that move, but that the sink's usual consumers cannot run, and of a share that would be off."""
+    examples: list[Example] = field(default_factory=list)
+    """One job of each kind, as the sink would send it."""
+    missing_grants: list[str] = field(default_factory=list)
+    """The GRANT statements that the connected role needs to move the jobs, if it is a member of relay_worker."""
+
+    def document(self) -> dict[str, Any]:
+        return asdict(self)
+
+
+def read_inventory(
+    database: Database,
+    adoption: AdoptionSettings,
+    sink: SinkSettings | None,
+    sample: int = SAMPLE,
+    *,
+    payload: bool = False,
+) -> Inventory:
+    """Count and sample the adoption's jobs. Also list native workers, database sessions, and who may write jobs.
+
+    Args:
+        sink: the sink whose limits the jobs are checked against; None: no such check.
+        sample: the maximum number of jobs to examine.
+        payload: leave the values in the examples unmasked.
+
+    Raises:
+        ActionRequired: the tables are missing, or do not match the library, or a cut-over names a view or the like.
+    """
+    library: Library = adoption.at
+    with _explained(adoption.at), database.transaction() as conn:
+        # Jobs can move from a view or a foreign table, as long as none has to return.
+        if adoption.cutover is not None or library.table not in table_checks.adapt(conn, library):
+            obstacles.refuse_no_table(conn, library)
+        counts = _counts(conn, adoption)
+        missing_grants = obstacles.missing_grants(conn, adoption)
+        pages = list(sampled(conn, adoption, sample))
+        skipped = list_skipped(conn, adoption, sink, pages)
+        unknown = table_checks.unknown(conn, adoption)
+        version = _version(conn, library)
+        schema, table = library.table
+        cursor = conn.cursor(row_factory=dict_row)
+        workers = (
+            cursor.execute(library.statement("workers"), library.values()).fetchall() if library.has("workers") else []
+        )
+        sessions = cursor.execute(statement("adopt/inventory/report/sessions")).fetchall()
+        grants = cursor.execute(
+            statement("adopt/inventory/report/grants"), {"schema": schema, "table": table}
+        ).fetchall()
+        has_own_share = adoption.cutover is not None and isinstance(library, Table)
+        has_trigger = has_own_share and adoption.head_start and library.options.head_start_by != "condition"
+        definers = definer_warnings(conn, library.table, library.options.head_start_by) if has_trigger else []
+        is_outbox = adoption.native_workers == "none" and isinstance(library, Table) and library.failing is None
+        abandoned = find_abandoned(conn, adoption) if is_outbox else None
+    jobs = [job for page in pages for job in page]
+    _describe(counts, jobs)
+    shown = examples(adoption, sink, jobs, payload=payload)
+    warnings = kind_warnings(adoption, sink, (count.kind for count in counts))
+    warnings += [*definers, *_key_warnings(jobs)] if has_own_share else []
+    if isinstance(library, Table) and library.order_doubt and sink and sink.ordered:
+        warnings.append(library.order_doubt)
+    if isinstance(library, Table) and library.message_id_warning:
+        warnings.append(library.message_id_warning)
+    if isinstance(library, Table) and sink and (dropped := dropped_headers_warning(library, sink)):
+        warnings.append(dropped)
+    warnings += [abandoned.text] if abandoned else []
+    known = {one.reason for one in skipped}
+    warnings += [
+        f"job {one.id} of {one.kind} would move, and then be dead: {one.refusal}"
+        for one in shown
+        if one.refusal and one.refusal not in known
+    ]
+    return Inventory(
+        library.name, f"{schema}.{table}", counts, len(jobs), len(jobs) < sample, skipped, workers, sessions, grants,
+        unknown, version, warnings, shown, missing_grants,
+    )  # fmt: skip
+
+
+def _key_warnings(jobs: Sequence[dict[str, Any]]) -> list[str]:
+    keys = Counter(job["key"] for job in jobs if job["key"] is not None)
+    spread = Spread(len(jobs), len(keys), max(keys.values(), default=0))
+    if not spread.is_lumpy:
+        return []
+    return [
+        f"one key has {spread.most:,} of {spread.rows:,} jobs. All jobs of a key stay on one side, so the real share "
+        "can be far from the one that is set; if they need no order, remove key from the adoption"
+    ]
+
+
+def read_skipped(
+    database: Database, adoption: AdoptionSettings, sink: SinkSettings | None, sample: int | None = SAMPLE
+) -> list[Skipped]:
+    """Count the jobs that cannot move, by kind and reason.
+
+    Args:
+        sink: the sink whose limits the jobs are checked against; None: no such check.
+        sample: the maximum number of jobs to examine, the oldest first; None: all.
+
+    Raises:
+        ActionRequired: the tables are missing, or do not match the library.
+    """
+    with _explained(adoption.at), database.transaction() as conn:
+        _begin(conn, adoption)
+        return list_skipped(conn, adoption, sink, sampled(conn, adoption, sample))
+
+
+def read_overview(
+    database: Database, adoption: AdoptionSettings, sink: SinkSettings | None, sample: int | None
+) -> tuple[list[KindCount], list[Skipped], list[str]]:
+    """Return the job counts, the counts of skipped jobs, and the inventory's `unknown` and `warnings` together.
+
+    All three are read in one transaction. Arguments and errors are as for `read_skipped`.
+    """
+    with _explained(adoption.at), database.transaction() as conn:
+        counts = _counts(conn, adoption)
+        skipped = list_skipped(conn, adoption, sink, sampled(conn, adoption, sample))
+        warnings = kind_warnings(adoption, sink, (count.kind for count in counts))
+        return counts, skipped, [*table_checks.unknown(conn, adoption), *warnings]
+
+
+def read_kinds(database: Database, adoption: AdoptionSettings, sample: int) -> set[str | None]:
+    """Return the kinds of the `sample` oldest jobs that wait.
+
+    Raises:
+        ActionRequired: the tables are missing, or do not match the library.
+    """
+    with _explained(adoption.at), database.transaction() as conn:
+        _begin(conn, adoption)
+        return {job["kind"] for page in sampled(conn, adoption, sample) for job in page}
+
+
+def kind_warnings(adoption: AdoptionSettings, sink: SinkSettings | None, kinds: Iterable[str | None]) -> list[str]:
+    """Return the warnings of `sink` about the names that its consumers would get for these kinds of native jobs."""
+    # The translators of Ruby's libraries find the class in a job's body, and check it themselves.
+    if sink is None or isinstance(adoption.at, RubyLibrary):
+        return []
+    return name_warnings(sink.options, filter(None, kinds))
+
+
+def delivered_kind_warnings(database: Database, adoption: str, sink: SinkSettings) -> list[str]:
+    """Return the warnings of `sink` about the names of the jobs that a cut-over has delivered lately."""
+    rows = database.query(statement("adopt/names/delivered"), {"adoption": adoption, "sink": sink.name})
+    return name_warnings(sink.options, (kind for (kind,) in rows))
+
+
+def read_unknown(database: Database, adoption: AdoptionSettings) -> list[str]:
+    """Return a warning for each of the library's columns and tables that the relay does not know or lacks a grant for.
+
+    Raises:
+        ActionRequired: the tables are missing, or do not match the library.
+    """
+    with _explained(adoption.at), database.transaction() as conn:
+        _begin(conn, adoption)
+        return table_checks.unknown(conn, adoption)
+
+
+def count_jobs(database: Database, adoption: AdoptionSettings) -> list[KindCount]:
+    """Count the native table's jobs by kind and queue, leaving the size and age percentiles unset.
+
+    Raises:
+        ActionRequired: the tables are missing, or do not match the library.
+    """
+    with _explained(adoption.at), database.transaction() as conn:
+        return _counts(conn, adoption)
+
+
+@contextmanager
+def _explained(library: Library) -> Iterator[None]:
+    try:
+        yield
+    except ActionRequired as error:
+        raise ActionRequired(table_checks.explain(error, library)) from error
+
+
+def _version(conn: psycopg.Connection[Any], library: Library) -> str | None:
+    if library.has("version"):
+        # The version is often in a separate table, which a move does not need a grant for.
+        with suppress(psycopg.errors.InsufficientPrivilege), conn.transaction():
+            row = conn.execute(library.statement("version"), library.values()).fetchone()
+            return row[0] if row else None
+    return None
+
+
+def _begin(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> None:
+    conn.execute(statement("adopt/inventory/report/begin"))
+    table_checks.check(conn, adoption)
+
+
+def _counts(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[KindCount]:
+    _begin(conn, adoption)
+    cursor = conn.cursor(row_factory=dict_row)
+    cursor.adapters.register_loader("text", LenientText)
+    query = SQL(statement("adopt/inventory/report/counts")).format(inventory=adoption.at.statement("inventory"))
+    rows = cursor.execute(query, {**adoption.at.values(), **filters(adoption)})
+    # Jobs that have been deleted cannot be counted.
+    unknown = {"recent": None} if "delete" in adoption.at.finishing() else {}
+    return [_count(**row | unknown) for row in rows]
+
+
+def _count(oldest: float | None, recent: int | None, **row: Any) -> KindCount:
+    return KindCount(**row, oldest_seconds=oldest, per_second=None if recent is None else recent / HOUR_S)
+
+
+def _describe(counts: Sequence[KindCount], jobs: Sequence[dict[str, Any]]) -> None:
+    """Set the sample size and the size and age percentiles of each of `counts` from the sampled `jobs`."""
+    sizes: defaultdict[tuple[str | None, str | None], list[int]] = defaultdict(list)
+    ages: defaultdict[tuple[str | None, str | None], list[float]] = defaultdict(list)
+    for job in jobs:
+        sizes[job["kind"], job["queue"]].append(job["size"] or 0)
+        if job["age"] is not None:
+            ages[job["kind"], job["queue"]].append(float(job["age"]))
+    for count in counts:
+        of_kind, old = sorted(sizes[count.kind, count.queue]), sorted(ages[count.kind, count.queue])
+        count.sampled = len(of_kind)
+        if of_kind:
+            count.size_p50, count.size_p99 = _at(of_kind, 0.5), _at(of_kind, 0.99)
+        if old:
+            count.age_p50, count.age_p99 = _at(old, 0.5), _at(old, 0.99)
+
+
+def _at(values: list[Any], part: float) -> Any:
+    return values[min(len(values) - 1, int(len(values) * part))]

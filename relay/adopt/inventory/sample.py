@@ -1,0 +1,119 @@
+"""Reads some values of a table of your own, from which the plan guesses what its columns mean."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+import psycopg
+from psycopg.sql import SQL, Composable
+
+from relay.adopt.jobs import Parsed, Untranslatable, parse
+from relay.adopt.libraries.custom_table.catalog import Column
+from relay.adopt.libraries.custom_table.fragments import AND, TRUE, literal_array, part, raw
+from relay.adopt.libraries.custom_table.large_objects import has_large_objects
+from relay.adopt.library import identifier
+from relay.adopt.polling.transfer import LenientText
+from relay.basics.statements import statement
+
+ENOUGH_ROWS: Final = 20
+"""The fewest rows whose values say something about a column."""
+
+
+class Spread(NamedTuple):
+    """How the values of a column are spread over some rows."""
+
+    rows: int
+    values: int
+    """The number of different values, without null."""
+    most: int
+    """The number of rows with the most frequent value."""
+
+    @property
+    def is_lumpy(self) -> bool:
+        """True if one value has more than a tenth of the rows, and that is no accident."""
+        return self.most >= ENOUGH_ROWS / 2 and self.most * 10 > self.rows
+
+    @property
+    def is_varied(self) -> bool:
+        return self.values >= ENOUGH_ROWS and not self.is_lumpy
+
+    @property
+    def is_unique(self) -> bool:
+        """True if nearly every row has a value of its own."""
+        return self.values >= max(ENOUGH_ROWS, 0.9 * self.rows)
+
+
+def condition(name: str, column: Column, other: Column | None = None, values: Sequence[object] = ()) -> Composable:
+    """Return the condition `name` of `sample.sql` for a column. None of them runs code of the table's owner."""
+    return SQL(statement(f"adopt/inventory/sample/{name}")).format(
+        column=raw(column.name), other=raw((other or column).name), values=literal_array(list(map(str, values)))
+    )
+
+
+class Sample:
+    """The values of one table. It looks empty to a role that may not read it."""
+
+    def __init__(self, conn: psycopg.Connection[Any], table: tuple[str, str]) -> None:
+        self._conn = conn
+        self._table = table
+        ((zone, channels),) = conn.execute(statement("adopt/inventory/sample/surroundings"))
+        self.time_zone: str = zone
+        """The default time zone of the database's sessions."""
+        self.channels: list[str] = channels
+        """Some of the channels on which sessions listen."""
+
+    def contents(self, column: Column) -> list[Parsed | Untranslatable]:
+        """Return some values of a column, each parsed as JSON."""
+        values = self._read("contents", column)
+        return [parse(one.encode(errors="surrogateescape") if isinstance(one, str) else bytes(one)) for one in values]
+
+    def has_large_objects(self, column: Column) -> bool:
+        return has_large_objects(self._conn, self._table, column)
+
+    def frequent(self, column: Column) -> list[str]:
+        """Return the most frequent values of a column, as text."""
+        return self._read("frequent", column)
+
+    def among(self, column: Column, words: Sequence[str]) -> list[str]:
+        """Return the values of a column that are one of these words in lower case, however rare they are."""
+        return self._read("among", column, words=list(words))
+
+    def largest(self, column: Column) -> float:
+        """Return the largest of some values of a column with numbers; 0 if it has none."""
+        return max(filter(None, self._read("largest", column)), default=0.0)
+
+    def spread(self, column: Column) -> Spread:
+        return Spread(*next(iter(self._read("spread", column)), (0, 0, 0)))
+
+    def numbers(self, column: Column, *conditions: Composable) -> dict[int, int]:
+        """Return the numbers of some rows that meet all conditions, by their value in a column. The most come first."""
+        return dict(self._read("numbers", column, {"condition": AND.join(conditions or [TRUE])}))
+
+    def has_rows(self, *conditions: Composable) -> bool:
+        """Return whether one of the first rows meets all conditions."""
+        return bool(self._read("has_rows", None, {"condition": AND.join(conditions or [TRUE])}))
+
+    def overtakers(self, priority: Column, since: Column, ran_at: Column, *conditions: Composable) -> tuple[int, int]:
+        """Return how many jobs ran before an earlier one with a lower `priority`, and before one with a higher."""
+        parts = {"since": raw(since.name), "ran_at": raw(ran_at.name), "condition": AND.join(conditions or [TRUE])}
+        high, low = next(iter(self._read("overtakers", priority, parts)), (0, 0))
+        return high, low
+
+    def is_recent(self, column: Column, zone: str) -> bool:
+        """Return whether a column's latest time, which has no zone, is only minutes old in this zone."""
+        return self._read("is_recent", column, zone=zone) == [True]
+
+    def _read(self, name: str, column: Column | None, parts: Mapping[str, Composable] = {}, **values: Any) -> list[Any]:
+        own = raw(column.name) if column else TRUE
+        value = own if column and column.type == "bytea" else part("text", own)
+        query = SQL(statement(f"adopt/inventory/sample/{name}")).format(
+            jobs=identifier(*self._table), column=own, value=value, **parts
+        )
+        cursor = self._conn.cursor()
+        cursor.adapters.register_loader("text", LenientText)
+        try:
+            with self._conn.transaction():
+                return [value for (value,) in cursor.execute(query, values)]
+        except psycopg.errors.InsufficientPrivilege:
+            return []

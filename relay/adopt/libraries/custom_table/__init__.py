@@ -1,0 +1,1 @@
+"""The parts of `relay.adopt.libraries.table`, the adapter for a custom table."""

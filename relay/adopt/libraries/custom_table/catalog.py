@@ -1,0 +1,114 @@
+"""Reads the definition of a table of your own from the system catalog."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Any, Literal, NamedTuple
+
+import psycopg
+
+from relay.basics.statements import statement
+
+
+class Column(NamedTuple):
+    name: str
+    quoted: str
+    """The name as it is written in SQL."""
+    type: str
+    """The type, without a length or a precision."""
+    not_null: bool
+    default: str | None
+    """The SQL of the default."""
+    is_generated: bool
+    labels: list[str]
+    """The values of its type, if that is an enum."""
+    sequence: Literal["ordered", "cached", "blocks", "unordered"] | None = None
+    """How the sequence that fills the column hands out its numbers; None if no sequence fills it."""
+
+    @property
+    def default_number(self) -> int | None:
+        """The default, if it is a whole number. PostgreSQL prints a negative one as `'-1'::integer`."""
+        match = re.fullmatch(r"[(']?(-?\d+)[)']?(::\w+)?", self.default or "")
+        return int(match[1]) if match else None
+
+
+class Index(NamedTuple):
+    is_unique: bool
+    predicate: str | None
+    """The SQL condition of a partial index."""
+    columns: list[str | None]
+    """None stands for an expression."""
+    descending: list[bool]
+    is_plain: bool | None
+    """True if the predicate calls no code that the table's owner has chosen, so that any role may evaluate it."""
+
+
+class Check(NamedTuple):
+    """A check constraint."""
+
+    name: str
+    sql: str
+    columns: list[str]
+    is_plain: bool
+    """As for an `Index`."""
+
+
+@dataclass(frozen=True)
+class Definition:
+    """A table's columns, and what constrains or watches them."""
+
+    is_table: bool
+    """False for a view or a foreign table."""
+    has_row_security: bool
+    referenced_by: list[str]
+    """The tables that have a foreign key to this one."""
+    rules: list[str]
+    has_own_casts: bool
+    """True if converting a column to text or JSON can run code of its type's owner."""
+    columns: dict[str, Column]
+    indexes: list[Index]
+    """The primary key comes first."""
+    checks: list[Check]
+    notifying_triggers: list[str]
+    """The source of each trigger function that sends a notification at an insert."""
+
+    def unique_keys(self) -> list[list[str]]:
+        """Return the sets of columns that are unique in the whole table, the primary key first."""
+        whole = [one.columns for one in self.indexes if one.is_unique and one.predicate is None]
+        return [list(filter(None, columns)) for columns in whole if all(columns)]
+
+    def has_foreign_code(self, sql: str) -> bool:
+        """Return whether SQL that was drafted from this definition could run code that somebody else has chosen."""
+        conditions = [one.predicate for one in self.indexes if one.predicate and not one.is_plain]
+        return self.has_own_casts or any(one in sql for one in conditions)
+
+    def is_unique(self, columns: Collection[str]) -> bool:
+        """Return whether an index ensures that no two rows have the same values in `columns`."""
+        return any(set(key) <= set(columns) for key in self.unique_keys())
+
+    def is_indexed(self, columns: Collection[str]) -> bool:
+        """Return whether an index finds any row by its values in `columns`."""
+        return any(one.predicate is None and one.columns[0] in columns for one in self.indexes)
+
+
+def read_definition(conn: psycopg.Connection[Any], table: tuple[str, str]) -> Definition | None:
+    """Return the definition of the table with this schema and name; None if there is no such table."""
+    found = conn.execute(
+        statement("adopt/libraries/custom_table/catalog/table"), {"schema": table[0], "table": table[1]}
+    ).fetchone()
+    if found is None:
+        return None
+    oid, is_table, has_row_security, referenced_by, rules, has_own_casts = found
+
+    def rows(name: str) -> list[Any]:
+        return conn.execute(statement(f"adopt/libraries/custom_table/catalog/{name}"), {"oid": oid}).fetchall()
+
+    return Definition(
+        is_table, has_row_security, referenced_by, rules, has_own_casts,
+        {row[0]: Column(*row) for row in rows("columns")},
+        [Index(*row) for row in rows("indexes")],
+        [Check(*row) for row in rows("checks")],
+        [source for (source,) in rows("notifying_triggers")],
+    )  # fmt: skip

@@ -1,0 +1,204 @@
+"""Checks the keys of a table of your own against the database, and names the cause of what would go wrong."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+import psycopg
+from psycopg.sql import SQL, Composable, Composed
+
+from relay.adopt.libraries.custom_table.catalog import Check, Definition
+from relay.adopt.libraries.custom_table.fragments import COMMA, ID_TYPES, LOCAL, ZONED, Fragments, literal, raw
+from relay.adopt.libraries.custom_table.options import NOW, NULL, Expression, Source, TableOptions
+from relay.adopt.libraries.sql_text import names_in
+from relay.adopt.library import identifier
+from relay.basics.statements import statement
+
+BODIES: Final = ("json", "jsonb", "text", "character varying", "bytea")
+NUMBERS: Final = ("bigint", "integer", "smallint")
+TIMES: Final = (ZONED, LOCAL)
+TYPES: Final[Mapping[str, tuple[str, ...]]] = {
+    **dict.fromkeys(("priority", "attempts", "max_attempts"), NUMBERS),
+    **dict.fromkeys(("run_at", "locked_until", "created_at"), TIMES),
+    **dict.fromkeys(("where", "waiting", "running", "failed"), ("boolean",)),
+    "body": BODIES,
+    "headers": BODIES[:-1],
+    "id": tuple(ID_TYPES),
+}
+"""The types that a key's column or expression may have. Other keys take any type."""
+REFUSALS: Final = (psycopg.ProgrammingError, psycopg.DataError, psycopg.IntegrityError, psycopg.NotSupportedError)
+"""The errors by which PostgreSQL refuses an expression."""
+
+
+def wrong_types(given: TableOptions, table: str, types: Mapping[Source, str]) -> list[str]:
+    """Return a text for each missing column, and for each column or expression of a wrong type.
+
+    Args:
+        types: those of the table's columns, and of the expressions that have been checked.
+    """
+    sources = list(given.sources())
+    missing = [one for _, one in sources if isinstance(one, str) and one not in types]
+    problems = [f"expected a column {name} in {table}, got none" for name in missing]
+    for key, source in sources:
+        known = TIMES if key == "done" and given.changes.get(str(source)) == NOW else TYPES.get(key, ())
+        got, name = types.get(source), f"{table}.{source}" if isinstance(source, str) else f"the SQL of {key}"
+        if got is not None and known and got not in known:
+            problems.append(f"expected {name} of type {' or '.join(known)}, got {got}{_remedy(key, source, got)}")
+        if got == LOCAL and known == TIMES and given.time_zone is None:
+            problems.append(f"expected the key time_zone, as {name} has none, got nothing")
+    return list(dict.fromkeys(problems))
+
+
+def _remedy(key: str, source: Source, got: str) -> str:
+    if not isinstance(source, str) or key in ("id", "done"):
+        return ""
+    if TYPES.get(key) == TIMES and got in (*NUMBERS, "numeric", "double precision"):
+        return f': for seconds since 1970, set {key} = {{ sql = "to_timestamp({source})" }}'
+    return f': convert it with {key} = {{ sql = "..." }}'
+
+
+@dataclass(frozen=True)
+class Checks:
+    """The checks that need a connection. Each runs in a savepoint, so the caller's transaction survives a refusal."""
+
+    conn: psycopg.Connection[Any]
+    table: tuple[str, str]
+    sql: Fragments
+
+    def expression_types(self) -> tuple[dict[Source, str], list[str]]:
+        """Return the type of each expression, and a text for each one that PostgreSQL refuses."""
+        types: dict[Source, str] = {}
+        problems = []
+        for key, source in self.sql.given.sources():
+            if isinstance(source, Expression):
+                try:
+                    (column,) = list(self._run("type", value=raw(source)).description or [])
+                except psycopg.errors.InsufficientPrivilege:
+                    raise
+                except REFUSALS as error:
+                    problems.append(_refused(key, error))
+                    continue
+                asked = {"oid": column.type_code}
+                ((types[source],),) = self.conn.execute(
+                    statement("adopt/libraries/custom_table/checks/type_name"), asked
+                )
+        return types, problems
+
+    def wrong_constants(self) -> Iterator[str]:
+        """Yield a text for each state, new value and time zone that does not fit the table."""
+        given, names = self.sql.given, self.sql.names()
+        tries = [(key, _sql("valid", jobs=self._jobs, value=names[key])) for key in ("waiting", "running", "failed")]
+        for column, value in given.changes.items():
+            if not isinstance(value, Expression):
+                # An assignment also converts a number or a boolean to text.
+                new = literal(str(value)) if isinstance(value, int) else self.sql.new_value(column)
+                test = _sql("assignable", column=raw(column), value=new)
+                tries.append(("done", _sql("valid", jobs=self._jobs, value=test)))
+        for key, query in [*([("time_zone", _sql("zone"))] if given.time_zone else []), *tries]:
+            try:
+                self._execute(query)
+            except psycopg.errors.InsufficientPrivilege:
+                raise
+            except REFUSALS as error:
+                yield _refused(key, error)
+                return
+
+    def hazards(self, definition: Definition) -> Iterator[str]:
+        """Yield a text for each reason why jobs would stall, repeat or seem absent later. This reads some jobs."""
+        given, table, names = self.sql.given, ".".join(self.table), self.sql.names()
+        if not definition.is_unique(self.sql.id_columns()) or isinstance(given.id, Expression):
+            values = COMMA.join(map(raw, given.id_parts)) if self.sql.failing is None else names["id"]
+            if shared := self._run("shared_id", **names, id_values=values).fetchone():
+                key = next((f", such as id = {key}".replace("'", '"') for key in definition.unique_keys()), "")
+                yield f"id: expected columns that tell all rows of {table} apart{key}, got the id {shared[0]} twice"
+        if given.message_id and (shared := self._run("shared_message_id", **names).fetchone()):
+            yield (
+                f"message_id: expected another value for each job, got that of job {shared[0]} twice; "
+                "brokers and consumers would drop one of them as a duplicate"
+            )
+        if definition.rules:
+            yield f"expected no rules on {table}, got {definition.rules[0]}: a rollback cannot write through a rule"
+        yield from self._impossible_states(definition)
+        yield from self._refused_changes(definition)
+
+    def _impossible_states(self, definition: Definition) -> Iterator[str]:
+        state, waiting = self.sql.given.state, self.sql.given.waiting
+        if isinstance(state, str) and isinstance(waiting, tuple):
+            for check in filter(_is_plain, definition.checks):
+                if check.columns == [state] and all(
+                    self._always("false", definition, {state: literal(str(one))}, _trusted(check.sql))
+                    for one in waiting
+                ):
+                    yield f"waiting: expected a state that the constraint {check.name} allows, got none"
+
+    def _refused_changes(self, definition: Definition) -> Iterator[str]:
+        changes = self.sql.given.changes
+        for name, value in changes.items():
+            if definition.columns[name].is_generated or (value == NULL and definition.columns[name].not_null):
+                yield f"done: expected a value that the column {name} can be set to, got one that it refuses"
+        # The value of an expression need not have the column's type, so only the move can try it.
+        if not changes or any(isinstance(value, Expression) for value in changes.values()):
+            return
+        new = {name: literal(str(value)) if isinstance(value, int) else self.sql.new_value(name)
+               for name, value in changes.items()}  # fmt: skip
+        for check in filter(_is_plain, definition.checks):
+            if changes.keys() & check.columns and self._always("false", definition, new, _trusted(check.sql)):
+                yield f"done: expected values that the constraint {check.name} allows, got ones that it refuses"
+        if self._always("true", definition, new, self.sql.waiting()):
+            yield "done: expected values after which a job no longer waits, got ones after which it still does"
+
+    def _always(self, result: str, definition: Definition, new: Mapping[str, Composable], test: Composable) -> bool:
+        """Return whether `test` has the `result` for all of some waiting jobs, once they have the `new` values."""
+        columns = (
+            _sql(
+                "new_column",
+                value=_sql("typed", column=raw(name), value=new[name]) if name in new else raw(name),
+                column=identifier(name),
+            )
+            for name in definition.columns
+        )
+        # Without a job, the test says something only if it needs no other columns.
+        any_row = names_in(test.as_string(self.conn)) & definition.columns.keys() <= new.keys()
+        changed = _sql(
+            "changed",
+            columns=COMMA.join(columns),
+            jobs=self._jobs,
+            waiting=self.sql.waiting(),
+            any_row=literal(any_row),
+        )
+        try:
+            return self._run(f"always_{result}", changed=changed, value=test).fetchone() == (True,)
+        except psycopg.DataError:
+            return False
+
+    @property
+    def _jobs(self) -> Composable:
+        return identifier(*self.table)
+
+    def _run(self, name: str, **parts: Composable) -> psycopg.Cursor[Any]:
+        return self._execute(_sql(name, jobs=self._jobs, **parts))
+
+    def _execute(self, query: Composed) -> psycopg.Cursor[Any]:
+        with self.conn.transaction():
+            return self.conn.execute(query, {"time_zone": self.sql.given.time_zone}, prepare=False)
+
+
+def _is_plain(check: Check) -> bool:
+    return check.is_plain
+
+
+def _trusted(sql: str) -> Composable:
+    """Return the SQL of a plain constraint, as PostgreSQL has printed it."""
+    return raw(Expression(sql=sql))
+
+
+def _refused(key: str, error: psycopg.Error) -> str:
+    is_unknown = error.sqlstate in ("42883", "42P01", "42704")
+    hint = "; a function, a type or a table of your own needs its schema, such as public" if is_unknown else ""
+    return f"{key}: expected what fits the table, got: {error.diag.message_primary or error}{hint}"
+
+
+def _sql(name: str, **parts: Composable) -> Composed:
+    return SQL(statement(f"adopt/libraries/custom_table/checks/{name}")).format(**parts)

@@ -1,0 +1,129 @@
+"""Finds the column through which a trigger can delay a new job, and the form in which that column holds a time.
+
+The keys `run_at` and `locked_until` may be any SQL. That SQL is not parsed: a time is written into each of its columns
+in each usual form, until the expression gives that time back.
+
+A delay changes a value that the application has written. So it is the default only if the catalog shows nothing else
+that depends on that value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final, LiteralString, NamedTuple
+
+import psycopg
+from psycopg.sql import SQL, Composable, Composed
+
+from relay.adopt.libraries.custom_table.fragments import AND, COMMA, LOCAL, TRUE, ZONED, Fragments, literal, raw
+from relay.adopt.libraries.custom_table.options import Expression, Source, columns_of
+from relay.adopt.libraries.sql_text import code_tokens, name_of, strings_in
+from relay.adopt.library import identifier
+from relay.basics.statements import statement
+from relay.database.failures import is_row_error
+
+TYPES: Final[Mapping[str, LiteralString]] = {
+    name: name for name in (ZONED, LOCAL, "integer", "bigint", "numeric", "double precision")
+}
+"""The types of a column that can be delayed, as constants. So no text of the catalog enters SQL."""
+UNITS_PER_SECOND: Final = (1, 10**3, 10**6, 10**9)
+"""The usual units of a number that counts from 1970."""
+
+
+class DelayColumn(NamedTuple):
+    """A column that hides a job from its workers while it holds a future time."""
+
+    name: str
+    type: LiteralString
+    time: Composable
+    """The SQL of the timestamptz that the workers read from the row `t`."""
+    unit: int | str | None
+    """A number's units in a second, or the zone of a time without one. None for a timestamptz."""
+    checks: tuple[str, ...] = ()
+    """The SQL of each check constraint that names this column."""
+    risk: str | None = None
+    """The reason why a delay of this column may change what the application does; None if the catalog shows none."""
+    is_in_use: bool = False
+    """True if a trigger delays the table's new jobs already."""
+
+    def passes_checks(self) -> Composable:
+        """Return the condition that the row `t` passes the `checks`."""
+        return AND.join(_sql("passes", check=raw(Expression(sql=one))) for one in self.checks) if self.checks else TRUE
+
+    def value(self, moment: Composable) -> Composed:
+        """Return the SQL of the column's value for the timestamptz `moment`."""
+        form = "zoned" if self.unit is None else "local" if isinstance(self.unit, str) else "number"
+        return _sql(form, moment=moment, unit=literal(self.unit))
+
+
+def find_delay_column(conn: psycopg.Connection[Any], table: tuple[str, str], sql: Fragments) -> DelayColumn | str:
+    """Return the column that a head start can set, or the reason why the table has none. No job is read."""
+    given, reasons = sql.given, []
+    place = {"schema": table[0], "table": table[1]}
+    # Any other use of the column would make the delay change more than a job's time, or outlast itself.
+    other_uses = (*given.id_parts, given.key, given.state, *given.empty)
+    for key, source in (("run_at", given.run_at), ("locked_until", given.locked_until)):
+        if source is None:
+            continue
+        reason = f"{key} is no column's time, and no number since 1970"
+        for found in _readable(conn, table, sql, source):
+            ((obstacle, checks),) = conn.execute(_sql("constraints"), {**place, "column": found.name})
+            if any(found.name in columns_of(one) for one in other_uses):
+                obstacle = "is also named in id, key, state or empty"
+            if obstacle is None:
+                ((dependents, is_in_use),) = conn.execute(_sql("dependents"), {**place, "column": found.name})
+                risk = _risk(found.name, dependents, is_lease=key == "locked_until")
+                return found._replace(checks=tuple(checks), risk=risk, is_in_use=is_in_use)
+            reason = f"the column {found.name} {obstacle}"
+        reasons.append(reason)
+    return ", and ".join(reasons) or "the table has neither run_at nor locked_until"
+
+
+def _risk(column: str, dependents: Sequence[str], *, is_lease: bool) -> str | None:
+    risks = [f"a delay of {column} may affect {', '.join(dependents)}"] if dependents else []
+    if is_lease:
+        risks.append(f"workers that claim only where {column} is null would never run a job that no relay takes")
+    return ", and ".join(risks) or None
+
+
+def find_deferred_check(conn: psycopg.Connection[Any], table: tuple[str, str]) -> str | None:
+    """Return the name of a deferrable constraint or a constraint trigger that concerns the table; None if none does."""
+    ((name,),) = conn.execute(_sql("deferred_check"), {"schema": table[0], "table": table[1]})
+    return None if name is None else str(name)
+
+
+def _readable(
+    conn: psycopg.Connection[Any], table: tuple[str, str], sql: Fragments, source: Source
+) -> Iterator[DelayColumn]:
+    """Yield each column of `source`, in the order of the text, in the form from which `source` reads a time."""
+    words = [source] if isinstance(source, str) else map(name_of, code_tokens(source.sql))
+    names = [name for name in dict.fromkeys(words) if name and name in sql.types]
+    zones = [*filter(None, [sql.given.time_zone]), "UTC", *([] if isinstance(source, str) else strings_in(source.sql))]
+    for name in names:
+        if (type_name := TYPES.get(sql.types[name])) is None:
+            continue
+        units = [None] if type_name == ZONED else zones if type_name == LOCAL else UNITS_PER_SECOND
+        for unit in units:
+            column = DelayColumn(name, type_name, sql.time(source), unit)
+            if isinstance(source, str) or _gives_time_back(conn, table, column, names, sql.given.time_zone):
+                yield column
+                break
+
+
+def _gives_time_back(
+    conn: psycopg.Connection[Any], table: tuple[str, str], column: DelayColumn, names: list[str], zone: str | None
+) -> bool:
+    tried = _sql("tried", value=column.value(_sql("moment")), type=SQL(column.type), column=identifier(column.name))
+    others = (_sql("unset", jobs=identifier(*table), column=identifier(one)) for one in names if one != column.name)
+    probe = _sql("probe", time=column.time, columns=COMMA.join([tried, *others]))
+    try:
+        with conn.transaction():
+            return conn.execute(probe, {"time_zone": zone}, prepare=False).fetchone() == (True,)
+    except psycopg.Error as error:
+        if is_row_error(error) or isinstance(error, psycopg.ProgrammingError):
+            return False
+        raise
+
+
+def _sql(name: str, **parts: Composable) -> Composed:
+    return SQL(statement(f"adopt/libraries/custom_table/delay_column/{name}").rstrip()).format(**parts)

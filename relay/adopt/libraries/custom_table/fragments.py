@@ -1,0 +1,252 @@
+"""Turns the keys of a table of your own into the SQL fragments that its statements have placeholders for.
+
+In all of them, `t` is the job's row.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, LiteralString
+
+from psycopg.sql import SQL, Composable, Composed
+from psycopg.sql import Literal as Value
+
+from relay.adopt.libraries.custom_table.options import (
+    NOW,
+    NULL,
+    Expression,
+    Scalar,
+    Source,
+    States,
+    TableOptions,
+    columns_of,
+)
+from relay.adopt.libraries.sql_text import code_tokens, name_of
+from relay.adopt.library import identifier
+from relay.basics.statements import statement
+
+ZONED: Final = "timestamp with time zone"
+LOCAL: Final = "timestamp without time zone"
+ID_TYPES: Final[Mapping[str, LiteralString]] = {
+    **{name: name for name in ("bigint", "integer", "smallint", "uuid", "text", "character varying")},
+    **{name: name for name in ("numeric", "bytea", "xid8", "date", ZONED, LOCAL)},
+    "character": "bpchar",
+}
+"""The types that an id may have, with their spelling in a cast. So no text of the catalog enters SQL."""
+COMMA: Final = SQL(", ")
+AND: Final = SQL(" and ")
+TRUE: Final = SQL("true")
+
+
+@dataclass(frozen=True)
+class Fragments:
+    """The SQL for the keys `given`."""
+
+    given: TableOptions
+    types: Mapping[Source, str]
+    """The type of each column of the table, and of each expression that has been checked."""
+    failing: Collection[str] | None = None
+    """The `row_name` of each row for which an expression fails; None if no expression fails.
+
+    Unless this is None, expressions are evaluated only for the other rows, and only for unfinished jobs. PostgreSQL
+    then cannot use an index for them.
+    """
+
+    def names(self) -> dict[str, Composable]:
+        """Return the SQL for the placeholders of `sql/adopt/libraries/table.sql`."""
+        given, parts = self.given, list(enumerate(self.given.id_parts))
+        return {
+            **self.values(),
+            "since": self.time(given.run_at or given.created_at),
+            "waiting": self.waiting(),
+            "due": self._moment("past", given.run_at) if given.run_at else TRUE,
+            "running": self.running(),
+            "failed": self.among(given.failed),
+            "order": COMMA.join(
+                part("falling" if is_falling else "plain", self._sorted(one))
+                for one, is_falling in given.sorting.items()
+            ),
+            "changes": COMMA.join(self._changes()),
+            "among_ids": self.among_ids(part("ids")),
+            "not_staying": self._ids("not_among", part("staying")),
+            "id_parts": COMMA.join(part("id_part", self._value(one), nth=_part_name(nth)) for nth, one in parts),
+            "same_id": AND.join(part("same_id_part", self._value(one), nth=_part_name(nth)) for nth, one in parts),
+            "notify": self._notify(),
+        }
+
+    def values(self) -> dict[str, Composable]:
+        """Return the SQL for each value of a job, by its key."""
+        given = self.given
+        return {
+            "id": self._id(),
+            "kind": self._text(given.kind) if given.kind else literal(given.kind_is),
+            "body": self._value(given.body) if self.types.get(given.body) == "bytea" else self._text(given.body),
+            "headers": self._text(given.headers),
+            "message_id": self._text(given.message_id),
+            "queue": self._text(given.queue),
+            "key": self._text(given.key),
+            "run_at": self.time(given.run_at),
+            "created_at": self.time(given.created_at or given.run_at),
+            "attempts": self._integer(given.attempts) if given.attempts else SQL("0"),
+            "max_attempts": self._integer(given.max_attempts),
+            "priority": self._integer(given.priority),
+        }
+
+    def waiting(self) -> Composable:
+        """Return the condition that a row is a job that waits, whether or not it is due."""
+        parts = [sql if isinstance(source, str) else self._guarded(sql) for sql, source in self._waiting_parts()]
+        parts += [part("is_set", self._value(self.given.id))] if isinstance(self.given.id, Expression) else []
+        parts += [] if self.failing is None else [self._works()]
+        return AND.join(parts or [TRUE])
+
+    def waiting_by_source(self) -> dict[Source, Composable]:
+        """Return the conditions that a waiting job meets, without guards, by their column or expression."""
+        return {source: sql for sql, source in self._waiting_parts()}
+
+    def running(self) -> Composable:
+        given = self.given
+        if given.running:
+            return self.among(given.running)
+        return self._moment("future", given.locked_until) if given.locked_until else SQL("false")
+
+    def candidates(self) -> Composable:
+        """Return a condition that every unfinished job meets. It evaluates no expression, so it cannot fail."""
+        given, plain = self.given, Fragments(self.given, self.types)
+        waiting = AND.join([sql for sql, source in self._waiting_parts() if isinstance(source, str)] or [TRUE])
+        marks = (given.state, given.running, given.failed, None if given.running else given.locked_until)
+        if any(isinstance(one, Expression) for one in marks):
+            return TRUE
+        return part("unfinished", waiting=waiting, running=plain.running(), failed=plain.among(given.failed))
+
+    def unfinished(self) -> Composable:
+        """Return the condition that a row is a job that waits, runs or has failed, without any guard."""
+        plain = Fragments(self.given, self.types)
+        waiting = AND.join([sql for sql, _ in self._waiting_parts()] or [TRUE])
+        return part("unfinished", waiting=waiting, running=plain.running(), failed=plain.among(self.given.failed))
+
+    def id_columns(self) -> list[str]:
+        """Return the columns that a job's id is made of."""
+        if isinstance(self.given.id, Expression):
+            return sorted(name for name in columns_of(self.given.id) if name in self.types)
+        return [one for one in self.given.id_parts if isinstance(one, str)]
+
+    def row_name(self) -> Composable:
+        """Return a text that identifies a row. Unlike an id that is an expression, it cannot fail."""
+        text = _as_one_text([raw(one) for one in self.id_columns()])
+        # The name is logged, and an expression may take the id from the payload.
+        return part("digest", text) if isinstance(self.given.id, Expression) else text
+
+    def among_ids(self, ids: Composable) -> Composable:
+        """Return the condition that a job's id is in `ids`, which is SQL for an array of texts."""
+        return self._ids("among", ids)
+
+    def id_type(self, source: Source) -> LiteralString:
+        return ID_TYPES.get(self.types.get(source, "bigint"), "bigint")
+
+    def _ids(self, name: LiteralString, ids: Composable) -> Composable:
+        parts = self.given.id_parts
+        if len(parts) == 1:
+            return part(f"{name}_ids", self._value(parts[0]), ids=ids, type=SQL(self.id_type(parts[0])))
+        read = (part("id_element", nth=Value(nth), type=SQL(self.id_type(one))) for nth, one in enumerate(parts))
+        return part(f"{name}_keys", COMMA.join(map(raw, parts)), ids=ids, elements=COMMA.join(read))
+
+    def _id(self) -> Composable:
+        return _as_one_text([self._value(one) for one in self.given.id_parts])
+
+    def _waiting_parts(self) -> Iterator[tuple[Composable, Source]]:
+        """Yield the conditions that a waiting job meets, without guards, each with its column or expression."""
+        given, plain = self.given, Fragments(self.given, self.types)
+        if given.state and isinstance(given.waiting, tuple):
+            yield plain.among(given.waiting), given.state
+        yield from ((part("empty", raw(one)), one) for one in given.empty)
+        if given.locked_until:
+            yield plain._moment("past", given.locked_until), given.locked_until
+        yield from ((raw(one), one) for one in given.conditions)
+
+    def _works(self) -> Composable:
+        failing = literal_array(sorted(self.failing or ()))
+        return part("works", self.row_name(), failing=failing, candidates=self.candidates())
+
+    def _guarded(self, sql: Composable) -> Composable:
+        return sql if self.failing is None else part("only_if", sql, condition=self._works())
+
+    def _value(self, source: Source) -> Composable:
+        if self.failing is None or isinstance(source, str):
+            return raw(source)
+        return self._guarded(part("only_if", raw(source), condition=self.unfinished()))
+
+    def _sorted(self, source: Source) -> Composable:
+        # In `order by`, a name alone would mean the output column of that name.
+        tokens = code_tokens(source.sql) if isinstance(source, Expression) else []
+        return self._value((name_of(tokens[0]) or source) if len(tokens) == 1 else source)
+
+    def _text(self, source: Source | None) -> Composable:
+        return SQL("null::text") if source is None else part("text", self._value(source))
+
+    def _integer(self, source: Source | None) -> Composable:
+        return SQL("null::integer") if source is None else part("integer", self._value(source))
+
+    def time(self, source: Source | None) -> Composable:
+        """Return a column or an expression as a timestamptz."""
+        if source is None:
+            return SQL("null::timestamptz")
+        return part("time_local" if self.types.get(source) == LOCAL else "plain", self._value(source))
+
+    def _moment(self, name: LiteralString, source: Source) -> Composable:
+        return part(f"{name}_local" if self.types.get(source) == LOCAL else name, self._value(source))
+
+    def among(self, states: States) -> Composable:
+        """Return the condition that a row has one of these states."""
+        if isinstance(states, Expression):
+            return self._value(states)
+        if self.given.state is None or not states:
+            return SQL("false")
+        return part("among", self._value(self.given.state), values=COMMA.join(map(literal, states)))
+
+    def new_value(self, column: str) -> Composable:
+        """Return the value that `done` gives a column."""
+        value = self.given.changes[column]
+        if isinstance(value, Expression):
+            return raw(value)
+        if value == NOW:
+            return part("now_local" if self.types.get(column) == LOCAL else "now")
+        return literal(None if value == NULL else value)
+
+    def _changes(self) -> Iterator[Composable]:
+        return (part("set", self.new_value(column), column=identifier(column)) for column in self.given.changes)
+
+    def _notify(self) -> Composable:
+        given = self.given.notify
+        return raw(given) if isinstance(given, Expression) else part("notify", self._id(), channel=literal(given))
+
+
+def raw(source: Source) -> Composable:
+    """Return the SQL of a column or an expression, for a statement that has parameters."""
+    if isinstance(source, str):
+        return part("column", identifier(source))
+    text: Any = source.sql.replace("%", "%%")
+    # The line break ends a comment in the expression.
+    return SQL("({}\n)" if "--" in text else "({})").format(SQL(text))
+
+
+def part(name: LiteralString, value: Composable | None = None, **others: Composable) -> Composed:
+    """Return the fragment `name` of `sql/adopt/libraries/custom_table/parts.sql`, with its placeholders filled."""
+    return SQL(statement(f"adopt/libraries/custom_table/parts/{name}").rstrip()).format(value=value, **others)
+
+
+def literal(value: Scalar | None) -> Value:
+    """Return a constant for a statement that has parameters."""
+    return Value(value.replace("%", "%%") if isinstance(value, str) else value)
+
+
+def literal_array(texts: Sequence[str]) -> Value:
+    return Value([text.replace("%", "%%") for text in texts])
+
+
+def _as_one_text(values: Sequence[Composable]) -> Composable:
+    return part("text", values[0]) if len(values) == 1 else part("key_text", COMMA.join(values))
+
+
+def _part_name(nth: int) -> Composable:
+    return identifier(f"id_{nth}")

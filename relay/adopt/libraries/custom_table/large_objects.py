@@ -1,0 +1,54 @@
+"""Recognizes a column that holds only the number of a large object, as JPA's `@Lob` writes it."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import psycopg
+from psycopg.sql import SQL
+
+from relay.adopt.libraries.custom_table import vocabulary as words
+from relay.adopt.libraries.custom_table.catalog import Column, Definition
+from relay.adopt.libraries.custom_table.fragments import raw
+from relay.adopt.libraries.custom_table.options import TableOptions, columns_of
+from relay.adopt.library import identifier
+from relay.basics.statements import statement
+
+GUIDE: Final = "relay docs guides/existing-outbox.md#large-objects"
+
+
+def has_large_objects(conn: psycopg.Connection[Any], table: tuple[str, str], column: Column) -> bool:
+    """Return whether a column's type says so, or most of its first values are numbers of existing large objects."""
+    if column.type not in ("text", "character varying"):
+        return column.type.rpartition(".")[2] in ("oid", "lo")
+    query = SQL(statement("adopt/inventory/sample/large_objects")).format(
+        jobs=identifier(*table), column=raw(column.name)
+    )
+    try:
+        with conn.transaction():
+            return conn.execute(query, {}).fetchone() == (True,)
+    except psycopg.errors.InsufficientPrivilege:
+        return False
+
+
+def content_of(column: Column) -> str:
+    """Return the expression for the bytes of a column's large object."""
+    return f"lo_get({column.quoted}::oid)"
+
+
+def unread_large_objects(
+    conn: psycopg.Connection[Any], table: tuple[str, str], definition: Definition, options: TableOptions
+) -> list[str]:
+    """Return a problem if `body` would send the number of a large object instead of its content."""
+    names = columns_of(options.body)
+    # Other SQL, such as a cast to a number or a function of the user's, is taken to be deliberate.
+    if names - {"t", "coalesce", "text", "json", "jsonb", "jsonb_build_object", *definition.columns}:
+        return []
+    return [
+        f"body: expected a payload in {one.name}, got the numbers of large objects: use the SQL {content_of(one)}, "
+        f"and see {GUIDE}"
+        for one in definition.columns.values()
+        if one.name in names
+        and (one.name == options.body or words.is_body(one.name))
+        and has_large_objects(conn, table, one)
+    ]

@@ -1,0 +1,104 @@
+"""Finds the columns of a custom table whose values do not reach the consumers of a sink."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from relay.adopt.libraries.custom_table.options import Expression, Source, columns_of
+from relay.adopt.libraries.sql_text import code_tokens, name_of
+from relay.adopt.libraries.table import Table
+from relay.config.settings import SinkSettings
+
+SinkKeys = Mapping[str, Any]
+"""The settings of a sink by name, including its `type`. They may be those of a draft."""
+
+KAFKA_HEADERS: Final = ("kind", "message_id", "created_at")
+"""The headers that the Kafka sink writes itself, in place of a message's own."""
+_WITHOUT_HEADERS: Final = ("sidekiq", "celery", "debezium")
+
+
+def keys_of(sink: SinkSettings) -> SinkKeys:
+    return {"type": sink.type, **dict(sink.options)}
+
+
+def wire_format(sink: SinkKeys) -> str:
+    """Return the sink's envelope, or its type if it has none."""
+    return str(sink["type"] if sink.get("envelope", "raw") == "raw" else sink["envelope"])
+
+
+def unsent_columns(table: Table, sink: SinkKeys) -> list[str]:
+    """Return the columns that consumers do not receive as they are. Call `table_checks.problems` first."""
+    options, types, form = table.options, table.installed.get(table.table, {}), wire_format(sink)
+    if table.sends_whole_row:
+        return []
+    sent = columns_of(options.body)
+    headers = [*_header_columns(options.headers), ("queue", options.queue)]
+    for header, source in (*headers, *(("native_id", part) for part in options.id_parts)):
+        if _delivers_header(sink, header):
+            sent |= columns_of(source)
+    if form != "debezium" or _has_placeholder(sink, "kind"):
+        # A kind that is read from a JSON document carries only one of its fields.
+        sent |= {name for name in columns_of(options.kind) if types.get(name) not in ("json", "jsonb")}
+    # AWS passes a key on only as the message group, which not every queue has.
+    if form not in ("sidekiq", "celery", "sqs", "sns") or _has_placeholder(sink, "key"):
+        sent |= columns_of(options.key)
+    # Other values are hashed, and Sidekiq's job id has only 24 digits.
+    if types.get(str(options.message_id)) == "uuid" and form != "sidekiq":
+        sent |= columns_of(options.message_id)
+    return [name for name in types if name not in sent]
+
+
+def dropped_header_columns(table: Table, sink: SinkKeys) -> list[str]:
+    """Return the columns that are meant to arrive as headers, but that the sink drops."""
+    intended = columns_of(table.options.headers).difference(table.options.left_behind)
+    return [name for name in unsent_columns(table, sink) if name in intended]
+
+
+def dropped_headers_warning(table: Table, sink: SinkSettings) -> str | None:
+    """Return a warning with its remedy if there are `dropped_header_columns`."""
+    if not (columns := dropped_header_columns(table, keys_of(sink))):
+        return None
+    return (
+        f'the consumers of sink "{sink.name}" do not receive the headers with {", ".join(columns)}. Move these values '
+        "into body, or list the columns in left_behind: see relay docs start/bridge.md#columns"
+    )
+
+
+def _delivers_header(sink: SinkKeys, header: str | None) -> bool:
+    form = wire_format(sink)
+    if _has_placeholder(sink, f"header.{header}"):
+        return True
+    if form in _WITHOUT_HEADERS:
+        # The headers `sidekiq` and `celery` hold the job's own attributes.
+        return header == form != "debezium"
+    return form != "kafka" or header not in KAFKA_HEADERS
+
+
+def _has_placeholder(sink: SinkKeys, placeholder: str) -> bool:
+    """Return whether one of the sink's templates, such as that of its queue, uses the placeholder."""
+    defaults = {"queue": "{header.queue}"} if sink["type"] in ("sidekiq", "celery") else {}
+    templates = str([*{**defaults, **sink}.values()])
+    return f"{{{placeholder}}}" in templates or f"{{{placeholder}:" in templates
+
+
+def _header_columns(headers: Source | None) -> Iterator[tuple[str | None, str | None]]:
+    """Yield each name in the `headers` setting, after the header that it fills. That is None if only the rows tell."""
+    if not isinstance(headers, Expression):
+        yield None, headers
+        return
+    header: str | None = None
+    depth = arguments = 0  # Both count within the outermost call of jsonb_build_object.
+    tokens = code_tokens(headers.sql)
+    for previous, token in zip(["", *tokens], tokens, strict=False):
+        if token in ("(", "[") and (depth or previous.lower().endswith("_build_object")):
+            depth += 1
+        elif token in (")", "]") and depth:
+            depth -= 1
+        elif token == "," and depth == 1:  # noqa: S105 - a token of SQL
+            arguments += 1
+        elif depth == 1 and arguments % 2 == 0:
+            header = token.strip("'")
+        if not depth:
+            header, arguments = None, 0
+        yield header, name_of(token)

@@ -1,0 +1,105 @@
+"""Finds the columns of a custom table that come closest to the order in which its rows were written."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Final, NamedTuple
+
+from relay.adopt.libraries.custom_table.catalog import Column, Definition
+from relay.adopt.libraries.custom_table.options import Source, TableOptions, columns_of
+from relay.adopt.libraries.custom_table.vocabulary import CREATED_AT, RETRY_TIME, plain
+
+_NUMBERS: Final = ("bigint", "integer", "smallint", "numeric", "double precision")
+_TIME_BASED_UUID: Final = re.compile(r"uuid\w*v7\(\)")
+_SEQUENCE_DOUBTS: Final = {
+    "ordered": "{} can be null, and rows without a number sort last (fill it in, and make it NOT NULL)",
+    "cached": "each session caches its own numbers for {} (set its sequence to CACHE 1)",
+    "blocks": "the sequence of {} has an increment above 1, so application servers may take numbers in blocks",
+    "unordered": "the sequence of {} counts down or cycles",
+}
+
+
+class WriteOrder(NamedTuple):
+    order: tuple[Source, ...]
+    """What an adoption with a key sorts by, in the form of the setting `order`."""
+    doubt: str | None
+    """Why a key's rows may not move in the order of writing, with the remedies; None if they do, or have no key."""
+
+
+def find_write_order(definition: Definition, options: TableOptions) -> WriteOrder:
+    """Return the explicit `order`, or else the best one that the catalog shows, and any doubt about it."""
+    order = options.order or _default_order(definition, options)
+    # Sorting by the key itself does not change the order within a key.
+    first = next((one for one in order if one != options.key), order[0])
+    counters = find_counters(definition, options)
+    retry_times = sorted(
+        filter(RETRY_TIME.search, map(str.lower, columns_of(options.run_at) & definition.columns.keys()))
+    )
+    if options.key and retry_times and _text(first) in counters:
+        return WriteOrder(
+            order, f"later rows of a key overtake a row that waits for {retry_times[0]}. To prevent that, remove run_at"
+        )
+    if options.key is None or _text(first) in counters:
+        return WriteOrder(order, None)
+    remedy = "Use the trigger relay.capture() instead of polling, or add a sequence column"
+    if counters:
+        remedy = f"For the order of writing, set order = {json.dumps(counters[:1], ensure_ascii=False)}"
+    elif options.run_at:
+        remedy = "Add a sequence column, and name it in order"
+    reasons = [_SEQUENCE_DOUBTS[str(one.sequence)].format(one.name) for one in _sequenced(definition, options)]
+    reasons = [_reason(definition, options, first), *([] if counters else reasons)]
+    return WriteOrder(
+        order,
+        f"a key's rows move by {', '.join(map(_text, order))}, which can differ from the order of writing: "
+        f"{'; '.join(reasons)}. {remedy}: see relay docs guides/existing-outbox.md",
+    )
+
+
+def find_counters(definition: Definition, options: TableOptions) -> list[str]:
+    """Return the columns that record the order of writing, the id first."""
+    return [one.name for one in _sequenced(definition, options) if one.sequence == "ordered" and one.not_null]
+
+
+def _sequenced(definition: Definition, options: TableOptions) -> list[Column]:
+    """Return the numeric columns that a sequence fills, the id first."""
+    found = [one for one in definition.columns.values() if one.sequence and one.type in _NUMBERS]
+    # A key that repeats is set by the application, whatever its default is.
+    found = [one for one in found if one.name != options.key or definition.is_unique([one.name])]
+    return sorted(found, key=lambda one: (one.name not in options.id_parts, not definition.is_unique([one.name])))
+
+
+def _default_order(definition: Definition, options: TableOptions) -> tuple[Source, ...]:
+    written: list[Source | None] = [*find_counters(definition, options)[:1]]
+    if not written:
+        # The rows of a transaction often share a time. Even a cached sequence puts those in order.
+        ties = [one.name for one in _sequenced(definition, options) if one.sequence != "unordered"]
+        written = [_creation_time(definition, options), *ties[:1], *options.id_parts]
+    # Scheduled jobs run in the order of their due times, which is also what their table's index provides.
+    return tuple(dict.fromkeys(filter(None, [options.run_at, *written])))
+
+
+def _creation_time(definition: Definition, options: TableOptions) -> Source | None:
+    """Return the creation time to sort by; None if there is none, or if the id is likely to be more exact."""
+    columns = definition.columns.values()
+    own = next((one for one in columns if (one.name,) == options.id_parts), None)
+    # A view hides the sequence behind its id.
+    if own and (_TIME_BASED_UUID.search(own.default or "") or (own.type in _NUMBERS and not definition.is_table)):
+        return None
+    # A number may be a coarse time, which is only sure to be better than a random id.
+    types = ("timestamp", *(_NUMBERS if own and own.type == "uuid" else ()))
+    times = {plain(one.name): one.name for one in columns if one.type.startswith(types)}
+    return options.created_at or next((times[name] for name in CREATED_AT if name in times), None)
+
+
+def _reason(definition: Definition, options: TableOptions, first: Source) -> str:
+    name = _text(first)
+    if first == options.run_at:
+        return f"{name} is the time at which a row is due"
+    if first == _creation_time(definition, options):
+        return f"{name} can tie, and usually comes from the start of the transaction or from an application's clock"
+    return f"nothing ensures that {name} grows with each insert"
+
+
+def _text(source: Source) -> str:
+    return source if isinstance(source, str) else source.sql

@@ -1,0 +1,210 @@
+"""Reads a library's tables from the system catalog: missing columns, unknown columns and tables, and grants."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from fnmatch import fnmatchcase
+from typing import Any
+
+import psycopg
+from psycopg import errors as pg
+
+from relay.adopt.libraries.custom_table import large_objects
+from relay.adopt.library import Library, Tables
+from relay.adopt.polling.transfer import filters
+from relay.basics.statements import statement
+from relay.config.adoptions import AdoptionSettings
+from relay.database.connection import Database
+from relay.database.failures import is_row_error
+from relay.errors import ActionRequired, RelayError
+
+
+def problems(
+    conn: psycopg.Connection[Any], library: Library, stay_if: Sequence[str] = (), *, may_be_hidden: bool = False
+) -> list[str]:
+    """Adapt `library` to its installed tables, and return a text for each reason why jobs cannot move from them.
+
+    The reasons are a missing table or column, a wrong column type, and row security that hides rows from this role.
+
+    Args:
+        stay_if: further columns that the main table must have.
+        may_be_hidden: row security is no problem, as the caller reads no jobs.
+    """
+    found, secured = _tables(conn, library)
+    wrong = library.check(found) or library.inspect(conn)
+    if wrong and library.other_columns is not None:
+        wrong = [*wrong, f"these versions work: {library.title}"]
+    main = found.get(library.table, stay_if)
+    return [
+        *wrong,
+        *(
+            f"stay_if: expected a column of {'.'.join(library.table)}, got {name}"
+            for name in stay_if
+            if name not in main
+        ),
+        *(
+            f"expected to see the rows of {'.'.join(table)}, got row security: the relay's role needs a policy, or "
+            "bypassrls"
+            for table in sorted(secured & library.expected().keys())
+            if not may_be_hidden
+        ),
+    ]
+
+
+def check(conn: psycopg.Connection[Any], adoption: AdoptionSettings, *, thorough: bool = True) -> None:
+    """Adapt the adoption's library to its installed tables. Raises `ActionRequired` with all `problems`, if any.
+
+    Args:
+        thorough: also refuse what would fail or mislead in a later step. That may read the whole table.
+    """
+    wrong = problems(conn, adoption.at, adoption.stay_if)
+    if thorough and not wrong:
+        wrong = hidden_rows(conn, adoption.at) or adoption.at.hazards(conn, filters(adoption))
+    if wrong:
+        raise ActionRequired("; ".join(wrong))
+
+
+def wrong_keys(database: Database, adoption: AdoptionSettings) -> list[str]:
+    """Return the `problems` that do not depend on the role. There are none while the main table cannot be reached."""
+    return _if_reachable(database, adoption, lambda conn: problems(conn, adoption.at, may_be_hidden=True))
+
+
+def refusals(database: Database, adoption: AdoptionSettings, *, reading_jobs: bool) -> list[str]:
+    """Return all that `check` refuses, or the part of it that is found without reading jobs.
+
+    There is nothing while the main table cannot be reached.
+    """
+
+    def find(conn: psycopg.Connection[Any]) -> list[str]:
+        if (adoption.at.table, "select") in adoption.at.denied:
+            return []
+        wrong = problems(conn, adoption.at, adoption.stay_if) or hidden_rows(conn, adoption.at)
+        return wrong or (adoption.at.hazards(conn, filters(adoption)) if reading_jobs else [])
+
+    return _if_reachable(database, adoption, find)
+
+
+def _if_reachable(
+    database: Database, adoption: AdoptionSettings, find: Callable[[psycopg.Connection[Any]], list[str]]
+) -> list[str]:
+    # The application may create the table later, and this role need not be the one that moves jobs.
+    with suppress(RelayError), database.transaction() as conn:
+        conn.execute(statement("adopt/inventory/report/begin"))
+        if adoption.at.table in adapt(conn, adoption.at):
+            return find(conn)
+    return []
+
+
+def hidden_rows(conn: psycopg.Connection[Any], library: Library, role: str | None = None) -> list[str]:
+    """Return a text for each of the library's tables in which row security may hide some jobs from a role.
+
+    Args:
+        role: None is the connected role. For another role, only restrictive policies count, as no grant lifts them.
+    """
+    wanted = library.privileges()
+    asked = {"schemas": [schema for schema, _ in wanted], "tables": [table for _, table in wanted], "role": role}
+    return [
+        f"expected to see all rows of {table}, got row security: "
+        + (
+            f"the restrictive policy {restrictive} can hide jobs; exempt the relay's role from it, or give it bypassrls"
+            if restrictive
+            else f"its policies can hide jobs; run: create policy relay_worker on {table} to relay_worker using (true);"
+        )
+        for table, restrictive in conn.execute(statement("adopt/libraries/table_checks/hidden_rows"), asked)
+    ]
+
+
+def adapt(conn: psycopg.Connection[Any], library: Library) -> Tables:
+    """Read the tables of the library's schemas from the catalog, and return their column types. Nothing is checked.
+
+    This also sets `library.installed` and `library.denied`, and lets the adapter choose its statements for the
+    installed version (`Library.adapt`).
+    """
+    return _tables(conn, library)[0]
+
+
+def _tables(conn: psycopg.Connection[Any], library: Library) -> tuple[Tables, set[tuple[str, str]]]:
+    """Adapt `library` as `adapt` does. Return the column types by table, and the tables that row security filters."""
+    schemas = sorted({schema for schema, _ in library.expected()})
+    found: dict[tuple[str, str], dict[str, str]] = {}
+    secured = set()
+    denied: set[tuple[tuple[str, str], str]] = set()
+    columns = conn.execute(statement("adopt/libraries/table_checks/columns"), {"schemas": schemas})
+    for schema, table, column, type_name, is_hidden, may_select, may_delete in columns:
+        found.setdefault((schema, table), {})[column] = type_name
+        if is_hidden:
+            secured.add((schema, table))
+        denied.update(
+            ((schema, table), right) for right, may in (("select", may_select), ("delete", may_delete)) if not may
+        )
+    library.installed, library.denied = found, frozenset(denied)
+    library.adapt(found)
+    return found, secured
+
+
+def unknown_columns(adoption: AdoptionSettings) -> list[str]:
+    """Return the main table's columns that neither the adapter nor `stay_if` names. Call `check` first.
+
+    The list is empty if the adapter does not list its known columns (`other_columns` is None).
+    """
+    library: Library = adoption.at
+    if library.other_columns is None:
+        return []
+    known = {*library.expected().get(library.table, ()), *library.other_columns, *adoption.stay_if}
+    return sorted(set(library.installed.get(library.table, ())) - known)
+
+
+def unknown(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[str]:
+    """Return warnings of unknown columns and tables, whose meaning a move would lose, and of missing grants.
+
+    Call `check` first.
+    """
+    library: Library = adoption.at
+    schema, table = library.table
+    found = [
+        f"column {column} of {schema}.{table} is not known to the relay, and does not move with a job: "
+        f"if it matters, add it to stay_if of [adopt.{adoption.name}]"
+        for column in unknown_columns(adoption)
+    ] + library.warnings()
+    if library.table_prefix is None:
+        return found
+    known = [name for _, name in (*library.relations().values(), *library.expected())]
+    return found + [
+        f"table {schema}.{name} is not known to the relay: its data about a job does not move with the job"
+        for of_schema, name in sorted(conn.execute(statement("adopt/libraries/table_checks/tables")))
+        if of_schema == schema and name.startswith(library.table_prefix) and name not in known
+        if not any(fnmatchcase(name, pattern) for pattern in library.other_tables)
+    ]
+
+
+def grants(conn: psycopg.Connection[Any], library: Library) -> list[tuple[str, bool]]:
+    """Return the GRANT statements that a cut-over needs, each with True if the connected role lacks that grant."""
+    wanted = library.privileges()
+    asked = {
+        "schemas": [schema for schema, _ in wanted],
+        "tables": [table for _, table in wanted],
+        "privileges": list(wanted.values()),
+        **dict(zip(("schema", "table"), library.table, strict=True)),
+    }
+    return conn.execute(statement("adopt/libraries/table_checks/grants"), asked).fetchall()
+
+
+def explain(error: RelayError, library: Library) -> str:
+    """Return the text of an error that arose on the library's tables.
+
+    For a missing privilege, table, column or function, advice about this library replaces the usual advice, which is
+    about the relay's own tables.
+    """
+    cause = error.__cause__
+    if isinstance(cause, psycopg.Error) and is_row_error(cause) and cause.sqlstate != "P0001":
+        # The database's own text would quote the value.
+        return f"the database cannot handle a value of some job: {type(cause).__name__} ({cause.sqlstate})"
+    text = (cause.diag.message_primary if isinstance(cause, psycopg.Error) else None) or str(error)
+    if isinstance(cause, pg.InsufficientPrivilege) and cause.diag.source_function == "inv_open":
+        return f"{text}: grants on the table do not cover its large objects; see {large_objects.GUIDE}"
+    if isinstance(cause, pg.InsufficientPrivilege):
+        return f"{text}: the relay's role needs privileges on the tables of {library.title}; see: relay adopt plan"
+    if isinstance(cause, pg.UndefinedTable | pg.UndefinedColumn | pg.UndefinedFunction):
+        return f"{text}: the tables are not those of {library.title}"
+    return str(error)

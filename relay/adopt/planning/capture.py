@@ -1,0 +1,157 @@
+"""The plan's advice on the capture trigger, for an outbox that polling cannot send in the order of writing."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import count
+from typing import Any, Final, NamedTuple
+
+import psycopg
+from psycopg.sql import SQL, Composable, Identifier, Literal
+
+from relay.adopt.libraries.custom_table import vocabulary as words
+from relay.adopt.libraries.custom_table.catalog import Definition
+from relay.adopt.libraries.custom_table.filters import filter_columns
+from relay.adopt.libraries.custom_table.fragments import COMMA, LOCAL
+from relay.adopt.libraries.custom_table.options import NOW, NULL, Expression, Source, TableOptions, columns_of
+from relay.adopt.libraries.sql_text import names_in
+from relay.basics.statements import statement
+from relay.config.adoptions import AdoptionSettings
+
+CAUTIONS: Final = (
+    "The trigger sends every row at once, as it was inserted. Do not use it if the application updates or deletes a "
+    "row to change or cancel its event, delays rows, or inserts rows that must not be sent yet.",
+    "Resetting a row no longer resends it. Inserts are slower, and fail if a column that the trigger names is renamed.",
+    "A row without a kind fails its insert. Every column that the trigger does not name becomes a header.",
+    "A poller that keeps its own position, or reads the WAL, may send the captured rows too.",
+)
+
+
+@dataclass
+class Capture:
+    """The switch of one table to the capture trigger. The field names are JSON keys."""
+
+    obstacles: list[str]
+    """The reasons why the trigger does not fit. If there is one, the other fields are empty."""
+    cautions: list[str] = field(default_factory=list)
+    arguments: list[str] = field(default_factory=list)
+    sql: str = ""
+    """The transaction that captures new rows, and hides them from the poller."""
+    rollback: str = ""
+
+
+class CaptureFacts(NamedTuple):
+    is_captured: bool = False
+    is_subscribed: bool = False
+    partition_keys: str = ""
+
+
+def read_facts(conn: psycopg.Connection[Any], table: tuple[str, str]) -> CaptureFacts:
+    found = conn.execute(statement("adopt/planning/capture/facts"), {"schema": table[0], "table": table[1]})
+    return CaptureFacts(*found.fetchone() or ())
+
+
+def check_arguments(conn: psycopg.Connection[Any], table: tuple[str, str], arguments: Sequence[str]) -> str | None:
+    """Return why a capture trigger with these arguments would not fit the table's columns; None if it would."""
+    trigger = _part(
+        "planned_trigger", schema=Literal(table[0]), table=Literal(table[1]), arguments=Literal([*arguments])
+    )
+    row = conn.execute(trigger + SQL(statement("admin/source_tables/check_triggers"))).fetchone()
+    return row[1] if row else None
+
+
+def plan_capture(
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, definition: Definition, facts: CaptureFacts
+) -> Capture:
+    """Return the triggers that can replace the adoption of a custom table, or the reasons why none can."""
+    if obstacles := list(_obstacles(adoption, definition, facts)):
+        return Capture(obstacles)
+    options: TableOptions = adoption.at.options
+    schema, name = adoption.at.table
+    names = {"table": Identifier(schema, name), "function": Identifier(schema, f"relay_sent_{name}")}
+    grants = "Grant relay_writer to the table's owner, and to every role that inserts"
+    finish: Composable = SQL(" ").join(
+        _part("mark", column=Identifier(one), value=_new_value(definition, options, one)) for one in options.changes
+    )
+    if not options.changes:
+        # A BEFORE trigger could drop the row, but ORMs fail if an insert reports no row.
+        stored, new = (COMMA.join(Identifier(row, one) for one in adoption.at.identity()) for row in ("t", "new"))
+        finish = _part("delete", stored=stored, new=new, **names)
+        grants += ", which also needs SELECT and DELETE on the table"
+    quote: Any = next(tag for length in count() if (tag := f"${'_' * length}$") not in finish.as_string())
+    arguments = _arguments(definition, options)
+    if problem := check_arguments(conn, adoption.at.table, arguments):
+        return Capture([f"The {problem}."])
+    switch = _part(
+        "switch", **names, finish=finish, quote=SQL(quote), timing=SQL("before" if options.changes else "after"),
+        arguments=COMMA.join(map(Literal, arguments)),
+    )  # fmt: skip
+    cautions = [*CAUTIONS, *_lost_headers(options), f"{grants}. Otherwise the inserts fail."]
+    return Capture([], cautions, arguments, switch.as_string(), _part("rollback", **names).as_string())
+
+
+def _obstacles(adoption: AdoptionSettings, definition: Definition, facts: CaptureFacts) -> Iterator[str]:
+    options: TableOptions = adoption.at.options
+    columns = definition.columns.keys()
+    for setting in ("kind", "key", "body", *(["message_id"] if options.message_id else [])):
+        if not _column(definition, getattr(options, setting)):
+            yield f"The trigger only copies columns, and {setting} is not a plain column."
+    if due := sorted(one for one in columns_of(options.run_at) & columns if not words.RETRY_TIME.search(one.lower())):
+        yield f"The trigger would send a delayed row at once, without waiting for {', '.join(due)}."
+    filters = sorted(filter_columns(definition, options))
+    if filters := filters + [one for one in ("queues", "kinds", "stay_if") if getattr(adoption, one)]:
+        yield f"The trigger would also send the rows that are left out by {', '.join(filters)}."
+    if facts.is_subscribed:
+        yield "The trigger does not fire for the rows that a subscription writes."
+    if not definition.is_table:
+        yield "This is a view or a foreign table, so a trigger would miss the inserts into the table behind it."
+    if names_in(facts.partition_keys) & options.changes.keys():
+        yield "Marking a new row as sent would change its partition, which fails the insert."
+    if not options.changes and (definition.referenced_by or definition.has_row_security):
+        yield "A foreign key or row security may prevent deleting a new row, which hides it from the poller."
+
+
+def _lost_headers(options: TableOptions) -> Iterator[str]:
+    if options.queue not in (None, "queue"):
+        yield (
+            "The trigger does not write the adoption's queue header. If the sink's destination uses {header.queue}, "
+            "as those of Sidekiq, Celery and BullMQ do by default, change it before you switch."
+        )
+    if isinstance(options.headers, Expression):
+        yield "The trigger does not run the SQL of the headers setting. Headers that it renames or computes are lost."
+
+
+def _column(definition: Definition, source: Source | None) -> str | None:
+    """Return the column that a setting names, also in the draft's form for a nullable body; None for other SQL."""
+    if not isinstance(source, Expression):
+        return source
+    text = re.sub(r"^coalesce\((.*), '(\{\})?'\)$", r"\1", source.sql)
+    return next((one.name for one in definition.columns.values() if one.quoted == text), None)
+
+
+def _arguments(definition: Definition, options: TableOptions) -> list[str]:
+    own_id = options.message_id or (options.id if isinstance(options.id, str) else None)
+    sources = {"id": own_id, "kind": options.kind, "key": options.key, "payload": options.body}
+    used = [one for one in definition.columns if one in columns_of(options.headers)]
+    if headers := [one for one in used if one == options.headers or words.plain(one) in words.HEADERS]:
+        sources["headers"] = headers[0]
+    columns = {name: _column(definition, source) or "" for name, source in sources.items()}
+    return [f"{name}={column}" for name, column in columns.items() if name != column or name not in ("id", "payload")]
+
+
+def _new_value(definition: Definition, options: TableOptions, column: str) -> Composable:
+    value = options.changes[column]
+    if isinstance(value, Expression):
+        text: Any = value.sql
+        return _part("computed", value=SQL(text))
+    if value == NOW:
+        return _part(
+            "now_local" if definition.columns[column].type == LOCAL else "now", zone=Literal(options.time_zone)
+        )
+    return Literal(None if value == NULL else value)
+
+
+def _part(name: str, **parts: Composable) -> Composable:
+    return SQL(statement(f"adopt/planning/capture/{name}").strip()).format(**parts)

@@ -1,0 +1,159 @@
+"""Drafts the keys of `[adopt.NAME]` for a table of your own, from its definition and some of its values.
+
+`Draft` holds the keys and the columns that are still unexplained. `waiting_rows` drafts which rows wait, and
+`contents` what a job consists of.
+
+A key is a *guess* if it has a second likely reading that neither the catalog nor the sample rules out. Only a guess
+gets a question, so that the mark still warns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from re import Pattern
+from typing import Any, Final
+
+from relay.adopt.inventory.sample import Sample
+from relay.adopt.libraries.custom_table.catalog import Column, Definition
+from relay.adopt.libraries.custom_table.checks import NUMBERS, TIMES
+from relay.adopt.libraries.custom_table.fragments import LOCAL
+from relay.adopt.libraries.custom_table.vocabulary import CREATED_AT, looks_like_outbox, plain
+from relay.adopt.libraries.sql_text import names_in
+
+TEXTS: Final = ("text", "character varying", "character")
+JSONS: Final = ("json", "jsonb")
+MOMENTS: Final = (*TIMES, *NUMBERS, "numeric", "double precision")
+"""The types of a column with a time, which may be a number since 1970."""
+EPOCH_S: Final = 1e9
+"""A number of seconds that every time since 1970 in a queue exceeds, and no duration does."""
+UNITS: Final = ((1e14, "microseconds", " / 1000000.0"), (1e11, "milliseconds", " / 1000.0"), (0.0, "seconds", ""))
+"""The units of a time since 1970: the number that today's times exceed, the name, and the division into seconds."""
+
+
+class Draft:
+    """The keys that have been drafted for one table so far."""
+
+    def __init__(self, table: str, definition: Definition, sample: Sample, *, is_bridge: bool = False) -> None:
+        self.is_bridge = is_bridge
+        """True if the relay will be the only reader, so that questions about a rollout do not apply."""
+        self.payload: Column | None = None
+        """The column with the whole payload, if there is one."""
+        self.table = table
+        self.definition = definition
+        self.sample = sample
+        self.is_outbox = looks_like_outbox(table, definition.columns)
+        self.keys: dict[str, Any] = {}
+        self.guesses: dict[str, str] = {}
+        """The question that the user must answer, for each key that is a guess."""
+        self.notes: list[str] = []
+        """Sentences on what the draft could not find out."""
+        self.free = dict(definition.columns)
+        """The columns that no key uses yet."""
+
+    def set(self, key: str, value: Any, question: str | None = None) -> None:
+        self.keys[key] = value
+        if question:
+            self.ask(key, question)
+
+    def remove(self, key: str) -> None:
+        self.keys.pop(key, None)
+        self.guesses.pop(key, None)
+
+    def ask(self, key: str, question: str) -> None:
+        """Mark a key as a guess, or add a question to those that it has."""
+        self.guesses[key] = f"{self.guesses.get(key, '')} {question}".lstrip()
+
+    def column_of(self, key: str) -> Column | None:
+        """Return the column that a key names, or that its SQL is computed from; None if that is not one column."""
+        value, columns = self.keys.get(key), self.definition.columns
+        names = names_in(value["sql"]) & columns.keys() if isinstance(value, dict) else columns.keys() & [value]
+        return columns[str(*names)] if len(names) == 1 else None
+
+    def add_condition(self, condition: str, question: str | None = None) -> None:
+        """Add a condition to the key `where`."""
+        conditions = list(filter(None, [self.keys.get("where"), condition]))
+        text = " and ".join(f"({one})" if len(conditions) > 1 and "or" in names_in(one) else one for one in conditions)
+        self.set("where", text, question)
+
+    def matching(self, names: Sequence[str] | Pattern[str], types: Collection[str] = ()) -> list[Column]:
+        """Return the free columns with one of these names, the likeliest first. An enum counts as text."""
+        free = [one for one in self.free.values() if not types or ("text" if one.labels else one.type) in types]
+        if isinstance(names, Pattern):
+            return sorted((one for one in free if names.search(plain(one.name))), key=lambda one: len(one.name))
+        return [one for name in names for one in free if plain(one.name) == name]
+
+    def take(self, names: Sequence[str] | Pattern[str], types: Collection[str] = ()) -> Column | None:
+        """Return the first of the `matching` columns, which is then no longer free."""
+        return next(self.taken(self.matching(names, types)), None)
+
+    def take_all(self, test: Callable[[Column], object]) -> list[Column]:
+        return list(self.taken([one for one in self.free.values() if test(one)]))
+
+    def taken(self, columns: Iterable[Column]) -> Iterator[Column]:
+        return (self.free.pop(one.name, one) for one in columns)
+
+    def set_column(self, key: str, names: Sequence[str], types: Collection[str] = ()) -> Column | None:
+        """Set a key to the likeliest column with one of these names, and return that column."""
+        if column := self.take(names, types):
+            self.set(key, column.name)
+        return column
+
+    @property
+    def id_columns(self) -> list[str]:
+        given = self.keys["id"]
+        return [given] if isinstance(given, str) else list(given)
+
+    def times(self, names: Sequence[str] | Pattern[str]) -> list[Column]:
+        """Return the `matching` columns that may have a point in time. A small number is rather a duration."""
+        return [
+            one
+            for one in self.matching(names, MOMENTS)
+            if one.type in TIMES or not (one.type == "smallint" or 1 < self._usual_number(one) < EPOCH_S)
+        ]
+
+    def _usual_number(self, column: Column) -> float:
+        default = column.default or ""
+        return self.sample.largest(column) or (float(default) if default.isdecimal() else 0.0)
+
+    def set_time(self, key: str, column: Column) -> None:
+        """Set a key to a column with a time, converted if that is a number."""
+        if column.type in TIMES:
+            self.set(key, column.name)
+            self.need_time_zone(column)
+            return
+        largest, default = self.sample.largest(column), (column.default or "").lower()
+        if not largest and (plain(column.name).endswith(("ms", "millis")) or "1000" in default):
+            largest = 1e15 if "1000000" in default else 1e12
+        _, unit, division = next(one for one in UNITS if max(largest, 0) >= one[0])
+        is_clear = largest >= EPOCH_S or "epoch" in default
+        question = None if is_clear else f"Does {column.name} count {unit} since 1970?"
+        self.set(key, sql(f"to_timestamp({column.quoted}{division})"), question)
+
+    def need_time_zone(self, column: Column) -> None:
+        """Set the key `time_zone` if a column's times have none."""
+        if column.type != LOCAL or "time_zone" in self.keys:
+            return
+        defaults = [
+            one.default.lower() for one in self.definition.columns.values() if one.type == LOCAL and one.default
+        ]
+        written = [
+            one for one in self.definition.columns.values() if one.type == LOCAL and plain(one.name) in CREATED_AT
+        ]
+        zones = dict.fromkeys(("UTC", self.sample.time_zone))
+        proven = [zone for zone in zones for one in written[:1] if self.sample.is_recent(one, zone)]
+        # A default that is the local time says little if an ORM made it: Prisma's client writes UTC itself.
+        is_local = any("now()" in one and "utc" not in one for one in defaults)
+        zone = next(iter(proven), self.sample.time_zone if is_local else "UTC")
+        is_clear = proven or any("utc" in one for one in defaults)
+        question = f"Does your application write {column.name} in this zone? If not, jobs move hours early or late."
+        self.set("time_zone", zone, None if is_clear else question)
+
+
+def sql(text: str) -> dict[str, str]:
+    """Return an expression as the configuration has it."""
+    return {"sql": text}
+
+
+def quoted(text: str) -> str:
+    """Return a string constant of SQL."""
+    return "'" + text.replace("'", "''") + "'"

@@ -1,0 +1,45 @@
+"""Runs the parts of a draft in order. A cut-over's plan and a bridge share this inference."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from relay.adopt.libraries.custom_table.unsent_columns import wire_format
+from relay.adopt.planning import plan_sinks
+from relay.adopt.planning.drafts.contents import add_header, draft_contents, draft_id, draft_topic
+from relay.adopt.planning.drafts.draft import Draft
+from relay.adopt.planning.drafts.job_format import draft_job
+from relay.adopt.planning.drafts.waiting_rows import draft_waiting
+
+KEY_ORDER: Final[tuple[str, ...]] = (
+    *("id", "message_id", "kind", "kind_is", "body", "otherwise", "headers", "queue", "key", "priority"),
+    *("default_priority", "run_at", "created_at", "time_zone", "attempts", "max_attempts", "state", "waiting"),
+    *("running", "failed", "empty", "locked_until", "where", "order", "done", "notify", "left_behind"),
+    "native_workers",
+)
+"""The order in which a draft lists its settings."""
+
+
+def draft_columns(draft: Draft) -> None:
+    """Draft the settings that do not depend on the sink."""
+    for part in (draft_id, draft_waiting, draft_contents):
+        part(draft)
+
+
+def fit_to_sink(draft: Draft, sink: Mapping[str, Any]) -> None:
+    """Adapt the draft to a sink with these settings, and sort it. Call this last."""
+    form = wire_format(sink)
+    if form in ("sidekiq", "celery"):
+        draft_job(draft, form)
+    elif template := plan_sinks.topic_template(sink):
+        draft_topic(draft, template)
+    if form in ("sqs", "sns") and (key := draft.column_of("key")):
+        add_header(draft, key)
+    if form == "sidekiq" and (priority := draft.column_of("priority")):
+        draft.notes.append(
+            "Must urgent jobs overtake those that are already in Sidekiq? It has no priorities within a queue, so use "
+            "separate queues, and make Sidekiq listen to both. For example: "
+            f"queue = {{ sql = \"case when {priority.quoted} = 1 then 'urgent' else 'default' end\" }}"
+        )
+    draft.keys = {name: draft.keys[name] for name in KEY_ORDER if name in draft.keys}

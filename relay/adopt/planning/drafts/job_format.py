@@ -1,0 +1,86 @@
+"""The part of a draft that fits a row to Sidekiq or Celery, whose jobs have arguments and options, but no headers."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from relay.adopt.jobs import Parsed
+from relay.adopt.libraries.custom_table.catalog import Column
+from relay.adopt.libraries.custom_table.options import columns_of
+from relay.adopt.libraries.custom_table.vocabulary import HEADERS, plain
+from relay.adopt.libraries.sql_text import names_in
+from relay.adopt.planning.drafts.contents import as_json
+from relay.adopt.planning.drafts.draft import Draft, quoted, sql
+
+_WRAPPERS: Final = ("ActiveJob::QueueAdapters::SidekiqAdapter::JobWrapper", "Sidekiq::ActiveJob::Wrapper")
+_ARGUMENTS: Final = frozenset({"args", "arguments", "kwargs"})
+_RESERVED: Final = frozenset({"id", "jid", "bid", "class", "created_at", "task", "headers", "root_id", "parent_id"})
+"""Column names that Sidekiq or Celery would overwrite or act on."""
+
+
+def draft_job(draft: Draft, form: str) -> None:
+    """Adapt a complete draft to the wire format `form`, which is "sidekiq" or "celery"."""
+    keys, columns = draft.keys, draft.definition.columns
+    headers, former_kind = keys.pop("headers", None), keys.get("kind")
+    names = names_in(headers["sql"]) if isinstance(headers, dict) else columns_of(headers)
+    # A part of a composite id is often the tenant.
+    names.update(draft.id_columns if len(draft.id_columns) > 1 else ())
+    parts = _unpack_payload(draft, form)
+    sources = (keys.get("key"), former_kind if former_kind not in (keys.get("kind"), keys.get("queue")) else None)
+    names.update(source for source in sources if isinstance(source, str))
+    if extras := [column for column in columns.values() if column.name in names]:
+        parts.append(f"jsonb_build_object({', '.join(map(_attribute, extras))})")
+        place = "job attributes, which only middleware sees" if form == "sidekiq" else "headers of the task's request"
+        draft.ask(
+            "headers",
+            f"Can your jobs run without {', '.join(column.name for column in extras)} among their arguments? These "
+            f"values arrive as {place}. To pass them as arguments, add them to body.",
+        )
+    if attributes := " || ".join(parts):
+        value = attributes if form == "sidekiq" else f"jsonb_build_object('headers', {attributes})"
+        draft.set("headers", sql(f"jsonb_build_object({quoted(form)}, {value})"))
+
+
+def _attribute(column: Column) -> str:
+    name = f"native_{column.name}" if column.name in _RESERVED else column.name
+    return f"{quoted(name)}, {as_json(column, 'jsonb') if plain(column.name) in HEADERS else column.quoted}"
+
+
+def _unpack_payload(draft: Draft, form: str) -> list[str]:
+    """Draft the class and arguments of payloads that are whole jobs. Returns the SQL of their other attributes."""
+    if (column := draft.payload) is None:
+        return []
+    values = [content.value for content in draft.sample.contents(column) if isinstance(content, Parsed)]
+    objects = [value for value in values if isinstance(value, dict)]
+    job = as_json(column, "jsonb")
+    if form == "sidekiq" and _are_jobs(values, "class", "args"):
+        kind = f"{job} ->> 'class'"
+        wrappers = ", ".join(map(quoted, _WRAPPERS))
+        _set_kind(draft, f"case when {kind} in ({wrappers}) then {job} ->> 'wrapped' else {kind} end")
+        draft.set("body", sql(f"{as_json(column, 'json')} -> 'args'"))
+        draft.notes.append("Does anything look jobs up by the jid in their payload? The relay assigns a new jid.")
+        if "run_at" not in draft.keys:
+            # No index can provide the order of this expression.
+            draft.keys.setdefault("order", draft.id_columns)
+            draft.set("run_at", sql(f"to_timestamp(({job} ->> 'at')::float8)"))
+        return [f"({job} - 'args')"]
+    if form == "sidekiq" and _are_jobs(values, "job_class", "arguments") and all("job_id" in job for job in objects):
+        _set_kind(draft, f"{job} ->> 'job_class'")
+        return [f"jsonb_build_object('class', {quoted(_WRAPPERS[0])}, 'queue', {job} -> 'queue_name')"]
+    is_unknown = draft.is_bridge and not values and plain(column.name) not in _ARGUMENTS
+    if is_unknown or any(_ARGUMENTS & value.keys() for value in objects):
+        draft.ask("body", f"Does {column.name} hold only a job's arguments? If it holds more, extract them with SQL.")
+    return []
+
+
+def _are_jobs(values: list[Any], name: str, arguments: str) -> bool:
+    return bool(values) and all(
+        isinstance(value, dict) and isinstance(value.get(name), str) and isinstance(value.get(arguments), list)
+        for value in values
+    )
+
+
+def _set_kind(draft: Draft, expression: str) -> None:
+    draft.remove("kind")
+    draft.remove("kind_is")
+    draft.set("kind", sql(expression))

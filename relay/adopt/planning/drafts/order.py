@@ -1,0 +1,117 @@
+"""The part of a draft that says in which order jobs move."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any, Final
+
+from relay.adopt.inventory.sample import condition
+from relay.adopt.libraries.custom_table import vocabulary as words
+from relay.adopt.libraries.custom_table.catalog import Column
+from relay.adopt.libraries.custom_table.checks import NUMBERS
+from relay.adopt.libraries.custom_table.options import TableOptions
+from relay.adopt.libraries.custom_table.write_order import find_counters, find_write_order
+from relay.adopt.planning.drafts.draft import MOMENTS, Draft, sql
+
+ENOUGH_OVERTAKERS: Final = 5
+"""The fewest jobs that must have overtaken others in one direction to prove it."""
+CLEAR_MAJORITY: Final = 10
+"""The factor by which those must outnumber the jobs that did so in the other direction."""
+
+
+def draft_order(draft: Draft) -> None:
+    """Add the key `order` to `draft`, unless it is simply the due time and then the id."""
+    keys = draft.keys
+    is_ordered_outbox = draft.is_outbox and "key" in keys
+    if is_ordered_outbox:
+        _prevent_overtaking(draft)
+    order = _write_order(draft) if draft.is_outbox or "key" in keys else _due_order(draft)
+    if not is_ordered_outbox and (priority := draft.column_of("priority")):
+        counts = draft.sample.numbers(priority)
+        if counts and priority.default_number is None:
+            draft.set("default_priority", next(iter(counts)))
+        order = [*_by_priority(draft, priority, counts.keys()), *order]
+    if order != [*filter(None, [keys.get("run_at")]), *draft.id_columns]:
+        draft.set("order", order)
+
+
+def _prevent_overtaking(draft: Draft) -> None:
+    """Ignore a former poller's retry time. While a row waits for it, the later rows of its key would be sent."""
+    due = draft.column_of("run_at")
+    if due and words.RETRY_TIME.search(words.plain(due.name)):
+        draft.remove("run_at")
+        draft.free[due.name] = due
+        draft.notes.append(
+            f"Is {due.name} only for retries? The relay ignores it, and sends postponed rows at once, so that each key "
+            "keeps its order."
+        )
+    elif "run_at" in draft.keys:
+        draft.ask("run_at", "May later events of a key overtake one that is not due yet? If not, remove run_at.")
+
+
+def _write_order(draft: Draft) -> list[Any]:
+    settings = {name: draft.keys.get(name) for name in ("id", "key")}
+    # Unlike its conversion to a timestamp, the column itself can use an index.
+    for name in ("run_at", "created_at"):
+        settings[name] = column.name if (column := draft.column_of(name)) else draft.keys.get(name)
+    options = TableOptions.model_validate(settings)
+    # An outbox's due time usually only spaces out retries.
+    if draft.is_outbox and (counters := find_counters(draft.definition, options)):
+        return counters[:1]
+    return [one if isinstance(one, str) else sql(one.sql) for one in find_write_order(draft.definition, options).order]
+
+
+def _due_order(draft: Draft) -> list[Any]:
+    keys = draft.keys
+    key = "created_at" if "run_at" not in keys and (len(draft.id_columns) > 1 or _has_random_id(draft)) else "run_at"
+    column = draft.column_of(key)
+    order = list(filter(None, [column.name if column else keys.get(key)]))
+    return order + [name for name in draft.id_columns if name not in order]
+
+
+def _has_random_id(draft: Draft) -> bool:
+    column = draft.definition.columns.get(draft.id_columns[0])
+    return column is not None and column.type not in NUMBERS
+
+
+def _by_priority(draft: Draft, priority: Column, numbers: Collection[int]) -> list[str]:
+    """Return the entry of `order` for the priority; none if nothing hints at its direction."""
+    name = priority.name
+    # Each index gives the direction of the priority, followed by those of its later columns.
+    indexes = [one.descending[one.columns.index(name) :] for one in draft.definition.indexes if name in one.columns]
+    high_first = _high_ran_first(draft, priority)
+    # An index can be read backwards, so only one that differs from its next column says much.
+    if high_first is None and any(one[0] and not any(one[1:2]) for one in indexes):
+        high_first = True
+    if high_first is not None:
+        return ["-" * high_first + name]
+    if any(one[:2] == [False, False] for one in indexes):
+        draft.ask("order", f'Do low numbers run first, as an index suggests? If high ones do, write "-{name}".')
+        return [name]
+    # A default such as 100 leaves room for urgent jobs below it.
+    if numbers and 0 <= min(numbers) < (priority.default_number or 0) >= max(numbers):
+        draft.ask("order", f'Do low numbers run first, as the default suggests? If high ones do, write "-{name}".')
+        return [name]
+    draft.ask(
+        "priority",
+        f'Do high or low numbers run first? Begin order with "-{name}" or with "{name}". Until then, jobs move '
+        "without regard to it.",
+    )
+    return []
+
+
+def _high_ran_first(draft: Draft, priority: Column) -> bool | None:
+    """Return the direction in which the sampled jobs have overtaken each other; None if it is not clear."""
+    times = [one for one in draft.definition.columns.values() if one.type in MOMENTS]
+    since = next((one for one in map(draft.column_of, ("run_at", "created_at")) if one and one.not_null), None)
+    since = since or draft.column_of("created_at")
+    runs = [one for end in ("running", "done") for one in times if words.meaning_of_mark(one.name) == end]
+    if since is None:
+        return None
+    # A retry runs late, whatever its priority is.
+    first_runs = [condition("is_first_run", attempts)] if (attempts := draft.column_of("attempts")) else []
+    for ran_at in runs:
+        high, low = draft.sample.overtakers(priority, since, ran_at, *first_runs)
+        if max(high, low) >= max(ENOUGH_OVERTAKERS, CLEAR_MAJORITY * min(high, low)):
+            return high > low
+    return None

@@ -1,0 +1,65 @@
+"""The part of a draft that only an outbox needs: it has consumers in a broker already, and no workers of its own."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from relay.adopt.libraries.custom_table import vocabulary as words
+from relay.adopt.planning.drafts.draft import Draft
+
+GUIDE: Final = "relay docs guides/existing-outbox.md"
+SENDS_BY_ITSELF: Final = (
+    "Does the application also send these events by itself, right after the commit? Turn that off before a relay "
+    "takes the table, or most events arrive twice."
+)
+MAY_BE_OUTBOX: Final = (
+    "Is this an outbox, whose rows are only sent to a broker? The draft treats it as a job queue. For an outbox, set "
+    f'native_workers = "none", and see {GUIDE}. {SENDS_BY_ITSELF}'
+)
+IS_CAPTURED: Final = "The capture trigger already sends this table's new rows. An adoption can send them a second time."
+_KEY_CANDIDATE: Final = re.compile(r"(aggregate|entity|subject|stream|partition).*|.+(?<!uu)id")
+
+
+def first_warning(draft: Draft) -> str | None:
+    """Return what the user must know before all else: whether the application sends by itself."""
+    names = set(map(words.plain, draft.definition.columns))
+    if not draft.is_outbox:
+        has_topic = any(words.TOPIC.search(name) or name in ("aggregateid", "exchange", "routingkey") for name in names)
+        return MAY_BE_OUTBOX if has_topic or not words.JOBS.search(words.plain(draft.table)) else None
+    if {"listenerid", "serializedevent"} <= names:
+        return (
+            "This is the event registry of Spring Modulith. The application sends each event by itself after the "
+            "commit, and only then marks its row. With a relay, most events would arrive twice. Do not adopt this "
+            "table: let the application insert its events into relay.outbox instead."
+        )
+    if names >= words.DEBEZIUMS_COLUMNS and draft.keys["done"] == "delete":
+        return (
+            "If Debezium reads this table, do not adopt it: the relay would send its old rows again, and miss those "
+            f"that are deleted at once. See relay docs guides/debezium.md. {SENDS_BY_ITSELF}"
+        )
+    return SENDS_BY_ITSELF
+
+
+def draft_outbox(draft: Draft) -> None:
+    """Add `native_workers` to `draft`, and the questions about the key, the order and the format. Call this last."""
+    question = "Is this an outbox, whose rows are only sent on? If workers of yours run them, remove this line."
+    draft.set("native_workers", "none", None if "outbox" in words.plain(draft.table) else question)
+    if "key" not in draft.keys:
+        columns = [name for name in draft.definition.columns if name not in draft.id_columns]
+        likely = [name for name in columns if _KEY_CANDIDATE.fullmatch(words.plain(name))]
+        where = f"It may be {' or '.join(likely)}, or" if likely else "It may be"
+        draft.notes.append(
+            f"Which key do the records have today? {where} a field of the headers or the payload. Set key, and order = "
+            '"key" in the sink. Without a key, events reach any partition in any order. Then run the plan again.'
+        )
+    order = draft.keys.get("order") or [*filter(None, [draft.keys.get("run_at")]), *draft.id_columns]
+    by = ", ".join(one if isinstance(one, str) else one["sql"] for one in order)
+    draft.notes += [
+        "Does the present producer mark or delete every row that it has sent? One that reads the WAL, or keeps its "
+        "position elsewhere, does not. Then do that after you stop it, or the relay sends all those rows again.",
+        f"In which order were the events of one key written? They move by {by}. Polling keeps their order only "
+        "with a column that a sequence fills at the insert.",
+        "Which format do your consumers expect? The draft sends the body as it is. If the present producer wraps it, "
+        f"or sets the topic or headers, do the same in SQL. With Kafka, relay compare shows each difference: {GUIDE}",
+    ]

@@ -1,0 +1,432 @@
+"""`relay adopt plan`: finds the queues in a database, and lists what a cut-over of each needs."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import product
+from typing import Any
+
+import psycopg
+from psycopg.sql import SQL, Identifier
+
+from relay.adopt.cutover import claim_condition, head_start
+from relay.adopt.cutover.producers import Lack
+from relay.adopt.cutover.steps import read_state
+from relay.adopt.inventory.obstacles import no_table
+from relay.adopt.inventory.report import read_inventory
+from relay.adopt.inventory.sample import Sample
+from relay.adopt.libraries import table_checks
+from relay.adopt.libraries.custom_table.catalog import read_definition
+from relay.adopt.libraries.custom_table.indexes import missing_indexes
+from relay.adopt.libraries.custom_table.unsent_columns import unsent_columns
+from relay.adopt.libraries.custom_table.write_order import find_counters, find_write_order
+from relay.adopt.libraries.sql_text import names_in
+from relay.adopt.libraries.table import Table
+from relay.adopt.library import Library
+from relay.adopt.planning import plan_sinks
+from relay.adopt.planning.capture import Capture, plan_capture, read_facts
+from relay.adopt.planning.discovery import is_queue
+from relay.adopt.planning.drafts.draft import Draft
+from relay.adopt.planning.drafts.drafting import draft_columns, fit_to_sink
+from relay.adopt.planning.drafts.outbox import IS_CAPTURED, draft_outbox, first_warning
+from relay.adopt.planning.toml_text import escaped, section
+from relay.adopt.polling.skipped import Skipped
+from relay.basics.statements import statement
+from relay.config.adoptions import AdoptionSettings, AdoptKeys, CutoverSettings, usable_adoption
+from relay.config.key_paths import nearest
+from relay.config.registry import LIBRARIES, PlugInError, installed, load_library
+from relay.config.settings import SinkSettings
+from relay.config.sources import Sources
+from relay.config.validation import fields_of
+from relay.database.connection import Database
+from relay.errors import ActionRequired, ConfigError, UsageError
+from sinks.base import BadOption
+
+Relation = tuple[str, str]
+
+
+@dataclass
+class Plan:
+    """The configuration, grants and commands for the cut-over of one queue. The field names are JSON keys."""
+
+    name: str
+    """The name of the adoption and the cut-over, and of the sink if that is new."""
+    library: str
+    title: str
+    table: str
+    configuration: str
+    """The TOML to add to relay.toml."""
+    grants: list[str]
+    """The statements that the owner of the tables runs: GRANTs, and the trigger for the head start."""
+    changes: list[str]
+    """Sentences on what changes for the application once its jobs move."""
+    commands: list[str]
+    version: str | None = None
+    """The version of the library's schema; None if it is unknown."""
+    waiting: int | None = None
+    """The number of due and scheduled jobs; None if there is a `problem`."""
+    queues: list[str] = field(default_factory=list)
+    skipped: list[Skipped] = field(default_factory=list)
+    unknown: list[str] = field(default_factory=list)
+    existing: list[str] = field(default_factory=list)
+    """Sentences on the parts of the present configuration that the plan uses."""
+    problem: str | None = None
+    """The reason why the queue's jobs could not be read; None if they could."""
+    guesses: dict[str, str] = field(default_factory=dict)
+    """The keys of `configuration` that are guessed, each with the question that the user must answer."""
+    questions: list[str] = field(default_factory=list)
+    """Sentences on what only the user can know."""
+    left_behind: list[str] = field(default_factory=list)
+    """The columns of a table of your own whose values do not move with a job."""
+    trigger: list[str] = field(default_factory=list)
+    """Those of `grants` that install the trigger for the head start."""
+    claim_condition: str | None = None
+    """The SQL condition to add to the workers' claim; None unless `head_start_by` chooses it."""
+    warning: str | None = None
+    """What the user must know before reading on."""
+    indexes: list[str] = field(default_factory=list)
+    """The statements for the indexes that polling needs, and the table lacks."""
+    capture: Capture | None = None
+    """The alternative to adopting an outbox in which no column records the order of writing."""
+    unsent_columns: list[str] = field(default_factory=list)
+    """All columns of a drafted table that consumers do not receive, including those that only the relay uses."""
+
+
+class Planner:
+    """Makes the plans for one database.
+
+    Args:
+        existing: the present configuration. A plan uses its sinks and adoptions, and adds only what is missing.
+        sink_type: the type of the sink for a table of your own; None: the plan chooses one.
+    """
+
+    def __init__(self, database: Database, existing: Sources, sink_type: str | None = None) -> None:
+        self._database = database
+        self._existing = existing
+        self._sink_type = sink_type
+        self._names = {name for part in ("sinks", "adopt") for name in existing.at(part) or ()}
+        self._tables = {
+            (schema, name): dict(zip(columns, types, strict=True))
+            for schema, name, columns, types in database.query(statement("adopt/inventory/sample/all_columns"))
+        }
+        self._others: list[Relation] = database.query(statement("adopt/inventory/sample/other_relations"))
+        self._of_libraries: set[Relation] = set()
+
+    def plans(self, wanted: str | None) -> list[Plan]:
+        """Return a plan for each installation of a library, and for each table that looks like a queue.
+
+        Args:
+            wanted: a library, or a table with or without its schema; None: all.
+
+        Raises:
+            UsageError: `wanted` is neither, or names tables in several schemas.
+        """
+        libraries = sorted(installed(LIBRARIES).keys() - {Table.name})
+        if wanted in libraries:
+            return list(self._library_plans(load_library(wanted), str(wanted), is_wanted=True))
+        plans = [plan for name in libraries for plan in self._plans_if_installed(name)]
+        if wanted not in (None, Table.name):
+            table = self.table_named(str(wanted), libraries)
+            return [one for one in plans if one.table == ".".join(table)] or [self._own_plan(table)]
+        configured = {one.at.table for one in self._adoptions() if isinstance(one.at, Table)}
+        own = [
+            self._own_plan(table)
+            for table, types in self._tables.items()
+            if table in configured or (table not in self._of_libraries and is_queue(self._database, table, types))
+        ] + [self._own_plan(table) for table in self._others if table in configured]
+        return own if wanted else [*plans, *own]
+
+    def table_named(self, wanted: str, libraries: Sequence[str] = ()) -> Relation:
+        """Return the schema and name of a table. Raises `UsageError`, which may also suggest one of `libraries`."""
+        given = wanted.replace('"', "")
+        for among, spell in product((self._tables, self._others), (str, str.lower)):
+            found: list[Relation] = [one for one in among if spell(given) in (spell(one[1]), spell(".".join(one)))]
+            if len(found) > 1:
+                raise UsageError(f'expected one table, got "{wanted}": choose {" or ".join(map(".".join, found))}')
+            if found:
+                return found[0]
+        known = [*libraries, *(name for _, name in self._tables)]
+        raise UsageError(
+            f'expected {"a library or " if libraries else ""}a table ({nearest(wanted, known)}), got "{wanted}"'
+        )
+
+    def library_of(self, table: Relation) -> str | None:
+        """Return the name of the job library that the table belongs to; None for a custom table."""
+        for name in sorted(installed(LIBRARIES).keys() - {Table.name}):
+            if self._plans_if_installed(name) and table in self._of_libraries:
+                return name
+        return None
+
+    def _plans_if_installed(self, name: str) -> list[Plan]:
+        """Return the plans for a library. A package that its adapter lacks matters only if it seems in use."""
+        try:
+            return list(self._library_plans(load_library(name), name, is_wanted=False))
+        except PlugInError as error:
+            tables = [one for one in self._tables if one[1].startswith(name)]
+            self._of_libraries.update(tables)
+            return [Plan(name, name, name, ".".join(one), "", [], [], [], problem=str(error)) for one in tables[:1]]
+
+    def _library_plans(self, found: type[Library], library: str, *, is_wanted: bool) -> Iterator[Plan]:
+        for keys in found.discover(self._tables.keys()):
+            name = self.free_name("-".join([library, *map(str, keys.values())]))
+            suggested = plan_sinks.for_library(found, self._sink_type)
+            adoption = _adoption(name, library, found, keys, suggested["type"])
+            with self._database.transaction() as conn:
+                wrong = adoption.at.check(table_checks.adapt(conn, adoption.at))
+            # A table with the right name but other columns, outside the default schema, is usually unrelated.
+            if wrong and "schema" in keys and not is_wanted:
+                continue
+            self._of_libraries.update(one for one in self._tables if not wrong and _belongs(one, adoption.at))
+            self._names.add(name)
+            if configured := self._configured(found, adoption.at.table):
+                yield self._existing_plan(configured)
+                continue
+            plan = self._plan(adoption)
+            # A move would lose the value of an unknown column, so suggest skipping the jobs that have one.
+            stay_if = {"stay_if": columns} if (columns := table_checks.unknown_columns(adoption)) else {}
+            self._configure(plan, suggested, keys, stay_if, {})
+            yield plan
+
+    def _own_plan(self, table: Relation) -> Plan:
+        if configured := self._configured(Table, table):
+            return self._existing_plan(configured)
+        with self._database.transaction() as conn:
+            sample = Sample(conn, table)
+            conn.execute(statement("adopt/inventory/report/begin"))
+            if obstacle := no_table(conn, table):
+                return Plan(table[1], Table.name, Table.title, ".".join(table), "", [], [], [], problem=obstacle)
+            definition = read_definition(conn, table)
+            if definition is None:
+                raise ActionRequired(f"the table {'.'.join(table)} has just been dropped")
+            draft = Draft(table[1], definition, sample)
+            draft_columns(draft)
+            if draft.is_outbox:
+                draft_outbox(draft)
+            sink = plan_sinks.for_own_table(draft.keys, self._sink_type, self._existing)
+            fit_to_sink(draft, plan_sinks.keys_in_use(self._existing, sink))
+        place = {**({} if table[0] == Table.schema else {"schema": table[0]}), "table": table[1]}
+        keys = draft.keys
+        name = self.free_name("-".join(place.values()))
+        self._names.add(name)
+        plan = Plan(name, Table.name, Table.title, ".".join(table), "", [], [], [])
+        cutover: dict[str, Any] = {}
+        again = "in this draft, add it to relay.toml, and run the plan again"
+        try:
+            adoption = _adoption(name, Table.name, Table, {**place, **keys}, sink["type"])
+        except BadOption as error:
+            plan.problem = f"complete the key {error.name} {again}"
+        else:
+            cutover = _cutover_keys(adoption)
+            if definition.has_foreign_code(" ".join(one.sql for one in adoption.at.options.expressions)):
+                plan.problem = (
+                    f"casts or functions of the table's owner would run with this role: check the SQL {again}"
+                )
+            else:
+                plan = self._plan(adoption, plan_sinks.stand_in(self._existing, sink, name))
+                plan.unsent_columns = unsent_columns(adoption.at, plan_sinks.keys_in_use(self._existing, sink))
+        plan.guesses = {key: draft.guesses[key] for key in keys if key in draft.guesses}
+        plan.questions += [*plan_sinks.questions(self._existing, sink, keys), *draft.notes]
+        plan.warning = plan.warning or first_warning(draft)
+        plan.left_behind = keys.get("left_behind", [])
+        self._configure(plan, sink, escaped(place), escaped(keys), cutover)
+        return plan
+
+    def free_name(self, text: str, also_taken: Collection[str] = ()) -> str:
+        """Return a valid name like `text` that no configured sink or adoption has."""
+        stem, taken = re.sub(r"[^a-z0-9_-]", "_", text.lower())[:55], {*self._names, *also_taken}
+        names = (stem, *(f"{stem}-{n + 2}" for n in range(len(taken))))
+        return next(name for name in names if name not in taken)
+
+    def _adoptions(self) -> Iterator[AdoptionSettings]:
+        """Yield the valid adoptions of the configuration."""
+        for name in self._existing.at("adopt") or ():
+            with suppress(ConfigError):
+                yield usable_adoption(self._existing.copy(), name)
+
+    def _configured(self, library: type[Library], table: Relation) -> AdoptionSettings | None:
+        return next((one for one in self._adoptions() if type(one.at) is library and one.at.table == table), None)
+
+    def _existing_plan(self, adoption: AdoptionSettings) -> Plan:
+        name = adoption.name
+        if is_bridge(self._database, adoption):
+            plan = self._plan(adoption.model_copy(update={"cutover": None}))
+            plan.existing.append(f"[adopt.{name}] bridges this table permanently. See relay docs start/bridge.md")
+            return plan
+        cutover = adoption.cutover or CutoverSettings.model_validate(_cutover_keys(adoption))
+        plan = self._plan(adoption.model_copy(update={"cutover": cutover}))
+        plan.existing.append(f"[adopt.{name}] adopts this table already.")
+        if adoption.cutover is None:
+            needs = "" if adoption.sink else ", which needs a sink there"
+            plan.existing.append(f"It moves all jobs at once, with no rollback, until you add the cut-over{needs}.")
+            plan.configuration = section(f"cutover.{name}", _cutover_keys(adoption))
+        return plan
+
+    def _plan(self, adoption: AdoptionSettings, sink: SinkSettings | None = None) -> Plan:
+        """Return a plan with all but the configuration. The jobs are checked against `sink`, if it is given."""
+        library: Library = adoption.at
+        table = ".".join(library.table)
+        changes = library.changes if adoption.cutover else ()
+        plan = Plan(adoption.name, adoption.library, library.title, table, "", [], [*changes], [*_commands(adoption)])
+        warnings: list[str] = []
+        try:
+            inventory = read_inventory(self._database, adoption, sink)
+        except ActionRequired as error:
+            plan.problem = str(error)
+        else:
+            plan.version, plan.skipped, plan.unknown = inventory.version, inventory.problems, inventory.unknown
+            plan.problem, warnings = plan_sinks.refusal(inventory, sink), inventory.warnings
+            plan.waiting = sum(count.due + count.scheduled for count in inventory.counts)
+            plan.queues = sorted({count.queue for count in inventory.counts if count.queue is not None})
+        withheld = self._add_grants(plan, adoption)
+        if adoption.native_workers == "none":
+            wake = SQL(statement("adopt/polling/transfer/wake_trigger").strip()).format(jobs=Identifier(*library.table))
+            plan.changes.append(f"A new row waits up to 2 s for an idle relay, unless you run: {wake.as_string()};")
+        if isinstance(library, Table) and not plan.problem:
+            plan.indexes = list(missing_indexes(library))
+        cautions = library.cautions() if adoption.cutover else []
+        doubts = dict.fromkeys([*self._check_order(plan, adoption), *cautions, *warnings, *withheld])
+        plan.questions = [f"{one[0].upper()}{one[1:]}." for one in doubts]
+        plan.questions += head_start.questions(adoption)
+        return plan
+
+    def _check_order(self, plan: Plan, adoption: AdoptionSettings) -> list[str]:
+        """Return any doubt about the order of a custom table, and add the advice on the capture trigger to `plan`."""
+        library = adoption.at
+        if not isinstance(library, Table) or (definition := library.definition) is None:
+            return []
+        with self._database.transaction() as conn:
+            facts = read_facts(conn, library.table)
+        doubt = find_write_order(definition, library.options).doubt
+        if facts.is_captured:
+            plan.warning = IS_CAPTURED
+        elif doubt and adoption.native_workers == "none" and not find_counters(definition, library.options):
+            # With a problem, the settings from which the trigger is derived may be wrong.
+            with self._database.transaction() as conn:
+                plan.capture = None if plan.problem else plan_capture(conn, adoption, definition, facts)
+        return [doubt] if doubt else []
+
+    def _add_grants(self, plan: Plan, adoption: AdoptionSettings) -> list[str]:
+        """Add all that the owner must run, so that a member of relay_worker can take every step, and gets its share.
+
+        Returns a warning for each role that inserts jobs, and gets no grant for the head start.
+        """
+        lacks: list[Lack] = []
+        with self._database.transaction() as conn:
+            conn.execute(statement("adopt/inventory/report/begin"))
+            fits = not table_checks.problems(conn, adoption.at, may_be_hidden=True)
+            plan.grants = [text for text, _ in table_checks.grants(conn, adoption.at)]
+            if fits and head_start.is_possible(adoption):
+                if changes := head_start.changes(self._database, adoption):
+                    wait, reset = (
+                        statement(f"adopt/cutover/head_start/{name}") for name in ("wait_briefly", "reset_wait")
+                    )
+                    plan.trigger = [f"{one.strip()};" for one in (wait, *changes, reset)]
+                _explain_head_start(conn, plan, adoption)
+                lacks = head_start.missing_grants(conn, adoption)
+                plan.grants += [*(grant for lack in lacks for grant in lack.grants), *plan.trigger]
+            elif fits and adoption.cutover and not _is_compared(adoption):
+                plan.changes.append(f"There is no head start: {head_start.why_none(adoption)}")
+            if adoption.cutover:
+                plan.grants.append("grant pg_read_all_stats to relay_worker;")
+            plan.problem = (
+                plan.problem or "; ".join(table_checks.hidden_rows(conn, adoption.at, "relay_worker")) or None
+            )
+        return [lack.warning("head start") for lack in lacks if lack.obstacle]
+
+    def _configure(
+        self,
+        plan: Plan,
+        suggested: Mapping[str, Any],
+        place: Mapping[str, Any],
+        keys: Mapping[str, Any],
+        cutover: Mapping[str, Any],
+    ) -> None:
+        """Write the plan's configuration, with a sink like the `suggested` one."""
+        sink = plan_sinks.choose(self._existing, suggested, any_keys=plan.library == Table.name)
+        plan.existing += sink.sentences if sink else []
+        adopt = {"library": plan.library, **place, "sink": sink.name if sink else plan.name, **keys}
+        sections = [
+            *([] if sink else [plan_sinks.new_section(self._existing, suggested, plan.name)]),
+            section(f"adopt.{plan.name}", adopt, {key: f"guess: {why}" for key, why in plan.guesses.items()}),
+            section(f"cutover.{plan.name}", cutover),
+        ]
+        plan.configuration = "\n".join(sections)
+
+
+def is_bridge(database: Database, adoption: AdoptionSettings) -> bool:
+    """Return whether the relay is the table's only reader, and no cut-over is planned or running."""
+    if adoption.native_workers != "none":
+        return False
+    # The schema need not exist yet.
+    with suppress(ActionRequired):
+        if state := read_state(database, adoption.name):
+            return state.finished_at is not None
+    return adoption.cutover is None
+
+
+def _explain_head_start(conn: psycopg.Connection[Any], plan: Plan, adoption: AdoptionSettings) -> None:
+    """Add what the head start of a table of your own asks of the application."""
+    method, library = head_start.method_of(adoption), adoption.at
+    if method == "condition":
+        plan.claim_condition = claim_condition.text_of(conn, adoption)
+        alias = ", in which t is the table" if "t" in names_in(plan.claim_condition) else ""
+        plan.changes += [
+            f"After the grants, add this condition to your workers' claim{alias}. Remove it after the cut-over:",
+            *f"and {plan.claim_condition}".splitlines(),
+        ]
+    elif method == "reservation":
+        plan.changes.append(f"With this head start, {head_start.APPEND_ONLY}.")
+    elif isinstance(library, Table) and library.delay_column:
+        plan.changes.append(
+            f"A trigger sets {library.delay_column.name} up to {adoption.head_start:g} s ahead for each new job that "
+            "is selected for the relay. The rollout percentage is reached only if your workers wait until that time, "
+            "even for a job's first attempt."
+        )
+
+
+def _adoption(
+    name: str, library: str, found: type[Library], keys: Mapping[str, Any], sink_type: str
+) -> AdoptionSettings:
+    common = {key: value for key, value in keys.items() if key in fields_of(AdoptKeys)}
+    options = found.Options.model_validate({key: value for key, value in keys.items() if key not in common})
+    at = found.at(common.get("schema"), common.get("table"), sink_type, options)
+    adoption = AdoptionSettings(**common, library=library, sink=name, name=name, options=options, at=at)
+    return adoption.model_copy(update={"cutover": CutoverSettings.model_validate(_cutover_keys(adoption))})
+
+
+def _is_compared(adoption: AdoptionSettings) -> bool:
+    """Return whether the table is an outbox for Kafka, whose switch is proven first, and then made in one step."""
+    return adoption.native_workers == "none" and adoption.at.place.sink_type == "kafka"
+
+
+def _cutover_keys(adoption: AdoptionSettings) -> dict[str, Any]:
+    # Without a producer beside the relays, a head start would only put a trigger on the table.
+    return {"head_start": "0s"} if _is_compared(adoption) else {}
+
+
+def _belongs(table: Relation, library: Library) -> bool:
+    """Return whether a table is one of the library's."""
+    prefix = library.name if library.table_prefix is None else library.table_prefix
+    has_own_schema = library.schema != Library.schema and table[0] == library.table[0] != Library.schema
+    is_named = table[0] == library.table[0] and bool(prefix) and table[1].startswith(prefix)
+    return table in library.relations().values() or has_own_schema or is_named
+
+
+def _commands(adoption: AdoptionSettings) -> Iterator[str]:
+    name = adoption.name
+    if adoption.cutover is None:
+        yield from ("relay migrate", "relay apply", "relay run")
+        return
+    yield from ("relay migrate", "relay apply", f"relay cutover start {name}", "relay run")
+    if _is_compared(adoption):
+        # A producer that reads the WAL, or keeps its own position, would also send the relays' share.
+        yield from (f"relay compare {name}", "# Stop the present producer.")
+    elif adoption.native_workers == "none":
+        yield "# Stop the present producer."
+    else:
+        yield from (f"relay cutover set {name} 10", f"relay cutover status {name}")
+    yield f"relay cutover set {name} 100"
+    yield from (f"relay verify {name}", f"relay cutover finish {name}")

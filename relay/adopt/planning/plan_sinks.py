@@ -1,0 +1,207 @@
+"""Chooses the sink of a plan: one that is configured already, or the keys of a new one."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+
+from relay.adopt.inventory.report import Inventory
+from relay.adopt.library import Library
+from relay.adopt.planning.toml_text import section
+from relay.config.registry import PlugInError, load_sink
+from relay.config.settings import SinkKeys, SinkSettings
+from relay.config.sources import Sources
+from sinks.base import BadOption
+
+JOB_SINKS: Final = ("sidekiq", "celery", "local")
+"""The sink types whose jobs name their own queue, so that one sink can serve all jobs of an application."""
+REDIS_SINKS: Final = ("sidekiq", "celery", "redis-stream", "bullmq")
+JSON_SINKS: Final = ("sidekiq", "celery", "bullmq")
+"""The sink types that take no bytes."""
+HANDLERS_TO_FILL_IN: Final = {"*": "your_module:your_function"}
+OWN_HANDLERS: Final = {"django_tasks_db": {"*": "relay.django.local:run_task"}}
+"""The handlers that the package has for a library's jobs, by the library's name."""
+FOR_OWN_TABLES: Final[Mapping[str, Mapping[str, Any]]] = {
+    "sidekiq": {"naming": "PascalCase"},
+    "kafka": {},
+    "celery": {},
+    "bullmq": {},
+    "redis-stream": {"stream": "{kind}"},
+    "sqs": {"queue": "{kind}"},
+    "local": {"handlers": HANDLERS_TO_FILL_IN, "concurrency": 1},
+}
+"""The sink types that a plan can draft for a table of your own, with their keys apart from the broker's address."""
+TOPIC_SETTINGS: Final = {
+    "kafka": ("topic", "{kind}"),
+    "redis-stream": ("stream", "{sink}"),
+    "rabbitmq": ("routing_key", "{kind}"),
+    "nats": ("subject", ""),
+    "sns": ("topic", ""),
+    "sqs": ("queue", ""),
+}
+"""The setting that names an event's destination, and its default, by sink type."""
+WITHOUT_LIMIT: Final = {
+    "sidekiq": "Sidekiq retries a failed job {retry} times",
+    "celery": "Celery retries a failed job only as the task's own options say",
+    "bullmq": "BullMQ runs a job as often as the sink's attempts say, by default once",
+    "local": "a job gets {max_attempts} attempts",
+    "sqs": "SQS repeats a failed job until the queue's redrive policy or its retention ends that",
+}
+"""What becomes of a failing job that has no limit of attempts, by sink type."""
+SIDEKIQ_RETRIES: Final = 25
+
+
+class Choice(NamedTuple):
+    """A configured sink that fits a plan."""
+
+    name: str
+    sentences: list[str]
+    """What the plan says about it."""
+
+
+def for_own_table(keys: Mapping[str, Any], wanted: str | None, existing: Sources) -> dict[str, Any]:
+    """Return the keys of a sink for a table of your own, whose drafted `keys` are given.
+
+    Args:
+        wanted: the sink's type. None chooses that of a configured sink, or else Kafka for events, Sidekiq for jobs,
+            and a stream for jobs that are bytes.
+    """
+    unfit = JSON_SINKS if keys.get("otherwise") == "raw" else ()
+    likely = "kafka" if keys.get("native_workers") == "none" else "redis-stream" if unfit else "sidekiq"
+    configured = [str(one.get("type")) for _, one in _sinks(existing) if one.get("type") not in unfit]
+    chosen = wanted or (likely if likely in configured or not configured else configured[0])
+    is_ordered = "key" in keys and chosen in ("kafka", "redis-stream", "local")
+    return {"type": chosen, **FOR_OWN_TABLES.get(chosen, {}), **({"order": "key"} if is_ordered else {})}
+
+
+def for_library(library: type[Library], wanted: str | None) -> Mapping[str, Any]:
+    """Return the keys of a sink for a library's jobs: those that it suggests, unless a local sink is `wanted`."""
+    if wanted != "local":
+        return library.suggested_sink
+    handlers = {"handlers": OWN_HANDLERS.get(library.name, HANDLERS_TO_FILL_IN)}
+    order = {key: value for key, value in library.suggested_sink.items() if key == "order"}
+    return {"type": wanted, **FOR_OWN_TABLES[wanted], **handlers, **order}
+
+
+def new_section(existing: Sources, suggested: Mapping[str, Any], name: str) -> str:
+    """Return the section of a new sink. A comment marks each key that the user must fill in."""
+    comments = {"concurrency": "fill in: the number of jobs that each relay runs at the same time"}
+    if suggested.get("handlers") == HANDLERS_TO_FILL_IN:
+        comments["handlers"] = 'fill in: a function for each kind, or else jobs = ["a module with @job functions"]'
+    return section(f"sinks.{name}", _with_address(existing, suggested), comments)
+
+
+def stand_in(existing: Sources, suggested: Mapping[str, Any], name: str) -> SinkSettings | None:
+    """Return the sink of a table of your own with a made-up address, to check jobs against it without a broker.
+
+    None if it cannot be built here, as when its client library is missing. The inventory then makes these checks.
+    """
+    keys = {**keys_in_use(existing, suggested), "url": "redis://localhost", "region": "us-east-1"}
+    try:
+        found = load_sink(keys["type"])
+        options = found.Options.model_validate({key: keys[key] for key in keys.keys() & found.Options.model_fields})
+        client = {"bootstrap.servers": "localhost"} if keys["type"] == "kafka" else {}
+        common = {key: keys[key] for key in keys.keys() & {"type", "large_payloads", "message_bytes"}}
+        sink = SinkSettings(**common, client=client, shards=0, name=name, sink_class=found, options=options)
+        found(sink.config)
+    except (PlugInError, BadOption, ValueError):
+        return None
+    return None if "${" in options.model_dump_json() else sink
+
+
+def refusal(inventory: Inventory, sink: SinkSettings | None) -> str | None:
+    """Return the problem of a plan whose sink would reject the example of every kind; else None."""
+    if sink is None or not inventory.examples or not all(one.refusal for one in inventory.examples):
+        return None
+    reason = inventory.examples[0].refusal
+    return f"a sink of type {sink.type} refuses these jobs: {reason}; change the draft, or choose another --sink-type"
+
+
+def questions(existing: Sources, suggested: Mapping[str, Any], keys: Mapping[str, Any]) -> list[str]:
+    """Return the questions about a table of your own that depend on its sink. `keys` are those of the draft."""
+    # An event has no attempts that a consumer would keep to.
+    if "max_attempts" in keys or ("attempts" not in keys and suggested["type"] not in WITHOUT_LIMIT):
+        return []
+    sink = keys_in_use(existing, suggested)
+    retry = SIDEKIQ_RETRIES if sink.get("retry", True) is True else sink["retry"] or 0
+    most = sink.get("max_attempts", SinkKeys.model_fields["max_attempts"].default)
+    instead = WITHOUT_LIMIT.get(sink["type"], "the consumers decide alone").format(retry=retry, max_attempts=most)
+    return [
+        "After how many attempts do your workers, or their clean-up, give a job up? The table shows no limit. "
+        f'Set max_attempts = {{ sql = "N" }}. Otherwise {instead}.'
+    ]
+
+
+def topic_template(sink: Mapping[str, Any]) -> str | None:
+    """Return the template of the topic that a custom table's events go to; None if its sink is not for events."""
+    if sink["type"] not in TOPIC_SETTINGS or sink.get("envelope") == "celery":
+        return None
+    setting, default = TOPIC_SETTINGS[sink["type"]]
+    is_debezium = sink.get("envelope") == "debezium"
+    return str(sink.get(setting, "outbox.event.{header.aggregatetype}" if is_debezium else default))
+
+
+def keys_in_use(existing: Sources, suggested: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return the keys of the configured sink that a table of your own gets, or else the `suggested` ones."""
+    chosen = choose(existing, suggested, any_keys=True)
+    return dict(_sinks(existing))[chosen.name] if chosen else suggested
+
+
+def _with_address(existing: Sources, suggested: Mapping[str, Any]) -> Mapping[str, Any]:
+    if suggested["type"] == "local":
+        return suggested
+    if suggested["type"] == "kafka":
+        return {**suggested, "client": {"bootstrap.servers": "${KAFKA_BROKERS}"}}
+    if suggested["type"] == "sqs":
+        return {**suggested, "region": "${AWS_REGION}"}
+    return {**suggested, "url": _redis_url(existing)}
+
+
+def choose(existing: Sources, suggested: Mapping[str, Any], *, any_keys: bool) -> Choice | None:
+    """Return the configured sink that is closest to the `suggested` keys; None if none fits.
+
+    Args:
+        any_keys: a sink of the right type fits, whatever its other keys are.
+    """
+    fitting: dict[str, list[str]] = {}
+    for name, keys in _sinks(existing):
+        is_celery = keys.get("type") in ("rabbitmq", "sqs") and keys.get("envelope") == "celery"
+        own = {**keys, "type": "celery"} if is_celery and suggested["type"] == "celery" else keys
+        # By their text, as the environment gives numbers as text.
+        other = [key for key, value in suggested.items() if str(own.get(key)).lower() != str(value).lower()]
+        # A stream of another name has consumers that expect other messages.
+        if "type" not in other and (any_keys or suggested["type"] in JOB_SINKS or not other):
+            fitting[name] = [key for key in other if key not in ("stream", "queue", "handlers", "concurrency")]
+    if not fitting:
+        return None
+    best = min(fitting, key=lambda name: len(fitting[name]))
+    others = ", ".join(name for name in fitting if name != best)
+    changes = [
+        f"For the moved jobs, set {key} = {json.dumps(suggested[key])} in [sinks.{best}]. "
+        "That also applies to the sink's other jobs; if they need another value, add a second sink."
+        for key in fitting[best]
+    ]
+    if handlers := suggested.get("handlers"):
+        ours = "" if handlers == HANDLERS_TO_FILL_IN else f", such as {json.dumps(handlers['*'])}"
+        changes.append(f"Each kind of the moved jobs needs a job or a handler in [sinks.{best}]{ours}.")
+    return Choice(
+        best, [f"The jobs go to [sinks.{best}]." + (f" These sinks fit too: {others}." if others else ""), *changes]
+    )
+
+
+def _redis_url(existing: Sources) -> str:
+    """Return the URL of a configured Redis as it is written, unless it contains a secret; else a variable to set."""
+    for name, keys in _sinks(existing):
+        url = str(keys.get("url"))
+        is_public = re.fullmatch(r"\$\{[^:}]+\}|rediss?://[^@?]+", url) and not existing.variable(
+            ("sinks", name, "url")
+        )
+        if keys.get("type") in REDIS_SINKS and is_public:
+            return url
+    return "${REDIS_URL}"
+
+
+def _sinks(existing: Sources) -> list[tuple[str, dict[str, Any]]]:
+    return [(name, keys) for name, keys in (existing.copy().at("sinks") or {}).items() if isinstance(keys, dict)]

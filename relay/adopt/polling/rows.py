@@ -1,0 +1,204 @@
+"""Reads a job's row in the main table by its id: for the message id, for `stay_if`, and to save it for a rollback."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+import psycopg
+from psycopg.sql import SQL, Composable, Composed, Identifier, Literal
+
+from relay.adopt.jobs import Job
+from relay.adopt.library import Library, identifier
+from relay.basics.statements import statement
+from relay.config.adoptions import AdoptionSettings
+
+COMMA: Final = SQL(", ")
+NAMESPACE: Final = UUID("5c0a5a1e-4b0f-5e0e-9b0c-6f1d0f6f7a11")
+"""The UUID namespace of adopted jobs' message ids."""
+LAYOUT_KEY: Final = "tableoid"
+"""The key of a saved row that holds its table's oid and its columns' numbers. No column can have this name."""
+_WITH_VARIANT: Final = dict(zip("0123456789abcdef", "89ab" * 4, strict=True))
+"""Sets the two variant bits in the 17th digit of a UUID."""
+_as_json: Final = json.JSONEncoder().encode
+
+
+class RowFacts(NamedTuple):
+    """The values of a job's row that the library's `take` statement does not return."""
+
+    times: str
+    """The row's timestamps as one text, which goes into the message id. If it has none: PostgreSQL's start time."""
+    stays_by: str | None
+    """The first of the adoption's `stay_if` columns that has a value in this row, so that the job is skipped.
+
+    None if there is no such column. Null, false, "", `{}` and `[]` are no values.
+    """
+    message_id: str | None = None
+    """The job's own message id, if its library has the statement `message_ids`."""
+    created_at: str | None = None
+    """The time at which the job was written, if that was asked for and its library has the statement `created_at`."""
+
+    @property
+    def reason(self) -> str | None:
+        """The reason why `stay_if` keeps the job in its table; None if the job may move."""
+        return self.stays_by and f"its column {self.stays_by} has a value (stay_if)"
+
+
+UNREAD: Final = RowFacts("", None)
+"""The facts used for a job whose row cannot be found by its id."""
+
+
+def read_facts(
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, ids: Sequence[str], *, with_created_at: bool = False
+) -> dict[str, RowFacts]:
+    """Read the timestamps and `stay_if` columns of the jobs with these `ids`. Ids without a row are left out.
+
+    Call `table_checks.problems` first, which reads the table's columns.
+    """
+    # An id that is not valid UTF-8 cannot be a parameter. The insert of its message is refused for the same reason.
+    ids = [one for one in ids if one.encode(errors="replace").decode() == one]
+    if not ids:
+        return {}
+    library: Library = adoption.at
+    facts = SQL(statement("adopt/polling/rows/row_facts")).format(**fact_values(adoption, "j"))
+    rows = conn.execute(read_statement(library, facts), {**library.values(), "ids": ids, "save": True})
+
+    def by_id(name: str) -> dict[str, str | None]:
+        if not library.has(name):
+            return {}
+        return dict(conn.execute(library.statement(name), {**library.values(), "ids": ids}).fetchall())
+
+    own, written = by_id("message_ids"), by_id("created_at") if with_created_at else {}
+    return {
+        job_id: facts_of(adoption, found[0], found[1], own.get(job_id), written.get(job_id))
+        for job_id, found in rows
+        if found is not None
+    }
+
+
+def fact_values(adoption: AdoptionSettings, alias: str) -> dict[str, Composable]:
+    """Return the SQL for the `times` and `stays_by` of the row `alias`."""
+    columns = adoption.at.installed.get(adoption.at.table, {})
+    times = [name for name, type_name in sorted(columns.items()) if type_name.startswith("timestamp")]
+
+    def texts(names: Sequence[str]) -> Composable:
+        return COMMA.join(
+            SQL(statement("adopt/polling/rows/row_text")).format(column=identifier(alias, one)) for one in names
+        )
+
+    only_commas = Literal("," * (len(times) - 1))
+    return {
+        "times": SQL(statement("adopt/polling/rows/times")).format(columns=texts(times), only_commas=only_commas),
+        "stays_by": SQL(statement("adopt/polling/rows/stays_by")).format(columns=texts(adoption.stay_if)),
+    }
+
+
+def facts_of(
+    adoption: AdoptionSettings, times: str, stays_by: str | None, own_id: str | None, created_at: str | None
+) -> RowFacts:
+    """Build `RowFacts` from a statement's values, in which `stays_by` is a position in `stay_if`."""
+    return RowFacts(times, stays_by and adoption.stay_if[int(stays_by) - 1], own_id, created_at)
+
+
+class MessageIds:
+    """Gives each job its own message id, or else derives one from its table, id, content and timestamps.
+
+    A job that moves twice gets the same message id. A new job that reuses a lost job's id, after a failover or a
+    restore, gets another one. A derived id is the version 5 UUID of a JSON array of those values. This class hashes the
+    array's constant start only once, because `uuid5` and `json.dumps` would take a quarter of a mover's time.
+
+    Args:
+        database: the database's name. Two databases that send to one broker may have the same tables.
+    """
+
+    def __init__(self, database: str, library: Library) -> None:
+        self._own_start, self._derived_start = (
+            hashlib.sha1(NAMESPACE.bytes + json.dumps(start).removesuffix("]").encode(), usedforsecurity=False)
+            for start in ([database, *library.table], [database, library.name, *library.table])
+        )
+
+    def hex_of(self, job: Job, facts: RowFacts) -> str:
+        """Return the job's message id as 32 hexadecimal digits."""
+        if facts.message_id:
+            try:
+                return UUID(facts.message_id).hex
+            except ValueError:
+                name, rest = self._own_start.copy(), f", {_as_json(facts.message_id)}]"
+        else:
+            body = hashlib.blake2b(job.body, digest_size=16).hexdigest()
+            name = self._derived_start.copy()
+            rest = f', {_as_json(job.id)}, {_as_json(job.kind)}, "{body}", {_as_json(facts.times)}]'
+        name.update(rest.encode())
+        digits = name.hexdigest()
+        return f"{digits[:12]}5{digits[13:16]}{_WITH_VARIANT[digits[16]]}{digits[17:32]}"
+
+
+class Column(NamedTuple):
+    """A column of the native table that a rollback saves and restores.
+
+    `is_written` is False for a generated column. `can_change` is False for an identity that is always generated, which
+    an update cannot set. `json_type` is "json" or "jsonb" for a column of that type, else None. `number` is its
+    `attnum` in the table with the oid `table_id`.
+    """
+
+    name: str
+    is_written: bool
+    can_change: bool
+    json_type: str | None
+    number: int
+    table_id: str
+
+    @property
+    def label(self) -> Literal:
+        return Literal(self.name.replace("%", "%%"))
+
+    def text(self) -> Composed:
+        """Return the SQL expression that saves this column of row `j` as text."""
+        return SQL("case when num_nulls(j.{0}) = 0 then concat(j.{0}) end").format(identifier(self.name))
+
+    def value(self) -> Composed:
+        """Return the SQL expression for this column's saved value, which a rollback writes back to the native table.
+
+        A JSON column is cast from its saved text, as `json_populate_record` would turn that into a JSON string.
+        """
+        if self.json_type is None:
+            return SQL("(r.job).{}").format(identifier(self.name))
+        return SQL("(r.native operator(pg_catalog.->>) {})::{}").format(
+            self.label, Identifier("pg_catalog", self.json_type)
+        )
+
+
+def save_statement(library: Library, columns: Sequence[Column]) -> Composed:
+    """Return the statement that selects the id of each job in `ids`, and its `columns` as JSON for a rollback.
+
+    Without columns, the statement selects null in place of the row.
+    """
+    saved: Composable = SQL("null::json")
+    if columns := [one for one in columns if one.is_written]:
+        names, texts = COMMA.join(one.label for one in columns), COMMA.join(one.text() for one in columns)
+        layout = f"{columns[0].table_id}:{','.join(str(one.number) for one in columns)}"
+        saved = SQL(statement("adopt/polling/rows/row")).format(
+            names=names, texts=texts, finished_by=library.finishing_transaction(), layout=Literal(layout)
+        )
+    return read_statement(library, saved)
+
+
+def read_statement(library: Library, value: Composable) -> Composed:
+    """Return a statement that selects the id and the SQL expression `value` for each job in the parameter `ids`.
+
+    `value` refers to the job's row as `j`. The statement selects no rows unless its parameter `save` is true.
+    """
+    if library.has("save"):
+        return library.statement("save", saved=value)
+    return SQL(statement("adopt/polling/rows/save")).format(**library.names(), saved=value)
+
+
+def saved_columns(conn: psycopg.Connection[Any], library: Library) -> list[Column]:
+    schema, table = library.table
+    return [
+        Column(*row)
+        for row in conn.execute(statement("adopt/polling/rows/columns"), {"schema": schema, "table": table})
+    ]

@@ -1,0 +1,111 @@
+"""The floor of a custom table: the value of its order column below which a mover does not look for rows.
+
+While a session holds an old snapshot, vacuum cannot remove sent rows from the table's index, and every poll would read
+them all. The floor skips them. It never passes an unfinished row or the commit horizon, so a row that commits late lies
+above it. A row that is reset or backdated can lie below it, and is found by the next periodic full scan.
+
+No floor is used while a full scan is cheap.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import psycopg
+from psycopg.sql import SQL, Composable, Identifier
+
+from relay.adopt.libraries.custom_table.checks import TIMES
+from relay.adopt.libraries.custom_table.filters import filter_columns
+from relay.adopt.libraries.custom_table.fragments import LOCAL, TRUE, literal, part, raw
+from relay.adopt.libraries.custom_table.options import can_change
+from relay.adopt.libraries.table import Table
+from relay.adopt.polling.transfer import filters
+from relay.basics.statements import statement
+from relay.claims.commit_horizon import CommitHorizon
+from relay.config.adoptions import AdoptionSettings
+from relay.runtime.timers import Interval, period_s
+
+CHEAP_S: Final = 0.002
+"""The duration of a full scan, in seconds, below which no floor is used."""
+RAISE_INTERVAL_S: Final = 0.5
+FULL_SCAN_SHARE: Final = 0.01
+"""The largest fraction of the time that full scans may take, unless they would be over `LONGEST_PAUSE_S` apart."""
+LONGEST_PAUSE_S: Final = 30.0
+MAX_ROWS: Final = 10_000
+"""If a priority comes first in the order, any waiting row may be the lowest. With this many, no floor is used."""
+
+
+class ScanFloor:
+    """Raises the floor of one adoption, for one connection.
+
+    Args:
+        keeps_order: a key's rows must move in order. Then there is a floor only if no new row can appear below it,
+            because later rows of its key would overtake that row.
+    """
+
+    def __init__(self, adoption: AdoptionSettings, *, keeps_order: bool) -> None:
+        self._adoption = adoption
+        self.keeps_order = keeps_order
+        self._has_nulls = False
+        self.forget()
+
+    def forget(self) -> None:
+        """Scan from the start of the table again."""
+        self._valid_for: tuple[str, str | None] | None = None
+        self._floor: str | None = None
+        self._horizon: str | None = None
+        self._commits = CommitHorizon[str | None](None)
+        self._is_cheap = True
+        self._raise_timer, self._full_scan = Interval(RAISE_INTERVAL_S), Interval(LONGEST_PAUSE_S)
+
+    def current(self, conn: psycopg.Connection[Any], cutover_version: str | None, *, is_busy: bool) -> str | None:
+        """Return the floor as text, or None to scan the whole table. Call this before a batch, in its transaction.
+
+        Args:
+            cutover_version: if it has changed, a rollback may have returned rows.
+            is_busy: rows have moved lately. An idle table whose scans are cheap is not measured again.
+        """
+        table = self._adoption.at
+        if not isinstance(table, Table) or (column := self._usable_column(table)) is None:
+            return None
+        if (column, cutover_version) != self._valid_for:
+            self.forget()
+            self._valid_for, is_busy = (column, cutover_version), True
+        if (is_busy or not self._is_cheap) and self._raise_timer.is_due():
+            self._raise(conn, table, column)
+        return None if self._is_cheap or self._has_nulls else self._floor
+
+    def _usable_column(self, table: Table) -> str | None:
+        if self._has_nulls or table.failing is not None:
+            return None
+        if self.keeps_order and (table.order_doubt or any(map(can_change, table.options.conditions))):
+            return None
+        # An update can release a row that the conditions have left out, together with later rows of its key.
+        if self.keeps_order and table.definition and filter_columns(table.definition, table.options):
+            return None
+        return table.floor_column
+
+    def _raise(self, conn: psycopg.Connection[Any], table: Table, column: str) -> None:
+        is_full = self._floor is None or self._full_scan.is_due()
+        sql, definition = table.sql, table.definition
+        latest: Composable = SQL("null")
+        if sql.types[column] in TIMES:
+            now = part("now_local" if sql.types[column] == LOCAL else "now")
+            latest = SQL(statement("adopt/polling/scan_floor/latest")).format(now=now)
+        query = SQL(statement("adopt/polling/scan_floor/raise")).format(
+            **{**table.names(), "above_floor": TRUE if is_full else table.above_floor()},
+            column=raw(column), type=SQL(sql.id_type(column)), latest=latest,
+            is_nullable=literal(not (definition and definition.columns[column].not_null)),
+        )  # fmt: skip
+        asked = {"floor": self._floor, "horizon": self._horizon, "table": Identifier(*table.table).as_string(conn)}
+        limit = 1 if next(iter(sql.given.sorting)) == column else MAX_ROWS
+        ((first, self._floor, rows, self._has_nulls, seconds, writing),) = conn.execute(
+            query, {**table.values(), **filters(self._adoption), **asked, "limit": limit}
+        )
+        if rows == MAX_ROWS:
+            first = self._floor = None
+        self._horizon = self._commits.saw(first or self._commits.next, writing) or self._horizon
+        self._raise_timer.restart(period_s(seconds, 10 * FULL_SCAN_SHARE, shortest_s=RAISE_INTERVAL_S))
+        if is_full:
+            self._is_cheap = seconds < CHEAP_S
+            self._full_scan.restart(period_s(seconds, FULL_SCAN_SHARE, longest_s=LONGEST_PAUSE_S))

@@ -1,0 +1,199 @@
+"""Skipped jobs: those that cannot move, and stay in their table.
+
+`list_skipped` counts them for the inventory, the plan, the status, the dashboard and the gates. `SkipList` keeps a
+mover from taking them again and again.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+import psycopg
+from psycopg.rows import dict_row
+from psycopg.sql import SQL, Composable
+
+from relay.adopt.jobs import Job
+from relay.adopt.library import Library
+from relay.adopt.polling.limits import SinkLimits
+from relay.adopt.polling.rows import RowFacts, read_facts
+from relay.adopt.polling.transfer import (
+    LenientText,
+    SkippedJob,
+    content_of,
+    filters,
+    job_of,
+    message_headers,
+    size_problem,
+)
+from relay.basics.statements import statement
+from relay.config.adoptions import AdoptionSettings
+from relay.config.settings import SinkSettings
+from relay.runtime.log import log
+
+SAMPLE: Final = 10_000
+"""The default number of jobs, the oldest first, that are read to find skipped jobs and to measure sizes and ages."""
+SAMPLE_BYTES: Final = 64 * 2**20
+"""The maximum total bytes of the bodies that a sample reads."""
+PAGE: Final = 200
+"""The number of sampled jobs that are fetched at once."""
+MAX_SKIPPED: Final = 10_000
+"""The maximum number of jobs in a `SkipList`. Their ids are a parameter of every `take`."""
+RETRY_AFTER_S: Final = 600.0
+"""Seconds until a skipped job is tried again. The job, or the routes, may have changed by then."""
+OUTBOX_RETRY_AFTER_S: Final = 30.0
+"""The same for a row of an outbox. Its key may wait for it, and must go on soon after an operator has mended it."""
+MAX_REPORTED: Final = 20
+
+
+@dataclass
+class Skipped:
+    """The number of jobs of one kind that cannot move for one reason. The field names are JSON keys."""
+
+    kind: str
+    reason: str
+    jobs: int
+    example: str
+    """The id of one of the jobs."""
+    due: int = 0
+    """The number of these jobs that the library's `inventory` statement counts as due."""
+
+
+def sampled(
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, limit: int | None, **instead: Composable
+) -> Iterator[list[dict[str, Any]]]:
+    """Yield up to `limit` of the adoption's waiting jobs, oldest first, in pages of rows. Nothing is locked.
+
+    Once the bodies exceed `SAMPLE_BYTES` in total, `body` is None. `limit=None` reads all jobs, with every body.
+    `instead` overrides placeholders of the library's statement.
+    """
+    library: Library = adoption.at
+    bounds = {"limit": limit, "bytes": SAMPLE_BYTES if limit else sys.maxsize, "copying": False}
+    query = SQL(statement("adopt/inventory/report/sample")).format(sample=library.statement("sample", **instead))
+    with conn.cursor("sample", row_factory=dict_row) as cursor:
+        cursor.adapters.register_loader("text", LenientText)
+        cursor.execute(query, {**library.values(), **filters(adoption), **bounds})
+        while page := cursor.fetchmany(PAGE):
+            yield page
+
+
+def list_skipped(
+    conn: psycopg.Connection[Any],
+    adoption: AdoptionSettings,
+    sink: SinkSettings | None,
+    pages: Iterable[Sequence[dict[str, Any]]],
+) -> list[Skipped]:
+    """Count the jobs that cannot move, by kind and reason, the largest group first.
+
+    These are the rows that the library's `skipped` statement counts, and the jobs in `pages` that fail a check, such as
+    of their size or translation.
+
+    Args:
+        sink: the sink whose limits the jobs are checked against; None: no such check.
+        pages: the result of `sampled`.
+    """
+    library: Library = adoption.at
+    found: dict[tuple[str, str], Skipped] = {}
+
+    def count(kind: str | None, reason: str, jobs: int, example: str, due: int) -> None:
+        entry = found.setdefault((kind or "", reason), Skipped(kind or "", reason, 0, example))
+        entry.jobs += jobs
+        entry.due += due
+
+    if library.has("skipped"):
+        cursor = conn.cursor(row_factory=dict_row)
+        cursor.adapters.register_loader("text", LenientText)
+        for row in cursor.execute(library.statement("skipped"), {**library.values(), **filters(adoption)}):
+            count(row["kind"], row["reason"], row["jobs"], str(row["example"]), 0)
+    limits = SinkLimits(sink)
+    for page in pages:
+        facts = read_facts(conn, adoption, [row["id"] for row in page] if adoption.stay_if else [])
+        for row in page:
+            if reason := _reason(adoption, limits, row, facts.get(row["id"])):
+                count(row["kind"], reason, 1, row["id"], row["run_at"] is None)
+    return sorted(found.values(), key=lambda one: -one.jobs)
+
+
+def _reason(adoption: AdoptionSettings, limits: SinkLimits, row: dict[str, Any], facts: RowFacts | None) -> str | None:
+    size, body = row["size"], row["body"]
+    if facts is not None and facts.reason:
+        return facts.reason
+    if problem := size_problem(adoption, size):
+        return problem
+    if body is None:
+        return None  # The bodies before it have used up `SAMPLE_BYTES`.
+    job = job_of({name: value for name, value in row.items() if name not in ("size", "age", "body")}, body)
+    if not isinstance(job, Job):
+        return job.reason
+    content = content_of(adoption, job)
+    return (
+        content.reason
+        if isinstance(content, SkippedJob)
+        else limits.refusal(content, message_headers(adoption, job, content))
+    )
+
+
+class SkipList:
+    """The jobs that one mover has failed to move. They are left out of its batches for `RETRY_AFTER_S` seconds."""
+
+    def __init__(self, adoption: str) -> None:
+        self._adoption = adoption
+        self._jobs: dict[str, tuple[SkippedJob, float]] = {}
+        """By id, the oldest first: each job with the monotonic time at which it is tried again."""
+        self._logged: set[tuple[str, str]] = set()
+        self.counted: Sequence[Skipped] = ()
+        """The latest result of `list_skipped`. It lacks jobs that only fail when they are actually moved."""
+
+    def ids(self) -> list[str]:
+        """Return the ids of the jobs to leave out now, and forget those that are due for another try."""
+        now = time.monotonic()
+        while self._jobs and next(iter(self._jobs.values()))[1] <= now:
+            del self._jobs[next(iter(self._jobs))]
+        return list(self._jobs)
+
+    def current_ids(self) -> list[str]:
+        """Return the ids that `ids` has last returned. Any thread may call this."""
+        return list(self._jobs)
+
+    def keys(self) -> list[str]:
+        """Return the keys of the jobs that `ids` has last returned."""
+        return [one.key for one, _ in self._jobs.values() if one.key is not None]
+
+    def add(self, left: Sequence[SkippedJob], *, is_outbox: bool = False) -> int:
+        """Add and `report` the skipped jobs `left` while the list has room, and return how many were added."""
+        before, retry_after_s = len(self._jobs), OUTBOX_RETRY_AFTER_S if is_outbox else RETRY_AFTER_S
+        for one in left:
+            if one.id in self._jobs or len(self._jobs) >= MAX_SKIPPED:
+                continue
+            self._jobs[one.id] = one._replace(remains=None), time.monotonic() + retry_after_s
+            self.report([one])
+        return len(self._jobs) - before
+
+    def report(self, left: Sequence[SkippedJob]) -> None:
+        """Log a warning for the first job with each pair of kind and reason."""
+        for one in left:
+            if (one.kind, one.reason) not in self._logged and len(self._logged) < MAX_SKIPPED:
+                self._logged.add((one.kind, one.reason))
+                log.warning(
+                    "jobs are skipped and stay in their table",
+                    code="jobs_stay",
+                    adoption=self._adoption,
+                    kind=one.kind,
+                    job=one.id,
+                    reason=one.reason,
+                )
+
+    def counts(self) -> list[dict[str, Any]]:
+        """Return the `MAX_REPORTED` largest counts of skipped jobs by kind and reason. Any thread may call this.
+
+        Each is the count in this list or the one in `counted`, whichever is larger.
+        """
+        met = Counter((one.kind, one.reason) for one, _ in list(self._jobs.values()))
+        counts = met | Counter({(one.kind, one.reason): one.jobs for one in self.counted})
+        return [
+            {"kind": kind, "reason": reason, "jobs": jobs} for (kind, reason), jobs in counts.most_common(MAX_REPORTED)
+        ]

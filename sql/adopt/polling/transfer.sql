@@ -1,0 +1,143 @@
+-- One transaction of an adoption: jobs are taken from a library's table and written to the outbox.
+
+-- name: begin
+-- Takes the cut-over's lock in shared mode; a change of share waits for it, so no batch uses the old share afterwards. The lock
+-- timeout is short, because others would queue behind a waiting relay. Time formats are fixed, so that the library's triggers do
+-- not depend on the settings of the role or the database. relay.moving keeps the trigger that reserves jobs out of the way.
+select pg_try_advisory_xact_lock_shared(hashtext('relay cutover of ' || %(adoption)s), 0) as is_free,
+       set_config('relay.moving', 'on', true),
+       set_config('lock_timeout', '200ms', true), set_config('TimeZone', 'UTC', true), set_config('DateStyle', 'ISO', true),
+       set_config('IntervalStyle', 'postgres', true), set_config('extra_float_digits', '1', true),
+       -- The jobs' locks need not outlast a write to disk. If a crash loses this commit, the jobs are in their table again and
+       -- none was sent: a claim comes later in the WAL, and waits for the disk.
+       set_config('synchronous_commit', 'off', true),
+       -- Through a pooler the session has no such limit, and a frozen relay would keep its locks.
+       case when current_setting('idle_in_transaction_session_timeout') = '0'
+            then set_config('idle_in_transaction_session_timeout', '30s', true) end
+
+-- name: state
+-- The fields of `_State` in relay/adopt/polling/mover.py. This needs a snapshot from after `begin` has taken its lock.
+select exists (select from relay.sinks s where %(sink)s::text is null or s.name = %(sink)s),
+       exists (select from relay.sinks s where s.name = %(sink)s and (s.resharding or s.paused_reason is not null)),
+       c.share, c.adoption is not null and c.finished_at is null, c.shadow is true, c.changed_at::text,
+       ({adopt/polling/transfer/lock_order}),
+       {has_head_starts}
+  from (select) one
+  left join relay.cutovers c on c.adoption = %(adoption)s
+
+-- name: has_head_starts
+exists (select from relay.reserved_jobs r where r.adoption = %(adoption)s)
+or exists (select from relay.delayed_jobs d where d.adoption = %(adoption)s)
+
+-- name: waiting
+-- For each sink that the adoption can feed: the number of the adoption's ready and claimed messages, and of all messages that were
+-- read. No index finds an adoption's messages, so this reads the newest of each shard, which include those of the last batches.
+select counted.*
+  from relay.sinks s
+ cross join lateral (
+       select count(*) filter (where o.headers ->> 'adopted_from' = %(adoption)s), count(*)
+         from (select newest.headers
+                 from ({maintenance/floors/shards}) slice
+                cross join lateral (select w.headers from relay.outbox w
+                                     where w.sink = s.name and w.shard = slice.shard and w.run_at is null and w.id > slice.after
+                                     order by w.id desc limit %(most)s::bigint + %(others)s) newest
+                limit %(most)s::bigint + 10 * %(others)s::bigint) o) counted
+ where s.name = %(sink)s or %(sink)s::text is null and s.name in (select r.sink from relay.routes r)
+
+-- name: parked
+-- Like `waiting`, in one row, for the messages that are parked or wait for a retry.
+select count(*) filter (where o.headers ->> 'adopted_from' = %(adoption)s), count(*)
+  from ((select w.headers from relay.outbox w
+          where w.sink = any (array(select s.name from relay.sinks s where %(sink)s::text is null or s.name = %(sink)s))
+            and w.run_at = 'infinity'
+          limit 10 * %(most)s::bigint)
+        union all
+        (select case when w.last_error is not null then w.headers end from relay.outbox w
+          where w.run_at >= {maintenance/floors/due_from} and w.run_at < 'infinity'
+          order by w.run_at limit 10 * %(most)s::bigint)) o
+
+-- name: lock_order
+-- Returns whether this relay may move jobs now. If a sink keeps order, only one relay may: a second one would skip the locked
+-- rows, and write the later jobs of a key before the earlier ones.
+select case when exists (select from relay.sinks s where s.shards > 0 and (%(sink)s::text is null or s.name = %(sink)s))
+            then pg_try_advisory_xact_lock(hashtext('relay cutover of ' || %(adoption)s), 1) else true end
+
+-- name: take
+-- Wraps the library's `take`, and keeps its order. Bodies are returned up to `bytes` in total, but always the first; the other
+-- jobs are unlocked when the transaction ends. A body above message_bytes is not read. run_at is returned as text, and is null if
+-- the job is due or only has a head start.
+with taken as materialized (
+{take}
+), numbered as (
+  select taken.*, row_number() over () as nth, octet_length(taken.body) as size,
+         sum(octet_length(taken.body)) over (rows unbounded preceding) as bytes,
+         coalesce(taken.run_at = any ({ends}), false) as reserved
+    from taken
+)
+select n.id, n.queue, n.kind,
+       case when n.size <= %(message_bytes)s and (n.nth = 1 or n.bytes <= %(bytes)s) then n.body end as body,
+       n.key, case when n.run_at > clock_timestamp() and not n.reserved then n.run_at::text end as run_at,
+       n.attempts, n.max_attempts, n.priority, n.headers,
+       n.reserved and n.run_at > now() as reserved, n.size {fact_names}
+  from numbered n
+ order by n.nth
+
+-- name: insert
+-- Inserts the messages in order. `rows` has a JSON array for each, without its content. Attempts carry over; a job without a higher limit of
+-- its own gets the sink's max_attempts on top. During a cut-over the batch is recorded in relay.moves, and each message keeps its
+-- native row. The rows are looked up in a JSON object, so that no plan can be quadratic.
+with saved as materialized (
+  select jsonb_object_agg(s.id, s.job::text) as jobs from (
+{save}
+  ) s
+), inserted as (
+  insert into relay.outbox (sink, kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts, priority,
+                            created_at, native)
+  select %(sink)s::text, m.kind, m.key, given.payload::json, given.body, m.headers, m.message_id, m.run_at::timestamptz,
+         m.attempts,
+         case when m.max_attempts > m.attempts then m.max_attempts
+              when m.attempts > 0
+              then m.attempts + coalesce((select s.max_attempts from relay.sinks s where s.name = %(sink)s), 20) end,
+         m.priority, coalesce(m.created_at::timestamptz, clock_timestamp()), ((select jobs from saved) ->> m.native_id)::json
+    from rows from (jsonb_array_elements(%(rows)s::text::jsonb), unnest(%(payload)b::text[]), unnest(%(body)b::bytea[]))
+           with ordinality as given (r, payload, body, nth)
+   cross join lateral (
+         select r ->> 0, r ->> 1, r -> 2, (r ->> 3)::uuid, r ->> 4, (r ->> 5)::integer, (r ->> 6)::integer, r ->> 7, r ->> 8,
+                r -> 2 ->> 'native_id'
+         ) as m (kind, key, headers, message_id, run_at, attempts, max_attempts, priority, created_at, native_id)
+   order by given.nth
+  returning id, message_id, sink, headers ->> 'native_id' as native_id
+), noted as (
+  insert into relay.moves (adoption, ids, native_ids)
+  select %(adoption)s, array_agg(i.id), array_agg(i.native_id) from inserted i where %(ledger)s having count(*) > 0
+)
+{result}
+
+-- name: unrouted
+select i.message_id from inserted i where i.sink = 'unrouted'
+
+-- name: and_finish
+-- The `result` of `insert` that also finishes the jobs. It returns the numbers of changed rows, and of those that still wait.
+, finished as (
+{finish}
+  returning {waits} as waits
+)
+select count(*), count(*) filter (where f.waits) from finished f
+
+-- name: ids_if_routed
+-- The messages are inserted first, because the table's statistics count even a change that is rolled back. See throttle.py.
+array(select i.native_id from inserted i where not exists ({adopt/polling/transfer/unrouted}))
+
+-- name: check_now
+-- At the commit, a deferred constraint would fail the whole batch, and nothing would show which job it refuses.
+set constraints all immediate
+
+-- name: enter_schema
+-- The library's triggers name its tables without a schema. Until leave_schema, our statements must qualify names with pg_catalog.
+select set_config('search_path', 'pg_catalog,' || quote_ident(%(schema)s) || ',pg_temp', true)
+
+-- name: leave_schema
+select pg_catalog.set_config('search_path', 'pg_catalog,pg_temp', true)
+
+-- name: wake_trigger
+create trigger relay_wake after insert on {jobs} execute function relay.wake_adoption()
