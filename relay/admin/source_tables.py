@@ -25,7 +25,7 @@ def tables_with_copies(database: Database, sources: Sources) -> list[str]:
     configured, unresolved = [], []
     for name in sources.at("adopt") or ():
         try:
-            configured.append(".".join(usable_adoption(sources.copy(), name).at.table))
+            configured.append(".".join(usable_adoption(sources.copy(), name).adapter.table))
         except ConfigError:
             unresolved.append(f"[adopt.{name}]")
     try:

@@ -1,6 +1,11 @@
-"""Adoption: jobs in another library's table, in the same database, become messages.
+"""Adoption: the rows of another table in the same database become messages.
 
-Read `library.py` first; `libraries/` has one adapter for each library. `mover.py` is the loop, `transfer.py` its
-transaction, and `cutover/` the migration by share, with a rollback. A module's SQL has the same name in `sql/adopt/`.
-"Native" means the other library's own: its table, its jobs and its workers.
+- `library.py` defines the adapter interface, and `libraries/` has the adapters, including the one for custom tables.
+- `polling/` moves rows to the outbox. A bridge needs nothing else to deliver.
+- `inventory/` counts and samples rows.
+- `cutover/` migrates a queue by percentage, with a rollback.
+- `planning/` proposes a configuration, and `bridge/` sets up a bridge with it.
+- `comparison/` reads rows for `relay compare`.
+
+A module's SQL has the same path in `sql/adopt/`. "Native" means the other library's own table, jobs and workers.
 """

@@ -7,10 +7,12 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import closing, suppress
 from typing import Any, Final, Protocol
 
+from relay.adopt.cutover.rollout import CutoverRollout
 from relay.adopt.cutover.samples import SAMPLE_INTERVAL_S, add_sample
-from relay.adopt.inventory.backlog import has_native_workers
+from relay.adopt.inventory.backlog import BacklogWatch
 from relay.adopt.inventory.report import read_skipped
 from relay.adopt.polling.mover import Mover
+from relay.adopt.polling.rounds import Outcome
 from relay.config.settings import Settings
 from relay.database.connection import Database
 from relay.database.scans import NO_FLOORS
@@ -64,6 +66,7 @@ class Adoptions:
             name: Mover(
                 adoption,
                 database(f"adopt {name}", brief=True),
+                CutoverRollout,
                 wait=wait,
                 moved=moved,
                 share=100 if adoption.cutover is None else 0,
@@ -74,6 +77,7 @@ class Adoptions:
             for name, adoption in settings.adopt.items()
             if not only or adoption.sink in only
         }
+        self._backlogs = {name: BacklogWatch(mover.adoption) for name, mover in self._movers.items()}
         for name, problems in self._broken.items():
             log.error("jobs are not moved", code="adoption_failed", adoption=name, reason="; ".join(problems))
 
@@ -90,7 +94,7 @@ class Adoptions:
             may_miss_some: writers leave notifications out, so every table with the trigger may have new rows.
         """
         for name, mover in self._movers.items():
-            if mover.adoption.at.table[1] in tables or (may_miss_some and name in self._with_trigger):
+            if mover.adoption.adapter.table[1] in tables or (may_miss_some and name in self._with_trigger):
                 self._with_trigger.add(name)
                 mover.sleep.notify(may_miss_some=may_miss_some)
 
@@ -102,7 +106,7 @@ class Adoptions:
         """Wait for up to `seconds` until the stopping movers have ended their head starts."""
         deadline = time.monotonic() + seconds
         for mover in self._movers.values():
-            if mover.in_cutover and mover.adoption.head_start:
+            if mover.mode.may_return and mover.adoption.head_start:
                 mover.ended.wait(max(deadline - time.monotonic(), 0.0))
 
     def _count_skipped(self) -> None:
@@ -119,15 +123,24 @@ class Adoptions:
                 # If the table cannot be read, the mover logs the reason.
                 with suppress(RelayError), closing(self._database("skipped jobs", brief=True)) as database:
                     # A table that is known to be empty is counted less often, to keep an idle relay cheap.
-                    last = mover.backlog.last
-                    is_quiet = mover.idle and not (mover.is_blocked or mover.trouble) and last and not last.rows
-                    if mover.share and (is_due or not is_quiet):
+                    last = self._backlogs[mover.adoption.name].last
+                    is_quiet = (
+                        mover.last_round.outcome is Outcome.IDLE
+                        and not mover.last_round.problem
+                        and last
+                        and not last.rows
+                    )
+                    if mover.mode.share and (is_due or not is_quiet):
                         with suppress(RelayError):
-                            mover.backlog.count(database, mover.share, mover.skip_list.current_ids())
+                            self._backlogs[mover.adoption.name].count(
+                                database, mover.mode.share, mover.poller.skip_list.current_ids()
+                            )
                     # Skipped rows of an outbox fail the health check, which must pass soon after they are mended.
-                    if is_due or (mover.skip_list.counted and not has_native_workers(mover.adoption, mover.share)):
-                        mover.skip_list.counted = read_skipped(database, mover.adoption, sink)
-                    if mover.in_cutover:
+                    if is_due or (
+                        mover.poller.skip_list.counted and not mover.adoption.has_native_workers(mover.mode.share)
+                    ):
+                        mover.poller.skip_list.counted = read_skipped(database, mover.adoption, sink)
+                    if mover.mode.may_return:
                         add_sample(database, mover.adoption)
             pause = max(SAMPLE_INTERVAL_S, (time.monotonic() - started) / COUNT_TIME_FRACTION)
 
@@ -136,21 +149,27 @@ class Adoptions:
 
         `relay run --drain` calls this at its end.
         """
-        failed = [*self._broken, *(name for name, mover in self._movers.items() if mover.failed)]
+        failed = [
+            *self._broken,
+            *(name for name, mover in self._movers.items() if mover.last_round.outcome is Outcome.FAILED),
+        ]
         if reasons := [f'adoption "{name}": {self.waits()[name]}' for name in failed]:
             raise ActionRequired(f"the queue is drained, but not every adoption could move: {'; '.join(reasons)}")
 
     @property
     def idle(self) -> bool:
         """True if every mover found no job at its last poll, or has failed in a way that needs an operator."""
-        return all(mover.idle or mover.failed for mover in self._movers.values())
+        return all(mover.last_round.outcome in (Outcome.IDLE, Outcome.FAILED) for mover in self._movers.values())
 
     def waits(self) -> Mapping[str, str | None]:
         """Return, by adoption name, the reason why no jobs move, or None if nothing prevents it."""
         broken = {name: "; ".join(problems) for name, problems in self._broken.items()}
-        return {**broken, **{name: mover.trouble for name, mover in self._movers.items()}}
+        return {**broken, **{name: mover.last_round.problem for name, mover in self._movers.items()}}
 
     def shown(self) -> Mapping[str, Mapping[str, Any]]:
         """Return the fields that `relay status` shows, by adoption name."""
         broken = {name: {"waits": "; ".join(problems)} for name, problems in self._broken.items()}
-        return {**broken, **{name: mover.shown() for name, mover in self._movers.items()}}
+        return {
+            **broken,
+            **{name: {**mover.shown(), **self._backlogs[name].shown()} for name, mover in self._movers.items()},
+        }

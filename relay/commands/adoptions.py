@@ -43,7 +43,7 @@ def adoption_of(options: Globals, name: str) -> Iterator[tuple[Database, Adoptio
             raise ConfigError([f"adopt.{name}.sink: expected a configured sink, as a cut-over needs one, got nothing"])
         with database.transaction() as conn:
             # This adapts the library to the installed version. Each step reports problems with the tables itself.
-            table_checks.adapt(conn, adoption.at)
+            table_checks.adapt(conn, adoption.adapter)
         yield database, adoption, adoption.sink
 
 

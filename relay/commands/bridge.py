@@ -126,7 +126,7 @@ class BridgeSetup:
 
     def _repeat(self, database: Database, settings: Settings, adoption: AdoptionSettings) -> None:
         """Complete a configured bridge. Nothing is inferred again, because other rows could give another result."""
-        if not (isinstance(adoption.at, Table) and adoption.sink and is_bridge(database, adoption)):
+        if not (isinstance(adoption.adapter, Table) and adoption.sink and is_bridge(database, adoption)):
             raise UsageError(
                 f"[adopt.{adoption.name}] already reads this table, but not as a bridge to one sink: "
                 "see relay docs start/bridge.md#turn-a-migration-into-a-bridge"
@@ -222,7 +222,7 @@ class BridgeSetup:
         outcome = "is deleted" if review.done == "delete" else f"stays in the table, and gets {toml_value(review.done)}"
         later = f", and {review.scheduled:,} more when they are due" if review.scheduled else ""
         stay = f"It leaves the other rows alone, including {review.failed:,} failed and {review.running:,} running."
-        if review.running and adoption.at.options.key:
+        if review.running and adoption.adapter.options.key:
             later += ". Rows behind a running row of their key wait for it"
         self._print_section(
             "What relay run will do",

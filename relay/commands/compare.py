@@ -183,7 +183,7 @@ def _read(
         if columns or not (sink := sink or adoption.sink):
             raise UsageError(
                 f'expected a sink in [adopt.{name}] or by --sink, and no --column: "{name}" is an adoption; '
-                f"for the trigger, name the table with its schema: {'.'.join(adoption.at.table)}"
+                f"for the trigger, name the table with its schema: {'.'.join(adoption.adapter.table)}"
             )
         return samples.of_adoption(database, adoption, sink, rows, wait_s)
     if sink is not None:

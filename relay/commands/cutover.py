@@ -49,7 +49,7 @@ def start(options: Globals, name: str, as_json: bool) -> None:
     with adoption_of(options, name) as (database, adoption, sink):
         settings = options.usable().sinks.get(sink)
         log_counts(database, adoption, steps.start(database, adoption, print_notice), print_notice, settings)
-        for caution in (*adoption.at.cautions(), *head_start.questions(adoption)):
+        for caution in (*adoption.adapter.cautions(), *head_start.questions(adoption)):
             print_notice(f"warning: {caution}")
     step = f"existing workers run every job. Next: relay cutover set {name} 10"
     if adoption.native_workers == "none":
@@ -298,7 +298,7 @@ def _print_leaks(found: Leaks) -> None:
 
 def _print(name: str, sink: str, adoption: AdoptionSettings, current: CutoverStatus) -> None:
     state, native, ours = current.state, current.native, current.relay
-    table = ".".join(adoption.at.table)
+    table = ".".join(adoption.adapter.table)
     ended = "" if state.finished_at is None else f"; finished {utc(state.finished_at)}"
     measured = "" if current.measured_share is None else f" (measured: about {current.measured_share} %)"
     click.echo(f"cut-over {name}: relays take {state.share} %{measured} since {utc(state.changed_at)}{ended}")

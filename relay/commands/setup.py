@@ -24,7 +24,7 @@ def set_up_all(options: Globals) -> None:
     bridges = [
         adoption
         for adoption in settings.adopt.values()
-        if isinstance(adoption.at, Table) and adoption.native_workers == "none" and adoption.cutover is None
+        if isinstance(adoption.adapter, Table) and adoption.native_workers == "none" and adoption.cutover is None
     ]
     with setup_database(options, settings) as database:
         print_remaining(install(database, settings, bridges, print_notice))

@@ -58,7 +58,7 @@ def verify(
         first, last = resolve_time(database, since), resolve_time(database, until)
         settings = sink_settings(options, sink)
         refusals = table_checks.refusals(database, adoption, reading_jobs=False)
-        doubt = adoption.at.order_doubt if settings.ordered and isinstance(adoption.at, Table) else None
+        doubt = adoption.adapter.order_doubt if settings.ordered and isinstance(adoption.adapter, Table) else None
         report = work.verify(
             database, name, settings, since=first, until=last, max_age=max_age, limit=limit, moves_in_order=not doubt
         )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import Annotated, Any, Final, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, cast
 
 from pydantic import BaseModel, Field, SerializeAsAny
 
@@ -14,7 +14,11 @@ from relay.config.types import NAME, Count, CountOrZero, Frozen, Size
 from relay.config.validation import build, fields_of, plug_in, respell
 from relay.errors import UsageError
 from sinks.base import BadOption
+from sinks.basics.patterns import like
 from sinks.quantities import Seconds
+
+if TYPE_CHECKING:
+    from relay.adopt.library import Library
 
 Identifier = Annotated[str, Field(min_length=1, max_length=63)]
 Text = Annotated[str, Field(min_length=1)]
@@ -132,17 +136,31 @@ class AdoptionSettings(AdoptKeys):
     name: str = Field(exclude=True)
     options: SerializeAsAny[BaseModel]
     at: Any = Field(exclude=True, repr=False)
-    """The adapter for this adoption's native table: an instance of `relay.adopt.library.Library`.
-
-    Its type is `Any`, because this package may not import that one.
-    """
+    """The value of `adapter`. The tests of third-party adapters use this name."""
     cutover: CutoverSettings | None = Field(default=None, exclude=True)
     """The `[cutover.NAME]` settings. If they exist, no job moves until `relay cutover set` gives a share."""
+
+    @property
+    def adapter(self) -> Library:
+        """The adapter for this adoption's table."""
+        return cast("Library", self.at)
+
+    @property
+    def filters(self) -> dict[str, Any]:
+        """The statement parameters `queues` and `kinds`, which select the adoption's jobs."""
+        return {
+            "queues": None if self.queues is None else list(self.queues),
+            "kinds": None if self.kinds is None else [like(kind) for kind in self.kinds],
+        }
 
     @property
     def head_start(self) -> float:
         """The cut-over's `head_start` in seconds; 0 without a cut-over."""
         return 0.0 if self.cutover is None else self.cutover.head_start
+
+    def has_native_workers(self, share: int) -> bool:
+        """Return whether, at this share, native workers are meant to run the jobs that relays leave in the table."""
+        return share < 100 or self.native_workers == "remain"
 
 
 def read_adoption(sources: Sources, name: str) -> AdoptionSettings | None:

@@ -51,7 +51,7 @@ def adopted_tables(database: Database, settings: Settings) -> Iterator[Finding]:
         with suppress(ActionRequired):
             for warning in read_unknown(database, adoption):
                 yield KINDS["adoption_unknown"].found(f'adoption "{name}": {warning}', f"relay adopt inventory {name}")
-            if not isinstance(table := adoption.at, Table):
+            if not isinstance(table := adoption.adapter, Table):
                 continue
             for index in missing_indexes(table):
                 warning = f"its table lacks an index: {index}"

@@ -60,7 +60,7 @@ def test_delayed_jobs_page_ends_on_the_gem_with_the_sink_that_it_has_configured(
 
 @pytest.mark.parametrize("library", TABLES)
 def test_page_says_what_the_library_says(library: str) -> None:
-    at = default_adoption(library).at
+    at = default_adoption(library).adapter
     granted = {
         ("public", table.strip()): rights
         for rights, tables in re.findall(r"grant (select[\w, ]*?)\s+on (.*?) to ", blocks(library, "sql"), re.DOTALL)

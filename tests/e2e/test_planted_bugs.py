@@ -22,10 +22,10 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
         ("sql/adopt/comparison/debezium.sql", "age(s.catalog_xmin) < age(d.xmin)", "true")
     ],
     "a transfer resends rows that still wait": [
-        ("relay/adopt/polling/transfer.py", "if still_waiting or not", "if not")
+        ("relay/adopt/polling/table_transfer.py", "if still_waiting or not", "if not")
     ],
     "a transfer in steps resends rows that still wait": [
-        ("relay/adopt/polling/transfer.py", 'library.has("unfinished")', "False")
+        ("relay/adopt/polling/transfer.py", 'adapter.has("unfinished")', "False")
     ],
     "a share of no shards": [("relay/claims/shard_share.py", "max(1, with_messages", "max(0, with_messages")],
     "suspects stop all claims": [

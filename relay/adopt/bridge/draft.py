@@ -12,7 +12,7 @@ from relay.adopt.libraries.custom_table import vocabulary as words
 from relay.adopt.libraries.custom_table.catalog import read_definition
 from relay.adopt.libraries.sql_text import names_in
 from relay.adopt.planning import plan_sinks
-from relay.adopt.planning.capture import read_facts
+from relay.adopt.planning.capture import read_metadata
 from relay.adopt.planning.drafts.draft import Draft
 from relay.adopt.planning.drafts.drafting import draft_columns, fit_to_sink
 from relay.adopt.planning.drafts.outbox import IS_CAPTURED, first_warning
@@ -77,7 +77,7 @@ def draft_bridge(
         definition = read_definition(conn, table)
         if definition is None or no_table(conn, table):
             raise ActionRequired(f"expected {'.'.join(table)} to be a table of this database, and not a view")
-        if read_facts(conn, table).is_captured:
+        if read_metadata(conn, table).is_captured:
             raise ActionRequired(IS_CAPTURED)
         draft = Draft(table[1], definition, sample, is_bridge=True)
         if isinstance(key := own_answers.get("key"), str) and key in definition.columns:

@@ -75,7 +75,7 @@ def table_steps(database: Database, table: tuple[str, str], *, deletes: bool = T
 
 def pending_steps(database: Database, adoption: AdoptionSettings) -> list[Step]:
     """Return all that a bridged table lacks. Raises `ActionRequired` if the adoption does not fit the table."""
-    table: Table = adoption.at
+    table = Table.of(adoption.adapter)
     with database.transaction() as conn:
         conn.execute(statement("adopt/inventory/report/begin"))
         if problems := table_checks.problems(conn, table, may_be_hidden=True):
@@ -140,7 +140,7 @@ def _run_steps(database: Database, adoption: AdoptionSettings, on_notice: Notice
         if step.is_concurrent:
             on_notice(f"This waits for older transactions, but does not block writers: {step.sql}")
         try:
-            retry_for_locks(partial(_execute, database, step), database, on_notice, schema=adoption.at.table[0])
+            retry_for_locks(partial(_execute, database, step), database, on_notice, schema=adoption.adapter.table[0])
         except RelayError as error:
             # The step stays pending, so the caller reports it.
             on_notice(f"Warning: {error}")

@@ -21,10 +21,10 @@ from relay.adopt.libraries.custom_table.unsent_columns import (
     wire_format,
 )
 from relay.adopt.libraries.table import Table
+from relay.adopt.polling.conversion import MOVE_ALL, Move, message_headers, plan_move
 from relay.adopt.polling.limits import message_of
-from relay.adopt.polling.rows import UNREAD, MessageIds, read_facts
+from relay.adopt.polling.rows import UNREAD, MessageIds, read_metadata
 from relay.adopt.polling.skipped import Skipped, sampled
-from relay.adopt.polling.transfer import MOVE_ALL, Move, message_headers, plan_move
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
@@ -60,7 +60,7 @@ class Review:
 
 def review_bridge(database: Database, adoption: AdoptionSettings, sink: SinkSettings, *, payload: bool) -> Review:
     """Count and sample the table. Without `payload`, the example's values are masked. Raises `ActionRequired`."""
-    table: Table = adoption.at
+    table = Table.of(adoption.adapter)
     inventory = read_inventory(database, adoption, sink, payload=payload)
     sendable = [example for example in inventory.examples if not example.refusal]
     example = {name: value for name, value in asdict(sendable[0]).items() if value} if sendable else {}
@@ -100,7 +100,7 @@ def _describe(group: Skipped) -> str:
 
 def _sample_messages(database: Database, adoption: AdoptionSettings) -> list[tuple[str, Message]]:
     """Return some waiting rows as messages, by id. If none waits because the old reader keeps up, any rows will do."""
-    table: Table = adoption.at
+    table = Table.of(adoption.adapter)
     messages = []
     with database.transaction() as conn:
         conn.execute(statement("adopt/inventory/report/begin"))
@@ -109,10 +109,10 @@ def _sample_messages(database: Database, adoption: AdoptionSettings) -> list[tup
         with suppress(psycopg.DataError), conn.transaction():
             pages = pages or list(sampled(conn, adoption, SAMPLE_ROWS, waiting=TRUE, order=SQL("null::integer")))
         jobs = [sampled_job(row) for page in pages for row in page if row["body"] is not None]
-        facts = read_facts(conn, adoption, [job.id for job in jobs], with_created_at=True)
+        metadata = read_metadata(conn, adoption, [job.id for job in jobs], with_created_at=True)
         message_ids = MessageIds(conn.info.dbname, table)
     for job in jobs:
-        move = plan_move(message_ids, adoption, job, facts.get(job.id, UNREAD), MOVE_ALL, None)
+        move = plan_move(message_ids, adoption, job, metadata.get(job.id, UNREAD), MOVE_ALL, None)
         if isinstance(move, Move):
             created = datetime.fromisoformat(move.created_at) if move.created_at else datetime.now().astimezone()
             message = message_of(move.content, message_headers(adoption, move.job, move.content))

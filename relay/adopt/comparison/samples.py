@@ -24,9 +24,10 @@ from relay.adopt.libraries.custom_table.vocabulary import STATE, meaning_of_mark
 from relay.adopt.libraries.custom_table.write_order import find_counters
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import identifier
+from relay.adopt.polling.conversion import MOVE_ALL, message_headers, plan_move
 from relay.adopt.polling.limits import message_of
-from relay.adopt.polling.rows import UNREAD, MessageIds, read_facts
-from relay.adopt.polling.transfer import MOVE_ALL, SkippedJob, filters, message_headers, plan_move, read_jobs
+from relay.adopt.polling.reading import SkippedJob, read_jobs
+from relay.adopt.polling.rows import UNREAD, MessageIds, read_metadata
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import UNROUTED
@@ -121,7 +122,7 @@ def of_adoption(database: Database, adoption: AdoptionSettings, sink: str, rows:
         UsageError: the table is a job library's, or a view.
         ActionRequired: the adoption does not fit its table, or this role may not read it.
     """
-    table, sample, began = adoption.at, _new_sample(rows), time.monotonic()
+    table, sample, began = adoption.adapter, _new_sample(rows), time.monotonic()
     found: dict[str, SampleRow | SkippedJob] = {}
     try:
         with database.transaction() as conn:
@@ -185,16 +186,16 @@ def _read_adopted(
     names["included"] = AND.join([TRUE, *map(raw, terms)])
     names["eligible"] = AND.join([_sql("eligible", names), names["included"] if is_narrow else TRUE])
     names["event_type"] = TRUE if is_narrow else COMMA.join([names["kind"], names["queue"], *_type_columns(definition)])
-    asked = {**table.values(), **filters(adoption), "rows": rows, "searched": SEARCHED_ROWS}
+    asked = {**table.values(), **adoption.filters, "rows": rows, "searched": SEARCHED_ROWS}
     picked = [Picked(*row) for row in conn.execute(_sql("pick", names), asked, prepare=False)]
     # The limit of bytes must not cut off the rare rows.
     places = _places(sorted(picked, key=lambda one: (not one.is_included, one.is_recent)))
     jobs = {job.id: job for job in read_jobs(conn, adoption, _sql("jobs", names), {**places, "bytes": MOST_BYTES})}
-    facts = read_facts(conn, adoption, list(jobs), with_created_at=True)
+    metadata = read_metadata(conn, adoption, list(jobs), with_created_at=True)
     found: dict[str, SampleRow | SkippedJob] = {}
     message_ids = MessageIds(conn.info.dbname, table)
     for row in (one for one in picked if one.id in jobs):
-        one = plan_move(message_ids, adoption, jobs[row.id], facts.get(row.id, UNREAD), MOVE_ALL, None)
+        one = plan_move(message_ids, adoption, jobs[row.id], metadata.get(row.id, UNREAD), MOVE_ALL, None)
         if not isinstance(one, SkippedJob):
             created_us = round(datetime.fromisoformat(one.created_at).timestamp() * 1e6) if one.created_at else 0
             message = message_of(one.content, message_headers(adoption, one.job, one.content))

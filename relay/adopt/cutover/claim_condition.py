@@ -16,7 +16,6 @@ from psycopg.sql import SQL, Composable, Composed
 
 from relay.adopt.libraries.custom_table.fragments import AND
 from relay.adopt.libraries.table import Table
-from relay.adopt.polling.transfer import filters
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 
@@ -31,13 +30,13 @@ _ALIAS: Final = re.compile(r"""(?<![\w."'])t\.(?=")""")
 def digest(adoption: AdoptionSettings) -> str:
     """Return a short text that differs for configurations that need different conditions."""
     given = adoption.options.model_dump(mode="json")
-    chosen = [adoption.at.table, adoption.queues, adoption.kinds, *(given[key] for key in SELECTING_KEYS)]
+    chosen = [adoption.adapter.table, adoption.queues, adoption.kinds, *(given[key] for key in SELECTING_KEYS)]
     return hashlib.blake2b(json.dumps(chosen).encode(), digest_size=4).hexdigest()
 
 
 def text_of(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> str:
     """Return the SQL condition that a worker may claim a job. Call `table_checks.problems` first."""
-    table: Table = adoption.at.for_new_rows()
+    table = Table.of(adoption.adapter).for_new_rows()
     names, given = table.names(), table.options
     types = [table.sql.types.get(one, "") for one in (*given.id_parts, given.key) if one]
     needed = {
@@ -49,7 +48,7 @@ def text_of(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> str:
         "same_formats": any(one.startswith(("timestamp", "date")) for one in types),
     }
     parts = [_sql(name, **names) for name, is_needed in needed.items() if is_needed]
-    values = {**table.values(), **filters(adoption), "adoption": adoption.name, "digest": digest(adoption)}
+    values = {**table.values(), **adoption.filters, "adoption": adoption.name, "digest": digest(adoption)}
     text = psycopg.ClientCursor(conn).mogrify(_sql("whole", parts=AND.join(parts)), values)
     return _ALIAS.sub("", text)
 

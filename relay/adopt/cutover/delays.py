@@ -16,7 +16,7 @@ from relay.adopt.libraries.custom_table.delay_column import DelayColumn
 from relay.adopt.libraries.custom_table.fragments import literal
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import identifier
-from relay.adopt.polling.transfer import JOB_ERRORS, filters
+from relay.adopt.polling.transfer import JOB_ERRORS
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.bisection import bisect_batch
@@ -51,7 +51,7 @@ class _Note(NamedTuple):
 
 def trigger_source(conn: psycopg.Connection[Any], adoption: AdoptionSettings, column: DelayColumn) -> str:
     """Return the body of the trigger function that delays and notes jobs. Call `table_checks.problems` first."""
-    table: Table = adoption.at.for_new_rows()
+    table = Table.of(adoption.adapter).for_new_rows()
     name = literal(Identifier(*table.table).as_string(conn))
     job = _sql("job", table=name)
     body = _sql(
@@ -61,7 +61,7 @@ def trigger_source(conn: psycopg.Connection[Any], adoption: AdoptionSettings, co
         **{moment: column.value(_sql(moment)) for moment in ("past", "noted_end", "published_end")},
     )  # fmt: skip
     values = {"adoption": adoption.name, "seconds": adoption.head_start, "limit": 1}
-    return psycopg.ClientCursor(conn).mogrify(body, {**table.values(), **filters(adoption), **values})
+    return psycopg.ClientCursor(conn).mogrify(body, {**table.values(), **adoption.filters, **values})
 
 
 class Delays:
@@ -79,7 +79,7 @@ class Delays:
         return self._end(conn, ENDED_AT_ONCE, self._adoption.head_start if share else None)
 
     def _end(self, conn: psycopg.Connection[Any], limit: int, age_s: float | None) -> Ended:
-        table = self._adoption.at
+        table = self._adoption.adapter
         if not isinstance(table, Table):
             return Ended()
         asked = {"adoption": self._adoption.name, "schema": table.table[0], "table": table.table[1]}

@@ -49,7 +49,7 @@ def recompile_trigger(database: Database, adoption: AdoptionSettings) -> None:
     if installed and installed.retyped:
         # `of_table` goes on reporting it.
         with suppress(ActionRequired), database.transaction() as conn:
-            wanted = None if table_checks.problems(conn, adoption.at) else head_start.trigger_of(conn, adoption)
+            wanted = None if table_checks.problems(conn, adoption.adapter) else head_start.trigger_of(conn, adoption)
             if wanted and head_start.is_installed(database, adoption, wanted):
                 conn.execute(_ddl(database, "recompile", adoption).encode(conn.info.encoding))
 
@@ -89,10 +89,10 @@ def find_all(database: Database, adoptions: Mapping[str, AdoptionSettings]) -> I
 
 def of_table(database: Database, adoption: AdoptionSettings, share: int, *, has_shadow: bool = False) -> list[Fault]:
     """Return the faults of the native table of a running cut-over. This needs no privilege on that table."""
-    name, table = adoption.name, ".".join(adoption.at.table)
+    name, table = adoption.name, ".".join(adoption.adapter.table)
     with database.transaction() as conn:
         conn.execute(statement("adopt/inventory/report/begin"))
-        if wrong := table_checks.problems(conn, adoption.at, adoption.stay_if, may_be_hidden=True):
+        if wrong := table_checks.problems(conn, adoption.adapter, adoption.stay_if, may_be_hidden=True):
             cause = f"{'; '.join(wrong)}; correct [adopt.{name}], restart the relays, and run"
             return [Fault("adoption_unfit", cause, _set(name, share))]
         wanted = head_start.trigger_of(conn, adoption) if share and adoption.head_start else None
@@ -109,12 +109,14 @@ def of_table(database: Database, adoption: AdoptionSettings, share: int, *, has_
     if wanted is None and not is_inherited:
         if head_start.is_possible(adoption):
             return []
-        cause = f'{ours} does nothing: {adoption.at.no_head_start()}; change that, or set head_start = "0s", and run'
+        cause = (
+            f'{ours} does nothing: {adoption.adapter.no_head_start()}; change that, or set head_start = "0s", and run'
+        )
         return [Fault("cutover_trigger_unfit", cause, command)]
     if not installed.is_enabled:
         cause = f"{ours} is disabled, so existing workers take the relays' jobs; run"
         return [Fault("cutover_trigger_lost", cause, f"{_ddl(database, 'enable', adoption)};")]
-    if why := _misfit(adoption.at, installed, wanted.source if wanted else ""):
+    if why := _misfit(adoption.adapter, installed, wanted.source if wanted else ""):
         cause = f"{ours} does not fit it, so existing workers can take the relays' jobs: {why}; as its owner, run"
         return [Fault("cutover_trigger_unfit", cause, command)]
     return []
@@ -176,7 +178,7 @@ def _quoted(source: str) -> set[str]:
 
 
 def _ddl(database: Database, name: str, adoption: AdoptionSettings) -> str:
-    trigger, (schema, table) = head_start.names(adoption)["trigger"], adoption.at.table
+    trigger, (schema, table) = head_start.names(adoption)["trigger"], adoption.adapter.table
     names = {"function": Identifier(schema, trigger), "trigger": Identifier(trigger), "jobs": Identifier(schema, table)}
     return SQL(statement(f"adopt/cutover/faults/{name}")).format(**names).as_string(database.connection()).strip()
 

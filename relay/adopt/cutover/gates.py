@@ -13,7 +13,6 @@ from relay.adopt.cutover.steps import CutoverState
 from relay.adopt.cutover.throttle import record_native_use
 from relay.adopt.inventory.report import KindCount
 from relay.adopt.polling.skipped import Skipped
-from relay.adopt.polling.transfer import filters
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings, CutoverSettings
 from relay.database.connection import Database
@@ -132,9 +131,9 @@ def _native(counts: list[KindCount], lag: float, skipped: int, *, workers_remain
 
 
 def _due_within(database: Database, adoption: AdoptionSettings, seconds: float) -> int:
-    asked = {**adoption.at.values(), **filters(adoption), "limit": None, "copying": False, "horizon": seconds}
+    asked = {**adoption.adapter.values(), **adoption.filters, "limit": None, "copying": False, "horizon": seconds}
     with database.transaction() as conn:
         conn.execute(statement("adopt/inventory/report/begin"))
-        query = SQL(statement("adopt/cutover/gates/horizon")).format(sample=adoption.at.statement("sample"))
+        query = SQL(statement("adopt/cutover/gates/horizon")).format(sample=adoption.adapter.statement("sample"))
         ((jobs,),) = conn.execute(query, asked)
     return int(jobs)

@@ -25,8 +25,8 @@ from relay.adopt.cutover import delays, producers, reservations
 from relay.adopt.libraries import table_checks
 from relay.adopt.libraries.sql_text import code_tokens
 from relay.adopt.libraries.table import Table
-from relay.adopt.library import HeadStartMethod, Library, TimeColumn, identifier
-from relay.adopt.polling.transfer import MoveMode, filters
+from relay.adopt.library import HeadStartMethod, TimeColumn, identifier
+from relay.adopt.polling.conversion import MoveMode
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
@@ -66,7 +66,7 @@ class _Installed(NamedTuple):
 
 def names(adoption: AdoptionSettings) -> dict[str, Any]:
     """Return the parameters for `head_start.sql`: `schema`, `table`, `adoption`, `trigger` (a name) and `seconds`."""
-    schema, table = adoption.at.table
+    schema, table = adoption.adapter.table
     ours = {"adoption": adoption.name, "trigger": f"relay_head_start_{adoption.name}", "seconds": adoption.head_start}
     return {"schema": schema, "table": table, **ours}
 
@@ -78,18 +78,18 @@ def trigger_of(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> Tri
     """
     found = conn.execute(statement("adopt/cutover/head_start/installed"), names(adoption)).fetchone()
     is_inherited = may_inherit(adoption) and found is not None and _Installed(*found).is_deferred
-    return _trigger(conn, adoption, "reservation" if is_inherited else adoption.at.head_start_method())
+    return _trigger(conn, adoption, "reservation" if is_inherited else adoption.adapter.head_start_method())
 
 
 def may_inherit(adoption: AdoptionSettings) -> bool:
     """Return whether a reserving trigger may work without being chosen: earlier releases installed it by default."""
-    return bool(adoption.head_start) and isinstance(adoption.at, Table) and adoption.at.options.allows_delay
+    return bool(adoption.head_start) and isinstance(adoption.adapter, Table) and adoption.adapter.options.allows_delay
 
 
 def _trigger(
     conn: psycopg.Connection[Any], adoption: AdoptionSettings, method: HeadStartMethod | None
 ) -> Trigger | None:
-    library: Library = adoption.at.for_new_rows()
+    library = adoption.adapter.for_new_rows()
     column = library.time_column()
     gate, released = ("gate_function", "gate"), []
     if method == "reservation":
@@ -117,7 +117,7 @@ def _source(
     Args:
         only_movable: the trigger leaves out the jobs that the library knows to be untranslatable.
     """
-    library: Library = adoption.at.for_new_rows()
+    library = adoption.adapter.for_new_rows()
     new_row: Composable = SQL(statement("adopt/cutover/head_start/new_row").strip())
     if only_movable and library.has("movable") and adoption.otherwise != "raw":
         new_row = library.statement("movable")
@@ -125,13 +125,13 @@ def _source(
     usual = SQL(statement("adopt/cutover/head_start/delay")).format(column=identifier(column.name))
     delay = library.statement("delay") if library.has("delay") else usual
     body = SQL(statement("adopt/cutover/head_start/body")).format(sample=sample, delay=delay)
-    values = {**library.values(), **filters(adoption), **names(adoption), "zone": column.zone}
+    values = {**library.values(), **adoption.filters, **names(adoption), "zone": column.zone}
     return psycopg.ClientCursor(conn).mogrify(body, {**values, "limit": 1, "copying": True})
 
 
 def definition(conn: psycopg.Connection[Any], adoption: AdoptionSettings, name: str, source: str = "") -> str:
     """Return the DDL statement `name` of `head_start.sql`, with `source` as the function's body."""
-    schema, table = adoption.at.table
+    schema, table = adoption.adapter.table
     # Triggers run in the order of their names, and the gate must be first.
     trigger, gate = names(adoption)["trigger"], f"relay_gate_{adoption.name}"
     counter = f"relay.head_start_{hashlib.blake2b(adoption.name.encode(), digest_size=4).hexdigest()}"
@@ -148,7 +148,7 @@ def definition(conn: psycopg.Connection[Any], adoption: AdoptionSettings, name: 
 
 def method_of(adoption: AdoptionSettings) -> HeadStartMethod | None:
     """Return how the adoption gets its head start; None if it gets none. Call `table_checks.problems` first."""
-    library: Library = adoption.at
+    library = adoption.adapter
     return library.head_start_method() if adoption.head_start else None
 
 
@@ -159,15 +159,16 @@ def is_possible(adoption: AdoptionSettings) -> bool:
 
 def why_none(adoption: AdoptionSettings) -> str:
     """Return the warning for an adoption whose head start is not possible: the share to expect, and the reason."""
-    reason = adoption.at.no_head_start() if adoption.head_start else "head_start is 0"
+    reason = adoption.adapter.no_head_start() if adoption.head_start else "head_start is 0"
     return f"{LOW_SHARE_WARNING}: {reason}; see: relay docs migrating/cutover.md#head-start"
 
 
 def questions(adoption: AdoptionSettings) -> list[str]:
     """Return what only the user can know about a delay of their own table. Call `table_checks.problems` first."""
-    table = adoption.at
-    is_open = isinstance(table, Table) and table.options.head_start_by == "auto"
-    if not (adoption.head_start and is_open and table.delay_column):
+    table = adoption.adapter
+    if not (isinstance(table, Table) and table.options.head_start_by == "auto"):
+        return []
+    if not (adoption.head_start and table.delay_column):
         return []
     name = table.delay_column.name
     if method_of(adoption) is None:
@@ -180,7 +181,7 @@ def questions(adoption: AdoptionSettings) -> list[str]:
 
 def delay_warnings(adoption: AdoptionSettings) -> list[str]:
     """Return a list with one warning if a trigger delays jobs that would get no delay by default today, else []."""
-    table = adoption.at
+    table = adoption.adapter
     if not (isinstance(table, Table) and method_of(adoption) == "delay" and (risk := table.delay_risk())):
         return []
     return [
@@ -191,7 +192,7 @@ def delay_warnings(adoption: AdoptionSettings) -> list[str]:
 
 def missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[producers.Lack]:
     """Return each role that lacks a privilege for the head start. The schema need not exist."""
-    library: Library = adoption.at
+    library = adoption.adapter
     if method_of(adoption) == "condition":
         return producers.lacks_of_workers(conn, library)
     if library.reserves_jobs():
@@ -221,7 +222,7 @@ def turn_on(
     """
     with database.transaction() as conn:
         conn.execute(statement("adopt/inventory/report/begin"))
-        if table_checks.problems(conn, adoption.at):
+        if table_checks.problems(conn, adoption.adapter):
             return
         method, was_reserving = method_of(adoption), _is_reserving(adoption, _installed(database, adoption))
         needed = changes(database, adoption)
@@ -315,12 +316,12 @@ def _installed(database: Database, adoption: AdoptionSettings) -> _Installed | N
 
 def checks_of(adoption: AdoptionSettings) -> list[str]:
     """Return the SQL of the check constraints that the trigger of a table of your own must try."""
-    column = adoption.at.delay_column if isinstance(adoption.at, Table) else None
+    column = adoption.adapter.delay_column if isinstance(adoption.adapter, Table) else None
     return list(column.checks) if column else []
 
 
 def _is_reserving(adoption: AdoptionSettings, installed: _Installed | None) -> bool:
-    return installed is not None and installed.is_deferred and isinstance(adoption.at, Table)
+    return installed is not None and installed.is_deferred and isinstance(adoption.adapter, Table)
 
 
 def _alter(database: Database, statements: Sequence[str], on_notice: NoticeCallback, otherwise: str) -> None:

@@ -56,7 +56,7 @@ class ShareGap(NamedTuple):
 
 def inserts_per_move(adoption: AdoptionSettings) -> int:
     """Return how many inserts into the native table a relay usually causes by moving a job; see `undelay`."""
-    return int(bool(adoption.head_start and adoption.at.time_column() and adoption.at.has("undelay")))
+    return int(bool(adoption.head_start and adoption.adapter.time_column() and adoption.adapter.has("undelay")))
 
 
 def measure(database: Database, adoption: AdoptionSettings, waiting: int) -> tuple[Measured | None, Measured | None]:
@@ -184,11 +184,11 @@ def _excess(database: Database, adoption: AdoptionSettings, signs: Signs) -> Ite
 def _few_keys(database: Database, adoption: AdoptionSettings) -> Iterator[tuple[str, str]]:
     # The table may delete its finished jobs, and the ledger has only those of the relays' share.
     counts = database.query(statement("adopt/cutover/status/delivered_keys"), {"adoption": adoption.name})
-    if isinstance(adoption.at, Table) and adoption.at.options.key:
-        query = SQL(statement("adopt/cutover/status/native_keys")).format(**adoption.at.names())
+    if isinstance(adoption.adapter, Table) and adoption.adapter.options.key:
+        query = SQL(statement("adopt/cutover/status/native_keys")).format(**adoption.adapter.names())
         # An expression may fail for a finished row.
         with suppress(ActionRequired), database.transaction() as conn:
-            counts += conn.execute(query, adoption.at.values()).fetchall()
+            counts += conn.execute(query, adoption.adapter.values()).fetchall()
     keys, jobs = max(keys for keys, _ in counts), max(jobs for _, jobs in counts)
     if jobs >= MIN_MEASURED_JOBS and keys <= min(FEW_KEYS, jobs // 2):
         yield "few_keys", f"the percentage applies to keys, and there are few: {keys} in a sample of {jobs:,} jobs"

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from relay.adopt.cutover import steps
 from relay.adopt.cutover.reservations import Reservations
 from relay.adopt.libraries import table_checks
-from relay.adopt.polling.transfer import MoveMode
+from relay.adopt.polling.conversion import MoveMode
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
@@ -43,8 +43,10 @@ def recover(
     asked = {"adoption": adoption.name}
     with database.transaction() as conn:
         table_checks.check(conn, adoption, thorough=False)
-        if unknown := set(renamed.values()) - {"", *adoption.at.installed[adoption.at.table]}:
-            raise UsageError(f'--renamed: expected a column of {".".join(adoption.at.table)}, got "{min(unknown)}"')
+        if unknown := set(renamed.values()) - {"", *adoption.adapter.installed[adoption.adapter.table]}:
+            raise UsageError(
+                f'--renamed: expected a column of {".".join(adoption.adapter.table)}, got "{min(unknown)}"'
+            )
         for source in sources:
             if not conn.execute(statement("adopt/cutover/stranded/take_over"), {**asked, "source": source}).rowcount:
                 raise UsageError(f'--from: expected a table as relay status --check names it, got "{source}"')

@@ -12,9 +12,10 @@ from psycopg.sql import SQL
 from relay.adopt.cutover import claim_condition, head_start
 from relay.adopt.cutover.head_start import method_of, names
 from relay.adopt.libraries.table import Table
-from relay.adopt.library import Library, identifier
+from relay.adopt.library import identifier
+from relay.adopt.polling.reading import take
 from relay.adopt.polling.skipped import MAX_SKIPPED
-from relay.adopt.polling.transfer import JOB_ERRORS, take
+from relay.adopt.polling.transfer import JOB_ERRORS
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
@@ -62,7 +63,7 @@ class HeadStart:
             renew = statement("adopt/cutover/head_start/renew")
             ((is_deferred,),) = self._database.query(renew, {**names(adoption), **asked})
             self.on = is_deferred is not None
-            if is_deferred and isinstance(adoption.at, Table):
+            if is_deferred and isinstance(adoption.adapter, Table):
                 self._database.query(statement("adopt/cutover/reservations/hold_lock"), names(adoption))
 
     def longest_pause_s(self, poll_s: float) -> float:
@@ -88,7 +89,7 @@ class HeadStart:
         The caller has locked them, in the open transaction of `conn`. If the table refuses, the delays pass by
         themselves.
         """
-        library: Library = self._adoption.at
+        library = self._adoption.adapter
         column = library.time_column()
         if not (ids and column and self._adoption.head_start):
             return 0

@@ -24,9 +24,11 @@ from relay.adopt.cutover.saved_rows import Shape, read_shapes
 from relay.adopt.libraries.custom_table.fragments import AND, COMMA, literal, literal_array
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import identifier
+from relay.adopt.polling.conversion import MoveMode
 from relay.adopt.polling.limits import SinkLimits
 from relay.adopt.polling.rows import saved_columns
-from relay.adopt.polling.transfer import Batch, FinishRefused, MoveMode, filters, move
+from relay.adopt.polling.table_transfer import move
+from relay.adopt.polling.transfer import Batch, FinishRefused
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.bisection import bisect_batch
@@ -39,7 +41,7 @@ RETURNED_AT_ONCE: Final = 1000
 
 def trigger_source(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> str:
     """Return the body of the trigger function that reserves and returns jobs. Call `table_checks.problems` first."""
-    table: Table = adoption.at.for_new_rows()
+    table = Table.of(adoption.adapter).for_new_rows()
     names, columns = table.names(), saved_columns(conn, table)
     own = {
         f"{alias}_is_new": AND.join(
@@ -61,7 +63,7 @@ def trigger_source(conn: psycopg.Connection[Any], adoption: AdoptionSettings) ->
     search_path = f"pg_catalog,{Identifier(table.table[0]).as_string(conn)},pg_temp"
     values = {"adoption": adoption.name, "seconds": adoption.head_start, "columns": len(columns), "limit": 1}
     return psycopg.ClientCursor(conn).mogrify(
-        body, {**table.values(), **filters(adoption), **values, "search_path": search_path}
+        body, {**table.values(), **adoption.filters, **values, "search_path": search_path}
     )
 
 
@@ -135,9 +137,9 @@ class Reservations:
         return len(places) - self._return(conn, places, mode)
 
     def _lock(self, conn: psycopg.Connection[Any], limit: int, age_s: float) -> list[str]:
-        if not isinstance(self._adoption.at, Table):
+        if not isinstance(self._adoption.adapter, Table):
             return []
-        schema, table = self._adoption.at.table
+        schema, table = self._adoption.adapter.table
         asked = {"adoption": self._adoption.name, "schema": schema, "table": table, "bytes": self._adoption.batch_bytes}
         return [place for (place,) in conn.execute(_sql("lock"), {**asked, "limit": limit, "seconds": age_s})]
 
@@ -146,13 +148,13 @@ class Reservations:
 
         def read(part: list[str]) -> list[Shape]:
             with conn.transaction():
-                return read_shapes(conn, self._adoption.at, part, rollback.RESERVED)
+                return read_shapes(conn, self._adoption.adapter, part, rollback.RESERVED)
 
         return [shape for part in bisect_batch(places, read, is_row_error).results for shape in part]
 
     def _move(self, conn: psycopg.Connection[Any], shapes: list[Shape], mode: MoveMode, *, any_key: bool) -> Batch:
         def work(shape: Shape, part: list[str]) -> Batch:
-            rows = _ReservedRows(conn, self._adoption.at, part, shape.native(), any_key=any_key)
+            rows = _ReservedRows(conn, Table.of(self._adoption.adapter), part, shape.native(), any_key=any_key)
             with conn.transaction():
                 batch = move(conn, self._adoption.model_copy(update={"at": rows}), len(part), (), mode, self._limits)
                 conn.execute(statement("adopt/polling/transfer/leave_schema"))
@@ -163,7 +165,7 @@ class Reservations:
         ]
         moved = sum(one.moved for one in parts)
         skipped = [job for one in parts for job in one.skipped]
-        return Batch(moved, reserved=moved, skipped=skipped, from_reservations=True)
+        return Batch(moved, reserved=moved, skipped=skipped, is_partial=True)
 
     def _return(self, conn: psycopg.Connection[Any], places: list[str], mode: MoveMode) -> int:
         """Return the jobs at `places` that are still reserved. The result is how many stay reserved nevertheless."""
@@ -176,7 +178,7 @@ class Reservations:
             left = self._left(conn, [*left, *(place for (place,) in renamed)])
             shapes = self._shapes(conn, left)
         clear = [place for one in shapes if not one.unclear for place in one.places]
-        done = rollback.restore_accepted(conn, self._adoption.at, clear, rollback.RESERVED)
+        done = rollback.restore_accepted(conn, self._adoption.adapter, clear, rollback.RESERVED)
         reasons = Counter(one.unclear for one in shapes if one.unclear for _ in one.places)
         self.returned = rollback.RolledBack(self.returned.back + done.back, done.refused + reasons)
         # As after a rollback, a job that its table refuses is sent.

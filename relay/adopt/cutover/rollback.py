@@ -79,7 +79,7 @@ def restore_waiting(
             for first in range(0, reshard.pages(database), reshard.PAGES):
                 pages = {**asked, "first": f"({first},0)", "past": f"({first + reshard.PAGES},0)"}
                 work = partial(_restore_pages, database, adoption, pages, version)
-                back, refused = retry_for_locks(work, database, on_notice, schema=adoption.at.table[0])
+                back, refused = retry_for_locks(work, database, on_notice, schema=adoption.adapter.table[0])
                 done.refused += refused
                 done.back += back
                 advance(back)
@@ -151,11 +151,11 @@ def _restore_pages(
         if not version or conn.execute(statement("adopt/cutover/rollback/halted"), pages).fetchall() != version:
             raise _changed(pages["sink"])
         places = [place for (place,) in conn.execute(statement("adopt/cutover/rollback/returning"), pages)]
-        if places and adoption.at.has("lock"):
+        if places and adoption.adapter.has("lock"):
             conn.execute(statement("adopt/cutover/rollback/brief_wait"))
-            conn.execute(adoption.at.statement("lock"), {})
+            conn.execute(adoption.adapter.statement("lock"), {})
         parts = [
-            restore_accepted(conn, adoption.at, places[at : at + JOBS_PER_RESTORE])
+            restore_accepted(conn, adoption.adapter, places[at : at + JOBS_PER_RESTORE])
             for at in range(0, len(places), JOBS_PER_RESTORE)
         ]
     return sum(one.back for one in parts), sum((one.refused for one in parts), Counter[str]())

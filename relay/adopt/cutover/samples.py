@@ -37,7 +37,7 @@ def add_sample(database: Database, adoption: AdoptionSettings) -> None:
     if not database.query(statement("adopt/cutover/samples/is_due"), asked):
         return
     note_table(database, adoption)
-    counts, (schema, table) = count_jobs(database, adoption), adoption.at.table
+    counts, (schema, table) = count_jobs(database, adoption), adoption.adapter.table
     ((_, _, inserts),) = database.query(statement("adopt/cutover/throttle/counts"), {"schema": schema, "table": table})
     due, scheduled = sum(one.due for one in counts), sum(one.scheduled for one in counts)
     native = {"inserts": inserts, "reinserts": inserts_per_move(adoption), "due": due, "waiting": due + scheduled}

@@ -15,8 +15,9 @@ from psycopg.sql import SQL, Composed, Identifier, Literal
 
 from relay.adopt.cutover import producers, steps
 from relay.adopt.jobs import Job
-from relay.adopt.library import Library
-from relay.adopt.polling.transfer import JOB_ERRORS, Batch, Move, MoveMode, SkippedJob, content_of, read_jobs, write
+from relay.adopt.polling.conversion import Move, MoveMode, content_of
+from relay.adopt.polling.reading import SkippedJob, read_jobs
+from relay.adopt.polling.transfer import JOB_ERRORS, Batch, Transfer
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings, CutoverSettings
 from relay.database.bisection import bisect_batch
@@ -32,7 +33,7 @@ def trigger_name(adoption: AdoptionSettings) -> str:
 
 def trigger_statement(adoption: AdoptionSettings, verb: str) -> Composed:
     """Return the DDL that creates or drops the shadow trigger. `verb` is "create" or "drop"."""
-    names = {"trigger": Identifier(trigger_name(adoption)), "jobs": Identifier(*adoption.at.table)}
+    names = {"trigger": Identifier(trigger_name(adoption)), "jobs": Identifier(*adoption.adapter.table)}
     return SQL(statement(f"adopt/cutover/shadow/{verb}")).format(**names, adoption=Literal(adoption.name))
 
 
@@ -58,7 +59,7 @@ def copy(conn: psycopg.Connection[Any], adoption: AdoptionSettings, limit: int, 
             copies.append(
                 Move(job._replace(run_at=None), content._replace(headers={**content.headers, **mark}), uuid4().hex)
             )
-    list(write(conn, adoption, copies, mode))
+    Transfer(adoption).write(conn, copies, mode)
     conn.execute(statement("adopt/cutover/shadow/delete"), {**asked, "copies": rows})
     return Batch(copied=len(rows))
 
@@ -68,7 +69,7 @@ def _jobs(conn: psycopg.Connection[Any], adoption: AdoptionSettings, rows: list[
 
     Rows that are no valid job are left out, such as forged ones, or those saved before the table got a new column.
     """
-    library: Library = adoption.at
+    library = adoption.adapter
     sample = library.statement("sample", jobs=SQL(statement("adopt/cutover/shadow/rows")).format(**library.names()))
 
     def read(part: list[int]) -> list[Job]:
@@ -107,7 +108,7 @@ def missing_grants(database: Database, adoption: AdoptionSettings) -> list[str]:
     """Return a warning for each role whose jobs get no shadow copy."""
     # A role that may save copies can make one up, with any value in any column.
     with database.transaction() as conn:
-        return [lack.warning("copy") for lack in producers.lacks(conn, adoption.at, ["shadow_jobs"], ["insert"])]
+        return [lack.warning("copy") for lack in producers.lacks(conn, adoption.adapter, ["shadow_jobs"], ["insert"])]
 
 
 def turn_off(database: Database, adoption: AdoptionSettings, on_notice: NoticeCallback) -> int:
@@ -146,6 +147,6 @@ def _alter(database: Database, adoption: AdoptionSettings, verb: str) -> None:
 
 
 def _names(adoption: AdoptionSettings) -> dict[str, str]:
-    schema, table = adoption.at.table
+    schema, table = adoption.adapter.table
     ours = {"adoption": adoption.name, "sink": adoption.sink or "", "trigger": trigger_name(adoption)}
     return {"schema": schema, "table": table, **ours}

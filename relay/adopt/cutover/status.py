@@ -16,7 +16,6 @@ from relay.adopt.cutover.steps import CutoverState, add_details, not_started, re
 from relay.adopt.cutover.stranded import Fault
 from relay.adopt.cutover.throttle import record_native_use
 from relay.adopt.inventory.report import KindCount, read_overview
-from relay.adopt.library import Library
 from relay.adopt.polling.skipped import SAMPLE, Skipped
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
@@ -205,7 +204,7 @@ def baseline(database: Database, current: CutoverStatus, adoption: AdoptionSetti
     `CutoverStatus.measured_share` is later computed from them. `waiting` is the due and scheduled jobs of `current`,
     plus those that relays have moved since the change.
     """
-    schema, table = adoption.at.table
+    schema, table = adoption.adapter.table
     ((_, _, inserts),) = database.query(statement("adopt/cutover/throttle/counts"), {"schema": schema, "table": table})
     ((moved, _, _),) = database.query(statement("adopt/cutover/status/measured_share"), {"adoption": adoption.name})
     return {"inserts": inserts, "waiting": current.native.due + current.native.scheduled + moved}
@@ -253,7 +252,7 @@ def find_leaks(database: Database, adoption: AdoptionSettings) -> Leaks:
     """Find the clients other than relays that use the native table. Raises `ActionRequired` if no cut-over runs."""
     running_state(database, adoption.name)
     record_native_use(database, adoption)
-    library: Library = adoption.at
+    library = adoption.adapter
     asked = {"adoption": adoption.name}
     sessions = [
         NativeSession(role, application, address, writes, time_of(first), time_of(last))

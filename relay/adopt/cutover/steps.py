@@ -16,7 +16,9 @@ from relay.adopt.cutover.rollback import RolledBack, restore, restore_waiting
 from relay.adopt.cutover.throttle import FIRST_VERSION_WITH_STATS_FLUSH
 from relay.adopt.inventory import obstacles
 from relay.adopt.libraries import table_checks
-from relay.adopt.polling.transfer import JOB_ERRORS, UNFINISHABLE, FinishRefused, MoveMode, error_summary, move
+from relay.adopt.polling.conversion import MoveMode
+from relay.adopt.polling.table_transfer import move
+from relay.adopt.polling.transfer import JOB_ERRORS, UNFINISHABLE, FinishRefused, error_summary
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
@@ -87,7 +89,7 @@ def _rehearse(database: Database, adoption: AdoptionSettings, on_doubt: NoticeCa
     asked = {"adoption": adoption.name, "sink": adoption.sink}
     with naming_missing_grants(database, adoption), database.transaction() as conn:
         conn.execute(statement("adopt/polling/transfer/begin"), asked)
-        obstacles.refuse_no_table(conn, adoption.at)
+        obstacles.refuse_no_table(conn, adoption.adapter)
         table_checks.check(conn, adoption)
         refuse_missing_grants(conn, adoption)
         if conn.info.server_version >= FIRST_VERSION_WITH_STATS_FLUSH:
@@ -96,7 +98,7 @@ def _rehearse(database: Database, adoption: AdoptionSettings, on_doubt: NoticeCa
         try:
             conn.execute(statement("adopt/cutover/rollback/begin"), prepare=False)
             places = [place for (place,) in conn.execute(statement("adopt/cutover/steps/rehearsed"), asked)]
-            restore(conn, adoption.at, places)
+            restore(conn, adoption.adapter, places)
         except JOB_ERRORS as error:
             on_doubt(f"a rollback may not return all jobs, as the table refused one: {error_summary(error)}")
         raise psycopg.Rollback
@@ -123,7 +125,7 @@ def _rehearse_moves(conn: psycopg.Connection[Any], adoption: AdoptionSettings, o
 
 def refuse_missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> None:
     """Raise `ActionRequired`, with the GRANT statements, if this role lacks a privilege for a move or a rollback."""
-    if missing := [text for text, is_missing in table_checks.grants(conn, adoption.at) if is_missing]:
+    if missing := [text for text, is_missing in table_checks.grants(conn, adoption.adapter) if is_missing]:
         raise ActionRequired(
             "this role lacks privileges that moving jobs and rolling back need; as the owner of "
             f"these tables, run: {' '.join(missing)}"
@@ -142,12 +144,12 @@ def naming_missing_grants(database: Database, adoption: AdoptionSettings) -> Ite
         # A cut-over may have started on a view while no job waited.
         if isinstance(error.__cause__, psycopg.errors.UndefinedColumn):
             with database.transaction() as conn:
-                obstacles.refuse_no_table(conn, adoption.at)
+                obstacles.refuse_no_table(conn, adoption.adapter)
         if not isinstance(error.__cause__, psycopg.errors.InsufficientPrivilege):
             raise
         with database.transaction() as conn:
             refuse_missing_grants(conn, adoption)
-        raise ActionRequired(table_checks.explain(error, adoption.at)) from error
+        raise ActionRequired(table_checks.explain(error, adoption.adapter)) from error
 
 
 def set_share(database: Database, adoption: str, share: int, *, step: str) -> int:
@@ -199,16 +201,16 @@ def roll_back(
     def read_tables() -> None:
         with database.transaction() as conn:
             conn.execute(statement("adopt/inventory/report/begin"))
-            wrong = table_checks.problems(conn, adoption.at)
+            wrong = table_checks.problems(conn, adoption.adapter)
         # A job can return without the other keys, and a rollback should work if it can.
-        columns = adoption.at.installed.get(adoption.at.table, {})
-        if wrong and not (adoption.at.identity() and adoption.at.identity().keys() <= columns.keys()):
+        columns = adoption.adapter.installed.get(adoption.adapter.table, {})
+        if wrong and not (adoption.adapter.identity() and adoption.adapter.identity().keys() <= columns.keys()):
             raise ActionRequired(
                 f"the rollout percentage is 0, but no job went back: {'; '.join(wrong)}. "
                 f"Correct [adopt.{adoption.name}], and run this again"
             )
 
-    retry_for_locks(read_tables, database, on_notice, schema=adoption.at.table[0])
+    retry_for_locks(read_tables, database, on_notice, schema=adoption.adapter.table[0])
     with naming_missing_grants(database, adoption):
         done = restore_waiting(database, adoption, sink, on_notice=on_notice, advance=advance, force=force)
     add_details(database, line, {"back": done.back, "refused": done.refused.total(), "force": force})

@@ -43,7 +43,7 @@ def adoptions_with_jobs(database: Database) -> list[str]:
 
 def find(database: Database, name: str, adoption: AdoptionSettings | None) -> list[Fault]:
     """Return a fault for each table with stranded jobs of the adoption `name`. `adoption` is None if unconfigured."""
-    schema, table = adoption.at.table if adoption else (None, None)
+    schema, table = adoption.adapter.table if adoption else (None, None)
     seconds = (adoption.head_start if adoption else UNKNOWN_HEAD_START_S) + GRACE_S
     asked = {"adoption": name, "schema": schema, "table": table, "seconds": seconds}
     found = []

@@ -15,7 +15,6 @@ from typing import Any, Final
 import psycopg
 from psycopg.sql import SQL
 
-from relay.adopt.library import Library
 from relay.adopt.polling.transfer import Batch
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
@@ -36,7 +35,7 @@ class Throttle:
     """Detects the native workers of one adoption, and limits a mover's batch size and rate while they run."""
 
     def __init__(self, adoption: AdoptionSettings) -> None:
-        schema, table = adoption.at.table
+        schema, table = adoption.adapter.table
         self.rate: int | None = None
         """The current limit in jobs per second, not counting jobs with a head start; None: no limit."""
         self.is_alone = False
@@ -122,7 +121,7 @@ def _small_batch(adoption: AdoptionSettings) -> int:
 
     At a low `shared_rate` it is smaller, so that the pause after a batch is about a third of the head start at most.
     """
-    library: Library = adoption.at
+    library = adoption.adapter
     if not adoption.head_start:
         return library.small_batch
     return min(library.small_batch, math.ceil(adoption.shared_rate * adoption.head_start / 3))
@@ -133,7 +132,7 @@ def record_native_use(database: Database, adoption: AdoptionSettings) -> None:
 
     The gates and `status.find_leaks` read these records. Raises as `Database.query` does.
     """
-    schema, table = adoption.at.table
+    schema, table = adoption.adapter.table
     for name in ("adopt/cutover/throttle/sessions", "adopt/cutover/throttle/inserts"):
         sql = statement(name).format(counts=statement("adopt/cutover/throttle/counts"))
         database.run(sql, {"adoption": adoption.name, "schema": schema, "table": table})

@@ -15,7 +15,6 @@ from relay.adopt.libraries.custom_table import vocabulary as words
 from relay.adopt.libraries.custom_table.fragments import AND, TRUE, part, raw
 from relay.adopt.libraries.custom_table.options import NULL, Expression, Source, can_change, columns_of
 from relay.adopt.libraries.table import Table
-from relay.adopt.polling.transfer import filters
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.telemetry.source_tables import MOST_COUNTED
@@ -44,7 +43,7 @@ def is_small(conn: psycopg.Connection[Any], table: Table) -> bool:
 
 def find_abandoned(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> Abandoned | None:
     """Search the adoption's custom table, which may read all of it. Call `table_checks.check` first."""
-    table: Table = adoption.at
+    table = Table.of(adoption.adapter)
     given, sql = table.options, table.sql
     parts = sql.waiting_by_source()
     locks = {source: columns for source in parts if (columns := _lock_columns(table, source))}
@@ -69,7 +68,7 @@ def find_abandoned(conn: psycopg.Connection[Any], adoption: AdoptionSettings) ->
     if unlisted is locked is running:
         return None
     ours = {"name": sql.row_name(), "state": state, "running": running, "unlisted": unlisted, "locked": locked}
-    asked = {**table.values(), **filters(adoption), "final_states": _FINAL_STATES, "limit": MOST_COUNTED}
+    asked = {**table.values(), **adoption.filters, "final_states": _FINAL_STATES, "limit": MOST_COUNTED}
     ((rows, ids, states, is_locked),) = conn.execute(_sql("find", **{**table.names(), **ours}), asked)
     if not rows:
         return None

@@ -12,7 +12,7 @@ from psycopg.sql import SQL
 from relay.adopt.inventory.abandoned import Abandoned, find_abandoned, is_small
 from relay.adopt.libraries import table_checks
 from relay.adopt.libraries.table import Table
-from relay.adopt.polling.transfer import filters
+from relay.adopt.polling.reporter import not_started_notice
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings, usable_adoption
 from relay.config.settings import BaseSettings
@@ -39,9 +39,9 @@ def count_backlog(database: Database, adoption: AdoptionSettings, share: int, le
     with database.transaction() as conn:
         conn.execute(statement("adopt/inventory/report/begin"))
         table_checks.check(conn, adoption, thorough=False)
-        query = SQL(statement("adopt/inventory/report/backlog")).format(sample=adoption.at.statement("sample"))
+        query = SQL(statement("adopt/inventory/report/backlog")).format(sample=adoption.adapter.statement("sample"))
         asked = {"limit": MOST_COUNTED, "copying": False, "share": share, "left_out": list(left_out)}
-        (row,) = conn.execute(query, {**adoption.at.values(), **filters(adoption), **asked})
+        (row,) = conn.execute(query, {**adoption.adapter.values(), **adoption.filters, **asked})
     return Backlog(*row)
 
 
@@ -53,18 +53,13 @@ def search_abandoned(
     Raises:
         RelayError: the table cannot be read, or is too large for `only_if_small`.
     """
-    if adoption.native_workers != "none" or share < 100 or not isinstance(adoption.at, Table):
+    if adoption.native_workers != "none" or share < 100 or not isinstance(adoption.adapter, Table):
         return None
     with database.transaction() as conn:
         conn.execute(statement("adopt/inventory/report/begin"))
-        if only_if_small and not is_small(conn, adoption.at):
+        if only_if_small and not is_small(conn, adoption.adapter):
             raise ActionRequired("the table is too large for a quick search")
         return find_abandoned(conn, adoption)
-
-
-def has_native_workers(adoption: AdoptionSettings, share: int) -> bool:
-    """Return whether native workers are meant to run the skipped jobs, which are then no backlog of the relays."""
-    return share < 100 or adoption.native_workers == "remain"
 
 
 def partial_share_warning(name: str, share: int) -> str:
@@ -72,13 +67,6 @@ def partial_share_warning(name: str, share: int) -> str:
     return (
         f'relays take only {share}% of the rows, and with native_workers = "none", nothing else reads the table. '
         f"Stop any old reader, and run: relay cutover set {name} 100. If workers run the rest, remove that setting"
-    )
-
-
-def not_started_notice(name: str) -> str:
-    return (
-        f"no rows move until you run relay cutover start {name}, and set a percentage. For a permanent bridge, see "
-        "relay docs start/bridge.md"
     )
 
 
@@ -96,7 +84,7 @@ class BacklogWatch:
 
     def count(self, database: Database, share: int, skipped: Sequence[str]) -> None:
         """Count again. Raises as `Database.query` does."""
-        has_workers = has_native_workers(self._adoption, share)
+        has_workers = self._adoption.has_native_workers(share)
         # Without another reader, the rows outside the share become late too.
         counted_share = 100 if self._adoption.native_workers == "none" else share
         try:
@@ -105,7 +93,7 @@ class BacklogWatch:
             self.last = None
             raise
         # No statement reads the rows for which an expression fails, so they have no time either.
-        unread = [] if has_workers else self._adoption.at.waiting_left_out()
+        unread = [] if has_workers else self._adoption.adapter.waiting_left_out()
         without_time = [*unread, found.first_id] if found.oldest_seconds is None else unread
         # Abandoned rows count as due, so that they grow old and raise the alert for a late table.
         abandoned = self._count_abandoned(database, share)
@@ -144,7 +132,7 @@ def current_source_tables(database: Database, settings: BaseSettings, *, thoroug
     """
     found = {(one.name, one.adoption): one for one in read_source_tables(database)}
     for adoption in _valid_adoptions(settings):
-        name = ".".join(adoption.at.table)
+        name = ".".join(adoption.adapter.table)
         if counted := _counted(database, adoption, found.get((name, adoption.name)), thorough=thorough):
             found[name, adoption.name] = counted
     return sorted(found.values(), key=lambda one: (one.name, one.adoption or ""))
@@ -161,7 +149,7 @@ def _counted(
     database: Database, adoption: AdoptionSettings, known: SourceTable | None, *, thorough: bool
 ) -> SourceTable | None:
     """Return the adoption's table with a count of its backlog; None if relays are not meant to take its rows."""
-    schema, name = adoption.at.table
+    schema, name = adoption.adapter.table
     asked = {"adoption": adoption.name, "sink": adoption.sink, "schema": schema, "table": name}
     ((share, is_paused, has_relays, exists),) = database.query(statement("admin/source_tables/share"), asked)
     if share is None and adoption.cutover is not None:
@@ -178,7 +166,7 @@ def _counted(
             if (whole := count_backlog(database, adoption, 100)).rows:
                 counts = {"backlog": whole.rows, "oldest_seconds": whole.oldest_seconds}
                 return table.model_copy(update={**counts, "problem": partial_share_warning(adoption.name, share)})
-    if table.backlog is not None and has_native_workers(adoption, share):
+    if table.backlog is not None and adoption.has_native_workers(share):
         return table  # Only a relay knows which jobs it has skipped.
     try:
         backlog = count_backlog(database, adoption, share)

@@ -9,8 +9,9 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from relay.adopt.jobs import Content, Job
+from relay.adopt.polling.conversion import content_of, message_headers
 from relay.adopt.polling.limits import message_of
-from relay.adopt.polling.transfer import SkippedJob, content_of, job_of, message_headers
+from relay.adopt.polling.reading import SkippedJob, job_of
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from sinks.base import Message, Sink, Unsendable

@@ -43,11 +43,11 @@ def missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) ->
 
     The list is empty unless it is a role for relays, because any reader may take an inventory.
     """
-    schema, table = adoption.at.table
+    schema, table = adoption.adapter.table
     ((is_relay, may_lock),) = conn.execute(
         statement("adopt/inventory/obstacles/role"), {"schema": schema, "table": table}
     )
     # Without a rollback, fewer privileges may be enough.
     if not is_relay or (adoption.cutover is None and may_lock):
         return []
-    return [text for text, is_missing in table_checks.grants(conn, adoption.at) if is_missing]
+    return [text for text, is_missing in table_checks.grants(conn, adoption.adapter) if is_missing]

@@ -25,8 +25,8 @@ from relay.adopt.libraries.custom_table.unsent_columns import dropped_headers_wa
 from relay.adopt.libraries.ruby.base import RubyLibrary
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import Library
+from relay.adopt.polling.reading import LenientText
 from relay.adopt.polling.skipped import SAMPLE, Skipped, list_skipped, sampled
-from relay.adopt.polling.transfer import LenientText, filters
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
@@ -113,8 +113,8 @@ def read_inventory(
     Raises:
         ActionRequired: the tables are missing, or do not match the library, or a cut-over names a view or the like.
     """
-    library: Library = adoption.at
-    with _explained(adoption.at), database.transaction() as conn:
+    library = adoption.adapter
+    with _explained(adoption.adapter), database.transaction() as conn:
         # Jobs can move from a view or a foreign table, as long as none has to return.
         if adoption.cutover is not None or library.table not in table_checks.adapt(conn, library):
             obstacles.refuse_no_table(conn, library)
@@ -185,7 +185,7 @@ def read_skipped(
     Raises:
         ActionRequired: the tables are missing, or do not match the library.
     """
-    with _explained(adoption.at), database.transaction() as conn:
+    with _explained(adoption.adapter), database.transaction() as conn:
         _begin(conn, adoption)
         return list_skipped(conn, adoption, sink, sampled(conn, adoption, sample))
 
@@ -197,7 +197,7 @@ def read_overview(
 
     All three are read in one transaction. Arguments and errors are as for `read_skipped`.
     """
-    with _explained(adoption.at), database.transaction() as conn:
+    with _explained(adoption.adapter), database.transaction() as conn:
         counts = _counts(conn, adoption)
         skipped = list_skipped(conn, adoption, sink, sampled(conn, adoption, sample))
         warnings = kind_warnings(adoption, sink, (count.kind for count in counts))
@@ -210,7 +210,7 @@ def read_kinds(database: Database, adoption: AdoptionSettings, sample: int) -> s
     Raises:
         ActionRequired: the tables are missing, or do not match the library.
     """
-    with _explained(adoption.at), database.transaction() as conn:
+    with _explained(adoption.adapter), database.transaction() as conn:
         _begin(conn, adoption)
         return {job["kind"] for page in sampled(conn, adoption, sample) for job in page}
 
@@ -218,7 +218,7 @@ def read_kinds(database: Database, adoption: AdoptionSettings, sample: int) -> s
 def kind_warnings(adoption: AdoptionSettings, sink: SinkSettings | None, kinds: Iterable[str | None]) -> list[str]:
     """Return the warnings of `sink` about the names that its consumers would get for these kinds of native jobs."""
     # The translators of Ruby's libraries find the class in a job's body, and check it themselves.
-    if sink is None or isinstance(adoption.at, RubyLibrary):
+    if sink is None or isinstance(adoption.adapter, RubyLibrary):
         return []
     return name_warnings(sink.options, filter(None, kinds))
 
@@ -235,7 +235,7 @@ def read_unknown(database: Database, adoption: AdoptionSettings) -> list[str]:
     Raises:
         ActionRequired: the tables are missing, or do not match the library.
     """
-    with _explained(adoption.at), database.transaction() as conn:
+    with _explained(adoption.adapter), database.transaction() as conn:
         _begin(conn, adoption)
         return table_checks.unknown(conn, adoption)
 
@@ -246,7 +246,7 @@ def count_jobs(database: Database, adoption: AdoptionSettings) -> list[KindCount
     Raises:
         ActionRequired: the tables are missing, or do not match the library.
     """
-    with _explained(adoption.at), database.transaction() as conn:
+    with _explained(adoption.adapter), database.transaction() as conn:
         return _counts(conn, adoption)
 
 
@@ -276,10 +276,10 @@ def _counts(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[K
     _begin(conn, adoption)
     cursor = conn.cursor(row_factory=dict_row)
     cursor.adapters.register_loader("text", LenientText)
-    query = SQL(statement("adopt/inventory/report/counts")).format(inventory=adoption.at.statement("inventory"))
-    rows = cursor.execute(query, {**adoption.at.values(), **filters(adoption)})
+    query = SQL(statement("adopt/inventory/report/counts")).format(inventory=adoption.adapter.statement("inventory"))
+    rows = cursor.execute(query, {**adoption.adapter.values(), **adoption.filters})
     # Jobs that have been deleted cannot be counted.
-    unknown = {"recent": None} if "delete" in adoption.at.finishing() else {}
+    unknown = {"recent": None} if "delete" in adoption.adapter.finishing() else {}
     return [_count(**row | unknown) for row in rows]
 
 

@@ -13,7 +13,7 @@ from relay.adopt.libraries.custom_table.catalog import Column
 from relay.adopt.libraries.custom_table.fragments import AND, TRUE, literal_array, part, raw
 from relay.adopt.libraries.custom_table.large_objects import has_large_objects
 from relay.adopt.library import identifier
-from relay.adopt.polling.transfer import LenientText
+from relay.adopt.polling.reading import LenientText
 from relay.basics.statements import statement
 
 ENOUGH_ROWS: Final = 20

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from copy import copy
-from typing import Any, ClassVar, Final, Literal, LiteralString, Self
+from typing import Any, ClassVar, Final, Literal, LiteralString, Self, cast
 
 import psycopg
 from psycopg.sql import SQL, Composable, Composed
@@ -75,6 +75,11 @@ class Table(Library):
         self.is_partitioned = False
         self._sorted = options
         """The options, with the default `order` that suits the table."""
+
+    @classmethod
+    def of(cls, adapter: Library) -> Self:
+        """Return an adapter that is known to be for a custom table, with that type."""
+        return cast("Self", adapter)
 
     @property
     def sql(self) -> Fragments:
@@ -320,7 +325,7 @@ class Table(Library):
         return {
             **dict.fromkeys(("jobs", "stored"), identifier(*self.table)),
             **names,
-            **dict.fromkeys(("facts", "fact_names"), SQL("")),
+            **dict.fromkeys(("metadata", "metadata_names"), SQL("")),
             "above_floor": TRUE,
             "due_soon": self._due_soon(),
             "is_noted": is_noted,

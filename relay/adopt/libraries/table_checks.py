@@ -12,7 +12,6 @@ from psycopg import errors as pg
 
 from relay.adopt.libraries.custom_table import large_objects
 from relay.adopt.library import Library, Tables
-from relay.adopt.polling.transfer import filters
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
@@ -58,16 +57,16 @@ def check(conn: psycopg.Connection[Any], adoption: AdoptionSettings, *, thorough
     Args:
         thorough: also refuse what would fail or mislead in a later step. That may read the whole table.
     """
-    wrong = problems(conn, adoption.at, adoption.stay_if)
+    wrong = problems(conn, adoption.adapter, adoption.stay_if)
     if thorough and not wrong:
-        wrong = hidden_rows(conn, adoption.at) or adoption.at.hazards(conn, filters(adoption))
+        wrong = hidden_rows(conn, adoption.adapter) or adoption.adapter.hazards(conn, adoption.filters)
     if wrong:
         raise ActionRequired("; ".join(wrong))
 
 
 def wrong_keys(database: Database, adoption: AdoptionSettings) -> list[str]:
     """Return the `problems` that do not depend on the role. There are none while the main table cannot be reached."""
-    return _if_reachable(database, adoption, lambda conn: problems(conn, adoption.at, may_be_hidden=True))
+    return _if_reachable(database, adoption, lambda conn: problems(conn, adoption.adapter, may_be_hidden=True))
 
 
 def refusals(database: Database, adoption: AdoptionSettings, *, reading_jobs: bool) -> list[str]:
@@ -77,10 +76,10 @@ def refusals(database: Database, adoption: AdoptionSettings, *, reading_jobs: bo
     """
 
     def find(conn: psycopg.Connection[Any]) -> list[str]:
-        if (adoption.at.table, "select") in adoption.at.denied:
+        if (adoption.adapter.table, "select") in adoption.adapter.denied:
             return []
-        wrong = problems(conn, adoption.at, adoption.stay_if) or hidden_rows(conn, adoption.at)
-        return wrong or (adoption.at.hazards(conn, filters(adoption)) if reading_jobs else [])
+        wrong = problems(conn, adoption.adapter, adoption.stay_if) or hidden_rows(conn, adoption.adapter)
+        return wrong or (adoption.adapter.hazards(conn, adoption.filters) if reading_jobs else [])
 
     return _if_reachable(database, adoption, find)
 
@@ -91,7 +90,7 @@ def _if_reachable(
     # The application may create the table later, and this role need not be the one that moves jobs.
     with suppress(RelayError), database.transaction() as conn:
         conn.execute(statement("adopt/inventory/report/begin"))
-        if adoption.at.table in adapt(conn, adoption.at):
+        if adoption.adapter.table in adapt(conn, adoption.adapter):
             return find(conn)
     return []
 
@@ -148,7 +147,7 @@ def unknown_columns(adoption: AdoptionSettings) -> list[str]:
 
     The list is empty if the adapter does not list its known columns (`other_columns` is None).
     """
-    library: Library = adoption.at
+    library = adoption.adapter
     if library.other_columns is None:
         return []
     known = {*library.expected().get(library.table, ()), *library.other_columns, *adoption.stay_if}
@@ -160,7 +159,7 @@ def unknown(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[s
 
     Call `check` first.
     """
-    library: Library = adoption.at
+    library = adoption.adapter
     schema, table = library.table
     found = [
         f"column {column} of {schema}.{table} is not known to the relay, and does not move with a job: "

@@ -48,8 +48,8 @@ class CaptureFacts(NamedTuple):
     partition_keys: str = ""
 
 
-def read_facts(conn: psycopg.Connection[Any], table: tuple[str, str]) -> CaptureFacts:
-    found = conn.execute(statement("adopt/planning/capture/facts"), {"schema": table[0], "table": table[1]})
+def read_metadata(conn: psycopg.Connection[Any], table: tuple[str, str]) -> CaptureFacts:
+    found = conn.execute(statement("adopt/planning/capture/metadata"), {"schema": table[0], "table": table[1]})
     return CaptureFacts(*found.fetchone() or ())
 
 
@@ -63,13 +63,13 @@ def check_arguments(conn: psycopg.Connection[Any], table: tuple[str, str], argum
 
 
 def plan_capture(
-    conn: psycopg.Connection[Any], adoption: AdoptionSettings, definition: Definition, facts: CaptureFacts
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, definition: Definition, metadata: CaptureFacts
 ) -> Capture:
     """Return the triggers that can replace the adoption of a custom table, or the reasons why none can."""
-    if obstacles := list(_obstacles(adoption, definition, facts)):
+    if obstacles := list(_obstacles(adoption, definition, metadata)):
         return Capture(obstacles)
-    options: TableOptions = adoption.at.options
-    schema, name = adoption.at.table
+    options: TableOptions = adoption.adapter.options
+    schema, name = adoption.adapter.table
     names = {"table": Identifier(schema, name), "function": Identifier(schema, f"relay_sent_{name}")}
     grants = "Grant relay_writer to the table's owner, and to every role that inserts"
     finish: Composable = SQL(" ").join(
@@ -77,12 +77,12 @@ def plan_capture(
     )
     if not options.changes:
         # A BEFORE trigger could drop the row, but ORMs fail if an insert reports no row.
-        stored, new = (COMMA.join(Identifier(row, one) for one in adoption.at.identity()) for row in ("t", "new"))
+        stored, new = (COMMA.join(Identifier(row, one) for one in adoption.adapter.identity()) for row in ("t", "new"))
         finish = _part("delete", stored=stored, new=new, **names)
         grants += ", which also needs SELECT and DELETE on the table"
     quote: Any = next(tag for length in count() if (tag := f"${'_' * length}$") not in finish.as_string())
     arguments = _arguments(definition, options)
-    if problem := check_arguments(conn, adoption.at.table, arguments):
+    if problem := check_arguments(conn, adoption.adapter.table, arguments):
         return Capture([f"The {problem}."])
     switch = _part(
         "switch", **names, finish=finish, quote=SQL(quote), timing=SQL("before" if options.changes else "after"),
@@ -92,8 +92,8 @@ def plan_capture(
     return Capture([], cautions, arguments, switch.as_string(), _part("rollback", **names).as_string())
 
 
-def _obstacles(adoption: AdoptionSettings, definition: Definition, facts: CaptureFacts) -> Iterator[str]:
-    options: TableOptions = adoption.at.options
+def _obstacles(adoption: AdoptionSettings, definition: Definition, metadata: CaptureFacts) -> Iterator[str]:
+    options: TableOptions = adoption.adapter.options
     columns = definition.columns.keys()
     for setting in ("kind", "key", "body", *(["message_id"] if options.message_id else [])):
         if not _column(definition, getattr(options, setting)):
@@ -103,11 +103,11 @@ def _obstacles(adoption: AdoptionSettings, definition: Definition, facts: Captur
     filters = sorted(filter_columns(definition, options))
     if filters := filters + [one for one in ("queues", "kinds", "stay_if") if getattr(adoption, one)]:
         yield f"The trigger would also send the rows that are left out by {', '.join(filters)}."
-    if facts.is_subscribed:
+    if metadata.is_subscribed:
         yield "The trigger does not fire for the rows that a subscription writes."
     if not definition.is_table:
         yield "This is a view or a foreign table, so a trigger would miss the inserts into the table behind it."
-    if names_in(facts.partition_keys) & options.changes.keys():
+    if names_in(metadata.partition_keys) & options.changes.keys():
         yield "Marking a new row as sent would change its partition, which fails the insert."
     if not options.changes and (definition.referenced_by or definition.has_row_security):
         yield "A foreign key or row security may prevent deleting a new row, which hides it from the poller."

@@ -27,7 +27,7 @@ from relay.adopt.libraries.sql_text import names_in
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import Library
 from relay.adopt.planning import plan_sinks
-from relay.adopt.planning.capture import Capture, plan_capture, read_facts
+from relay.adopt.planning.capture import Capture, plan_capture, read_metadata
 from relay.adopt.planning.discovery import is_queue
 from relay.adopt.planning.drafts.draft import Draft
 from relay.adopt.planning.drafts.drafting import draft_columns, fit_to_sink
@@ -131,7 +131,7 @@ class Planner:
         if wanted not in (None, Table.name):
             table = self.table_named(str(wanted), libraries)
             return [one for one in plans if one.table == ".".join(table)] or [self._own_plan(table)]
-        configured = {one.at.table for one in self._adoptions() if isinstance(one.at, Table)}
+        configured = {one.adapter.table for one in self._adoptions() if isinstance(one.adapter, Table)}
         own = [
             self._own_plan(table)
             for table, types in self._tables.items()
@@ -175,13 +175,13 @@ class Planner:
             suggested = plan_sinks.for_library(found, self._sink_type)
             adoption = _adoption(name, library, found, keys, suggested["type"])
             with self._database.transaction() as conn:
-                wrong = adoption.at.check(table_checks.adapt(conn, adoption.at))
+                wrong = adoption.adapter.check(table_checks.adapt(conn, adoption.adapter))
             # A table with the right name but other columns, outside the default schema, is usually unrelated.
             if wrong and "schema" in keys and not is_wanted:
                 continue
-            self._of_libraries.update(one for one in self._tables if not wrong and _belongs(one, adoption.at))
+            self._of_libraries.update(one for one in self._tables if not wrong and _belongs(one, adoption.adapter))
             self._names.add(name)
-            if configured := self._configured(found, adoption.at.table):
+            if configured := self._configured(found, adoption.adapter.table):
                 yield self._existing_plan(configured)
                 continue
             plan = self._plan(adoption)
@@ -220,13 +220,15 @@ class Planner:
             plan.problem = f"complete the key {error.name} {again}"
         else:
             cutover = _cutover_keys(adoption)
-            if definition.has_foreign_code(" ".join(one.sql for one in adoption.at.options.expressions)):
+            if definition.has_foreign_code(" ".join(one.sql for one in adoption.adapter.options.expressions)):
                 plan.problem = (
                     f"casts or functions of the table's owner would run with this role: check the SQL {again}"
                 )
             else:
                 plan = self._plan(adoption, plan_sinks.stand_in(self._existing, sink, name))
-                plan.unsent_columns = unsent_columns(adoption.at, plan_sinks.keys_in_use(self._existing, sink))
+                plan.unsent_columns = unsent_columns(
+                    Table.of(adoption.adapter), plan_sinks.keys_in_use(self._existing, sink)
+                )
         plan.guesses = {key: draft.guesses[key] for key in keys if key in draft.guesses}
         plan.questions += [*plan_sinks.questions(self._existing, sink, keys), *draft.notes]
         plan.warning = plan.warning or first_warning(draft)
@@ -247,7 +249,9 @@ class Planner:
                 yield usable_adoption(self._existing.copy(), name)
 
     def _configured(self, library: type[Library], table: Relation) -> AdoptionSettings | None:
-        return next((one for one in self._adoptions() if type(one.at) is library and one.at.table == table), None)
+        return next(
+            (one for one in self._adoptions() if type(one.adapter) is library and one.adapter.table == table), None
+        )
 
     def _existing_plan(self, adoption: AdoptionSettings) -> Plan:
         name = adoption.name
@@ -266,7 +270,7 @@ class Planner:
 
     def _plan(self, adoption: AdoptionSettings, sink: SinkSettings | None = None) -> Plan:
         """Return a plan with all but the configuration. The jobs are checked against `sink`, if it is given."""
-        library: Library = adoption.at
+        library = adoption.adapter
         table = ".".join(library.table)
         changes = library.changes if adoption.cutover else ()
         plan = Plan(adoption.name, adoption.library, library.title, table, "", [], [*changes], [*_commands(adoption)])
@@ -294,18 +298,18 @@ class Planner:
 
     def _check_order(self, plan: Plan, adoption: AdoptionSettings) -> list[str]:
         """Return any doubt about the order of a custom table, and add the advice on the capture trigger to `plan`."""
-        library = adoption.at
+        library = adoption.adapter
         if not isinstance(library, Table) or (definition := library.definition) is None:
             return []
         with self._database.transaction() as conn:
-            facts = read_facts(conn, library.table)
+            metadata = read_metadata(conn, library.table)
         doubt = find_write_order(definition, library.options).doubt
-        if facts.is_captured:
+        if metadata.is_captured:
             plan.warning = IS_CAPTURED
         elif doubt and adoption.native_workers == "none" and not find_counters(definition, library.options):
             # With a problem, the settings from which the trigger is derived may be wrong.
             with self._database.transaction() as conn:
-                plan.capture = None if plan.problem else plan_capture(conn, adoption, definition, facts)
+                plan.capture = None if plan.problem else plan_capture(conn, adoption, definition, metadata)
         return [doubt] if doubt else []
 
     def _add_grants(self, plan: Plan, adoption: AdoptionSettings) -> list[str]:
@@ -316,8 +320,8 @@ class Planner:
         lacks: list[Lack] = []
         with self._database.transaction() as conn:
             conn.execute(statement("adopt/inventory/report/begin"))
-            fits = not table_checks.problems(conn, adoption.at, may_be_hidden=True)
-            plan.grants = [text for text, _ in table_checks.grants(conn, adoption.at)]
+            fits = not table_checks.problems(conn, adoption.adapter, may_be_hidden=True)
+            plan.grants = [text for text, _ in table_checks.grants(conn, adoption.adapter)]
             if fits and head_start.is_possible(adoption):
                 if changes := head_start.changes(self._database, adoption):
                     wait, reset = (
@@ -332,7 +336,7 @@ class Planner:
             if adoption.cutover:
                 plan.grants.append("grant pg_read_all_stats to relay_worker;")
             plan.problem = (
-                plan.problem or "; ".join(table_checks.hidden_rows(conn, adoption.at, "relay_worker")) or None
+                plan.problem or "; ".join(table_checks.hidden_rows(conn, adoption.adapter, "relay_worker")) or None
             )
         return [lack.warning("head start") for lack in lacks if lack.obstacle]
 
@@ -369,7 +373,7 @@ def is_bridge(database: Database, adoption: AdoptionSettings) -> bool:
 
 def _explain_head_start(conn: psycopg.Connection[Any], plan: Plan, adoption: AdoptionSettings) -> None:
     """Add what the head start of a table of your own asks of the application."""
-    method, library = head_start.method_of(adoption), adoption.at
+    method, library = head_start.method_of(adoption), adoption.adapter
     if method == "condition":
         plan.claim_condition = claim_condition.text_of(conn, adoption)
         alias = ", in which t is the table" if "t" in names_in(plan.claim_condition) else ""
@@ -399,7 +403,7 @@ def _adoption(
 
 def _is_compared(adoption: AdoptionSettings) -> bool:
     """Return whether the table is an outbox for Kafka, whose switch is proven first, and then made in one step."""
-    return adoption.native_workers == "none" and adoption.at.place.sink_type == "kafka"
+    return adoption.native_workers == "none" and adoption.adapter.place.sink_type == "kafka"
 
 
 def _cutover_keys(adoption: AdoptionSettings) -> dict[str, Any]:

@@ -11,6 +11,8 @@ from typing import Any, Final
 
 import psycopg
 
+from relay.adopt.polling.conversion import MoveMode
+from relay.adopt.polling.transfer import Batch
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.runtime.timers import Interval
@@ -23,23 +25,25 @@ PAUSE_PER_ROW_S: Final = 3e-5
 """Seconds without another count, for each message beyond `MAX_OTHERS` that a count has read."""
 
 
-class Room:
+class Backpressure:
     """Counts an adoption's messages in the outbox from time to time, and adds the jobs moved since then.
 
     Args:
         floors: returns the parameters of `sql/maintenance/floors.sql`, with which a count skips dead rows.
     """
 
-    def __init__(self, floors: Callable[[], Mapping[str, Any]]) -> None:
+    def __init__(self, adoption: AdoptionSettings, floors: Callable[[], Mapping[str, Any]]) -> None:
+        self._adoption = adoption
         self._floors = floors
         self._counted = self._added = 0
         self._recount, self._pause = Interval(COUNT_INTERVAL_S), Interval(0.0)
 
-    def add(self, messages: int) -> None:
-        self._added += messages
+    def add(self, batch: Batch) -> None:
+        self._added += batch.moved + batch.copied
 
-    def left(self, conn: psycopg.Connection[Any], adoption: AdoptionSettings, *, has_native_workers: bool) -> int:
+    def remaining_capacity(self, conn: psycopg.Connection[Any], mode: MoveMode) -> int:
         """Return the number of jobs that may move now."""
+        adoption, has_native_workers = self._adoption, self._adoption.has_native_workers(mode.share)
         is_filling = self._added > adoption.ahead / 10 or self._counted + self._added > adoption.ahead / 2
         if (is_filling or self._recount.is_due()) and self._pause.is_due():
             limits = {"most": adoption.ahead, "others": min(10 * adoption.ahead, MAX_OTHERS), **self._floors()}

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import math
+import random
 import threading
 import time
-from collections.abc import Callable, Iterable
+from collections import deque
+from collections.abc import Callable
 from typing import Final
 
-from relay.adopt.libraries.table import Table
 from relay.config.adoptions import AdoptionSettings
-from relay.config.settings import SinkSettings
 from relay.runtime.liveness import expect_progress_within
+from relay.runtime.outage_retries import Backoff
 
 LARGE_BATCH: Final = 2000
 """The default number of jobs per batch while no native workers run, so that nobody waits for their locks."""
@@ -20,17 +21,23 @@ BUSY_PAUSE_S: Final = 0.004
 """Minimum seconds between polls while rows arrive so quickly that their writers leave notifications out."""
 BUSY_FOR_S: Final = 1.0
 """Seconds for which a table counts as busy after a batch, or after its writers have asked for polls."""
+MAX_IDLE_PAUSE_S: Final = 2.0
+MAX_SLOW_POLL_PAUSE_S: Final = 30.0
+MAX_BLOCKED_PAUSE_S: Final = 0.25
+IDLE_POLL_FRACTION: Final = 0.05
+"""The largest fraction of its time that an idle mover spends polling.
+
+A poll that finds nothing can be slow, as it scans all the jobs that it may not take.
+"""
 
 
 class BatchSize:
     """The number of jobs that a mover asks for. It doubles after each full batch."""
 
-    def __init__(self, adoption: AdoptionSettings, sinks: Iterable[SinkSettings]) -> None:
+    def __init__(self, adoption: AdoptionSettings, *, may_grow: bool) -> None:
         self.was_full = False
         self._jobs = self._usual = self._largest = adoption.batch_messages
-        # A strict sink and some libraries take an advisory lock for each job, and the server has room for only so many.
-        has_only_row_locks = isinstance(adoption.at, Table) and not any(one.strict for one in sinks)
-        if has_only_row_locks and "batch_messages" not in adoption.model_fields_set:
+        if may_grow and "batch_messages" not in adoption.model_fields_set:
             # With room for two batches, the sink sends one while the next is moved.
             self._largest = max(self._usual, min(LARGE_BATCH, adoption.ahead // 2))
 
@@ -45,6 +52,33 @@ class BatchSize:
     def note(self, moved: int) -> None:
         # Rows beyond `batch_bytes` are locked and measured in vain, so a large batch that was not full shrinks.
         self._jobs = min(2 * self._jobs, self._largest if self.was_full else max(moved, self._usual))
+
+
+class Pauses:
+    """The seconds between rounds. They grow while rounds move nothing."""
+
+    def __init__(self) -> None:
+        self.after_errors = Backoff(0.5, 30.0)
+        self._pause_s = MIN_PAUSE_S
+        self._polls_s = deque([0.0], maxlen=2)
+
+    @property
+    def idle_poll_s(self) -> float:
+        """The duration of a poll that finds nothing. The faster of two counts, because any single one may be slow."""
+        return min(self._polls_s)
+
+    def reset(self) -> None:
+        self._pause_s = BUSY_PAUSE_S
+        self._polls_s.append(0.0)
+
+    def after_blocked(self) -> float:
+        self._pause_s = min(self._pause_s * 2, MAX_BLOCKED_PAUSE_S)
+        return self._pause_s
+
+    def after_idle(self, took_s: float) -> float:
+        self._polls_s.append(took_s)
+        self._pause_s = min(max(self._pause_s, MIN_PAUSE_S) * 2, MAX_IDLE_PAUSE_S) * random.uniform(0.8, 1.0)
+        return max(self._pause_s, min(self.idle_poll_s / IDLE_POLL_FRACTION, MAX_SLOW_POLL_PAUSE_S))
 
 
 class Sleep:

@@ -26,7 +26,7 @@ _WITH_VARIANT: Final = dict(zip("0123456789abcdef", "89ab" * 4, strict=True))
 _as_json: Final = json.JSONEncoder().encode
 
 
-class RowFacts(NamedTuple):
+class RowMetadata(NamedTuple):
     """The values of a job's row that the library's `take` statement does not return."""
 
     times: str
@@ -47,13 +47,13 @@ class RowFacts(NamedTuple):
         return self.stays_by and f"its column {self.stays_by} has a value (stay_if)"
 
 
-UNREAD: Final = RowFacts("", None)
-"""The facts used for a job whose row cannot be found by its id."""
+UNREAD: Final = RowMetadata("", None)
+"""The metadata used for a job whose row cannot be found by its id."""
 
 
-def read_facts(
+def read_metadata(
     conn: psycopg.Connection[Any], adoption: AdoptionSettings, ids: Sequence[str], *, with_created_at: bool = False
-) -> dict[str, RowFacts]:
+) -> dict[str, RowMetadata]:
     """Read the timestamps and `stay_if` columns of the jobs with these `ids`. Ids without a row are left out.
 
     Call `table_checks.problems` first, which reads the table's columns.
@@ -62,9 +62,9 @@ def read_facts(
     ids = [one for one in ids if one.encode(errors="replace").decode() == one]
     if not ids:
         return {}
-    library: Library = adoption.at
-    facts = SQL(statement("adopt/polling/rows/row_facts")).format(**fact_values(adoption, "j"))
-    rows = conn.execute(read_statement(library, facts), {**library.values(), "ids": ids, "save": True})
+    library = adoption.adapter
+    metadata = SQL(statement("adopt/polling/rows/row_metadata")).format(**metadata_values(adoption, "j"))
+    rows = conn.execute(read_statement(library, metadata), {**library.values(), "ids": ids, "save": True})
 
     def by_id(name: str) -> dict[str, str | None]:
         if not library.has(name):
@@ -73,15 +73,15 @@ def read_facts(
 
     own, written = by_id("message_ids"), by_id("created_at") if with_created_at else {}
     return {
-        job_id: facts_of(adoption, found[0], found[1], own.get(job_id), written.get(job_id))
+        job_id: metadata_of(adoption, found[0], found[1], own.get(job_id), written.get(job_id))
         for job_id, found in rows
         if found is not None
     }
 
 
-def fact_values(adoption: AdoptionSettings, alias: str) -> dict[str, Composable]:
+def metadata_values(adoption: AdoptionSettings, alias: str) -> dict[str, Composable]:
     """Return the SQL for the `times` and `stays_by` of the row `alias`."""
-    columns = adoption.at.installed.get(adoption.at.table, {})
+    columns = adoption.adapter.installed.get(adoption.adapter.table, {})
     times = [name for name, type_name in sorted(columns.items()) if type_name.startswith("timestamp")]
 
     def texts(names: Sequence[str]) -> Composable:
@@ -96,11 +96,11 @@ def fact_values(adoption: AdoptionSettings, alias: str) -> dict[str, Composable]
     }
 
 
-def facts_of(
+def metadata_of(
     adoption: AdoptionSettings, times: str, stays_by: str | None, own_id: str | None, created_at: str | None
-) -> RowFacts:
-    """Build `RowFacts` from a statement's values, in which `stays_by` is a position in `stay_if`."""
-    return RowFacts(times, stays_by and adoption.stay_if[int(stays_by) - 1], own_id, created_at)
+) -> RowMetadata:
+    """Build `RowMetadata` from a statement's values, in which `stays_by` is a position in `stay_if`."""
+    return RowMetadata(times, stays_by and adoption.stay_if[int(stays_by) - 1], own_id, created_at)
 
 
 class MessageIds:
@@ -120,17 +120,17 @@ class MessageIds:
             for start in ([database, *library.table], [database, library.name, *library.table])
         )
 
-    def hex_of(self, job: Job, facts: RowFacts) -> str:
+    def hex_of(self, job: Job, metadata: RowMetadata) -> str:
         """Return the job's message id as 32 hexadecimal digits."""
-        if facts.message_id:
+        if metadata.message_id:
             try:
-                return UUID(facts.message_id).hex
+                return UUID(metadata.message_id).hex
             except ValueError:
-                name, rest = self._own_start.copy(), f", {_as_json(facts.message_id)}]"
+                name, rest = self._own_start.copy(), f", {_as_json(metadata.message_id)}]"
         else:
             body = hashlib.blake2b(job.body, digest_size=16).hexdigest()
             name = self._derived_start.copy()
-            rest = f', {_as_json(job.id)}, {_as_json(job.kind)}, "{body}", {_as_json(facts.times)}]'
+            rest = f', {_as_json(job.id)}, {_as_json(job.kind)}, "{body}", {_as_json(metadata.times)}]'
         name.update(rest.encode())
         digits = name.hexdigest()
         return f"{digits[:12]}5{digits[13:16]}{_WITH_VARIANT[digits[16]]}{digits[17:32]}"

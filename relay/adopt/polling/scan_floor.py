@@ -9,6 +9,7 @@ No floor is used while a full scan is cheap.
 
 from __future__ import annotations
 
+from collections.abc import Hashable
 from typing import Any, Final
 
 import psycopg
@@ -19,7 +20,6 @@ from relay.adopt.libraries.custom_table.filters import filter_columns
 from relay.adopt.libraries.custom_table.fragments import LOCAL, TRUE, literal, part, raw
 from relay.adopt.libraries.custom_table.options import can_change
 from relay.adopt.libraries.table import Table
-from relay.adopt.polling.transfer import filters
 from relay.basics.statements import statement
 from relay.claims.commit_horizon import CommitHorizon
 from relay.config.adoptions import AdoptionSettings
@@ -36,52 +36,49 @@ MAX_ROWS: Final = 10_000
 
 
 class ScanFloor:
-    """Raises the floor of one adoption, for one connection.
+    """Raises the floor of one adoption."""
 
-    Args:
-        keeps_order: a key's rows must move in order. Then there is a floor only if no new row can appear below it,
-            because later rows of its key would overtake that row.
-    """
-
-    def __init__(self, adoption: AdoptionSettings, *, keeps_order: bool) -> None:
+    def __init__(self, adoption: AdoptionSettings) -> None:
         self._adoption = adoption
-        self.keeps_order = keeps_order
         self._has_nulls = False
         self.forget()
 
     def forget(self) -> None:
         """Scan from the start of the table again."""
-        self._valid_for: tuple[str, str | None] | None = None
+        self._valid_for: tuple[str, Hashable] | None = None
         self._floor: str | None = None
         self._horizon: str | None = None
         self._commits = CommitHorizon[str | None](None)
         self._is_cheap = True
         self._raise_timer, self._full_scan = Interval(RAISE_INTERVAL_S), Interval(LONGEST_PAUSE_S)
 
-    def current(self, conn: psycopg.Connection[Any], cutover_version: str | None, *, is_busy: bool) -> str | None:
+    def current(
+        self, conn: psycopg.Connection[Any], generation: Hashable, *, is_busy: bool, keeps_order: bool
+    ) -> str | None:
         """Return the floor as text, or None to scan the whole table. Call this before a batch, in its transaction.
 
         Args:
-            cutover_version: if it has changed, a rollback may have returned rows.
+            generation: if it has changed, rows may have returned below the floor. None: they can do so at any time.
             is_busy: rows have moved lately. An idle table whose scans are cheap is not measured again.
         """
-        table = self._adoption.at
-        if not isinstance(table, Table) or (column := self._usable_column(table)) is None:
+        table = Table.of(self._adoption.adapter)
+        if generation is None or (column := self._usable_column(table, keeps_order=keeps_order)) is None:
+            self._valid_for = None
             return None
-        if (column, cutover_version) != self._valid_for:
+        if (column, generation) != self._valid_for:
             self.forget()
-            self._valid_for, is_busy = (column, cutover_version), True
+            self._valid_for, is_busy = (column, generation), True
         if (is_busy or not self._is_cheap) and self._raise_timer.is_due():
             self._raise(conn, table, column)
         return None if self._is_cheap or self._has_nulls else self._floor
 
-    def _usable_column(self, table: Table) -> str | None:
+    def _usable_column(self, table: Table, *, keeps_order: bool) -> str | None:
         if self._has_nulls or table.failing is not None:
             return None
-        if self.keeps_order and (table.order_doubt or any(map(can_change, table.options.conditions))):
+        if keeps_order and (table.order_doubt or any(map(can_change, table.options.conditions))):
             return None
         # An update can release a row that the conditions have left out, together with later rows of its key.
-        if self.keeps_order and table.definition and filter_columns(table.definition, table.options):
+        if keeps_order and table.definition and filter_columns(table.definition, table.options):
             return None
         return table.floor_column
 
@@ -100,7 +97,7 @@ class ScanFloor:
         asked = {"floor": self._floor, "horizon": self._horizon, "table": Identifier(*table.table).as_string(conn)}
         limit = 1 if next(iter(sql.given.sorting)) == column else MAX_ROWS
         ((first, self._floor, rows, self._has_nulls, seconds, writing),) = conn.execute(
-            query, {**table.values(), **filters(self._adoption), **asked, "limit": limit}
+            query, {**table.values(), **self._adoption.filters, **asked, "limit": limit}
         )
         if rows == MAX_ROWS:
             first = self._floor = None

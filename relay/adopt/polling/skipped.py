@@ -18,18 +18,10 @@ from psycopg.rows import dict_row
 from psycopg.sql import SQL, Composable
 
 from relay.adopt.jobs import Job
-from relay.adopt.library import Library
+from relay.adopt.polling.conversion import content_of, message_headers
 from relay.adopt.polling.limits import SinkLimits
-from relay.adopt.polling.rows import RowFacts, read_facts
-from relay.adopt.polling.transfer import (
-    LenientText,
-    SkippedJob,
-    content_of,
-    filters,
-    job_of,
-    message_headers,
-    size_problem,
-)
+from relay.adopt.polling.reading import LenientText, SkippedJob, job_of, size_problem
+from relay.adopt.polling.rows import RowMetadata, read_metadata
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
@@ -71,12 +63,12 @@ def sampled(
     Once the bodies exceed `SAMPLE_BYTES` in total, `body` is None. `limit=None` reads all jobs, with every body.
     `instead` overrides placeholders of the library's statement.
     """
-    library: Library = adoption.at
+    library = adoption.adapter
     bounds = {"limit": limit, "bytes": SAMPLE_BYTES if limit else sys.maxsize, "copying": False}
     query = SQL(statement("adopt/inventory/report/sample")).format(sample=library.statement("sample", **instead))
     with conn.cursor("sample", row_factory=dict_row) as cursor:
         cursor.adapters.register_loader("text", LenientText)
-        cursor.execute(query, {**library.values(), **filters(adoption), **bounds})
+        cursor.execute(query, {**library.values(), **adoption.filters, **bounds})
         while page := cursor.fetchmany(PAGE):
             yield page
 
@@ -96,7 +88,7 @@ def list_skipped(
         sink: the sink whose limits the jobs are checked against; None: no such check.
         pages: the result of `sampled`.
     """
-    library: Library = adoption.at
+    library = adoption.adapter
     found: dict[tuple[str, str], Skipped] = {}
 
     def count(kind: str | None, reason: str, jobs: int, example: str, due: int) -> None:
@@ -107,21 +99,23 @@ def list_skipped(
     if library.has("skipped"):
         cursor = conn.cursor(row_factory=dict_row)
         cursor.adapters.register_loader("text", LenientText)
-        for row in cursor.execute(library.statement("skipped"), {**library.values(), **filters(adoption)}):
+        for row in cursor.execute(library.statement("skipped"), {**library.values(), **adoption.filters}):
             count(row["kind"], row["reason"], row["jobs"], str(row["example"]), 0)
     limits = SinkLimits(sink)
     for page in pages:
-        facts = read_facts(conn, adoption, [row["id"] for row in page] if adoption.stay_if else [])
+        metadata = read_metadata(conn, adoption, [row["id"] for row in page] if adoption.stay_if else [])
         for row in page:
-            if reason := _reason(adoption, limits, row, facts.get(row["id"])):
+            if reason := _reason(adoption, limits, row, metadata.get(row["id"])):
                 count(row["kind"], reason, 1, row["id"], row["run_at"] is None)
     return sorted(found.values(), key=lambda one: -one.jobs)
 
 
-def _reason(adoption: AdoptionSettings, limits: SinkLimits, row: dict[str, Any], facts: RowFacts | None) -> str | None:
+def _reason(
+    adoption: AdoptionSettings, limits: SinkLimits, row: dict[str, Any], metadata: RowMetadata | None
+) -> str | None:
     size, body = row["size"], row["body"]
-    if facts is not None and facts.reason:
-        return facts.reason
+    if metadata is not None and metadata.reason:
+        return metadata.reason
     if problem := size_problem(adoption, size):
         return problem
     if body is None:
@@ -147,6 +141,14 @@ class SkipList:
         self._logged: set[tuple[str, str]] = set()
         self.counted: Sequence[Skipped] = ()
         """The latest result of `list_skipped`. It lacks jobs that only fail when they are actually moved."""
+
+    @property
+    def overflow_problem(self) -> str:
+        """The problem to report when the list cannot take more jobs."""
+        return (
+            f"more than {MAX_SKIPPED:,} jobs cannot be moved (relay adopt inventory {self._adoption}): "
+            "leave their queues or kinds out of the configuration"
+        )
 
     def ids(self) -> list[str]:
         """Return the ids of the jobs to leave out now, and forget those that are due for another try."""

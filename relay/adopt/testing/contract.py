@@ -22,7 +22,8 @@ import psycopg
 
 from relay.adopt.cutover.throttle import FIRST_VERSION_WITH_STATS_FLUSH, POLL_INTERVAL_S
 from relay.adopt.libraries.table_checks import problems
-from relay.adopt.polling.transfer import move, take
+from relay.adopt.polling.reading import take
+from relay.adopt.polling.table_transfer import move
 from relay.adopt.testing.cutover import CutoverContract
 from relay.adopt.testing.native import LATER_S, Conn
 
@@ -60,7 +61,7 @@ class LibraryContract(CutoverContract):
         before = [self.rows(conn, native_id) for native_id in ids]
         with closing(psycopg.connect(url)) as lost:
             adoption = self.adoption()
-            assert problems(lost, adoption.at) == []
+            assert problems(lost, adoption.adapter) == []
             assert move(lost, adoption, 10, ()).moved == 5
             assert self.claim(conn) is None, "whoever claims now takes nothing that is being moved"
             lost.rollback()  # at the end of its session, the server does the same, some time later
@@ -204,7 +205,7 @@ class LibraryContract(CutoverContract):
         assert len(self._statement(conn, "sample")) == 5
 
     def _statement(self, conn: Conn, name: str) -> Sequence[dict[str, Any]]:
-        at = self.adoption().at
+        at = self.adoption().adapter
         assert problems(conn, at) == []
         asked = {**at.values(), "queues": None, "kinds": None, "limit": 100, "copying": False}
         with conn.cursor(row_factory=psycopg.rows.dict_row) as cursor:

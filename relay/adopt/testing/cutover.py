@@ -12,7 +12,8 @@ from relay.adopt.cutover.renewal import HeadStart
 from relay.adopt.cutover.rollback import restore
 from relay.adopt.cutover.shadow import copy, trigger_statement
 from relay.adopt.libraries.table_checks import problems
-from relay.adopt.polling.transfer import MoveMode, move
+from relay.adopt.polling.conversion import MoveMode
+from relay.adopt.polling.table_transfer import move
 from relay.adopt.testing.native import LATER_S, Conn, NativeSide
 from relay.basics.statements import statement
 from relay.config.adoptions import CutoverSettings
@@ -48,7 +49,7 @@ class CutoverContract(NativeSide):
         keys = {"cutover": CutoverSettings(head_start=LATER_S * 2), "kinds": [self.kinds[0]], **keys}
         adoption = self.adoption(**keys)
         with closing(Database(url, brief=True)) as database:
-            assert problems(database.connection(), adoption.at) == []
+            assert problems(database.connection(), adoption.adapter) == []
             trigger = trigger_of(database.connection(), adoption)
             if trigger is None:
                 assert self.library.run_at is None
@@ -80,7 +81,7 @@ class CutoverContract(NativeSide):
         if (keys := self.give_head_start(url, conn, 100)) is None:
             return
         with self.mover(url, **keys) as mover:
-            if len(mover.adoption.at.identity()) > 1 and not mover.adoption.at.has("give_back"):
+            if len(mover.adoption.adapter.identity()) > 1 and not mover.adoption.adapter.has("give_back"):
                 return
             self.move_all(mover)
             self.add(conn, 3)
@@ -97,12 +98,12 @@ class CutoverContract(NativeSide):
         before = [self.rows(conn, native_id) for native_id in ids]
         adoption = self.adoption(scheduled="now")
         with closing(psycopg.connect(url)) as relay:
-            assert problems(relay, adoption.at) == []
+            assert problems(relay, adoption.adapter) == []
             assert move(relay, adoption, 100, (), MoveMode(may_return=True)).moved == len(ids)
             relay.commit()
             places = [place for (place,) in conn.execute(statement("adopt/testing/places"))]
             assert len(places) == len(ids)
-            assert restore(relay, adoption.at, places) == len(ids)
+            assert restore(relay, adoption.adapter, places) == len(ids)
             relay.commit()
         assert self.moved(conn) == []
         for native_id, rows in zip(ids, before, strict=True):
@@ -122,7 +123,7 @@ class CutoverContract(NativeSide):
         assert self.claim(conn) is not None
         before = [self.rows(conn, native_id) for native_id in ids]
         with psycopg.connect(url) as relay:
-            assert problems(relay, adoption.at) == []
+            assert problems(relay, adoption.adapter) == []
             copy(relay, adoption, 100, MoveMode(0, shadow=True))
             assert copy(relay, adoption, 100, MoveMode(0, shadow=True)).copied == 0
         assert sorted(self.ids(conn)) == sorted(ids)

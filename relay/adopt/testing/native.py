@@ -11,7 +11,7 @@ import psycopg
 import pytest
 
 from relay.adopt.library import Library
-from relay.adopt.polling.mover import Mover
+from relay.adopt.testing.mover import SteppedMover
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
@@ -110,15 +110,15 @@ class NativeSide:
         return AdoptionSettings(**given, name="jobs", options=options, at=at)
 
     @contextmanager
-    def mover(self, url: str, share: int = 100, **keys: Any) -> Iterator[Mover]:
-        """Yield a `Mover` that takes `share` percent of the jobs, with `keys` as its `[adopt.NAME]` configuration.
+    def mover(self, url: str, share: int = 100, **keys: Any) -> Iterator[SteppedMover]:
+        """Yield a mover that takes `share` percent of the jobs, with `keys` as its `[adopt.NAME]` configuration.
 
         It is not throttled, unless `keys` include `shared_rate`.
         """
         with closing(Database(url, brief=True)) as database:
-            yield Mover(self.adoption(**{"shared_rate": 0, **keys}), database, wait=lambda _: True, share=share)
+            yield SteppedMover(self.adoption(**{"shared_rate": 0, **keys}), database, wait=lambda _: True, share=share)
 
-    def move_all(self, mover: Mover) -> None:
+    def move_all(self, mover: SteppedMover) -> None:
         """Run the mover until no job is left or no more messages may wait, and assert that it reports no problem."""
         while mover.round() == 0.0 or mover.undone or mover.has_delayed_jobs:
             pass

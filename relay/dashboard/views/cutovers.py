@@ -34,7 +34,7 @@ def cutovers(visit: Visit) -> Response:
         reports = [relay.adoptions[name] for relay in relays.value or () if name in relay.adoptions]
         place = next((report for report in reports if "table" in report), {})
         if adoption := configured.get(name):
-            place = {"library": adoption.library, "table": ".".join(adoption.at.table), "sink": adoption.sink}
+            place = {"library": adoption.library, "table": ".".join(adoption.adapter.table), "sink": adoption.sink}
         counts = visit.site.native_counts[name].latest() if name in configured else None
         state, gates = by_name.get(name), None
         share = state["share"] if state and not state["finished_at"] else 0

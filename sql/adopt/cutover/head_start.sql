@@ -185,3 +185,8 @@ exists (select from relay.head_starts h, lateral (select t.{column} at time zone
 -- name: wait
 -- Waits for the head start to end. Without the trigger, a new job could overtake an earlier one of its key that is still delayed.
 select pg_sleep_until(least(h.ends[1], now() + interval '10 s'))::text from relay.head_starts h where h.adoption = %(adoption)s
+
+-- name: has_jobs
+-- Whether a trigger has reserved or delayed jobs of a custom table.
+select exists (select from relay.reserved_jobs r where r.adoption = %(adoption)s)
+    or exists (select from relay.delayed_jobs d where d.adoption = %(adoption)s)

@@ -5,7 +5,7 @@
 -- Safe beside workers that claim with "for update skip locked", or with an update that checks the state: both lock the row. The
 -- configuration defines which rows wait, and their order. A job with a noted delay first gets its own time back.
   select {id} as id, {queue} as queue, {kind} as kind, {body} as body, {key} as key, {run_at} as run_at,
-         {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, {headers} as headers {facts}
+         {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, {headers} as headers {metadata}
     from {jobs} t
    where {waiting} and {above_floor} and {due_soon}
      and ({due} or {is_due} and not (%(scheduled)s and {is_noted}))
@@ -28,10 +28,10 @@
     left join lateral (
       select {id} as id, {queue} as queue, {kind} as kind, {body} as body, {key} as key, {run_at} as run_at,
              {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, {headers} as headers,
-             ({waiting}) and ({due} or {is_due}) as waits {facts}
+             ({waiting}) and ({due} or {is_due}) as waits {metadata}
         from {jobs} t where {same_id} offset 0 for update skip locked) j on true
 )
-select l.id, l.queue, l.kind, l.body, l.key, l.run_at, l.attempts, l.max_attempts, l.priority, l.headers {fact_names}
+select l.id, l.queue, l.kind, l.body, l.key, l.run_at, l.attempts, l.max_attempts, l.priority, l.headers {metadata_names}
   from (select l.*, array_agg(l.of_key) filter (where l.waits is not true) over (rows unbounded preceding) as held
           from locked l) l
  where l.waits and (l.key = any (l.held)) is not true
@@ -82,7 +82,7 @@ with unfinished as materialized (
    limit 1000
 )
 select {id} as id, {queue} as queue, {kind} as kind, {body} as body, {key} as key, {run_at} as run_at,
-       {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, {headers} as headers {facts}
+       {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, {headers} as headers {metadata}
   from {jobs} t
  where {waiting} and {id} is not null
    and (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
@@ -106,11 +106,11 @@ select {id}, {adopt/libraries/table/written_at} from {jobs} t where {among_ids}
 -- A scheduled job counts from its due time, or it would look late by all the time for which it was scheduled.
 case when {created_at} between 'epoch' and now() then greatest({created_at}, case when {run_at} <= now() then {run_at} end)::text end
 
--- name: facts
--- Further columns of `take`, which save a mover three statements: the fields of `RowFacts`.
+-- name: metadata
+-- Further columns of `take`, which save a mover three statements: the fields of `RowMetadata`.
 , {times} as times, {stays_by} as stays_by, {message_id} as message_id, {written_at} as written_at
 
--- name: fact_names
+-- name: metadata_names
 , times, stays_by, message_id, written_at
 
 -- name: has_side_effects

@@ -1,6 +1,6 @@
 -- Reads jobs' rows by id: for their message ids, for stay_if, and to save them for a rollback.
 
--- name: row_facts
+-- name: row_metadata
 array[{times}, {stays_by}]
 
 -- name: times

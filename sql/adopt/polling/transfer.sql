@@ -16,18 +16,13 @@ select pg_try_advisory_xact_lock_shared(hashtext('relay cutover of ' || %(adopti
             then set_config('idle_in_transaction_session_timeout', '30s', true) end
 
 -- name: state
--- The fields of `_State` in relay/adopt/polling/mover.py. This needs a snapshot from after `begin` has taken its lock.
-select exists (select from relay.sinks s where %(sink)s::text is null or s.name = %(sink)s),
-       exists (select from relay.sinks s where s.name = %(sink)s and (s.resharding or s.paused_reason is not null)),
-       c.share, c.adoption is not null and c.finished_at is null, c.shadow is true, c.changed_at::text,
-       ({adopt/polling/transfer/lock_order}),
-       {has_head_starts}
+-- The values for `State` in relay/adopt/polling/rounds.py. This needs a snapshot from after `begin` has taken its lock.
+select exists (select from relay.sinks s where %(sink)s::text is null or s.name = %(sink)s) as has_sink,
+       exists (select from relay.sinks s where s.name = %(sink)s and (s.resharding or s.paused_reason is not null)) as is_paused,
+       c.share, c.adoption is not null and c.finished_at is null as may_return, c.shadow is true as shadow,
+       coalesce(c.changed_at::text, '') as version, ({adopt/polling/transfer/lock_order}) as has_turn
   from (select) one
   left join relay.cutovers c on c.adoption = %(adoption)s
-
--- name: has_head_starts
-exists (select from relay.reserved_jobs r where r.adoption = %(adoption)s)
-or exists (select from relay.delayed_jobs d where d.adoption = %(adoption)s)
 
 -- name: waiting
 -- For each sink that the adoption can feed: the number of the adoption's ready and claimed messages, and of all messages that were
@@ -78,7 +73,7 @@ select n.id, n.queue, n.kind,
        case when n.size <= %(message_bytes)s and (n.nth = 1 or n.bytes <= %(bytes)s) then n.body end as body,
        n.key, case when n.run_at > clock_timestamp() and not n.reserved then n.run_at::text end as run_at,
        n.attempts, n.max_attempts, n.priority, n.headers,
-       n.reserved and n.run_at > now() as reserved, n.size {fact_names}
+       n.reserved and n.run_at > now() as reserved, n.size {metadata_names}
   from numbered n
  order by n.nth
 

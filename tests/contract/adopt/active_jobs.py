@@ -16,7 +16,8 @@ from psycopg.sql import SQL, Identifier
 from relay.adopt.cutover.rollback import restore
 from relay.adopt.libraries.table_checks import problems
 from relay.adopt.library import SKIPPED
-from relay.adopt.polling.transfer import MoveMode, move
+from relay.adopt.polling.conversion import MoveMode
+from relay.adopt.polling.table_transfer import move
 from relay.adopt.testing.native import LATER_S, Conn, NativeSide
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
@@ -59,7 +60,7 @@ class RubySide(NativeSide):
 
     def read(self, conn: Conn, name: str, **asked: Any) -> list[dict[str, Any]]:
         """What one of the library's statements answers."""
-        at = self.adoption().at
+        at = self.adoption().adapter
         assert problems(conn, at) == []
         values = {**at.values(), "queues": None, "kinds": None, "limit": 100, "copying": False, **asked}
         return conn.cursor(row_factory=dict_row).execute(at.statement(name), values).fetchall()
@@ -90,9 +91,9 @@ class RubySide(NativeSide):
         role = Identifier(f"adopter_{uuid4().hex}")
         # Nothing is committed, as a role would outlive the database.
         with closing(psycopg.connect(url)) as relay:
-            assert problems(relay, adoption.at) == []
+            assert problems(relay, adoption.adapter) == []
             relay.execute(SQL("create role {} in role relay_worker").format(role))
-            for table, rights in adoption.at.privileges().items():
+            for table, rights in adoption.adapter.privileges().items():
                 relay.execute(SQL(f"grant {rights} on {{}} to {{}}").format(Identifier(*table), role))
             relay.execute(SQL("grant usage on all sequences in schema public to {}").format(role))
             relay.execute(SQL("set local role {}").format(role))
@@ -108,13 +109,13 @@ class RubySide(NativeSide):
             ]
             assert self.waiting(relay) == [0, 0]
             places = [place for (place,) in relay.execute(statement("adopt/testing/places"))]
-            assert restore(relay, adoption.at, places) == 4
+            assert restore(relay, adoption.adapter, places) == 4
             assert move(relay, self.checked(relay), 100, ()).moved == 3
             assert move(relay, adoption, 100, ()).moved == 1
 
     def checked(self, conn: Conn) -> AdoptionSettings:
         adoption = self.adoption()
-        assert problems(conn, adoption.at) == []
+        assert problems(conn, adoption.adapter) == []
         return adoption
 
 

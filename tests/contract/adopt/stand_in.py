@@ -13,7 +13,8 @@ from psycopg.rows import dict_row
 
 from relay.adopt.cutover.rollback import restore
 from relay.adopt.libraries.table_checks import problems
-from relay.adopt.polling.transfer import MoveMode, move
+from relay.adopt.polling.conversion import MoveMode
+from relay.adopt.polling.table_transfer import move
 from relay.adopt.testing import LibraryContract
 from relay.adopt.testing.native import LATER_S, SINK
 from relay.basics.statements import statement
@@ -50,7 +51,7 @@ class Described(LibraryContract):
     discovered: ClassVar[list[dict[str, Any]]] = [{}]
 
     def test_library_is_found_and_knows_its_tables_and_columns(self, conn: Conn) -> None:
-        at = self.adoption().at
+        at = self.adoption().adapter
         assert problems(conn, at) == []
         columns = conn.execute(COLUMNS).fetchall()
         tables = {(schema, table) for schema, table, _ in columns}
@@ -63,7 +64,7 @@ class Described(LibraryContract):
     def test_its_privileges_are_enough_to_count_move_and_roll_back(self, url: str, conn: Conn) -> None:
         ids = [*self.add(conn, 2, queue="serial"), *self.add(conn, attempts=1), *self.add(conn, due_in=LATER_S)]
         adoption = self.adoption(scheduled="now")
-        at = adoption.at
+        at = adoption.adapter
         assert problems(conn, at) == []
         conn.execute(f"grant usage on schema {at.table[0]} to relay_worker".encode())
         for relation, privileges in at.privileges().items():
@@ -106,10 +107,10 @@ class Described(LibraryContract):
         ids = self.add(conn)
         adoption = self.adoption()
         with psycopg.connect(url) as relay:
-            assert problems(relay, adoption.at) == []
+            assert problems(relay, adoption.adapter) == []
             assert move(relay, adoption, 10, (), MoveMode(may_return=True)).moved == 1
             relay.commit()
-            assert restore(relay, adoption.at, places(conn)) == 1
+            assert restore(relay, adoption.adapter, places(conn)) == 1
             commit_under(relay, url, prune)
         assert [self.claim(conn)] == ids
 

@@ -11,7 +11,8 @@ import pytest
 
 from relay.adopt.cutover.rollback import restore
 from relay.adopt.libraries.bullmq import BullMq
-from relay.adopt.polling.transfer import MoveMode, move
+from relay.adopt.polling.conversion import MoveMode
+from relay.adopt.polling.table_transfer import move
 from relay.basics.statements import statement
 from tests.contract.adopt.stand_in import Conn, Described, StandIn
 from tests.servers.node import npm_package
@@ -84,7 +85,7 @@ class TestBullMq(StandIn, Described):
         first, second = self.add(conn, 2)
         asked = {"limit": 5, "spare": 0, "staying": [], "share": 100, "scheduled": False, "queues": None, "kinds": None}
         with self.mover(url) as mover, psycopg.connect(url) as moving, moving.cursor("taken") as taken:
-            taken.execute(mover.adoption.at.statement("take"), asked)
+            taken.execute(mover.adoption.adapter.statement("take"), asked)
             assert self.claim(conn) == first
             assert [row[0] for row in taken] == [second]
             conn.execute("set lock_timeout = '1s'")
@@ -138,7 +139,7 @@ class TestBullMq(StandIn, Described):
         with_bullmq(url, add)
         places = [place for (place,) in conn.execute(statement("adopt/testing/places"))]
         with pytest.raises(psycopg.IntegrityError), conn.transaction():
-            restore(conn, self.adoption().at, places)
+            restore(conn, self.adoption().adapter, places)
         with self.mover(url) as mover:
             self.move_all(mover)
         assert len({one.message_id for one in self.moved(conn)}) == 2

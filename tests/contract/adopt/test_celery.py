@@ -15,7 +15,7 @@ from sqlalchemy.exc import OperationalError
 
 from relay.adopt.cutover import throttle
 from relay.adopt.libraries.celery import Celery
-from relay.adopt.polling.mover import Mover
+from relay.adopt.testing.mover import SteppedMover
 from tests.contract.adopt.stand_in import Conn, Described, StandIn
 from tests.harness.facts import Facts
 from tests.servers.base import wait_until
@@ -145,7 +145,7 @@ class TestCelery(StandIn, Described):
         assert (moved.attempts, json.loads(moved.payload or "")[1]) == (0, alike)
 
     @pytest.fixture
-    def beside(self, url: str, conn: Conn, monkeypatch: pytest.MonkeyPatch) -> Iterator[Mover]:
+    def beside(self, url: str, conn: Conn, monkeypatch: pytest.MonkeyPatch) -> Iterator[SteppedMover]:
         """A relay of the queue "celery" that has seen a worker."""
         monkeypatch.setattr(throttle, "QUIET_S", 3600)
         self.add(conn)
@@ -154,7 +154,7 @@ class TestCelery(StandIn, Described):
             wait_until(lambda: mover.round() and mover.shown()["shared_rate"])
             yield mover
 
-    def test_task_that_stays_locked_stops_no_other(self, conn: Conn, beside: Mover) -> None:
+    def test_task_that_stays_locked_stops_no_other(self, conn: Conn, beside: SteppedMover) -> None:
         first, *others = self.add(conn, 3)
         with conn.transaction():
             conn.execute("select from kombu_message where id = %s for update", [int(first)])
@@ -166,7 +166,7 @@ class TestCelery(StandIn, Described):
                 beside.round()
             assert self._row(conn, last_id) == before, "it is not written and rolled back again and again"
 
-    def test_task_that_cannot_be_finished_stays_and_stops_no_other(self, conn: Conn, beside: Mover) -> None:
+    def test_task_that_cannot_be_finished_stays_and_stops_no_other(self, conn: Conn, beside: SteppedMover) -> None:
         ids = self.add(conn, 5)
         conn.execute("update kombu_message set version = 32767 where id = %s", [int(ids.pop(2))])
         self.move_all(beside)

@@ -123,7 +123,7 @@ class TestDelayedJob(DelayedJobSide, LibraryContract):
         assert (self.claim(conn), self.moved(conn)) == (with_a_symbol, [])
 
     def test_schedule_stays_although_its_column_is_younger_than_the_relay(self, url, conn, monkeypatch):
-        monkeypatch.setattr("relay.adopt.polling.mover.TABLE_CHECK_INTERVAL_S", 0)
+        monkeypatch.setattr("relay.adopt.polling.poller.TABLE_CHECK_INTERVAL_S", 0)
         with self.mover(url) as mover:
             self.move_all(mover)
             self.add(conn)

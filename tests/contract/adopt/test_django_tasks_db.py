@@ -16,7 +16,8 @@ from psycopg.rows import dict_row
 from relay.adopt.cutover.rollback import restore
 from relay.adopt.libraries.django_tasks_db import DjangoTasksDb
 from relay.adopt.libraries.table_checks import problems
-from relay.adopt.polling.transfer import MoveMode, move
+from relay.adopt.polling.conversion import MoveMode
+from relay.adopt.polling.table_transfer import move
 from tests.contract.adopt.stand_in import Described, places
 from tests.harness.django_site import Site
 from tests.servers.base import wait_until
@@ -110,7 +111,7 @@ class TestDjangoTasksDb(Tasks):
 
     def test_table_of_an_earlier_version_is_refused(self, conn):
         conn.execute(f"alter table {TABLE} alter status type varchar(9)")
-        problem, _ = problems(conn, self.adoption().at)
+        problem, _ = problems(conn, self.adoption().adapter)
         assert f"{TABLE}.status" in problem
 
     def test_rollback_beside_its_clean_up(self, url, conn):
@@ -118,10 +119,10 @@ class TestDjangoTasksDb(Tasks):
         ids, adoption = self.add(conn), self.adoption()
         blocked = "select from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'"
         with ThreadPoolExecutor(1) as pool, psycopg.connect(url) as relay:
-            assert problems(relay, adoption.at) == []
+            assert problems(relay, adoption.adapter) == []
             assert move(relay, adoption, 10, (), MoveMode(may_return=True)).moved == 1
             relay.commit()
-            assert restore(relay, adoption.at, places(conn)) == 1
+            assert restore(relay, adoption.adapter, places(conn)) == 1
             pruned = pool.submit(self.call, conn.info.dbname, "prune")
             wait_until(lambda: conn.execute(blocked).fetchall())
         pruned.result()

@@ -16,7 +16,8 @@ from psycopg import RawCursor
 from relay.adopt.cutover.rollback import restore
 from relay.adopt.libraries.graphile_worker import GraphileWorker
 from relay.adopt.libraries.table_checks import problems
-from relay.adopt.polling.transfer import MoveMode, move
+from relay.adopt.polling.conversion import MoveMode
+from relay.adopt.polling.table_transfer import move
 from relay.config.adoptions import AdoptionSettings
 from tests.contract.adopt.stand_in import Conn, Described, StandIn, places
 from tests.servers.node import npm_package
@@ -138,7 +139,7 @@ class WithTasks(Base):
             relay.commit()
             moved = places(conn)
             for part in (moved[:2], moved[2:]):
-                restore(relay, adoption.at, part)
+                restore(relay, adoption.adapter, part)
             relay.commit()
         in_any_order_of_equals = f"select id::text from {self.prefix}jobs j order by run_at, j.id desc"
         assert [native_id for (native_id,) in conn.execute(in_any_order_of_equals.encode())] == ids
@@ -155,7 +156,7 @@ class WithTasks(Base):
         assert self._row(conn, task_of_a) is None
         ids += self.add(conn, kind="b", queue="y")  # they exist again, with other ids
         with conn.transaction():
-            assert restore(conn, adoption.at, places(conn)) == 5
+            assert restore(conn, adoption.adapter, places(conn)) == 5
         back = [(row["id"], (row["kind"], row["queue"])) for row in self._statement(conn, "sample")]
         assert back == list(zip(ids, [*jobs, ("b", "y")], strict=True))
         assert self._row(conn, task_of_a) == known_to_workers
@@ -186,7 +187,7 @@ class Older(Base):
     def adoption(self, **keys: Any) -> AdoptionSettings:
         adoption = super().adoption(**keys)
         with psycopg.connect(self.database) as conn:
-            problems(conn, adoption.at)
+            problems(conn, adoption.adapter)
         return adoption
 
 

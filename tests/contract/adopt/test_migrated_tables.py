@@ -10,7 +10,8 @@ from psycopg.sql import SQL, Identifier
 from relay.adopt.cutover import faults
 from relay.adopt.cutover.rollback import restore
 from relay.adopt.libraries.table_checks import problems
-from relay.adopt.polling.transfer import MoveMode, move
+from relay.adopt.polling.conversion import MoveMode
+from relay.adopt.polling.table_transfer import move
 from relay.database.connection import Database
 from tests.contract.adopt.stand_in import places
 
@@ -32,7 +33,7 @@ LIBRARIES = {
 
 class Migrated:
     def alter(self, conn, text):
-        conn.execute(SQL(text).format(jobs=Identifier(*self.adoption().at.table)))
+        conn.execute(SQL(text).format(jobs=Identifier(*self.adoption().adapter.table)))
 
     def test_jobs_go_back_after_a_rename_a_new_column_and_a_backfill(self, url, conn):
         ids, adoption = self.add(conn, 5), self.adoption()
@@ -40,15 +41,15 @@ class Migrated:
             conn, "alter table {jobs} add tenant text default 'ours'; alter table {jobs} alter tenant drop default"
         )
         with closing(psycopg.connect(url)) as relay:
-            assert problems(relay, adoption.at) == []
+            assert problems(relay, adoption.adapter) == []
             assert move(relay, adoption, 100, (), MoveMode(may_return=True)).moved == 5
             relay.commit()
             self.alter(conn, "alter table {jobs} rename tenant to account")
             self.alter(conn, "alter table {jobs} add region int not null default 7")
             self.alter(conn, "alter table {jobs} alter region drop default; update {jobs} set region = 7")
-            assert restore(relay, adoption.at, places(conn)) == 5
+            assert restore(relay, adoption.adapter, places(conn)) == 5
             relay.commit()
-        added = SQL("select account, region from {}").format(Identifier(*adoption.at.table))
+        added = SQL("select account, region from {}").format(Identifier(*adoption.adapter.table))
         assert conn.execute(added).fetchall() == [("ours", 7)] * 5
         claimed = []
         while (held := self.claim(conn)) is not None:

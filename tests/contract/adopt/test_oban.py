@@ -12,7 +12,8 @@ import pytest
 from relay.adopt.cutover.rollback import restore
 from relay.adopt.libraries.oban import Oban
 from relay.adopt.libraries.table_checks import problems
-from relay.adopt.polling.transfer import MoveMode, move
+from relay.adopt.polling.conversion import MoveMode
+from relay.adopt.polling.table_transfer import move
 from tests.contract.adopt.stand_in import Conn, Described, StandIn, commit_under, places
 from tests.servers.base import wait_until
 
@@ -99,11 +100,11 @@ class TestOban(StandIn, Described):
         adoption = self.adoption(**self.give_head_start(url, conn, 100))
         ids = self.add(conn, 2)
         with psycopg.connect(url) as relay:
-            assert problems(relay, adoption.at) == []
+            assert problems(relay, adoption.adapter) == []
             assert move(relay, adoption, 10, (), MoveMode(may_return=True)).reserved == 2
             commit_under(relay, url, lambda stager: stager.execute(STAGE.replace(NOW, "'infinity'")))
             assert conn.execute("select state::text, attempt from oban_jobs").fetchall() == [("completed", 1)] * 2
-            assert restore(relay, adoption.at, places(conn)) == 2
+            assert restore(relay, adoption.adapter, places(conn)) == 2
         conn.execute("update oban_jobs set scheduled_at = scheduled_at - interval '1 day'")
         assert [self.claim(conn), self.claim(conn)] == ids, "without a relay, Oban runs them when their time has come"
 

@@ -13,7 +13,7 @@ from psycopg import RawCursor
 
 from relay.adopt.libraries.pgboss import PgBoss
 from relay.adopt.libraries.table_checks import problems
-from relay.adopt.polling.transfer import move
+from relay.adopt.polling.table_transfer import move
 from relay.database.session import OPTIONS
 from tests.contract.adopt.stand_in import Conn, Described, StandIn
 from tests.servers.node import npm_package
@@ -104,7 +104,7 @@ class Base(StandIn, Described):
         self.add(conn, 3)
         adoption = self.adoption()
         with psycopg.connect(url, options=" ".join(OPTIONS)) as relay:
-            assert problems(relay, adoption.at) == []
+            assert problems(relay, adoption.adapter) == []
             assert move(relay, adoption, 100, ()).moved == 3
             read = "select sum(seq_tup_read + idx_tup_fetch) from pg_stat_xact_user_tables"
             assert self._row(relay, read)[0] < 1000

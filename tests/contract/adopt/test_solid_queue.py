@@ -11,7 +11,8 @@ from psycopg.sql import SQL, Identifier
 
 from relay.adopt.cutover.rollback import restore
 from relay.adopt.libraries.solid_queue import SolidQueue
-from relay.adopt.polling.transfer import MoveMode, move
+from relay.adopt.polling.conversion import MoveMode
+from relay.adopt.polling.table_transfer import move
 from relay.adopt.testing import LibraryContract
 from relay.basics.statements import statement
 from tests.contract.adopt.active_jobs import KINDS, RubySide, WithTimeZones, job_data
@@ -215,7 +216,7 @@ class TestSolidQueue(SolidQueueSide, LibraryContract):
             move(conn, adoption, 10, (), MoveMode(may_return=True))
         assert conn.execute("delete from solid_queue_jobs where finished_at is not null").rowcount == 1
         with conn.transaction():
-            restore(conn, adoption.at, [place for (place,) in conn.execute(statement("adopt/testing/places"))])
+            restore(conn, adoption.adapter, [place for (place,) in conn.execute(statement("adopt/testing/places"))])
         assert self.claim(conn) == native_id
 
     def test_scheduled_job_that_is_due_needs_no_dispatcher(self, url: str, conn: psycopg.Connection[Any]) -> None:

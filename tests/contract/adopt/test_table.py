@@ -9,7 +9,7 @@ import psycopg
 import pytest
 
 from relay.adopt.libraries.table import Table
-from relay.adopt.polling.transfer import move
+from relay.adopt.polling.table_transfer import move
 from relay.basics.statements import statement
 from tests.contract.adopt.stand_in import Conn, StandIn
 from tests.servers.base import wait_until

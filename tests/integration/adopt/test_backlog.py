@@ -11,7 +11,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from relay.adopt.polling.transfer import move
+from relay.adopt.polling.table_transfer import move
 from relay.database.session import OPTIONS
 from tests.contract.adopt import (
     test_bullmq,
@@ -45,7 +45,7 @@ def test_batch_does_not_read_the_backlog(relay_database_url: str, suite: Any, fr
     side = suite()
     side.create(relay_database_url)
     adoption = side.adoption()
-    table = ".".join(adoption.at.table)
+    table = ".".join(adoption.adapter.table)
     with psycopg.connect(relay_database_url, autocommit=True) as conn:
         conn.execute("insert into relay.sinks (name) values ('main')")
         side.add(conn)

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from relay.adopt.polling.mover import Mover
+from relay.adopt.testing.mover import SteppedMover
 from relay.config.load import load
 from relay.database.connection import Database
 from tests.contract.entries.conftest import ADOPTION, Entry
@@ -63,7 +63,7 @@ def test_rows_that_would_still_wait_after_their_transfer_are_not_sent(outbox, ta
     done = {"published_at": {"sql": "case when id = 1 then now() end"}}
     outbox.configure(adopt={"events": ADOPTION | {"done": done}})
     with closing(Database(outbox.url, brief=True)) as database:
-        mover = Mover(load(None, outbox.environment).adopt["events"], database, wait=bool)
+        mover = SteppedMover(load(None, outbox.environment).adopt["events"], database, wait=bool)
         table.write(1)
         mover.round()
         assert (outbox.count(), mover.trouble) == (1, None)

@@ -7,7 +7,7 @@ import psycopg
 import pytest
 
 from relay.adopt.libraries import table_checks
-from relay.adopt.polling.transfer import move
+from relay.adopt.polling.table_transfer import move
 from relay.config.load import load
 from tests.harness.cutover import ADOPT, PATIENT, TABLE
 from tests.harness.outbox import Outbox

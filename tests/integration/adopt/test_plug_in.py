@@ -7,7 +7,7 @@ import pytest
 
 from relay.adopt.inventory.report import read_inventory
 from relay.adopt.library import Library, LibraryOptions
-from relay.adopt.polling.mover import Mover
+from relay.adopt.testing.mover import SteppedMover
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
 
@@ -38,6 +38,6 @@ def test_jobs_are_counted_and_moved(outbox, tmp_path, request, form):
     assert (library.has("take"), library.has("workers")) == (True, False)
     inventory = read_inventory(database, adoption, None)
     assert (inventory.counts[0].due, inventory.sampled, inventory.problems) == (2, 2, [])
-    Mover(adoption, database, wait=lambda _: True).round()
+    SteppedMover(adoption, database, wait=lambda _: True).round()
     assert outbox.sql("select kind, payload::text from relay.outbox order by id") == [("todo", "[1]"), ("todo", "[2]")]
     assert outbox.sql("select count(*) from todo") == [(0,)]

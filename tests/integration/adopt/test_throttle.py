@@ -12,7 +12,7 @@ import pytest
 
 from relay.adopt.cutover import throttle
 from relay.adopt.library import Library
-from relay.adopt.polling.mover import Mover
+from relay.adopt.testing.mover import SteppedMover
 from relay.config.load import load
 from relay.database.connection import Database
 from tests.harness.cutover import ADOPT, TABLE
@@ -50,12 +50,12 @@ class Scene:
         outbox.sql(TABLE)
         outbox.configure(adopt={"jobs": {**ADOPT, "batch_messages": FULL, "ahead": 10_000}})
 
-    def mover(self, **keys: Any) -> Mover:
+    def mover(self, **keys: Any) -> SteppedMover:
         adoption = load(None, self.outbox.environment).adopt["jobs"].model_copy(update=keys)
         database = self._stack.enter_context(closing(Database(self.outbox.url, brief=True)))
-        return Mover(adoption, database, wait=lambda _: True)
+        return SteppedMover(adoption, database, wait=lambda _: True)
 
-    def batch(self, mover: Mover) -> int:
+    def batch(self, mover: SteppedMover) -> int:
         """A producer writes jobs; how many the next batch has."""
         self._report(f"insert into jobs (kind, payload) select 'Send', '[]' from generate_series(1, {FULL + 5})")
         before = mover.moved

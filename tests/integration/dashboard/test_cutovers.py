@@ -9,7 +9,7 @@ import pytest
 
 from relay.adopt.cutover import steps
 from relay.adopt.cutover.samples import add_sample, read_sides
-from relay.adopt.polling.mover import Mover
+from relay.adopt.testing.mover import SteppedMover
 from relay.config.load import load
 from relay.database.connection import Database
 from tests.harness.cutover import TABLE
@@ -37,7 +37,7 @@ def test_the_plan_and_both_sides_are_shown(stage, started):
     stage.sql("update relay.cutover_samples set at = at - interval '20 s'")
     stage.sql(ADD)
     stage.sql("select pg_stat_force_next_flush()")
-    mover = Mover(adoption, database, wait=lambda _: True)
+    mover = SteppedMover(adoption, database, wait=lambda _: True)
     mover.round()
     stage.sql("delete from jobs where id in (select id from jobs limit 45)")  # as native workers
     add_sample(database, adoption)
@@ -72,7 +72,7 @@ def test_an_operator_sets_pauses_and_rolls_back(stage, started):
     click("Set", share="100 %")
     assert words(olga.page("/cutovers")) == Facts("100 % ... head start ... overridden")
     stage.sql(ADD)
-    Mover(adoption, database, wait=lambda _: True).round()
+    SteppedMover(adoption, database, wait=lambda _: True).round()
     click("Pause")
     refused = olga.post("/actions", action="rollback", adoption="jobs")
     stage.sql(re.findall(r"grant relay_worker to \w+", refused.text)[0] + "; grant all on jobs to relay_worker")

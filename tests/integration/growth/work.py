@@ -13,7 +13,7 @@ import pytest
 from relay.admin.apply import apply
 from relay.admin.status import read_traffic
 from relay.adopt.cutover.samples import add_sample
-from relay.adopt.polling.mover import Mover
+from relay.adopt.testing.mover import SteppedMover
 from relay.basics.statements import statement
 from relay.claims.shard_queue import ShardQueue
 from relay.cli import main
@@ -280,7 +280,9 @@ class Work:
         for line in ("start jobs", "shadow jobs", "shadow jobs --off", "set jobs 100"):
             self.command(f"cutover {line}")
         for workers in ("stop", "remain"):
-            Mover(adoption.model_copy(update={"native_workers": workers}), self.database, wait=lambda _: False).round()
+            SteppedMover(
+                adoption.model_copy(update={"native_workers": workers}), self.database, wait=lambda _: False
+            ).round()
         add_sample(self.database, adoption)
         self.command("cutover status jobs")
         self.command("verify jobs", exits=(0, 3))

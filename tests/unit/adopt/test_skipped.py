@@ -4,8 +4,9 @@ import pytest
 
 from relay.adopt.jobs import Job
 from relay.adopt.polling import skipped
+from relay.adopt.polling.conversion import content_of
+from relay.adopt.polling.reading import SkippedJob
 from relay.adopt.polling.skipped import SkipList, Skipped
-from relay.adopt.polling.transfer import SkippedJob, content_of
 from relay.config.adoptions import default_adoption
 
 JOB = Job("7", None, "Send", b"{}", None, None, 0, None, None, {})
@@ -28,7 +29,7 @@ def translated(monkeypatch, error):
         raise error
 
     adoption = default_adoption("river")
-    monkeypatch.setattr(adoption.at, "translate", translate)
+    monkeypatch.setattr(adoption.adapter, "translate", translate)
     return content_of(adoption, JOB)
 
 

@@ -92,5 +92,5 @@ def test_broken_adoption_stops_no_sink(tmp_path: Path) -> None:
 def test_procrastinates_attempts_reach_celery_on_any_broker(tmp_path: Path, sink: str, is_celery: bool) -> None:
     text = f'{DATABASE}sinks.tasks = {{ {sink} }}\nadopt.jobs = {{ library = "procrastinate", sink = "tasks" }}'
     job = Job("1", "default", "app.send", b"{}", None, None, 3, None, None, {})
-    content = settings(tmp_path, text).adopt["jobs"].at.translate(job)
+    content = settings(tmp_path, text).adopt["jobs"].adapter.translate(job)
     assert content.headers == ({"celery": {"headers": {"retries": 3}}} if is_celery else {})

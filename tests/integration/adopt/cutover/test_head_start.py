@@ -17,7 +17,7 @@ from relay.adopt.cutover.renewal import HeadStart
 from relay.adopt.cutover.status import read_status
 from relay.adopt.cutover.steps import roll_back
 from relay.adopt.library import Library
-from relay.adopt.polling.mover import Mover
+from relay.adopt.testing.mover import SteppedMover
 from relay.config.adoptions import AdoptionSettings
 from relay.config.load import load
 from relay.database.connection import Database
@@ -48,8 +48,8 @@ class Half(NamedTuple):
     def renew(self) -> None:
         HeadStart(self.adoption, self.database).renew()
 
-    def mover(self) -> Mover:
-        return Mover(self.adoption, self.database, wait=lambda _: True)
+    def mover(self) -> SteppedMover:
+        return SteppedMover(self.adoption, self.database, wait=lambda _: True)
 
     def reserved(self, before: str = "select") -> int:
         """How many of 200 new jobs native workers do not see."""
@@ -101,7 +101,7 @@ def test_pause_at_a_low_rate_does_not_outlast_the_head_start(half: Half) -> None
     half.sql(ADD)
     assert half.adoption.cutover is not None
     brief = half.adoption.model_copy(update={"cutover": half.adoption.cutover.model_copy(update={"head_start": 3.0})})
-    mover = Mover(brief, half.database, wait=lambda _: True)
+    mover = SteppedMover(brief, half.database, wait=lambda _: True)
     assert mover.round() <= 1
     assert mover.moved == 1
 

@@ -10,7 +10,7 @@ import psycopg
 
 from relay.adopt.cutover import steps
 from relay.adopt.cutover.steps import roll_back
-from relay.adopt.polling.mover import Mover
+from relay.adopt.testing.mover import SteppedMover
 from relay.config.load import load
 from relay.database.connection import Database
 from tests.harness.cutover import ADOPT, TABLE, Cutover
@@ -61,7 +61,7 @@ def test_clean_up_that_saw_a_job_finished_does_not_delete_it_after_the_rollback(
     with ThreadPoolExecutor(1) as pool, closing(Database(outbox.url, brief=True)) as database:
         steps.start(database, adoption)
         steps.set_share(database, "jobs", 100, step="set")
-        Mover(adoption, database, wait=lambda _: True).round()
+        SteppedMover(adoption, database, wait=lambda _: True).round()
         with psycopg.connect(outbox.url, autocommit=True) as gate:
             gate.execute("select pg_advisory_lock(1)")
             cleaned = pool.submit(outbox.sql, slow_clean_up)
@@ -87,7 +87,7 @@ def test_jobs_that_a_clean_up_deletes_during_the_rollback_come_back(outbox):
     with ThreadPoolExecutor(1) as pool, closing(Database(outbox.url, brief=True)) as database:
         steps.start(database, adoption)
         steps.set_share(database, "jobs", 100, step="set")
-        Mover(adoption, database, wait=lambda _: True).round()
+        SteppedMover(adoption, database, wait=lambda _: True).round()
         with psycopg.connect(outbox.url) as clean_up:
             assert clean_up.execute("delete from jobs where finished_at is not null and id < 3").rowcount == 2
             rolled_back = pool.submit(roll_back, database, adoption, "main", on_notice=print, advance=print)

@@ -7,7 +7,7 @@ from datetime import datetime
 import psycopg
 import pytest
 
-from relay.adopt.polling.mover import Mover
+from relay.adopt.polling.pacing import Pauses
 from tests.servers.base import wait_until
 
 TABLE = """
@@ -35,8 +35,8 @@ adoptions.SAMPLE_INTERVAL_S = skipped.OUTBOX_RETRY_AFTER_S = 0.5
 adoptions.COUNT_TIME_FRACTION = 1.0
 """
 NO_POLLS = """
-from relay.adopt.polling import mover
-mover.Mover._idle_pause = lambda *_: 3600.0
+from relay.adopt.polling import pacing
+pacing.Pauses.after_idle = lambda *_: 3600.0
 """
 
 
@@ -162,7 +162,7 @@ def test_the_trigger_wakes_a_relay_that_does_not_poll(outbox, shop):
     shop.sql(next(line for line in plan["changes"] if "wake_adoption" in line).partition("run: ")[2])
     outbox.broker.script()
     outbox.stop_polling()
-    assert hasattr(Mover, "_idle_pause")
+    assert hasattr(Pauses, "after_idle")
     with (outbox.folder / "sleepy" / "sitecustomize.py").open("a") as file:
         file.write(NO_POLLS)
     with outbox.relay() as relay:

@@ -11,8 +11,8 @@ import pytest
 
 from relay.adopt.inventory import abandoned, backlog
 from relay.adopt.polling import backpressure, scan_floor
-from relay.adopt.polling.mover import Mover
 from relay.adopt.polling.rows import NAMESPACE
+from relay.adopt.testing.mover import SteppedMover
 from relay.basics.statements import statement
 from relay.config.load import load
 from relay.database.connection import Database
@@ -49,7 +49,7 @@ def start(outbox):
             settings = configure(outbox, **keys)
             database, other = (stack.enter_context(closing(Database(outbox.url, brief=one))) for one in (True, False))
             floors, sink = Floors(other), settings.sinks["main"].model_copy(update=sink or {})
-            mover = Mover(
+            mover = SteppedMover(
                 settings.adopt["events"], database, wait=bool, share=share, sink=sink, floors=lambda: floors.params
             )
             mover.database, mover.floors = database, floors
@@ -132,7 +132,7 @@ def test_a_full_scan_finds_a_row_below_the_floor(outbox, start, keys, change):
     outbox.sql(change)
     drain(mover)
     assert outbox.count() == 4, "the floor is in use"
-    mover._floor._full_scan.restart(0)
+    mover.poller.transfer.scan_floor._full_scan.restart(0)
     drain(mover)
     assert outbox.count() == 5
 
@@ -360,7 +360,7 @@ def test_one_mover_at_a_time_serves_an_adoption_that_uses_routes(outbox):
     adoption = configure(outbox, sink=None).adopt["events"]
     outbox.sql(WRITE, 3)
     with closing(Database(outbox.url, brief=True)) as database, psycopg.connect(outbox.url) as other:
-        mover = Mover(adoption, database, wait=bool)
+        mover = SteppedMover(adoption, database, wait=bool)
         other.execute(statement("adopt/polling/transfer/lock_order"), {"adoption": "events", "sink": None})
         mover.round()
         assert mover.moved == 0

@@ -6,6 +6,7 @@ from contextlib import closing
 import psycopg
 import pytest
 
+from relay.adopt.inventory.backlog import BacklogWatch
 from relay.database.connection import Database
 from relay.telemetry.stats_collector import StatsCollector
 from tests.harness.command import configured
@@ -180,9 +181,10 @@ def test_a_row_without_a_readable_time_is_as_old_as_the_relay_has_seen_it(shop, 
     shop.start(100)
     shop.sql("insert into jobs (payload) values ('not json')")
     mover = shop.mover()
+    watch = BacklogWatch(mover.adoption)
     for _ in range(2):
-        mover.backlog.count(mover.database, 100, mover.skip_list.current_ids())
-    assert (mover.shown()["backlog"], mover.shown()["oldest_seconds"] > 0) == (1, True)
+        watch.count(mover.database, 100, mover.poller.skip_list.current_ids())
+    assert (watch.shown()["backlog"], watch.shown()["oldest_seconds"] > 0) == (1, True)
 
 
 def test_a_cutover_without_a_relay_fails_once_its_jobs_are_due(shop):

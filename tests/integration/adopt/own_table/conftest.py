@@ -8,7 +8,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from relay.adopt.polling.mover import Mover
+from relay.adopt.testing.mover import SteppedMover
 from relay.config.load import load
 from relay.database.connection import Database
 from tests.harness.command import Command
@@ -78,7 +78,7 @@ class Shop:
         """One that has had a round, so that its head start has begun. Closing `mover.database` is a relay's death."""
         settings = load(self.folder / "relay.toml", {"RELAY_DATABASE_URL": self.url})
         database = self.stack.enter_context(closing(Database(self.url_of("mover"), brief=True)))
-        mover = Mover(settings.adopt[self.name], database, wait=lambda _: True, sink=settings.sinks["main"])
+        mover = SteppedMover(settings.adopt[self.name], database, wait=lambda _: True, sink=settings.sinks["main"])
         mover.database = database
         drain(mover)
         return mover

@@ -3,7 +3,7 @@
 import pytest
 
 from relay.adopt.cutover.renewal import RENEW_INTERVAL_S
-from relay.adopt.polling.mover import IDLE_POLL_FRACTION
+from relay.adopt.polling.pacing import IDLE_POLL_FRACTION
 from tests.harness.facts import Facts
 from tests.integration.adopt.own_table.conftest import drain
 from tests.integration.adopt.own_table.test_side_effects import ADD, DELAYED, TABLE, trigger

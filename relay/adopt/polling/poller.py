@@ -1,0 +1,113 @@
+"""Chooses the rows of each batch, and isolates those that make a batch fail."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Hashable
+from typing import Any, Final
+
+import psycopg
+
+from relay.adopt.libraries import table_checks
+from relay.adopt.polling.conversion import MoveMode
+from relay.adopt.polling.pacing import BatchSize, Sleep
+from relay.adopt.polling.reading import SkippedJob
+from relay.adopt.polling.skipped import SkipList
+from relay.adopt.polling.transfer import Batch, FinishRefused, Selection, Transfer
+from relay.basics.statements import statement
+from relay.config.settings import SinkSettings
+from relay.database.connection import Database
+from relay.runtime.timers import Interval
+
+LOCK_SEARCH_INTERVAL_S: Final = 3.0
+"""Seconds between checks whether a poll finds nothing only because its first rows all wait for a locked one."""
+TABLE_CHECK_INTERVAL_S: Final = 5.0
+"""Seconds between checks of the adapter's tables. A new column, such as `cron`, would not make a statement fail."""
+
+
+class Overtaking(Exception):
+    """A batch has skipped jobs whose keys must wait for them, so its other jobs must not move."""
+
+    def __init__(self, skipped: list[SkippedJob]) -> None:
+        self.skipped = skipped
+
+
+class Poller:
+    """Polls one adopted table, in transactions that its mover opens.
+
+    Args:
+        sinks: the sinks that the rows can go to.
+    """
+
+    def __init__(self, transfer: Transfer, sinks: Collection[SinkSettings], sleep: Sleep) -> None:
+        ordered = [sink for sink in sinks if sink.ordered and transfer.has_keys]
+        # A strict sink takes an advisory lock for each job, and the server can hold only so many.
+        may_grow = transfer.has_only_row_locks and not any(sink.strict for sink in sinks)
+        self.transfer = transfer
+        self.keeps_order = bool(ordered)
+        self.size = BatchSize(transfer.adoption, may_grow=may_grow)
+        self.skip_list = SkipList(transfer.adoption.name)
+        self._adapter = transfer.adoption.adapter
+        self._blocks_keys = any(sink.after_dead == "block" for sink in ordered)
+        self._sleep = sleep
+        self._rehearse = False
+        self._checked_version: Hashable = None
+        self._table_check = Interval(TABLE_CHECK_INTERVAL_S)
+        self._lock_search = Interval(LOCK_SEARCH_INTERVAL_S)
+
+    def check_tables(self, conn: psycopg.Connection[Any], version: Hashable) -> None:
+        """Adapt the statements to the tables, periodically and whenever `version` has changed."""
+        if version != self._checked_version or self._table_check.is_due():
+            table_checks.check(conn, self.transfer.adoption, thorough=False)
+            self._checked_version = version
+            self._table_check.restart()
+            self.transfer.forget_statements()
+
+    def poll(
+        self, conn: psycopg.Connection[Any], limit: int, mode: MoveMode, *, is_alone: bool, generation: Hashable
+    ) -> Batch:
+        """Move up to `limit` jobs. Raises `Overtaking`, or as `Transfer.move` does.
+
+        Args:
+            is_alone: no native workers run.
+            generation: a value that changes whenever rows may have returned to the table. None if that can happen at
+                any time.
+        """
+        blocks_keys = self._blocks_keys and mode.is_outbox
+        generation = None if generation is None else (generation, self._checked_version)
+        selection = Selection(
+            limit,
+            self.skip_list.ids(),
+            blocked_keys=[*self.skip_list.keys(), *self._adapter.keys_left_out()] if blocks_keys else [],
+            floor=self.transfer.floor(conn, generation, is_busy=self._sleep.is_busy, keeps_order=self.keeps_order),
+        )
+        batch = Batch()
+        if self.size.was_full:
+            # During a backlog, reading the spare rows is most of the statement's cost, so first try with fewer.
+            batch = self.transfer.move(conn, selection._replace(spare=3 * limit), mode, rehearse=self._rehearse)
+        if not (batch.moved or batch.skipped):
+            # Native workers lock rows all the time, and take the jobs behind those rows too.
+            if self.transfer.has_keys and is_alone and (self.size.was_full or self._lock_search.fire()):
+                selection = selection._replace(pass_locked_keys=True)
+            batch = self.transfer.move(conn, selection, mode, rehearse=self._rehearse)
+        if blocks_keys and any(job.key is not None for job in batch.skipped):
+            raise Overtaking(batch.skipped)
+        self.size.was_full, self._rehearse = batch.moved == limit, False
+        return batch
+
+    def isolate_refused_job(self, error: FinishRefused) -> str | None:
+        """Make the next poll search for the job that could not be finished. If a search has already failed, move
+        single jobs, and return the problem.
+        """
+        has_searched, self._rehearse = self._rehearse, True
+        if not has_searched:
+            return None
+        self.size.shrink()
+        return f"the database refuses to finish a batch: {error}"
+
+    def skip_failing_rows(self, database: Database) -> bool:
+        """Skip the rows whose values have made a statement fail. Return False if a retry would fail again."""
+        with database.transaction() as conn:
+            conn.execute(statement("adopt/inventory/report/begin"))
+            reasons = self._adapter.leave_out_failing_rows(conn)
+        self.skip_list.report([SkippedJob(job_id, "", reason) for job_id, reason in (reasons or {}).items()])
+        return reasons is not None

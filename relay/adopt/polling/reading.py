@@ -1,0 +1,121 @@
+"""Runs an adapter's statements that return jobs, and converts their rows to `Job` objects."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import psycopg
+from psycopg.adapt import Buffer, Loader
+from psycopg.rows import tuple_row
+from psycopg.sql import SQL, Composable, Composed
+
+from relay.adopt.jobs import Job
+from relay.basics.statements import statement
+from relay.config.adoptions import AdoptionSettings
+
+
+class SkippedJob(NamedTuple):
+    """A job that could not move, and stays in its table."""
+
+    id: str
+    kind: str
+    reason: str
+    key: str | None = None
+    remains: Job | None = None
+    """If only a missing body or invalid headers keep the row from being a `Job`, all that it has."""
+
+
+class LenientText(Loader):
+    """Loads text with invalid UTF-8 as surrogates. A database with the encoding SQL_ASCII stores any bytes."""
+
+    def load(self, data: Buffer) -> str:
+        return bytes(data).decode("utf-8", "surrogateescape")
+
+
+def with_byte_limit(jobs: Composable, metadata_names: Composable | None = None) -> Composed:
+    """Wrap the statement `jobs`, which returns the columns of `TAKEN`, so that it reads a limited number of bytes."""
+    ends = SQL(statement("adopt/cutover/head_start/ends"))
+    wrapper = SQL(statement("adopt/polling/transfer/take"))
+    return wrapper.format(take=jobs, ends=ends, metadata_names=metadata_names or SQL(""))
+
+
+def take(
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, params: Mapping[str, Any]
+) -> Iterator[Job | SkippedJob]:
+    """Lock jobs with the library's `take` statement, and yield those whose bodies fit into `batch_bytes` together.
+
+    A job with a missing or oversized body, or invalid headers, is yielded as a `SkippedJob`.
+
+    Args:
+        params: the statement's parameters `limit`, `spare`, `staying` and `share`, and optionally `blocked_keys`.
+    """
+    return read_jobs(conn, adoption, adoption.adapter.statement("take"), {**params, **take_params(adoption)})
+
+
+def take_params(adoption: AdoptionSettings) -> dict[str, Any]:
+    # Statements of released plug-ins may name `lead`: the number of first jobs to leave out.
+    return {"scheduled": adoption.scheduled == "now", "bytes": adoption.batch_bytes, "lead": 0}
+
+
+def read_jobs(
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, jobs: Composed, params: Mapping[str, Any]
+) -> Iterator[Job | SkippedJob]:
+    """Run the statement `jobs`, which returns the columns of `TAKEN`, with the parameters `params`, and yield its jobs.
+
+    A job with a missing or oversized body, or invalid headers, is yielded as a `SkippedJob`. Once the bodies exceed
+    `params["bytes"]` in total, further jobs are left out; the first job never is.
+    """
+    yield from jobs_of(adoption, read_rows(conn, adoption, with_byte_limit(jobs), params))
+
+
+def read_rows(
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, query: Composed | SQL, params: Mapping[str, Any]
+) -> list[tuple[Any, ...]]:
+    """Run a statement on the native table, with the adoption's parameters and those in `params`."""
+    cursor = conn.cursor(row_factory=tuple_row)
+    if conn.info.parameter_status("server_encoding") == "SQL_ASCII":
+        cursor.adapters.register_loader("text", LenientText)
+    own_params = {"adoption": adoption.name, "head_start": adoption.head_start, "message_bytes": adoption.message_bytes}
+    return cursor.execute(query, {**adoption.adapter.values(), **adoption.filters, **own_params, **params}).fetchall()
+
+
+def jobs_of(adoption: AdoptionSettings, rows: Sequence[tuple[Any, ...]]) -> Iterator[Job | SkippedJob]:
+    """Yield the jobs of `with_byte_limit`, whose rows start with the fields of `Job` and the body's size."""
+    fields, body_at = len(Job._fields), Job._fields.index("body")
+    for row in rows:
+        if row[body_at] is not None:
+            yield _job(row[:fields])
+        elif problem := size_problem(adoption, size := row[fields]):
+            read = Job._make(row[:fields])
+            empty = _job(read._replace(body=b"")) if size is None else None
+            remains = empty.remains if isinstance(empty, SkippedJob) else empty
+            yield SkippedJob(read.id, read.kind or "", problem, read.key, remains)
+
+
+def size_problem(adoption: AdoptionSettings, size: int | None) -> str | None:
+    """Return why a job with a body of `size` bytes (None: a null body) is skipped, or None if the size is fine."""
+    if size is None:
+        return "it has no body"
+    return "its body is larger than message_bytes" if size > adoption.message_bytes else None
+
+
+def job_of(row: Mapping[str, Any], body: bytes | str) -> Job | SkippedJob:
+    """Build a `Job` from a row's columns and its `body`, or skip it if its headers are not a JSON object."""
+    return _job(Job(**{**row, "body": body}))
+
+
+def _job(read: Sequence[Any]) -> Job | SkippedJob:
+    """Do the work of `job_of` for the values of the fields of `Job`, as the database has returned them."""
+    job_id, queue, kind, body, key, run_at, attempts, max_attempts, priority, text, reserved = read
+    data = body.encode("utf-8", "surrogateescape") if isinstance(body, str) else bytes(body)
+    try:
+        headers: Any = {} if text in (None, "", "null") else json.loads(text)
+    except (ValueError, RecursionError):
+        headers = None
+    job = Job(job_id, queue, kind or "", data, key, run_at, attempts or 0, max_attempts, priority, headers, reserved)
+    if isinstance(headers, dict):
+        return job
+    remains = job._replace(headers={"native_headers": text})
+    return SkippedJob(job.id, job.kind, "its headers are not a JSON object", job.key, remains)

@@ -1,0 +1,61 @@
+"""Tells operators about a mover: it logs problems without repeating them, and registers the table."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Final
+
+from relay.adopt.polling.transfer import Transfer
+from relay.basics.statements import statement
+from relay.config.settings import SinkSettings
+from relay.database.connection import Database
+from relay.errors import ActionRequired
+from relay.runtime.log import log
+from relay.runtime.timers import Interval
+
+ERROR_LOG_INTERVAL_S: Final = 60.0
+
+
+def not_started_notice(name: str) -> str:
+    return (
+        f"no rows move until you run relay cutover start {name}, and set a percentage. For a permanent bridge, see "
+        "relay docs start/bridge.md"
+    )
+
+
+class Reporter:
+    def __init__(self, database: Database, transfer: Transfer, sinks: Collection[SinkSettings]) -> None:
+        self._database = database
+        self._transfer = transfer
+        self._adoption = transfer.adoption
+        self._sinks = sinks
+        self._is_registered = self._has_logged_not_started = False
+        self._problem: str | None = None
+        self._repeat_timer = Interval(ERROR_LOG_INTERVAL_S)
+
+    def register_table(self, share: int) -> None:
+        """Record once that the table feeds the relay, so that checks fail if no relay polls it any more."""
+        if self._is_registered or not share:
+            return
+        adoption = self._adoption
+        row = {"table": ".".join(adoption.adapter.table), "adoption": adoption.name, "sink": adoption.sink}
+        is_permanent = adoption.native_workers == "none"
+        # Grants that were made by hand may lack this table. The statistics report that, and rows must move anyway.
+        with suppress(ActionRequired):
+            self._database.run(statement("admin/source_tables/note_adoption"), {**row, "is_permanent": is_permanent})
+        self._is_registered = True
+        self._transfer.log_risks(self._sinks)
+
+    def log_not_started(self) -> None:
+        if not self._has_logged_not_started:
+            self._has_logged_not_started, name = True, self._adoption.name
+            log.warning("rows wait", code="cutover_not_started", adoption=name, reason=not_started_notice(name))
+
+    def log_problem(self, problem: str | None) -> None:
+        if problem is None and self._problem is not None:
+            log.info("adoption works again", code="adoption_recovered", adoption=self._adoption.name)
+        elif problem is not None and (problem != self._problem or self._repeat_timer.is_due()):
+            self._repeat_timer.restart()
+            log.error("jobs are not moved", code="adoption_failed", adoption=self._adoption.name, reason=problem)
+        self._problem = problem

@@ -1,0 +1,143 @@
+"""The transfer for custom tables. The relay writes their statements itself, so it can combine and bound them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
+from typing import Any, Final
+
+import psycopg
+from psycopg.sql import SQL, Composable, Composed
+
+from relay.adopt.jobs import Job
+from relay.adopt.libraries.custom_table.fragments import TRUE
+from relay.adopt.libraries.custom_table.unsent_columns import dropped_headers_warning
+from relay.adopt.libraries.table import Table
+from relay.adopt.polling.conversion import MOVE_ALL, Move, MoveMode
+from relay.adopt.polling.limits import SinkLimits
+from relay.adopt.polling.reading import SkippedJob, jobs_of, read_rows, with_byte_limit
+from relay.adopt.polling.rows import RowMetadata, metadata_of, metadata_values
+from relay.adopt.polling.scan_floor import ScanFloor
+from relay.adopt.polling.transfer import JOB_ERRORS, Batch, BatchRefused, Selection, Transfer, transfer_sql
+from relay.config.adoptions import AdoptionSettings
+from relay.config.settings import SinkSettings
+from relay.runtime.log import log
+from relay.runtime.timers import Interval
+
+MAX_LOCK_SEARCHES: Final = 10
+STEPWISE_S: Final = 60.0
+"""Seconds for which batches use separate statements, after the database has refused a combined one."""
+
+
+class TableTransfer(Transfer):
+    """Reads a batch with one statement and, if the table has no triggers, writes and finishes it with a second one.
+
+    Args:
+        may_combine: the caller handles `BatchRefused` by rolling back and trying again.
+    """
+
+    has_only_row_locks = True
+
+    def __init__(self, adoption: AdoptionSettings, limits: SinkLimits | None, *, may_combine: bool) -> None:
+        super().__init__(adoption, limits)
+        self._table = Table.of(adoption.adapter)
+        self.has_keys = self._table.options.key is not None
+        self.scan_floor = ScanFloor(adoption)
+        self._may_combine = may_combine
+        self._stepwise = Interval(STEPWISE_S)
+        self._revision: object = None
+
+    def floor(
+        self, conn: psycopg.Connection[Any], generation: Hashable, *, is_busy: bool, keeps_order: bool
+    ) -> str | None:
+        return self.scan_floor.current(conn, generation, is_busy=is_busy, keeps_order=keeps_order)
+
+    def log_risks(self, sinks: Collection[SinkSettings]) -> None:
+        name = self.adoption.name
+        if any(sink.ordered for sink in sinks) and (reason := self._table.order_doubt):
+            log.warning("rows may move out of order", code="adoption_unordered", adoption=name, reason=reason)
+        if reason := self._table.message_id_warning:
+            log.warning("message ids may repeat", code="adoption_serial_ids", adoption=name, reason=reason)
+        for sink in sinks:
+            if reason := dropped_headers_warning(self._table, sink):
+                log.warning("columns are lost", code="adoption_drops_headers", adoption=name, reason=reason)
+
+    def _take(
+        self, conn: psycopg.Connection[Any], selection: Selection, mode: MoveMode
+    ) -> tuple[list[Job | SkippedJob], Mapping[str, RowMetadata]]:
+        rows, is_dated = self._take_rows(conn, selection, mode), mode.keeps_created_at
+        metadata = {
+            job_id: metadata_of(self.adoption, times, stays_by, message_id, written_at if is_dated else None)
+            for job_id, *_, times, stays_by, message_id, written_at in rows
+        }
+        return list(jobs_of(self.adoption, rows)), metadata
+
+    def _take_rows(self, conn: psycopg.Connection[Any], selection: Selection, mode: MoveMode) -> list[tuple[Any, ...]]:
+        """Lock and read rows. With `pass_locked_keys`, leave out more keys with a locked row until some are found."""
+        has_floor, locked_keys = selection.floor is not None, list[str]()
+        params = {**self._take_params(selection, mode), "locked_keys": locked_keys}
+        above_floor = self._table.above_floor() if has_floor else TRUE
+        take = self._cached(conn, ("take", has_floor), lambda: self._take_statement(above_floor))
+        searches = MAX_LOCK_SEARCHES if selection.pass_locked_keys else 0
+        while not (rows := read_rows(conn, self.adoption, take, params)) and searches:
+            search = self._table.statement("locked_keys", above_floor=above_floor)
+            if not (keys := read_rows(conn, self.adoption, search, params)):
+                break
+            locked_keys.extend(key for (key,) in keys)
+            searches -= 1
+        return rows
+
+    def _take_statement(self, above_floor: Composable) -> Composed:
+        table = self._table
+        written_at = table.statement("written_at") if table.has("created_at") else SQL("null::text")
+        metadata = table.statement("metadata", written_at=written_at, **metadata_values(self.adoption, "t"))
+        names = table.statement("metadata_names")
+        take = table.statement("take", metadata=metadata, metadata_names=names, above_floor=above_floor)
+        return with_byte_limit(take, names)
+
+    def _write_and_finish(self, conn: psycopg.Connection[Any], moves: list[Move], mode: MoveMode) -> list[SkippedJob]:
+        if self._table.has_side_effects or not (self._may_combine and self._stepwise.is_due()):
+            return super()._write_and_finish(conn, moves, mode)
+        try:
+            ((finished, still_waiting),) = self._insert(conn, moves, mode, self._cached(conn, "end", self._ending))
+        except (*JOB_ERRORS, psycopg.ProgrammingError, psycopg.NotSupportedError):
+            finished = still_waiting = 0
+        if still_waiting or not finished == len(moves) == len({move.job.id for move in moves}):
+            self._stepwise.restart()
+            raise BatchRefused
+        return []
+
+    def _ending(self) -> Composed:
+        """Return the last part of the insert, which finishes the jobs."""
+        table = self._table
+        finish = table.statement(table.finishing()[0], among_ids=table.sql.among_ids(transfer_sql("ids_if_routed")))
+        waits = table.sql.waiting() if table.options.changes else SQL("false")
+        return transfer_sql("and_finish", finish=finish, waits=waits)
+
+    def _cached(self, conn: psycopg.Connection[Any], key: Hashable, compose: Callable[[], Composable]) -> SQL:
+        # The thread that counts skipped jobs shares the adapter, and can change the rows that it leaves out.
+        if (revision := (self._table.failing, self._table.floor_column)) != self._revision:
+            self._revision = revision
+            self.forget_statements()
+        return super()._cached(conn, key, compose)
+
+
+def new_transfer(adoption: AdoptionSettings, limits: SinkLimits | None, *, may_combine: bool) -> Transfer:
+    """Return the transfer that suits the adoption's adapter."""
+    if isinstance(adoption.adapter, Table):
+        return TableTransfer(adoption, limits, may_combine=may_combine)
+    return Transfer(adoption, limits)
+
+
+def move(
+    conn: psycopg.Connection[Any],
+    adoption: AdoptionSettings,
+    limit: int,
+    skipped_ids: Sequence[str],
+    mode: MoveMode = MOVE_ALL,
+    limits: SinkLimits | None = None,
+    *,
+    rehearse: bool = False,
+) -> Batch:
+    """Transfer a single batch of any adapter outside the polling loop. See `Transfer.move`."""
+    transfer = new_transfer(adoption, limits, may_combine=False)
+    return transfer.move(conn, Selection(limit, skipped_ids), mode, rehearse=rehearse)
