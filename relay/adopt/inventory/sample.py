@@ -71,6 +71,9 @@ class Sample:
     def has_large_objects(self, column: Column) -> bool:
         return has_large_objects(self._conn, self._table, column)
 
+    def has_only_uuid7(self, column: Column) -> bool:
+        return self._read("has_only_uuid7", column) == [True]
+
     def frequent(self, column: Column) -> list[str]:
         """Return the most frequent values of a column, as text."""
         return self._read("frequent", column)

@@ -128,15 +128,17 @@ class Mover:
 
     def _begin(self, conn: psycopg.Connection[Any]) -> State | None:
         """Take the adoption's locks, and read its state. Return None while an operator changes the share."""
-        params = {"sink": self.adoption.sink, "adoption": self.adoption.name}
+        schema, table = self.adoption.adapter.table
+        params = {"sink": self.adoption.sink, "adoption": self.adoption.name, "schema": schema, "table": table}
         ((has_lock, *_),) = conn.execute(statement("adopt/polling/transfer/begin"), params)
         if not has_lock:
             return None
-        self.poller.check_tables(conn, self._database.connections)
         (row,) = conn.cursor(row_factory=namedtuple_row).execute(statement("adopt/polling/transfer/state"), params)
-        return self._state_of(row)
+        return self._state_of(conn, row)
 
-    def _state_of(self, row: Any) -> State:
+    def _state_of(self, conn: psycopg.Connection[Any], row: Any) -> State:
+        # A statement with outdated column types would fail for some rows, which would then be skipped and overtaken.
+        self.poller.check_tables(conn, (self._database.connections, row.columns))
         if not row.has_sink:
             raise ActionRequired(f'sink "{self.adoption.sink}" is not in the database; run: relay apply')
         share = self._default_share if row.share is None else row.share

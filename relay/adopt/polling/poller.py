@@ -73,12 +73,13 @@ class Poller:
                 any time.
         """
         blocks_keys = self._blocks_keys and mode.is_outbox
-        generation = None if generation is None else (generation, self._checked_version)
+        # An update can release any row below a floor, and the later rows of its key would then overtake it.
+        generation = None if generation is None or self.keeps_order else (generation, self._checked_version)
         selection = Selection(
             limit,
             self.skip_list.ids(),
             blocked_keys=[*self.skip_list.keys(), *self._adapter.keys_left_out()] if blocks_keys else [],
-            floor=self.transfer.floor(conn, generation, is_busy=self._sleep.is_busy, keeps_order=self.keeps_order),
+            floor=self.transfer.floor(conn, generation, is_busy=self._sleep.is_busy),
         )
         batch = Batch()
         if self.size.was_full:

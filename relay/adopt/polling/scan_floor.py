@@ -4,7 +4,7 @@ While a session holds an old snapshot, vacuum cannot remove sent rows from the t
 them all. The floor skips them. It never passes an unfinished row or the commit horizon, so a row that commits late lies
 above it. A row that is reset or backdated can lie below it, and is found by the next periodic full scan.
 
-No floor is used while a full scan is cheap.
+No floor is used while a full scan is cheap, or if the rows of a key must move in order.
 """
 
 from __future__ import annotations
@@ -16,9 +16,7 @@ import psycopg
 from psycopg.sql import SQL, Composable, Identifier
 
 from relay.adopt.libraries.custom_table.checks import TIMES
-from relay.adopt.libraries.custom_table.filters import filter_columns
 from relay.adopt.libraries.custom_table.fragments import LOCAL, TRUE, literal, part, raw
-from relay.adopt.libraries.custom_table.options import can_change
 from relay.adopt.libraries.table import Table
 from relay.basics.statements import statement
 from relay.claims.commit_horizon import CommitHorizon
@@ -52,9 +50,7 @@ class ScanFloor:
         self._is_cheap = True
         self._raise_timer, self._full_scan = Interval(RAISE_INTERVAL_S), Interval(LONGEST_PAUSE_S)
 
-    def current(
-        self, conn: psycopg.Connection[Any], generation: Hashable, *, is_busy: bool, keeps_order: bool
-    ) -> str | None:
+    def current(self, conn: psycopg.Connection[Any], generation: Hashable, *, is_busy: bool) -> str | None:
         """Return the floor as text, or None to scan the whole table. Call this before a batch, in its transaction.
 
         Args:
@@ -62,7 +58,7 @@ class ScanFloor:
             is_busy: rows have moved lately. An idle table whose scans are cheap is not measured again.
         """
         table = Table.of(self._adoption.adapter)
-        if generation is None or (column := self._usable_column(table, keeps_order=keeps_order)) is None:
+        if generation is None or self._has_nulls or table.failing is not None or (column := table.floor_column) is None:
             self._valid_for = None
             return None
         if (column, generation) != self._valid_for:
@@ -72,26 +68,18 @@ class ScanFloor:
             self._raise(conn, table, column)
         return None if self._is_cheap or self._has_nulls else self._floor
 
-    def _usable_column(self, table: Table, *, keeps_order: bool) -> str | None:
-        if self._has_nulls or table.failing is not None:
-            return None
-        if keeps_order and (table.order_doubt or any(map(can_change, table.options.conditions))):
-            return None
-        # An update can release a row that the conditions have left out, together with later rows of its key.
-        if keeps_order and table.definition and filter_columns(table.definition, table.options):
-            return None
-        return table.floor_column
-
     def _raise(self, conn: psycopg.Connection[Any], table: Table, column: str) -> None:
         is_full = self._floor is None or self._full_scan.is_due()
         sql, definition = table.sql, table.definition
         latest: Composable = SQL("null")
+        is_past: Composable = TRUE
         if sql.types[column] in TIMES:
             now = part("now_local" if sql.types[column] == LOCAL else "now")
             latest = SQL(statement("adopt/polling/scan_floor/latest")).format(now=now)
+            is_past = SQL(statement("adopt/polling/scan_floor/is_past")).format(column=raw(column), now=now)
         query = SQL(statement("adopt/polling/scan_floor/raise")).format(
             **{**table.names(), "above_floor": TRUE if is_full else table.above_floor()},
-            column=raw(column), type=SQL(sql.id_type(column)), latest=latest,
+            column=raw(column), type=SQL(sql.id_type(column)), latest=latest, is_past=is_past,
             is_nullable=literal(not (definition and definition.columns[column].not_null)),
         )  # fmt: skip
         asked = {"floor": self._floor, "horizon": self._horizon, "table": Identifier(*table.table).as_string(conn)}

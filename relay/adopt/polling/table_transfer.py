@@ -46,10 +46,8 @@ class TableTransfer(Transfer):
         self._stepwise = Interval(STEPWISE_S)
         self._revision: object = None
 
-    def floor(
-        self, conn: psycopg.Connection[Any], generation: Hashable, *, is_busy: bool, keeps_order: bool
-    ) -> str | None:
-        return self.scan_floor.current(conn, generation, is_busy=is_busy, keeps_order=keeps_order)
+    def floor(self, conn: psycopg.Connection[Any], generation: Hashable, *, is_busy: bool) -> str | None:
+        return self.scan_floor.current(conn, generation, is_busy=is_busy)
 
     def log_risks(self, sinks: Collection[SinkSettings]) -> None:
         name = self.adoption.name

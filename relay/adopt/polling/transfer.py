@@ -148,9 +148,7 @@ class Transfer:
             for move, error in written.refused
         ]
 
-    def floor(
-        self, conn: psycopg.Connection[Any], generation: Hashable, *, is_busy: bool, keeps_order: bool
-    ) -> str | None:
+    def floor(self, conn: psycopg.Connection[Any], generation: Hashable, *, is_busy: bool) -> str | None:
         """Return the lower bound for the next scan, or None. `ScanFloor.current` describes the arguments."""
         return None
 

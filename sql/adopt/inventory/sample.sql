@@ -11,6 +11,10 @@ select 2 * count((select m.oid from pg_largeobject_metadata m
   from (select substr({column}, 1, 11) collate "C" as value from {jobs} t
          where {column} is not null and exists (select from pg_largeobject_metadata) limit 200) s
 
+-- name: has_only_uuid7
+-- The 15th character of a UUID is its version.
+select bool_and(substr(s.value, 15, 1) = '7') from (select {value} as value from {jobs} t limit 200) s
+
 -- name: frequent
 -- The most frequent values of a column among the first rows.
 select s.value from (select concat({column}) as value from {jobs} t where {column} is not null limit 100000) s

@@ -7,6 +7,10 @@
 -- Scheduled rows lie in the future, and `now()` is older than its transaction's insert, so a time stays a little in the past.
 ({now} - interval '2 seconds')
 
+-- name: is_past
+-- The floor never passes the present, so scheduled rows cannot lower it.
+{column} <= {now}
+
 -- name: raise
 -- Returns the lowest value of an unfinished row, the new floor, the number of waiting rows read, whether one has no value, the seconds
 -- that the scan took, and the transactions that may still add a lower value. Those have locked the table, a partition or a sequence.
@@ -15,7 +19,7 @@ with recursive began as materialized (
 ), waiting as materialized (
   -- Any other order than the mover's might make the planner read the whole table through its primary key.
   select {column} as value from {jobs} t
-   where {waiting} and {above_floor}
+   where {waiting} and {above_floor} and {is_past}
      and (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
      and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
    order by {order} limit %(limit)s

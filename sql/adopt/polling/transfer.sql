@@ -20,7 +20,12 @@ select pg_try_advisory_xact_lock_shared(hashtext('relay cutover of ' || %(adopti
 select exists (select from relay.sinks s where %(sink)s::text is null or s.name = %(sink)s) as has_sink,
        exists (select from relay.sinks s where s.name = %(sink)s and (s.resharding or s.paused_reason is not null)) as is_paused,
        c.share, c.adoption is not null and c.finished_at is null as may_return, c.shadow is true as shadow,
-       coalesce(c.changed_at::text, '') as version, ({adopt/polling/transfer/lock_order}) as has_turn
+       coalesce(c.changed_at::text, '') as version, ({adopt/polling/transfer/lock_order}) as has_turn,
+       (select string_agg(concat(a.attname, ':', a.atttypid), ',' order by a.attnum) from pg_attribute a
+         where a.attnum > 0
+           and a.attrelid = (select k.oid from pg_class k
+                              where k.relname = %(table)s::name
+                                and k.relnamespace = (select n.oid from pg_namespace n where n.nspname = %(schema)s::name))) as columns
   from (select) one
   left join relay.cutovers c on c.adoption = %(adoption)s
 

@@ -47,6 +47,9 @@ def find_write_order(definition: Definition, options: TableOptions) -> WriteOrde
         remedy = f"For the order of writing, set order = {json.dumps(counters[:1], ensure_ascii=False)}"
     elif options.run_at:
         remedy = "Add a sequence column, and name it in order"
+    elif first != options.id and (column := definition.columns.get(str(options.id))) and column.type == "uuid":
+        by_id = json.dumps([column.name], ensure_ascii=False)
+        remedy = f"If {column.name} has UUIDv7 values, order = {by_id} comes closer. {remedy}"
     reasons = [_SEQUENCE_DOUBTS[str(one.sequence)].format(one.name) for one in _sequenced(definition, options)]
     reasons = [_reason(definition, options, first), *([] if counters else reasons)]
     return WriteOrder(

@@ -20,7 +20,7 @@ CLEAR_MAJORITY: Final = 10
 
 
 def draft_order(draft: Draft) -> None:
-    """Add the key `order` to `draft`, unless it is simply the due time and then the id."""
+    """Add the key `order` to `draft`. It is always stated, so that no later change of the table changes the order."""
     keys = draft.keys
     is_ordered_outbox = draft.is_outbox and "key" in keys
     if is_ordered_outbox:
@@ -31,8 +31,7 @@ def draft_order(draft: Draft) -> None:
         if counts and priority.default_number is None:
             draft.set("default_priority", next(iter(counts)))
         order = [*_by_priority(draft, priority, counts.keys()), *order]
-    if order != [*filter(None, [keys.get("run_at")]), *draft.id_columns]:
-        draft.set("order", order)
+    draft.set("order", order)
 
 
 def _prevent_overtaking(draft: Draft) -> None:
@@ -56,9 +55,18 @@ def _write_order(draft: Draft) -> list[Any]:
         settings[name] = column.name if (column := draft.column_of(name)) else draft.keys.get(name)
     options = TableOptions.model_validate(settings)
     # An outbox's due time usually only spaces out retries.
-    if draft.is_outbox and (counters := find_counters(draft.definition, options)):
+    counters = find_counters(draft.definition, options)
+    if draft.is_outbox and counters:
         return counters[:1]
+    if not (counters or options.run_at) and _has_uuid7_ids(draft):
+        return list(draft.id_columns)
     return [one if isinstance(one, str) else sql(one.sql) for one in find_write_order(draft.definition, options).order]
+
+
+def _has_uuid7_ids(draft: Draft) -> bool:
+    """A UUIDv7 has the time of the write, whereas a creation time is usually that of the transaction's start."""
+    column = draft.column_of("id")
+    return column is not None and column.type == "uuid" and draft.sample.has_only_uuid7(column)
 
 
 def _due_order(draft: Draft) -> list[Any]:

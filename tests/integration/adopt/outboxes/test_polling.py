@@ -3,6 +3,7 @@
 import hashlib
 import json
 import re
+import tomllib
 from contextlib import ExitStack, closing
 from uuid import uuid5
 
@@ -10,7 +11,7 @@ import psycopg
 import pytest
 
 from relay.adopt.inventory import abandoned, backlog
-from relay.adopt.polling import backpressure, scan_floor
+from relay.adopt.polling import backpressure, poller, scan_floor
 from relay.adopt.polling.rows import NAMESPACE
 from relay.adopt.testing.mover import SteppedMover
 from relay.basics.statements import statement
@@ -30,6 +31,7 @@ INDEX = "create index on events (id) where published_at is null"
 WRITE = "insert into events (key) select n %% 20 from generate_series(1, %s) n"
 BY_STATUS = {"state": "status", "waiting": ["NEW"], "empty": [], "done": {"status": "SENT"}}
 JOBS = BY_STATUS | {"key": None, "run_at": "run_at"}
+UNORDERED = {"key": None}
 PAGES = "select sum(pg_stat_get_blocks_fetched(oid))::int from pg_class where relname ~ '^(events|outbox)'"
 
 
@@ -94,7 +96,7 @@ def findings(outbox, code):
 
 @pytest.mark.usefixtures("floors")
 @pytest.mark.parametrize(
-    ("keys", "index"), [({}, INDEX), (JOBS, "create index on events (run_at, id) where status = 'NEW'")]
+    ("keys", "index"), [(UNORDERED, INDEX), (JOBS, "create index on events (run_at, id) where status = 'NEW'")]
 )
 def test_a_poll_reads_no_dead_or_scheduled_rows_behind_a_snapshot(outbox, start, monkeypatch, keys, index):
     monkeypatch.setattr(backpressure, "COUNT_INTERVAL_S", 0.0)
@@ -121,8 +123,8 @@ def test_a_poll_reads_no_dead_or_scheduled_rows_behind_a_snapshot(outbox, start,
 @pytest.mark.parametrize(
     ("keys", "change"),
     [
-        ({}, "update events set published_at = null where id = 1"),
-        ({}, "insert into events (id) values (-1)"),
+        (UNORDERED, "update events set published_at = null where id = 1"),
+        (UNORDERED, "insert into events (id) values (-1)"),
         (JOBS, "insert into events (run_at) values (now() - interval '1 day')"),
     ],
 )
@@ -141,8 +143,13 @@ def test_a_full_scan_finds_a_row_below_the_floor(outbox, start, keys, change):
 @pytest.mark.parametrize(
     ("keys", "first", "last"),
     [
-        ({}, "insert into events (key) values ('late')", ""),
-        ({}, "select nextval('events_id_seq')", "insert into events (id, key) values (lastval(), 'late')"),
+        (UNORDERED, "insert into events (key) values ('late')", ""),
+        (UNORDERED, "select nextval('events_id_seq')", "insert into events (id, key) values (lastval(), 'late')"),
+        (
+            BY_STATUS,
+            "insert into events (key, status) values ('late', 'HELD'); commit",
+            "update events set status = 'NEW' where key = 'late'",
+        ),
         ({"order": ["created_at"]}, "select", "insert into events (key, created_at) values ('late', '2020-01-01')"),
         (
             {"run_at": "run_at", "order": ["id"]},
@@ -165,7 +172,7 @@ def test_a_full_scan_finds_a_row_below_the_floor(outbox, start, keys, change):
             "update events set kind = 'paid' where key = 'late'",
         ),
     ],
-    ids=["late commit", "early id", "old time", "scheduled", "running", "condition", "released"],
+    ids=["late commit", "early id", "held", "old time", "scheduled", "running", "condition", "released"],
 )
 def test_the_floor_lets_no_row_of_a_key_be_overtaken(outbox, start, keys, first, last):
     mover = start(**keys)
@@ -176,7 +183,45 @@ def test_the_floor_lets_no_row_of_a_key_be_overtaken(outbox, start, keys, first,
         late.execute(last)
     outbox.sql("insert into events (key, payload) values ('late', '2')")
     drain(mover)
-    assert outbox.sql("select payload from relay.outbox where key = 'late' order by id") == [(1,), (2,)]
+    assert outbox.sql(
+        "select e.payload from relay.outbox o join events e on e.id::text = o.headers ->> 'native_id'"
+        " where e.key = 'late' order by o.id"
+    ) == [(1,), (2,)]
+
+
+@pytest.mark.usefixtures("floors")
+def test_scheduled_jobs_do_not_turn_off_the_floor_of_a_table_in_priority_order(outbox, start):
+    outbox.sql("alter table events add rank integer default 0")
+    outbox.sql("insert into events (run_at) select now() + interval '1 day' from generate_series(1, 12000)")
+    mover = start(**JOBS, priority="rank", order=["rank", "run_at", "id"])
+    trickle(outbox, mover)
+    outbox.sql("insert into events (run_at) values (now() - interval '1 day')")
+    drain(mover)
+    assert outbox.count() == 4, "only a full scan would find the last row"
+
+
+def test_an_id_that_becomes_bigint_under_a_running_relay_skips_no_row(outbox, start, monkeypatch):
+    monkeypatch.setattr(poller, "TABLE_CHECK_INTERVAL_S", 3600.0)
+    outbox.sql("alter table events alter id type integer; select setval('events_id_seq', 2147483600)")
+    mover = start()
+    trickle(outbox, mover, rows=10)
+    outbox.sql("alter table events alter id type bigint")
+    outbox.sql(WRITE, 100)
+    drain(mover)
+    moved_ids = outbox.sql("select (headers ->> 'native_id')::bigint from relay.outbox order by id")
+    assert moved_ids == outbox.sql("select id from events order by id")
+
+
+@pytest.mark.parametrize(("version", "order"), [(7, ["id"]), (4, ["created_at", "id"])])
+def test_a_draft_states_its_order_and_prefers_uuid7_ids_to_the_start_of_the_transaction(outbox, version, order):
+    outbox.sql(
+        "create table outbox (id uuid primary key, event_type text not null, aggregate_id text, payload jsonb not null,"
+        " created_at timestamptz not null default now(), published_at timestamptz)"
+    )
+    outbox.sql("insert into outbox values (%s, 'paid', 'a', '1')", f"01900000-0000-{version}000-8000-000000000000")
+    outbox.configure(order="key")
+    (draft,) = tomllib.loads(outbox.run_relay("adopt", "plan", "--table", "outbox", "--toml").stdout)["adopt"].values()
+    assert draft["order"] == order
 
 
 @pytest.mark.usefixtures("floors")

@@ -12,6 +12,7 @@ CASES = [
     (f"{IDENTITY} by default as identity, {TIME}", {}, "id", None),
     (f"{IDENTITY} always as identity (increment 50), {TIME}", {}, "id", None),
     (f"{UUID}, {TIME}, seq bigserial", {}, "seq", None),
+    (f"{UUID}, {TIME}", {}, "created_at id", 'order = ["id"]'),
     (f"{UUID}, seq bigint not null default nextval('shared')", {}, "seq", None),
     ("other serial, id serial primary key", {}, "id", None),
     (f"{IDENTITY} by default as identity (increment 50), {TIME}", {}, "created_at id", "blocks"),
