@@ -11,6 +11,7 @@ from relay.adopt.cutover.rollout import CutoverRollout
 from relay.adopt.cutover.samples import SAMPLE_INTERVAL_S, add_sample
 from relay.adopt.inventory.backlog import BacklogWatch
 from relay.adopt.inventory.report import read_skipped
+from relay.adopt.polling.backpressure import SinkHealth
 from relay.adopt.polling.mover import Mover
 from relay.adopt.polling.rounds import Outcome
 from relay.config.settings import Settings
@@ -45,6 +46,7 @@ class Adoptions:
         moved: called after each batch that wrote messages.
         only: the names of the sinks that this process serves; empty: all.
         floors: returns the parameters of `sql/maintenance/floors.sql`.
+        health: returns the state of a sink by its name.
     """
 
     def __init__(
@@ -55,6 +57,7 @@ class Adoptions:
         moved: Callable[[], None],
         only: Collection[str] = (),
         floors: Callable[[], Mapping[str, Any]] = lambda: NO_FLOORS,
+        health: Callable[[str], SinkHealth] = lambda _: SinkHealth.WORKING,
     ) -> None:
         self._broken = settings.broken_adoptions
         self._database = database
@@ -72,6 +75,7 @@ class Adoptions:
                 share=100 if adoption.cutover is None else 0,
                 sink=settings.sinks.get(adoption.sink or ""),
                 routed_to=() if adoption.sink else settings.sinks.values(),
+                health=health,
                 floors=floors,
             )
             for name, adoption in settings.adopt.items()

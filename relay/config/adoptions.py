@@ -47,8 +47,11 @@ class AdoptKeys(Frozen):
     sink: str | None = None
     """The sink that gets the jobs. By default, the routes choose. An adoption with a cut-over requires this setting."""
     ahead: Count = 1000
-    """The maximum number of this adoption's jobs that may wait in the outbox for their sink. With `native_workers =
-    "none"`, the default is 100,000.
+    """The maximum number of this adoption's jobs that may wait in the outbox for their sink. If you set it, the
+    relay fills the outbox up to this number, even during an outage.
+
+    By default, the relay takes only the rows that it can send soon: see docs/start/bridge.md. With `native_workers =
+    "none"`, it can take up to 100,000 rows to get past a slow key or a refused kind.
 
     Scheduled jobs do not count. Jobs that wait for a retry, a key, a destination or a hold count only while existing
     workers can run the others: at a rollout percentage below 100%, or if they `"remain"`.
@@ -137,6 +140,8 @@ class AdoptionSettings(AdoptKeys):
     options: SerializeAsAny[BaseModel]
     at: Any = Field(exclude=True, repr=False)
     """The value of `adapter`. The tests of third-party adapters use this name."""
+    has_default_ahead: bool = Field(default=False, exclude=True)
+    """True if the configuration does not set `ahead`, which is then only the upper limit of a smaller buffer."""
     cutover: CutoverSettings | None = Field(default=None, exclude=True)
     """The `[cutover.NAME]` settings. If they exist, no job moves until `relay cutover set` gives a share."""
 
@@ -201,6 +206,7 @@ def read_adoption(sources: Sources, name: str) -> AdoptionSettings | None:
         sources.problem((*path, error.name), error.expected)
         return None
     given = keys.model_dump(by_alias=True, exclude_unset=True)
+    given["has_default_ahead"] = "ahead" not in given
     if keys.native_workers == "none":
         given.setdefault("ahead", AHEAD_WITHOUT_WORKERS)
     return AdoptionSettings(**given, name=name, options=options, at=at, cutover=cutover)

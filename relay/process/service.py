@@ -29,6 +29,7 @@ from prometheus_client import CollectorRegistry
 from relay.admin.bottlenecks import diagnose
 from relay.admin.job_checks import describe, examine_jobs
 from relay.adopt.adoptions import Adoptions
+from relay.adopt.polling.backpressure import SinkHealth
 from relay.claims.claim import LostClaim
 from relay.config.settings import Settings
 from relay.database.schema import check_version
@@ -136,7 +137,9 @@ class Service:
         self._wake = self._watches.wake_all
         context = self._context
         floors = lambda: context.floors()  # noqa: E731, PLW0108 - maintenance replaces that function when it starts
-        self._adoptions = Adoptions(settings, context.database, context.shutdown.wait, self._wake, only, floors)
+        self._adoptions = Adoptions(
+            settings, context.database, context.shutdown.wait, self._wake, only, floors, self._sink_health
+        )
         self._shutdown = self._context.shutdown
         self._signals: queue.SimpleQueue[int | None] = queue.SimpleQueue()
         """Stop signals, and None for any other: a `get` that a signal interrupts at its time-out never times out."""
@@ -194,6 +197,15 @@ class Service:
                 raise ActionRequired(f"not served, and so not drained: {'; '.join(self._unfit)}")
         if self._drained:
             self._adoptions.refuse_failed()
+
+    def _sink_health(self, name: str) -> SinkHealth:
+        if not self._supervisor.began:
+            return SinkHealth.DISCONNECTED
+        if (sink := self._context.sinks.get(name)) is None or name not in self._supervisor.workers_by_sink():
+            return SinkHealth.WORKING
+        if sink.circuit.reason is None and sink.could_open is not None:
+            return SinkHealth.WORKING
+        return SinkHealth.REFUSING if sink.could_open else SinkHealth.DISCONNECTED
 
     def _registry(self) -> CollectorRegistry:
         """Return the metrics that `/metrics` serves: this process's, combined with those of its children."""

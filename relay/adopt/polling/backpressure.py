@@ -1,22 +1,42 @@
-"""Backpressure for a mover: the number of jobs that it may still add to the outbox, under the setting `ahead`.
+"""Decides how many rows a mover may add to the outbox.
 
-Messages that wait for a key, a destination, a hold or a retry say nothing about the rest of the sink. If they counted,
-one broken topic would stop the whole table. So they count only while native workers can run the jobs that stay behind.
+A row that stays in its table can still be cancelled or rescheduled, so a sink's *buffer* in the outbox is kept small.
+But rows move in the table's order, and a full buffer would then stop rows that could be sent. Two rules prevent that:
+
+- Messages that wait for a key, a destination, a hold or a retry do not count, unless native workers can run the rows
+  that stay behind.
+- If the table has a row that does not depend on the full buffer, the rows before it move too.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Any, Final
+import time
+from collections.abc import Callable, Collection, Mapping
+from enum import Enum, auto
+from typing import Any, Final, NamedTuple
 
 import psycopg
+from psycopg.sql import SQL
 
 from relay.adopt.polling.conversion import MoveMode
+from relay.adopt.polling.poller import Poller
 from relay.adopt.polling.transfer import Batch
 from relay.basics.statements import statement
-from relay.config.adoptions import AdoptionSettings
-from relay.runtime.timers import Interval
+from relay.config.settings import SinkSettings
+from relay.runtime.timers import Interval, period_s
+from sinks.contract.concurrency import Concurrent
 
+BUFFER_MESSAGES: Final = 1000
+"""The default size of a buffer while its sink has no claims."""
+CLAIMS_BUFFERED: Final = 3
+"""A default buffer also holds the current claims and the next two of the same size, so that no worker waits."""
+BATCHES_BUFFERED: Final = 4
+"""The unclaimed messages of a default buffer have at most about this many times `batch_bytes`."""
+FEW: Final = 32
+"""The number of keys or kinds in a buffer up to which they, and not the sink, may be the reason why it is full."""
+MAX_SEARCHED: Final = 1_000_000
+"""The maximum number of rows that a search for sendable rows reads."""
+SEARCH_TIME_FRACTION: Final = 0.05
 MAX_OTHERS: Final = 10_000
 """The maximum number of other writers' messages that a count reads in one shard. In one sink it is ten times that."""
 COUNT_INTERVAL_S: Final = 1.0
@@ -25,35 +45,146 @@ PAUSE_PER_ROW_S: Final = 3e-5
 """Seconds without another count, for each message beyond `MAX_OTHERS` that a count has read."""
 
 
+class SinkHealth(Enum):
+    WORKING = auto()
+    """Also for a sink that only other relays serve."""
+    REFUSING = auto()
+    """Sends fail. The messages may be the cause, so the sink needs others to try."""
+    DISCONNECTED = auto()
+    """This relay cannot connect to the broker, or has not done so yet."""
+
+
+class Buffer(NamedTuple):
+    sink: str
+    messages: int
+    """The number of the adoption's ready and claimed messages."""
+    rows_read: int
+    claimed: int
+    """The number of messages that any relay is sending."""
+
+
 class Backpressure:
-    """Counts an adoption's messages in the outbox from time to time, and adds the jobs moved since then.
+    """Counts an adoption's messages in the outbox from time to time, and adds the rows moved since then.
 
     Args:
+        health: returns the state of a sink by its name.
         floors: returns the parameters of `sql/maintenance/floors.sql`, with which a count skips dead rows.
     """
 
-    def __init__(self, adoption: AdoptionSettings, floors: Callable[[], Mapping[str, Any]]) -> None:
-        self._adoption = adoption
+    def __init__(
+        self,
+        poller: Poller,
+        sinks: Collection[SinkSettings],
+        health: Callable[[str], SinkHealth],
+        floors: Callable[[], Mapping[str, Any]],
+    ) -> None:
+        self._adoption = poller.transfer.adoption
+        self._poller = poller
+        self._health = health
         self._floors = floors
-        self._counted = self._added = 0
-        self._recount, self._pause = Interval(COUNT_INTERVAL_S), Interval(0.0)
+        self._fair_sinks = {sink.name for sink in sinks if sink.fair_by}
+        self._key_bound_sinks = {
+            sink.name for sink in sinks if sink.ordered and issubclass(sink.sink_class, Concurrent)
+        }
+        """The sinks that make one call at a time for each key, so that a few slow keys leave them mostly idle."""
+        self._buffers: list[Buffer] = []
+        self._added = 0
+        self._overflow = 0
+        """The number of rows that may move although a buffer is full."""
+        self._recount, self._count_pause, self._search = Interval(COUNT_INTERVAL_S), Interval(0.0), Interval(0.0)
 
     def add(self, batch: Batch) -> None:
         self._added += batch.moved + batch.copied
+        self._overflow = max(0, self._overflow - batch.moved) if batch.moved else 0
 
     def remaining_capacity(self, conn: psycopg.Connection[Any], mode: MoveMode) -> int:
-        """Return the number of jobs that may move now."""
-        adoption, has_native_workers = self._adoption, self._adoption.has_native_workers(mode.share)
-        is_filling = self._added > adoption.ahead / 10 or self._counted + self._added > adoption.ahead / 2
-        if (is_filling or self._recount.is_due()) and self._pause.is_due():
-            limits = {"most": adoption.ahead, "others": min(10 * adoption.ahead, MAX_OTHERS), **self._floors()}
-            asked = {"sink": adoption.sink, "adoption": adoption.name, **limits}
-            counts = conn.execute(statement("adopt/polling/transfer/waiting"), asked).fetchall()
-            if has_native_workers:
-                counts += conn.execute(statement("adopt/polling/transfer/parked"), asked).fetchall()
-            ours = [messages for messages, _ in counts]
-            # With routes, a sink that is down must not stop the rows for the other sinks.
-            self._counted, self._added = sum(ours) if has_native_workers else min(ours, default=0), 0
-            self._recount.restart()
-            self._pause.restart(PAUSE_PER_ROW_S * (sum(read for _, read in counts) - MAX_OTHERS))
-        return max(0, adoption.ahead - self._counted - self._added)
+        """Return the number of rows that may move now."""
+        has_workers = self._adoption.has_native_workers(mode.share)
+        if self._is_count_due():
+            self._count(conn, with_parked=has_workers)
+        limits = {buffer: 0 if self._is_down(buffer, mode) else self._limit(buffer) for buffer in self._buffers}
+        if has_workers:
+            return max(0, max(limits.values(), default=BUFFER_MESSAGES) - self._added - self._buffered)
+        if full := [buffer for buffer, limit in limits.items() if buffer.messages >= limit]:
+            return self._overflow_capacity(conn, full)
+        free = min((limit - buffer.messages for buffer, limit in limits.items()), default=BUFFER_MESSAGES)
+        self._overflow = 0
+        return max(0, free - self._added)
+
+    @property
+    def _buffered(self) -> int:
+        return sum(buffer.messages for buffer in self._buffers)
+
+    def _is_down(self, buffer: Buffer, mode: MoveMode) -> bool:
+        # During a migration, the gates and the ramp watch the buffer, and a rollback returns its jobs.
+        is_bridge = not mode.may_return or self._adoption.native_workers == "none"
+        return is_bridge and self._adoption.has_default_ahead and self._health(buffer.sink) is SinkHealth.DISCONNECTED
+
+    def _limit(self, buffer: Buffer) -> int:
+        adoption = self._adoption
+        if not adoption.has_default_ahead:
+            return adoption.ahead
+        limit = min(adoption.ahead, buffer.claimed + BATCHES_BUFFERED * self._poller.size.rows_per_batch_bytes)
+        # A sink can be fair only to the groups that it sees.
+        is_fair = buffer.sink in self._fair_sinks
+        return limit if is_fair else min(limit, BUFFER_MESSAGES + CLAIMS_BUFFERED * buffer.claimed)
+
+    def _is_count_due(self) -> bool:
+        limit = min(map(self._limit, self._buffers), default=0)
+        is_filling = self._added > limit / 10 or self._buffered + self._added > limit / 2
+        return (is_filling or self._recount.is_due()) and self._count_pause.is_due()
+
+    def _count(self, conn: psycopg.Connection[Any], *, with_parked: bool) -> None:
+        self._buffers, self._added = [Buffer(*row) for row in self._query(conn, "buffers")], 0
+        rows_read = sum(buffer.rows_read for buffer in self._buffers)
+        if with_parked:
+            ((self._added, parked_read),) = self._query(conn, "parked")
+            rows_read += parked_read
+        self._recount.restart()
+        self._count_pause.restart(PAUSE_PER_ROW_S * (rows_read - MAX_OTHERS))
+
+    def _overflow_capacity(self, conn: psycopg.Connection[Any], full: list[Buffer]) -> int:
+        """Return the number of rows that must move to reach those for another sink, key or kind."""
+        open_sinks = [buffer.sink for buffer in self._buffers if buffer not in full]
+        refusing = [buffer.sink for buffer in full if self._health(buffer.sink) is SinkHealth.REFUSING]
+        working = [buffer.sink for buffer in full if self._health(buffer.sink) is SinkHealth.WORKING]
+        stalled = [*refusing, *self._key_bound_sinks.intersection(working)]
+        below_ahead = self._adoption.ahead - max(buffer.messages for buffer in full) - self._added
+        if below_ahead <= 0:
+            stalled = []
+        if not (open_sinks or stalled):
+            self._overflow = 0
+        elif not self._overflow and self._search.is_due():
+            started = time.monotonic()
+            try:
+                ((keys, kinds),) = self._query(conn, "keys_and_kinds", sinks=stalled, few=FEW)
+                searched = MAX_SEARCHED if open_sinks else below_ahead
+                self._overflow = self._rows_to_reach(conn, searched, open_sinks, keys, kinds if refusing else None)
+            finally:
+                self._search.restart(
+                    0 if self._overflow else period_s(time.monotonic() - started, SEARCH_TIME_FRACTION)
+                )
+        return self._overflow
+
+    def _rows_to_reach(
+        self,
+        conn: psycopg.Connection[Any],
+        searched: int,
+        open_sinks: list[str],
+        keys: list[str] | None,
+        kinds: list[str] | None,
+    ) -> int:
+        if not (open_sinks or keys or kinds):
+            return 0
+        adapter = self._adoption.adapter
+        query = SQL(statement("adopt/polling/backpressure/rows_to_reach")).format(sample=adapter.statement("sample"))
+        sample = {**adapter.values(), **self._adoption.filters, "limit": searched, "copying": False}
+        sendable = {"open": open_sinks, "buffered_keys": keys, "buffered_kinds": kinds, "wanted": BUFFER_MESSAGES}
+        ((rows,),) = conn.execute(query, {**sample, **sendable, "skipped": self._poller.skip_list.ids()})
+        return int(rows)
+
+    def _query(self, conn: psycopg.Connection[Any], name: str, **params: Any) -> list[tuple[Any, ...]]:
+        adoption = self._adoption
+        params |= {"sink": adoption.sink, "adoption": adoption.name, **self._floors()}
+        params |= {"most": adoption.ahead, "others": min(10 * adoption.ahead, MAX_OTHERS)}
+        return conn.execute(statement(f"adopt/polling/backpressure/{name}"), params).fetchall()

@@ -16,7 +16,7 @@ import psycopg
 from psycopg.rows import namedtuple_row
 
 from relay.adopt.libraries import table_checks
-from relay.adopt.polling.backpressure import Backpressure
+from relay.adopt.polling.backpressure import Backpressure, SinkHealth
 from relay.adopt.polling.conversion import MoveMode
 from relay.adopt.polling.limits import SinkLimits
 from relay.adopt.polling.pacing import MAX_IDLE_PAUSE_S, MIN_PAUSE_S, Pauses, Sleep
@@ -45,6 +45,7 @@ class Mover:
         share: the percentage of rows to move if no cut-over has been started.
         sink: the sink whose limits the rows are checked against; None: no such check.
         routed_to: without `sink`, the sinks that the routes may choose.
+        health: returns the state of a sink by its name.
         floors: returns the parameters of `sql/maintenance/floors.sql`.
     """
 
@@ -59,6 +60,7 @@ class Mover:
         share: int = 100,
         sink: SinkSettings | None = None,
         routed_to: Collection[SinkSettings] = (),
+        health: Callable[[str], SinkHealth] = lambda _: SinkHealth.WORKING,
         floors: Callable[[], Mapping[str, Any]] = lambda: NO_FLOORS,
     ) -> None:
         sinks = [sink] if sink else routed_to
@@ -75,7 +77,7 @@ class Mover:
         self._database = database
         self._wake_workers = moved
         self._default_share = share
-        self._backpressure = Backpressure(adoption, floors)
+        self._backpressure = Backpressure(self.poller, sinks, health, floors)
         self._pauses = Pauses()
         self._reporter = Reporter(database, self.poller.transfer, sinks)
 
@@ -177,7 +179,7 @@ class Mover:
     def _after_commit(self, batch: Batch, took_s: float) -> Round:
         self.moved += batch.moved
         self._backpressure.add(batch)
-        self.poller.size.note(batch.moved)
+        self.poller.size.note(batch)
         skip_list = self.poller.skip_list
         newly_skipped = skip_list.add(batch.skipped, is_outbox=self.mode.is_outbox)
         problem = skip_list.overflow_problem if batch.skipped and not newly_skipped else None

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
+from relay.adopt.polling.transfer import Batch
 from relay.config.adoptions import AdoptionSettings
 from relay.runtime.liveness import expect_progress_within
 from relay.runtime.outage_retries import Backoff
@@ -36,6 +37,9 @@ class BatchSize:
 
     def __init__(self, adoption: AdoptionSettings, *, may_grow: bool) -> None:
         self.was_full = False
+        self.rows_per_batch_bytes = adoption.ahead
+        """The number of rows that fit into `batch_bytes`, estimated from the last batch."""
+        self._batch_bytes = adoption.batch_bytes
         self._jobs = self._usual = self._largest = adoption.batch_messages
         if may_grow and "batch_messages" not in adoption.model_fields_set:
             # With room for two batches, the sink sends one while the next is moved.
@@ -49,9 +53,12 @@ class BatchSize:
         """Start again with single jobs."""
         self._jobs = 1
 
-    def note(self, moved: int) -> None:
-        # Rows beyond `batch_bytes` are locked and measured in vain, so a large batch that was not full shrinks.
-        self._jobs = min(2 * self._jobs, self._largest if self.was_full else max(moved, self._usual))
+    def note(self, batch: Batch) -> None:
+        if batch.body_bytes:
+            self.rows_per_batch_bytes = max(1, self._batch_bytes * batch.moved // batch.body_bytes)
+        # Rows beyond `batch_bytes` would be locked and measured in vain.
+        largest = min(self._largest, self.rows_per_batch_bytes) if self.was_full else batch.moved
+        self._jobs = min(2 * self._jobs, max(largest, self._usual))
 
 
 class Pauses:

@@ -62,6 +62,8 @@ class Batch:
     copied: int = 0
     """The number of jobs processed for shadow copies, including those that got no copy."""
     skipped: list[SkippedJob] = field(default_factory=list)
+    body_bytes: int = 0
+    """The total size of the moved jobs' bodies."""
     is_partial: bool = False
     """True if the jobs did not come from the table, which the round must still poll in a second transaction."""
 
@@ -124,7 +126,8 @@ class Transfer:
         if moves:
             refused = self._write_and_finish(conn, moves, mode)
             skipped, moves = skipped + refused, _without(moves, refused)
-        return Batch(len(moves), sum(move.job.reserved for move in moves), skipped=skipped)
+        reserved, body_bytes = sum(move.job.reserved for move in moves), sum(len(move.job.body) for move in moves)
+        return Batch(len(moves), reserved, skipped=skipped, body_bytes=body_bytes)
 
     def write(self, conn: psycopg.Connection[Any], moves: list[Move], mode: MoveMode) -> list[SkippedJob]:
         """Insert the messages. Return the jobs that no route matches, or whose data the database refuses."""

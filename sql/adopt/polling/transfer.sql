@@ -29,33 +29,6 @@ select exists (select from relay.sinks s where %(sink)s::text is null or s.name 
   from (select) one
   left join relay.cutovers c on c.adoption = %(adoption)s
 
--- name: waiting
--- For each sink that the adoption can feed: the number of the adoption's ready and claimed messages, and of all messages that were
--- read. No index finds an adoption's messages, so this reads the newest of each shard, which include those of the last batches.
-select counted.*
-  from relay.sinks s
- cross join lateral (
-       select count(*) filter (where o.headers ->> 'adopted_from' = %(adoption)s), count(*)
-         from (select newest.headers
-                 from ({maintenance/floors/shards}) slice
-                cross join lateral (select w.headers from relay.outbox w
-                                     where w.sink = s.name and w.shard = slice.shard and w.run_at is null and w.id > slice.after
-                                     order by w.id desc limit %(most)s::bigint + %(others)s) newest
-                limit %(most)s::bigint + 10 * %(others)s::bigint) o) counted
- where s.name = %(sink)s or %(sink)s::text is null and s.name in (select r.sink from relay.routes r)
-
--- name: parked
--- Like `waiting`, in one row, for the messages that are parked or wait for a retry.
-select count(*) filter (where o.headers ->> 'adopted_from' = %(adoption)s), count(*)
-  from ((select w.headers from relay.outbox w
-          where w.sink = any (array(select s.name from relay.sinks s where %(sink)s::text is null or s.name = %(sink)s))
-            and w.run_at = 'infinity'
-          limit 10 * %(most)s::bigint)
-        union all
-        (select case when w.last_error is not null then w.headers end from relay.outbox w
-          where w.run_at >= {maintenance/floors/due_from} and w.run_at < 'infinity'
-          order by w.run_at limit 10 * %(most)s::bigint)) o
-
 -- name: lock_order
 -- Returns whether this relay may move jobs now. If a sink keeps order, only one relay may: a second one would skip the locked
 -- rows, and write the later jobs of a key before the earlier ones.

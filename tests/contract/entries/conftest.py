@@ -15,7 +15,7 @@ TABLES = {
         create trigger relay after insert on events for each row execute function relay.capture('kind=kind', 'key=key')
     """,
     "adoption": f"""
-        create table events (id bigserial primary key, {COLUMNS}, published_at timestamptz);
+        create table events (id bigserial primary key, {COLUMNS}, published_at timestamptz, run_at timestamptz);
         create index on events (id) where published_at is null;
         create trigger relay_wake after insert on events execute function relay.wake_adoption()
     """,
@@ -28,8 +28,6 @@ WRITE = """
 insert into events (kind, key, payload)
 select %(kind)s::text, %(kind)s::text || n %% %(keys)s, to_json(n) from generate_series(%(first)s::int, %(last)s) n
 """
-AHEAD = 1000
-"""The adoption's `ahead`. It is below the default for an outbox, so that the backlogs exceed it."""
 
 
 class Entry:
@@ -41,8 +39,8 @@ class Entry:
         self._last = 0
         outbox.sql(TABLES[way])
 
-    def configure(self, sinks=None, routes=None, ahead=AHEAD, **keys):
-        adoption = ADOPTION | {"ahead": ahead, "sink": None if routes else "main"}
+    def configure(self, sinks=None, routes=None, ahead=None, adoption=None, **keys):
+        adoption = ADOPTION | {"ahead": ahead, "sink": None if routes else "main"} | (adoption or {})
         adopt = {"events": {key: value for key, value in adoption.items() if value}} if self.way == "adoption" else None
         keys = {"order": "key", "batch_messages": 500, "lease": LONG_LEASE, "send_timeout": "15s", **keys}
         self.outbox.configure(sinks, routes=routes, adopt=adopt, database={"timeout": "30s"}, **keys)
@@ -71,5 +69,5 @@ def entry(request, outbox):
 
 @pytest.fixture(params=[2500, pytest.param(25_000, marks=pytest.mark.long)])
 def many(request):
-    """A backlog above `ahead`, each batch size and a poll's spare rows. The long one exceeds the counts' limits."""
+    """A backlog above the default buffer, each batch size and a poll's spare rows. The long one exceeds the counts' limits."""
     return request.param

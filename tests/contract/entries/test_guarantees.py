@@ -9,6 +9,7 @@ import pytest
 
 from tests.harness.snapshots import snapshot_held
 from tests.servers.base import wait_until
+from tests.servers.proxy import FaultProxy
 
 ALWAYS_A_FLOOR = """
 from relay.adopt.polling import scan_floor
@@ -80,7 +81,7 @@ def test_a_stopped_sink_stops_no_other_sink(entry, many):
 
 
 def test_refusals_that_look_like_an_outage_stop_no_others(entry):
-    entry.configure(ahead=None)
+    entry.configure()
     entry.outbox.broker.script(kinds={"bad": "unavailable"})
     entry.write(1200, "bad", keys=1)
     entry.write(1)
@@ -100,13 +101,31 @@ def test_an_outage_loses_nothing_and_uses_no_attempts(entry, many):
         entry.expect("good")
 
 
+def test_events_can_be_cancelled_and_postponed_while_the_broker_is_down(entry, redis_url, redis_client):
+    outbox, table = entry.outbox, "events" if entry.way == "adoption" else "relay.outbox"
+    with FaultProxy.before(redis_url) as proxy:
+        sink = {"type": "redis-stream", "url": proxy.url(redis_url), "stream": "events"}
+        entry.configure({"main": sink}, adoption={"run_at": "run_at", "order": ["id"]})
+        proxy.refuse()
+        with outbox.relay() as relay:
+            wait_until(lambda: relay.events("sink_unavailable"))
+            for kind in ("cancelled", "postponed", "good"):
+                entry.write(500, kind)
+            time.sleep(1)  # The relay gets time to take rows that it should leave.
+            outbox.sql(f"delete from {table} where kind = 'cancelled'")
+            outbox.sql(f"update {table} set run_at = now() + interval '1 hour' where kind = 'postponed'")
+            proxy.heal()
+            entry.expect("good", arrived=lambda: stream_events(redis_client))
+
+
+def stream_events(client):
+    return [(fields[b"key"].decode(), json.loads(fields[b"payload"])) for _, fields in client.xrange("events")]
+
+
 def test_random_kills_lose_repeat_and_reorder_nothing(entry, many, redis_url, redis_client):
     sink = {"type": "redis-stream", "url": redis_url, "stream": "events"}
     entry.configure({"main": sink}, lease="2s", send_timeout="1s", batch_messages=100)
     chance = random.Random(many)
-
-    def arrived():
-        return [(one[b"key"].decode(), json.loads(one[b"payload"])) for _, one in redis_client.xrange("events")]
 
     for _ in range(4):
         with entry.outbox.relay() as relay:
@@ -114,7 +133,7 @@ def test_random_kills_lose_repeat_and_reorder_nothing(entry, many, redis_url, re
             time.sleep(chance.uniform(0, 0.3))
             relay.kill()
     with entry.outbox.relay():
-        entry.expect("good", arrived=arrived)
+        entry.expect("good", arrived=lambda: stream_events(redis_client))
 
 
 def test_a_long_transaction_delays_no_others_and_its_events_keep_their_place(entry, many):

@@ -18,7 +18,8 @@ from relay.basics.statements import statement
 from relay.config.load import load
 from relay.database.connection import Database
 from relay.maintenance.floors import Floors
-from tests.contract.entries.conftest import ADOPTION
+from sinks.http.sink import HttpSink
+from tests.contract.entries.conftest import ADOPTION, Entry
 from tests.integration.adopt.own_table.conftest import SINK, drain
 from tests.servers.base import autocommit, wait_until
 
@@ -47,8 +48,8 @@ def start(outbox):
     outbox.sql(TABLE)
     with ExitStack() as stack:
 
-        def start(share=100, sink=None, **keys):
-            settings = configure(outbox, **keys)
+        def start(share=100, sink=None, ahead=100_000, **keys):
+            settings = configure(outbox, ahead=ahead, **keys)
             database, other = (stack.enter_context(closing(Database(outbox.url, brief=one))) for one in (True, False))
             floors, sink = Floors(other), settings.sinks["main"].model_copy(update=sink or {})
             mover = SteppedMover(
@@ -259,6 +260,52 @@ def test_keys_that_wait_for_a_locked_row_stop_no_others(outbox, start):
 def fill(mover):
     wait_until(lambda: mover.round() and (mover.is_blocked or mover.idle), interval=0)
     assert mover.trouble is None
+
+
+@pytest.mark.parametrize(("size", "rows", "fewest", "most"), [(10, 3000, 1000, 1000), (100_000, 400, 120, 170)])
+def test_by_default_only_a_small_buffer_leaves_the_table(outbox, start, size, rows, fewest, most):
+    mover = start(ahead=None)
+    outbox.sql("insert into events (payload) select to_json(repeat('x', %s)) from generate_series(1, %s)", size, rows)
+    fill(mover)
+    assert fewest <= outbox.count() <= most
+
+
+def test_an_urgent_job_overtakes_the_backlog_in_the_table(outbox, start):
+    outbox.sql("alter table events add rank integer default 0")
+    mover = start(ahead=None, key=None, priority="rank", order=["rank", "id"])
+    outbox.sql(WRITE, 3000)
+    fill(mover)
+    outbox.sql("update events set rank = -1 where id = 3000; delete from relay.outbox")
+    fill(mover)
+    assert outbox.sql("select headers ->> 'native_id' from relay.outbox order by id limit 1") == [("3000",)]
+
+
+def test_an_idle_routed_sink_lifts_the_limit_only_to_reach_its_own_rows(outbox, monkeypatch):
+    monkeypatch.setattr(backpressure, "period_s", lambda *_: 0.0)
+    entry = Entry(outbox, "adoption")
+    routes = [{"kind": "bad", "sink": "main"}, {"kind": "good", "sink": "other"}]
+    entry.configure({"main": {}, "other": {}}, routes, ahead=50)
+    with closing(Database(outbox.url, brief=True)) as database:
+        mover = SteppedMover(load(None, outbox.environment).adopt["events"], database, wait=bool)
+        entry.write(300, "bad")
+        fill(mover)
+        assert outbox.count() == 50
+        entry.write(1, "good")
+        entry.write(300, "bad")
+        fill(mover)
+        assert outbox.count() == 301
+
+
+def test_a_slow_key_of_a_webhook_does_not_hide_the_other_keys(outbox, start, monkeypatch):
+    monkeypatch.setattr(backpressure, "period_s", lambda *_: 0.0)
+    mover = start(ahead=None, sink={"sink_class": HttpSink})
+    slow_rows = "insert into events (key) select 'slow' from generate_series(1, 1500)"
+    outbox.sql(slow_rows)
+    fill(mover)
+    assert outbox.count() == 1000
+    outbox.sql(f"insert into events (key) values ('other'); {slow_rows}")
+    fill(mover)
+    assert (outbox.count(), outbox.count("key = 'other'")) == (1501, 1)
 
 
 def test_other_messages_neither_stop_the_table_nor_lift_its_limit(outbox, start, monkeypatch):
