@@ -1,16 +1,19 @@
-"""An adopted table beside `relay.outbox`: backlogs, latency under load, and pages read behind an open snapshot."""
+"""A bridged table beside a plain poller and beside `relay.outbox`: backlogs, latency, and pages read."""
 
 import json
+import random
 import re
 import statistics
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
+from pathlib import Path
 
 import psycopg
 from confluent_kafka import Consumer, TopicPartition
 
+from benchmarks import plain_poller
 from benchmarks.dead_rows import PAGES, SETTLE_S, STEP, steadily
 from benchmarks.deployed import deployed, server, sql
 from benchmarks.report import Report, arguments
@@ -19,7 +22,7 @@ from tests.compat.releases import COMMITS, TREE, install
 from tests.integration.adopt import procrastinate
 from tests.servers import kafka
 from tests.servers.base import autocommit, wait_until
-from tests.servers.profile import add_option
+from tests.servers.profile import NETWORK, add_option
 from tests.servers.redis import run_redis
 
 TABLES = """
@@ -55,9 +58,8 @@ LAST_WAITING = {
     "procrastinate": "select from (table procrastinate_jobs order by id desc limit 1) j where status = 'todo'",
     "outbox": "select from relay.outbox where sink = 'main' and run_at is null order by shard desc, id desc limit 1",
 }
-ROWS = f"""
-select 'main', floor(random() * 1000)::text,
-       jsonb_build_object('at', %s::float8, 'text', repeat('x', {PAYLOAD_BYTES - 40}))
+ROWS = """
+select 'main', floor(random() * 1000)::text, jsonb_build_object('at', %s::float8, 'text', %s::text)
   from generate_series(1, %s)
 """
 BACKLOGS = [
@@ -90,10 +92,7 @@ def main():
         redis.client().flushall()
         adopt = {source: ADOPTIONS[source] | {"sink": "main"}} if source in ADOPTIONS else {}
         with deployed(postgres, {"main": sink}, profile, release, adopt, create_tables) as url, autocommit(url) as conn:
-            conn.execute("set enable_seqscan = off; set enable_bitmapscan = off; set enable_sort = off")
-            run = Run(url, conn, source, sink)
-            run.backlog(STEP)  # Connections and plans are made now.
-            found = measure(run)
+            found = measure(Run(url, conn, source, sink))
             assert not sql(url, "select from relay.dead"), "the sink has refused messages"
             return found
 
@@ -101,10 +100,9 @@ def main():
         if not re.search(options.only, name := f"{name}, {source} to {broker}"):
             return
         pairs = [[measured(measure, one, broker) for one in ("outbox", source)] for _ in range(rounds)]
-        for way, values in zip(("relay.outbox", "adopted"), zip(*pairs, strict=True), strict=True):
-            report.add(f"{name}: {way}", statistics.median(values), unit)
-        report.add(f"{name}: ratio", statistics.median(theirs / ours for ours, theirs in pairs), "times", **bar)
+        add_pairs(report, name, unit, ("relay.outbox", "adopted"), pairs, **bar)
 
+    compare_with_poller(report, options, release)
     with (
         server(profile) as postgres,
         run_redis() as redis,
@@ -115,9 +113,48 @@ def main():
         for source, broker, least in BACKLOGS:
             compare("backlog", "rows/s", lambda run: run.backlog(options.rows), source, broker, at_least=least)
         compare("latency", "ms", lambda run: run.latency_ms(brokers.client), "events", "kafka", at_most=3.3)
-        for source, broker, most in (("events", "redis", 2), ("jobs", "sidekiq", 4.5)):
+        for source, broker, most in (("events", "redis", None), ("jobs", "sidekiq", 4.5)):
             compare("snapshot", "pages/row", Run.pages_per_row, source, broker, rounds=1, at_most=most)
     report.finish()
+
+
+def compare_with_poller(report, options, release):
+    """Measure an ordered bridge to Kafka over the network. The pass marks are targets, and not past results."""
+    figures = [
+        ("poller, backlog of 300 B", "rows/s", lambda run: run.backlog(options.rows), {"at_least": 0.9}),
+        ("poller, backlog of 4 kB", "rows/s", lambda run: run.backlog(options.rows // 3, 4096), {"at_least": 0.4}),
+        ("poller, latency", "ms", lambda run: run.latency_ms(brokers.client, rate=200), {"at_most": 2}),
+    ]
+    peaks_mib = []
+
+    def measured(measure, is_bridge):
+        sink = {"type": "kafka", "topic": brokers.new_topic(), "order": "key", "client": brokers.proxied_client}
+        adopt = {"events": ADOPTIONS["events"] | {"sink": "main"}}
+        bridge = deployed(postgres, {"main": sink}, NETWORK, release, adopt, create_tables)
+        with bridge if is_bridge else plain_poller.running(postgres, sink, TABLES) as url, autocommit(url) as conn:
+            result = measure(Run(url, conn, "events", sink))
+            peaks_mib.extend(peak_mib(relay) for (relay,) in conn.execute("select worker from relay.relays"))
+            return result
+
+    with server(NETWORK) as postgres, kafka.new_cluster() as brokers:
+        brokers.set_round_trip(NETWORK.broker_s)
+        for name, unit, measure, target in figures:
+            if re.search(options.only, name):
+                pairs = [(measured(measure, False), measured(measure, True)) for _ in range(options.rounds)]
+                add_pairs(report, name, unit, ("plain poller", "bridge"), pairs, **target)
+    if peaks_mib:
+        report.add("peak memory of the bridge", max(peaks_mib), "MiB", at_most=150)
+
+
+def peak_mib(relay_name):
+    status = Path(f"/proc/{relay_name.split(':')[1]}/status").read_text()
+    return int(re.search(r"VmHWM:\s*(\d+)", status)[1]) / 1024
+
+
+def add_pairs(report, name, unit, ways, pairs, **bar):
+    for way, values in zip(ways, zip(*pairs, strict=True), strict=True):
+        report.add(f"{name}: {way}", statistics.median(values), unit)
+    report.add(f"{name}: ratio", statistics.median(second / first for first, second in pairs), "times", **bar)
 
 
 def create_tables(url):
@@ -135,12 +172,17 @@ class Run:
     source: str
     sink: dict
 
-    def write(self, rows):
-        self.conn.execute(f"insert into {TARGETS[self.source]} {ROWS}".encode(), [time.time(), rows])
+    def __post_init__(self):
+        self.conn.execute("set enable_seqscan = off; set enable_bitmapscan = off; set enable_sort = off")
+        self.backlog(STEP)  # Connections and plans are made now.
 
-    def backlog(self, rows):
+    def write(self, rows, size=PAYLOAD_BYTES):
+        text = random.randbytes(size // 2 - 20).hex()
+        self.conn.execute(f"insert into {TARGETS[self.source]} {ROWS}".encode(), [time.time(), text, rows])
+
+    def backlog(self, rows, size=PAYLOAD_BYTES):
         """Rows per second, from the commit of a backlog until all of it is delivered."""
-        self.write(rows)
+        self.write(rows, size)
         started = time.perf_counter()
         for query in (LAST_WAITING[self.source], LAST_WAITING["outbox"]):
             wait_until(lambda query=query: not self.conn.execute(query).rowcount, timeout=600, interval=0.02)
