@@ -14,7 +14,7 @@ from tests.servers.postgres import migrate, new_database
 from tests.servers.profile import NETWORK
 
 LOCK = """
-select id, aggregate_id, payload::text from events where published_at is null
+select id, topic, created_at::text, aggregate_id, payload::text from events where published_at is null
  order by id limit 1000 for update skip locked
 """
 MARK = "update events set published_at = now() where id = any (%s::bigint[])"
@@ -26,11 +26,12 @@ def poll(url, sink):
     with psycopg.connect(url, options="-c enable_seqscan=off -c enable_bitmapscan=off") as conn:
         while True:
             rows = conn.execute(LOCK).fetchall()
-            for _, key, payload in rows:
-                producer.produce(sink["topic"], payload, key)
+            for row_id, kind, created_at, key, payload in rows:
+                headers = {"message_id": str(row_id), "kind": kind, "created_at": created_at}
+                producer.produce(sink["topic"], payload, key, headers=headers)
             if rows:
                 producer.flush()
-                conn.execute(MARK, [[row_id for row_id, _, _ in rows]])
+                conn.execute(MARK, [[row_id for row_id, *_ in rows]])
             conn.commit()
             if not rows:
                 time.sleep(0.005)

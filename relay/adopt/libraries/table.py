@@ -309,6 +309,14 @@ class Table(Library):
         used = set(given.left_behind).union(*(columns_of(source) for _, source in self._sorted.sources()))
         return [name for name in self._column_types if name not in used]
 
+    @property
+    def has_stored_payload(self) -> bool:
+        """True if a message's payload is a JSON column as it stands, and an index finds its row."""
+        options = self.options
+        is_unchanged = self._has_json_body and isinstance(options.body, str) and type(self).translate is Table.translate
+        is_indexed = isinstance(options.id, str) and self.definition and self.definition.is_unique([options.id])
+        return bool(is_unchanged and is_indexed)
+
     def translate(self, job: Job) -> Content | Untranslatable:
         content = raw(job, is_json=self._has_json_body)
         if isinstance(content, Untranslatable):

@@ -11,6 +11,7 @@ But rows move in the table's order, and a full buffer would then stop rows that 
 from __future__ import annotations
 
 import time
+from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 from enum import Enum, auto
 from typing import Any, Final, NamedTuple
@@ -63,6 +64,19 @@ class Buffer(NamedTuple):
     """The number of messages that any relay is sending."""
 
 
+class RecentPeak:
+    """The largest value of the last few seconds. A count often falls between two claims, and sees none."""
+
+    def __init__(self) -> None:
+        self.value = 0
+        self._expiry = Interval(5.0)
+
+    def update(self, value: int) -> None:
+        if value >= self.value or self._expiry.is_due():
+            self.value = value
+            self._expiry.restart()
+
+
 class Backpressure:
     """Counts an adoption's messages in the outbox from time to time, and adds the rows moved since then.
 
@@ -88,6 +102,7 @@ class Backpressure:
         }
         """The sinks that make one call at a time for each key, so that a few slow keys leave them mostly idle."""
         self._buffers: list[Buffer] = []
+        self._claimed = defaultdict[str, RecentPeak](RecentPeak)
         self._added = 0
         self._overflow = 0
         """The number of rows that may move although a buffer is full."""
@@ -127,7 +142,7 @@ class Backpressure:
         limit = min(adoption.ahead, buffer.claimed + BATCHES_BUFFERED * self._poller.size.rows_per_batch_bytes)
         # A sink can be fair only to the groups that it sees.
         is_fair = buffer.sink in self._fair_sinks
-        return limit if is_fair else min(limit, BUFFER_MESSAGES + CLAIMS_BUFFERED * buffer.claimed)
+        return limit if is_fair else min(limit, BUFFER_MESSAGES + CLAIMS_BUFFERED * self._claimed[buffer.sink].value)
 
     def _is_count_due(self) -> bool:
         limit = min(map(self._limit, self._buffers), default=0)
@@ -136,6 +151,8 @@ class Backpressure:
 
     def _count(self, conn: psycopg.Connection[Any], *, with_parked: bool) -> None:
         self._buffers, self._added = [Buffer(*row) for row in self._query(conn, "buffers")], 0
+        for buffer in self._buffers:
+            self._claimed[buffer.sink].update(buffer.claimed)
         rows_read = sum(buffer.rows_read for buffer in self._buffers)
         if with_parked:
             ((self._added, parked_read),) = self._query(conn, "parked")

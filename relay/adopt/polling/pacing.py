@@ -18,8 +18,8 @@ from relay.runtime.outage_retries import Backoff
 LARGE_BATCH: Final = 2000
 """The default number of jobs per batch while no native workers run, so that nobody waits for their locks."""
 MIN_PAUSE_S: Final = 0.05
-BUSY_PAUSE_S: Final = 0.004
-"""Minimum seconds between polls while rows arrive so quickly that their writers leave notifications out."""
+BUSY_PERIOD_S: Final = 0.008
+"""Minimum seconds from poll to poll while rows arrive so quickly that their writers leave notifications out."""
 BUSY_FOR_S: Final = 1.0
 """Seconds for which a table counts as busy after a batch, or after its writers have asked for polls."""
 MAX_IDLE_PAUSE_S: Final = 2.0
@@ -75,7 +75,7 @@ class Pauses:
         return min(self._polls_s)
 
     def reset(self) -> None:
-        self._pause_s = BUSY_PAUSE_S
+        self._pause_s = BUSY_PERIOD_S / 2
         self._polls_s.append(0.0)
 
     def after_blocked(self) -> float:
@@ -99,7 +99,7 @@ class Sleep:
         self.wait = wait
         self._notified = threading.Event()
         self._was_notified = False
-        self._moved_at = self._asked_to_poll_at = -math.inf
+        self._round_began_at = self._moved_at = self._asked_to_poll_at = -math.inf
 
     @property
     def is_busy(self) -> bool:
@@ -118,6 +118,7 @@ class Sleep:
         self._notified.set()
 
     def begin_round(self) -> None:
+        self._round_began_at = time.monotonic()
         self._notified.clear()
 
     def note_move(self) -> None:
@@ -128,7 +129,7 @@ class Sleep:
         # Any role can notify, so a notification in vain makes the next one wait.
         least = MIN_PAUSE_S if self._was_notified else 0.0
         if self.must_poll:
-            least = max(BUSY_PAUSE_S, poll_s)
+            least = max(BUSY_PERIOD_S - (time.monotonic() - self._round_began_at), poll_s)
             seconds = min(seconds, (time.monotonic() - self._moved_at) / 4)
         if self.wait(least):
             return True

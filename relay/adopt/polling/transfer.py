@@ -190,9 +190,18 @@ class Transfer:
         return refused
 
     def _insert(
-        self, conn: psycopg.Connection[Any], moves: Sequence[Move], mode: MoveMode, ending: SQL
+        self,
+        conn: psycopg.Connection[Any],
+        moves: Sequence[Move],
+        mode: MoveMode,
+        ending: SQL,
+        stored_payload: Composable | None = None,
     ) -> psycopg.Cursor[Any]:
-        """Insert the messages with a statement whose last part is `ending`."""
+        """Insert the messages with a statement whose last part is `ending`.
+
+        Args:
+            stored_payload: SQL that reads a message's payload from its row, so that it need not be sent back.
+        """
         adoption, adapter = self.adoption, self.adoption.adapter
         # One JSON text is several times as quick to build as an array for each column.
         rows = [
@@ -206,7 +215,7 @@ class Transfer:
         params = {
             "sink": adoption.sink,
             "rows": json.dumps(rows, ensure_ascii=False, check_circular=False),
-            "payload": [move.content.payload for move in moves],
+            "payload": None if stored_payload else [move.content.payload for move in moves],
             "body": None if bodies.count(None) == len(bodies) else bodies,
             "ids": [move.job.id for move in moves] if saves_rows else [],
             "adoption": adoption.name,
@@ -216,8 +225,13 @@ class Transfer:
         columns = saved_columns(conn, adapter) if saves_rows else []
         query = self._cached(
             conn,
-            (ending.as_string(conn), *columns),
-            lambda: transfer_sql("insert", save=save_statement(adapter, columns), result=ending),
+            (ending.as_string(conn), stored_payload is None, *columns),
+            lambda: transfer_sql(
+                "insert",
+                save=save_statement(adapter, columns),
+                result=ending,
+                payload=stored_payload or transfer_sql("sent_payload"),
+            ),
         )
         return conn.execute(query, {**adapter.values(), **params})
 

@@ -8,6 +8,8 @@ select pg_try_advisory_xact_lock_shared(hashtext('relay cutover of ' || %(adopti
        set_config('relay.moving', 'on', true),
        set_config('lock_timeout', '200ms', true), set_config('TimeZone', 'UTC', true), set_config('DateStyle', 'ISO', true),
        set_config('IntervalStyle', 'postgres', true), set_config('extra_float_digits', '1', true),
+       -- A batch of 4 MiB would spill to disk with the default, at each step of its statements.
+       set_config('work_mem', '16MB', true),
        -- The jobs' locks need not outlast a write to disk. If a crash loses this commit, the jobs are in their table again and
        -- none was sent: a claim comes later in the WAL, and waits for the disk.
        set_config('synchronous_commit', 'off', true),
@@ -66,7 +68,7 @@ with saved as materialized (
 ), inserted as (
   insert into relay.outbox (sink, kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts, priority,
                             created_at, native)
-  select %(sink)s::text, m.kind, m.key, given.payload::json, given.body, m.headers, m.message_id, m.run_at::timestamptz,
+  select %(sink)s::text, m.kind, m.key, {payload}, given.body, m.headers, m.message_id, m.run_at::timestamptz,
          m.attempts,
          case when m.max_attempts > m.attempts then m.max_attempts
               when m.attempts > 0
@@ -85,6 +87,13 @@ with saved as materialized (
   select %(adoption)s, array_agg(i.id), array_agg(i.native_id) from inserted i where %(ledger)s having count(*) > 0
 )
 {result}
+
+-- name: sent_payload
+given.payload::json
+
+-- name: stored_payload
+-- The payload of a custom table's row, which is still locked and unchanged. It has the same text as the one that `take` returned.
+case when given.body is null then (select to_json({column}) from {jobs} t where {id} = m.native_id::{id_type}) end
 
 -- name: unrouted
 select i.message_id from inserted i where i.sink = 'unrouted'

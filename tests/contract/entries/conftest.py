@@ -69,5 +69,5 @@ def entry(request, outbox):
 
 @pytest.fixture(params=[2500, pytest.param(25_000, marks=pytest.mark.long)])
 def many(request):
-    """A backlog above the default buffer, each batch size and a poll's spare rows. The long one exceeds the counts' limits."""
+    """A backlog above the buffer, a batch and a poll's spare rows. The long one exceeds the counts' limits."""
     return request.param

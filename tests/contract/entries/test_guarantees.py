@@ -114,7 +114,7 @@ def test_events_can_be_cancelled_and_postponed_while_the_broker_is_down(entry, r
             time.sleep(1)  # The relay gets time to take rows that it should leave.
             outbox.sql(f"delete from {table} where kind = 'cancelled'")
             outbox.sql(f"update {table} set run_at = now() + interval '1 hour' where kind = 'postponed'")
-            proxy.heal()
+            proxy.resume()
             entry.expect("good", arrived=lambda: stream_events(redis_client))
 
 

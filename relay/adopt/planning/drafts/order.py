@@ -65,7 +65,7 @@ def _write_order(draft: Draft) -> list[Any]:
 
 def _has_uuid7_ids(draft: Draft) -> bool:
     """A UUIDv7 has the time of the write, whereas a creation time is usually that of the transaction's start."""
-    column = draft.column_of("id")
+    column = draft.column_of("id") if len(draft.id_columns) == 1 else None
     return column is not None and column.type == "uuid" and draft.sample.has_only_uuid7(column)
 
 

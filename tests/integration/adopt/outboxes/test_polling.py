@@ -343,6 +343,19 @@ def test_batches_grow_only_where_their_locks_are_in_nobodys_way(outbox, start, k
     assert outbox.sql("select count(*) from relay.outbox group by xmin::text order by 1 desc limit 1") == [(largest,)]
 
 
+@pytest.mark.parametrize("column_type", ["json", "jsonb"])
+@pytest.mark.parametrize("done", ["delete", {"published_at": "now()", "payload": "null()"}])
+def test_a_payload_that_stays_in_the_database_has_the_text_that_the_relay_read(outbox, start, column_type, done):
+    outbox.sql(f"alter table events alter payload drop default, alter payload type {column_type}")
+    payloads = [' {"b" :1.50, "a":1e2, "a": "\\u00e9\\n😀"}\n', "null", '"[1]"', json.dumps(list(range(5000))), None]
+    outbox.sql(f"insert into events (payload) select unnest(%s::text[])::{column_type}", payloads)
+    expected = outbox.sql("select payload::text from events order by id")
+    mover = start(done=done)
+    drain(mover)
+    assert mover.adoption.adapter.has_stored_payload
+    assert outbox.sql("select payload::text from relay.outbox order by id") == expected
+
+
 @pytest.mark.parametrize("own_id", [None, "id"])
 def test_message_ids_are_those_of_earlier_releases(outbox, start, own_id):
     kind, time = 'é"\\\n😀', "2026-01-02 03:04:05+00"
