@@ -78,6 +78,7 @@ def main():
     parser.add_argument("--rows", type=int, default=60_000, help="rows of each backlog (default: 60,000)")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--release", type=int, choices=COMMITS, help="measure the release with this schema version")
+    parser.add_argument("--postgres", type=int, default=15, help="major version of PostgreSQL (default: 15)")
     options = parser.parse_args()
     report = Report("bridge", check=options.check)
     profile, release = options.profile, install(options.release) if options.release else TREE
@@ -104,7 +105,7 @@ def main():
 
     compare_with_poller(report, options, release)
     with (
-        server(profile) as postgres,
+        server(profile, options.postgres) as postgres,
         run_redis() as redis,
         profile.to_broker(redis.url) as redis_url,
         kafka.new_cluster() as brokers,
@@ -136,7 +137,7 @@ def compare_with_poller(report, options, release):
             peaks_mib.extend(peak_mib(relay) for (relay,) in conn.execute("select worker from relay.relays"))
             return result
 
-    with server(NETWORK) as postgres, kafka.new_cluster() as brokers:
+    with server(NETWORK, options.postgres) as postgres, kafka.new_cluster() as brokers:
         brokers.set_round_trip(NETWORK.broker_s)
         for name, unit, measure, target in figures:
             if re.search(options.only, name):

@@ -10,7 +10,7 @@ from tests.compat.releases import COMMITS, TREE
 from tests.crash.brokers import section
 from tests.servers.base import autocommit, run_server
 from tests.servers.packages import run_quietly
-from tests.servers.postgres import new_cluster, new_database
+from tests.servers.postgres import DEFAULT_VERSION, new_cluster, new_database
 from tests.servers.profile import LOCAL
 
 ROOT = Path(__file__).parents[1]
@@ -22,9 +22,9 @@ def add_release_option(parser):
 
 
 @contextmanager
-def server(profile=LOCAL):
+def server(profile=LOCAL, version=DEFAULT_VERSION):
     """The URL of a new PostgreSQL."""
-    with new_cluster() as cluster, cluster.run(**SERVER | profile.postgres):
+    with new_cluster(version) as cluster, cluster.run(**SERVER | profile.postgres):
         yield cluster.url()
 
 

@@ -285,7 +285,8 @@ class Debezium(Contestant):
         self._configure(self.THROUGHPUT)
 
     def tune_for_latency(self) -> None:
-        self._configure(self.LATENCY)
+        if self.LATENCY:
+            self._configure(self.LATENCY)
 
     def _configure(self, tuning: Mapping[str, str]) -> None:
         """Start the connector, or restart it in the same warm JVM, and wait until it streams."""

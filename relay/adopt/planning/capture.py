@@ -42,15 +42,15 @@ class Capture:
     rollback: str = ""
 
 
-class CaptureFacts(NamedTuple):
+class CaptureMetadata(NamedTuple):
     is_captured: bool = False
     is_subscribed: bool = False
     partition_keys: str = ""
 
 
-def read_metadata(conn: psycopg.Connection[Any], table: tuple[str, str]) -> CaptureFacts:
+def read_metadata(conn: psycopg.Connection[Any], table: tuple[str, str]) -> CaptureMetadata:
     found = conn.execute(statement("adopt/planning/capture/metadata"), {"schema": table[0], "table": table[1]})
-    return CaptureFacts(*found.fetchone() or ())
+    return CaptureMetadata(*found.fetchone() or ())
 
 
 def check_arguments(conn: psycopg.Connection[Any], table: tuple[str, str], arguments: Sequence[str]) -> str | None:
@@ -63,7 +63,7 @@ def check_arguments(conn: psycopg.Connection[Any], table: tuple[str, str], argum
 
 
 def plan_capture(
-    conn: psycopg.Connection[Any], adoption: AdoptionSettings, definition: Definition, metadata: CaptureFacts
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, definition: Definition, metadata: CaptureMetadata
 ) -> Capture:
     """Return the triggers that can replace the adoption of a custom table, or the reasons why none can."""
     if obstacles := list(_obstacles(adoption, definition, metadata)):
@@ -92,7 +92,7 @@ def plan_capture(
     return Capture([], cautions, arguments, switch.as_string(), _part("rollback", **names).as_string())
 
 
-def _obstacles(adoption: AdoptionSettings, definition: Definition, metadata: CaptureFacts) -> Iterator[str]:
+def _obstacles(adoption: AdoptionSettings, definition: Definition, metadata: CaptureMetadata) -> Iterator[str]:
     options: TableOptions = adoption.adapter.options
     columns = definition.columns.keys()
     for setting in ("kind", "key", "body", *(["message_id"] if options.message_id else [])):

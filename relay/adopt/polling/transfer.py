@@ -24,6 +24,10 @@ from relay.database.bisection import bisect_batch
 from relay.errors import ActionRequired
 
 MAX_ATTEMPTS: Final = 2**31 - 2
+COMPRESSED_FROM_BYTES: Final = 2000
+"""The approximate size from which PostgreSQL compresses a payload."""
+LZ4_FROM_BYTES: Final = 2**17
+"""The total size of such payloads from which faster compression is worth a round trip."""
 UNFINISHABLE: Final = "the database refuses to finish it"
 """The beginning of the reason for which a job is skipped if its table does not let it be marked as done."""
 
@@ -123,6 +127,8 @@ class Transfer:
         if rehearse and moves:
             refused = self._unfinishable(conn, [move.job for move in moves])
             skipped, moves = skipped + refused, _without(moves, refused)
+        if sum(size for move in moves if (size := len(move.job.body)) > COMPRESSED_FROM_BYTES) > LZ4_FROM_BYTES:
+            conn.execute(statement("adopt/polling/transfer/prefer_lz4"))
         if moves:
             refused = self._write_and_finish(conn, moves, mode)
             skipped, moves = skipped + refused, _without(moves, refused)

@@ -1,6 +1,6 @@
--- The switch from a poller to the capture trigger. `relay adopt plan` runs only `facts`, and prints the rest.
+-- The switch from a poller to the capture trigger. `relay adopt plan` runs only `metadata`, and prints the rest.
 
--- name: facts
+-- name: metadata
 -- Whether the table has the trigger already, whether a subscription fills it, and the keys by which it is partitioned.
 select exists (select from pg_trigger g join pg_proc p on p.oid = g.tgfoid
                 where g.tgrelid = c.oid and p.pronamespace = to_regnamespace('relay') and p.proname in ('capture', 'accept_debezium')),

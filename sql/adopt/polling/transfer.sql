@@ -88,6 +88,10 @@ with saved as materialized (
 )
 {result}
 
+-- name: prefer_lz4
+-- The default method would take most of the time of a batch with large payloads. Not every server has lz4.
+select set_config(s.name, 'lz4', true) from pg_settings s where s.name = 'default_toast_compression' and 'lz4' = any (s.enumvals)
+
 -- name: sent_payload
 given.payload::json
 

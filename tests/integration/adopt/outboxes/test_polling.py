@@ -18,7 +18,6 @@ from relay.basics.statements import statement
 from relay.config.load import load
 from relay.database.connection import Database
 from relay.maintenance.floors import Floors
-from sinks.http.sink import HttpSink
 from tests.contract.entries.conftest import ADOPTION, Entry
 from tests.integration.adopt.own_table.conftest import SINK, drain
 from tests.servers.base import autocommit, wait_until
@@ -221,7 +220,7 @@ def test_a_draft_states_its_order_and_prefers_uuid7_ids_to_the_start_of_the_tran
     )
     outbox.sql("insert into outbox values (%s, 'paid', 'a', '1')", f"01900000-0000-{version}000-8000-000000000000")
     outbox.configure(order="key")
-    (draft,) = tomllib.loads(outbox.run_relay("adopt", "plan", "--table", "outbox", "--toml").stdout)["adopt"].values()
+    (draft,) = tomllib.loads(outbox.run_relay("adopt", "plan", "outbox", "--toml").stdout)["adopt"].values()
     assert draft["order"] == order
 
 
@@ -298,7 +297,8 @@ def test_an_idle_routed_sink_lifts_the_limit_only_to_reach_its_own_rows(outbox, 
 
 def test_a_slow_key_of_a_webhook_does_not_hide_the_other_keys(outbox, start, monkeypatch):
     monkeypatch.setattr(backpressure, "period_s", lambda *_: 0.0)
-    mover = start(ahead=None, sink={"sink_class": HttpSink})
+    outbox.configure({"main": {"type": "http", "url": "http://127.0.0.1:1"}}, order="key")
+    mover = start(ahead=None, sink=dict(load(None, outbox.environment).sinks["main"]))
     slow_rows = "insert into events (key) select 'slow' from generate_series(1, 1500)"
     outbox.sql(slow_rows)
     fill(mover)
