@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import importlib
 import os
+import sys
 from typing import Final
 
 
@@ -18,6 +20,13 @@ class StartFolder:
 
     def path(self) -> str:
         return self.kept or os.getcwd()
+
+    def add_to_import_path(self) -> None:
+        """Make the modules in this folder importable. Call it before importing a module that a setting names."""
+        if self.path() not in sys.path:
+            sys.path.insert(0, self.path())
+        # A module may have appeared since a first try failed.
+        importlib.invalidate_caches()
 
     def locate(self, path: str | os.PathLike[str]) -> str:
         """Return the path under which to open a file that the user has named."""

@@ -15,6 +15,7 @@ from confluent_kafka import KafkaException, Producer
 from pydantic import AfterValidator, Field, ValidationInfo, field_validator
 
 from sinks.base import BadClient, MissingExtra, SinkConfig, SinkOptions
+from sinks.basics.start_folder import START_FOLDER
 from sinks.kafka.errors import error_of, log
 from sinks.kafka.oauth import TokenCallback
 from sinks.kafka.records import topic_problem
@@ -152,7 +153,7 @@ class KafkaOptions(SinkOptions):
     def _legal_topic(cls, topic: Template | str) -> Template | str:
         # The text around the placeholders, and their defaults, must be legal too.
         name = topic.replace("{sink}", "x") if isinstance(topic, str) else topic.example()
-        problem = topic_problem(name)
+        problem = topic_problem(name) if name else "the name is empty"
         if problem:
             raise ValueError(f"a legal topic: {problem}")
         return topic
@@ -185,11 +186,15 @@ def producer_options(config: SinkConfig[KafkaOptions]) -> dict[str, Any]:
     """
     given = {ALIASES.get(name, name): value for name, value in config.client.items()}
     if isinstance(servers := given.get("bootstrap.servers"), str):
-        given["bootstrap.servers"] = servers.strip("\"'")  # `docker --env-file` keeps the quotes around a value.
+        # Platforms such as Heroku give URLs, with schemes that librdkafka does not know.
+        given["bootstrap.servers"] = re.sub(r"kafka(\+ssl)?://", "", servers.strip("\"'"))
+        if "kafka+ssl://" in servers and config.options.aws_iam_region is None:
+            given.setdefault("security.protocol", "SASL_SSL" if "sasl.mechanism" in given else "SSL")
     expected = _unsafe_options(given, config)
     if expected:
         raise BadClient(expected)
     if isinstance(given.get("oauth_cb"), str):
+        START_FOLDER.add_to_import_path()
         try:  # A configuration file cannot hold a function, only its name.
             given["oauth_cb"] = pkgutil.resolve_name(given["oauth_cb"])
         except (ValueError, ImportError, AttributeError) as error:
@@ -290,6 +295,8 @@ def _unsafe_options(given: Mapping[str, Any], config: SinkConfig[KafkaOptions]) 
         misspelled = get_close_matches("bootstrap.servers", given, n=1)
         hint = f' under this name instead of "{misspelled[0]}"' if misspelled else ""
         expected["bootstrap.servers"] = f"at least one HOST:PORT{hint}"
+    elif "test.mock.num.brokers" not in given and not _names_a_broker(given, config):
+        expected["bootstrap.servers"] = "at least one HOST:PORT, with no scheme other than that of security.protocol"
     if config.options.aws_iam_region is not None:
         logins = given.keys() & {"oauth_cb", "sasl.username", "sasl.password", "sasl.oauthbearer.method"}
         expected |= dict.fromkeys(sorted(logins), "nothing: aws_iam_region provides the login")
@@ -314,6 +321,14 @@ def _unsafe_options(given: Mapping[str, Any], config: SinkConfig[KafkaOptions]) 
         if "linger.ms" in given and not config.options.exactly_once:
             expected["linger.ms"] = "nothing: an ordered sink sets it, to send one record batch for each partition"
     return expected
+
+
+def _names_a_broker(options: Mapping[str, Any], config: SinkConfig[KafkaOptions]) -> bool:
+    """Return whether the first address is usable. librdkafka only logs an unusable one, and ignores all after it."""
+    servers = options["bootstrap.servers"]
+    protocol = options.get("security.protocol", "SASL_SSL" if config.options.aws_iam_region else "PLAINTEXT")
+    scheme, _, address = str(servers).lstrip(", ").partition(",")[0].rpartition("://")
+    return isinstance(servers, str) and bool(address.strip()) and scheme.upper() in ("", str(protocol).upper())
 
 
 def _validate_with_librdkafka(options: Mapping[str, Any]) -> None:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import importlib
 import pkgutil
-import sys
 from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache
 from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction, signature
@@ -69,11 +67,7 @@ def load(options: LocalOptions) -> Application:
     Raises:
         NotImportable: an import fails, or gives something that could never run a message.
     """
-    here = START_FOLDER.path()
-    if here not in sys.path:
-        sys.path.insert(0, here)
-    # A module may have appeared since a first try failed.
-    importlib.invalidate_caches()
+    START_FOLDER.add_to_import_path()
     hooks = {key: _function(f"{key} {name}", _imported(key, name), HOOKS[key]) for key, name in options.hooks().items()}
     handlers = {one.kind: _of_job(one) for one in _jobs(options.jobs)}
     for kind, name in options.handlers.items():
