@@ -188,6 +188,7 @@ def read_adoption(sources: Sources, name: str) -> AdoptionSettings | None:
     if library is None:
         return None
     options = build(sources, library.Options, path, besides=fields)
+    sources.resolve(("cutover", name))
     cutover = build(sources, CutoverSettings, ("cutover", name)) if sources.at("cutover", name) is not None else None
     if cutover is not None and keys is not None and keys.sink is None:
         sources.problem((*path, "sink"), "a configured sink, as there is a cut-over of this adoption")
