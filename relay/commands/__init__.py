@@ -65,18 +65,19 @@ class Globals:
 
         configure(log.model_copy(update={"format": "json"}) if self.as_json else log, with_pid=with_pid)
 
-    def settings(self, *, brokers: bool = True) -> Settings:
+    def settings(self, *, brokers: bool = True, stored: bool = False) -> Settings:
         """Load the whole configuration, and print its warnings on standard error.
 
         Args:
             brokers: False allows the URLs and secrets of brokers to be missing; see `load`.
+            stored: True for a command that writes the sinks to the database.
 
         Raises:
             ConfigError: lists every problem.
         """
         from relay.config.load import load
 
-        settings = load(self.config, os.environ, brokers=brokers)
+        settings = load(self.config, os.environ, brokers=brokers, stored=stored)
         self._warn(settings)
         return settings
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
@@ -69,7 +70,8 @@ def apply(
     from relay.admin.connections import crowding
     from relay.admin.job_checks import describe, examine_jobs
 
-    settings = options.settings(brokers=False)
+    # Django's checks and test databases run this command on machines that lack the variables of production.
+    settings = options.settings(brokers=False, stored="OUTBOX_RELAY_DJANGO_TRIAL" not in os.environ)
     for finding in examine_jobs(settings):
         print_notice(f"Warning: {describe(finding)}")
     _warn_of_adoptions(settings)

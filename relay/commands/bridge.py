@@ -27,7 +27,7 @@ from relay.commands import Globals
 from relay.commands.output import confirm, print_json, print_notice
 from relay.commands.setup import print_remaining, setup_database
 from relay.config.adoptions import AdoptionSettings
-from relay.config.env import parse_value
+from relay.config.interpolation import parse_value
 from relay.config.key_paths import nearest
 from relay.config.load import load, load_base
 from relay.config.masking import mask_value, secret_name

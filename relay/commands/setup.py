@@ -20,7 +20,7 @@ from relay.database.connection import Database
 
 def set_up_all(options: Globals) -> None:
     """Install what the configuration needs, with all of its bridges."""
-    settings = options.settings(brokers=False)
+    settings = options.settings(brokers=False, stored=True)
     bridges = [
         adoption
         for adoption in settings.adopt.values()

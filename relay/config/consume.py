@@ -7,7 +7,8 @@ from contextlib import suppress
 from functools import cache
 from typing import Any, cast
 
-from relay.config.key_paths import nearest
+from relay.config.interpolation import parsed_or_text
+from relay.config.key_paths import find, nearest
 from relay.config.settings import SinkKeys, SinkSettings
 from relay.config.sources import Sources
 from relay.config.validation import build
@@ -17,8 +18,9 @@ from sinks.contract.sources import Consumable, Consume, ForHandlers, Owner, Sour
 
 
 def source_name(sources: Sources, name: str) -> str | None:
-    """Return the name of the sink that the sink `name` consumes, as it is written; None if there is none."""
-    source = sources.at("sinks", name, "consume", "sink")
+    """Return the name of the sink that the sink `name` consumes; None if there is none."""
+    consume = sources.expanded("sinks", name, "consume")
+    source = find(parsed_or_text(consume) if isinstance(consume, str) else consume, ("sink",))
     return source if isinstance(source, str) else None
 
 
@@ -46,7 +48,7 @@ def ordered_consumers(sources: Sources, name: str) -> dict[str, Consume]:
 
 def written_for(sources: Sources, name: str) -> Any:
     """Return all that the settings of a sink follow from, to detect a change."""
-    own, source = sources.at("sinks", name), sources.at("sinks", source_name(sources, name) or "")
+    own, source = sources.expanded("sinks", name), sources.expanded("sinks", source_name(sources, name) or "")
     return own, source, is_consumed(sources, name), ordered_consumers(sources, name)
 
 
@@ -72,7 +74,7 @@ def with_source(
         return sink
     if (kind := sink.consume.foreign_kind) and not any(matches(pattern, kind) for pattern in sink.consume.kinds):
         sources.problem((*path, "consume", "foreign_kind"), "a kind that consume.kinds matches, or nothing would run")
-    name, names, scratch = sink.consume.sink, sources.at("sinks"), sources.copy()
+    name, names, scratch = sink.consume.sink, sources.at("sinks"), sources.copy(same_files=True)
     if name not in names:
         sources.problem((*path, "consume", "sink"), f"a configured sink ({nearest(name, names)})")
         return sink
@@ -131,7 +133,7 @@ def _check(sink: SinkSettings, source: SinkSettings, sources: Sources, *, makes_
         raise BadOption("rate", f'no rate beside consume, as it would limit only retries: give it to "{source.name}"')
     if source.large_payloads is not None:
         raise BadOption("consume", "a sink without large_payloads: a local sink does not fetch them")
-    routes = sources.at("routes") or ()
+    routes = sources.expanded("routes") if sources.at("routes") else ()
     is_written = any(isinstance(route, dict) and route.get("sink") == source.name for route in routes)
     if sink.ordered and is_written and not source.ordered:
         raise BadOption("order", f'"key" only if sink "{source.name}" has it too, or the broker gets no order to keep')

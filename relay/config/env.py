@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Collection, Mapping
-from datetime import date, time
 from difflib import SequenceMatcher
 from typing import Any, Final
 
-from relay.config.interpolation import check_limits, referenced, trimmed
+from relay.config.interpolation import check_limits, parse_value, parsed_or_text, referenced, trimmed
 from relay.config.key_paths import MAX_DEPTH, MISSING, KeyPath, find, nearest, put, spell
-from relay.config.text import BadText, TooDeep, parse_toml
+from relay.config.text import BadText, TooDeep
 
 PREFIX: Final = "RELAY_"
 SECTIONS: Final = (
@@ -29,6 +27,8 @@ _OTHERS: Final = ("RELAY_CONFIG",)
 _FLAT: Final = ("database", "run", "log", "http", "watchdog", "dashboard")
 _CREATING: Final = ("type", "library", "cron")
 """The keys whose variable creates a named table."""
+_JOB_OPTIONS: Final = ("removeOnComplete", "removeOnFail", "keepLogs", "stackTraceLimit", "sizeLimit")
+"""BullMQ's options are the only settings with capital letters, which a variable's name cannot express."""
 # The variables ("service links") that Kubernetes sets in every pod if a service is called "relay" or "relay-…".
 _SERVICE_LINK: Final = re.compile(r"RELAY_(\w+_)?(SERVICE_(HOST|PORT\w*)|PORT(_\d+_(TCP|UDP|SCTP)(_\w+)?)?)")
 
@@ -82,7 +82,10 @@ def apply_environment(
         else:
             try:
                 check_limits(name)
-                put(tree, path, parse_value(trimmed(env[name])))
+                value = parse_value(trimmed(env[name]))
+                # Later variables may add to a table, so it is parsed now, even in quotes.
+                inner = parsed_or_text(value) if isinstance(value, str) else value
+                put(tree, path, inner if isinstance(inner, (list, dict)) else value)
                 origins[path] = name
                 continue
             except BadText as error:
@@ -91,32 +94,6 @@ def apply_environment(
                 problem = f"{error}, got something else"
         problems.append(f"environment {name}: expected {problem}")
     return origins
-
-
-def parse_value(text: str) -> Any:
-    """Parse an environment variable's text as a TOML value, or else as a JSON object or array.
-
-    Anything else, and a TOML date or time, is returned as the text itself.
-
-    Raises:
-        BadText: the value breaks a limit of `check_limits`.
-    """
-    value: Any = text
-    try:
-        document = parse_toml(f"value = {text}")
-        if list(document) == ["value"] and not isinstance(document["value"], (date, time)):
-            value = document["value"]
-    except TooDeep:
-        raise
-    except BadText:
-        try:
-            value = json.loads(text) if text.lstrip()[:1] in ("{", "[") else text
-        except RecursionError:
-            raise TooDeep from None
-        except ValueError:
-            pass
-    check_limits(value)
-    return value
 
 
 def _near_miss(name: str, known: Collection[str]) -> bool:
@@ -167,6 +144,8 @@ def _path(tree: dict[str, Any], name: str) -> KeyPath:
     node: Any = dict.fromkeys(SECTIONS) | {"routes": []} | tree
     while rest:
         part, rest = _step(node, rest)
+        if path[2:] == ("job_options",):
+            part = next((key for key in _JOB_OPTIONS if key.lower() == part), part)
         if isinstance(node, list) and find(node, (part,)) is MISSING:
             return ()
         path += (part,)

@@ -9,13 +9,14 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping
+from datetime import date, time
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
 
 from relay.config.key_paths import KeyPath, too_deep
 from relay.config.masking import MASK, secret_name
-from relay.config.text import BOM, BadText, TooDeep, read_text
+from relay.config.text import BOM, BadText, TooDeep, parse_toml, read_text
 
 MAX_SECRET_MIB: Final = 1
 """The largest file that `${file:…}` reads, in MiB. A Kubernetes Secret has the same limit."""
@@ -28,6 +29,9 @@ _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _FILE: Final = "file:"
 _SCHEME: Final = re.compile(r"\s*(?:jdbc:|r2dbc:)?[A-Za-z][A-Za-z0-9_+.-]*://")
 _QUOTED_URL: Final = re.compile(rf"""(["'])({_SCHEME.pattern}.*)\1""")
+_VERBATIM: Final = re.compile(
+    r"(?i)(pass(word|wd|phrase)?|pwd|secret|(access|api|secret)_?key|token|user\.info|^sql|^where)$"
+)
 _WORD: Final = re.compile(r"(?:^|\s)\w++\s*+=\s*+'?$")
 
 
@@ -72,6 +76,55 @@ def trimmed(text: str) -> str:
     return text.removeprefix(BOM).rstrip("\r\n")
 
 
+def parse_value(text: str) -> Any:
+    """Parse an environment variable's text as a TOML value, or else as a JSON object or array.
+
+    Anything else, and a TOML date or time, is returned as the text itself.
+
+    Raises:
+        BadText: the value breaks a limit of `check_limits`.
+    """
+    value: Any = text
+    try:
+        document = parse_toml(f"value = {text}")
+        if list(document) == ["value"] and not isinstance(document["value"], (date, time)):
+            value = document["value"]
+    except TooDeep:
+        raise
+    except BadText:
+        try:
+            value = json.loads(text) if text.lstrip()[:1] in ("{", "[") else text
+        except RecursionError:
+            raise TooDeep from None
+        except ValueError:
+            pass
+    check_limits(value)
+    return value
+
+
+def parsed_or_text(text: str) -> Any:
+    """Return what `parse_value` does, or `text` if that fails. `True` and `FALSE` are booleans too."""
+    try:
+        return parse_value(text.lower() if text.strip().lower() in ("true", "false") else text)
+    except BadText:
+        return text
+
+
+def unquoted(text: str) -> str:
+    """Remove the quotes around a value. Unlike a shell, `docker --env-file` keeps them."""
+    if url := _QUOTED_URL.fullmatch(text):
+        return url[2]
+    value = parsed_or_text(text)
+    return value if isinstance(value, str) else text
+
+
+def is_verbatim(path: KeyPath) -> bool:
+    """Return whether the setting is a password or SQL, in which quotes may be a part of the value."""
+    return (
+        "secret_headers" in path[:-1] or "stay_if" in path[:-1] or any(_VERBATIM.search(str(key)) for key in path[-1:])
+    )
+
+
 def interpolate(value: Any, resolve: Callable[[str, KeyPath], str], path: KeyPath = (), *, escape: bool = True) -> Any:
     """Return `value` with each `${reference}` in its strings, at any depth, replaced by `resolve(reference, path)`.
 
@@ -90,9 +143,8 @@ def interpolate(value: Any, resolve: Callable[[str, KeyPath], str], path: KeyPat
         if match[1] is None:
             return "${"
         text = resolve(match[1], path)
-        # Unlike a shell, `docker --env-file` keeps the quotes around a value.
-        if match.start() == 0 and (quoted := _QUOTED_URL.fullmatch(text)):
-            text = quoted[2]
+        if match.start() == 0 and not is_verbatim(path):
+            text = unquoted(text)
         return _escaped(text, value[: match.start()], value[match.end() :], path) if escape else text
 
     return _REFERENCE.sub(replace, value)
@@ -123,7 +175,7 @@ def _in_url(text: str, before: str, after: str) -> str:
     if "@" in re.split(r"[/?#]", after)[0]:
         # If the reference is all that precedes "@", it may hold "user:password".
         return quote(text, safe="" if before or not after.startswith("@") else ":")
-    return text  # A host, or several.
+    return unquoted(text)  # A host, or several.
 
 
 def look_up(reference: str, env: Mapping[str, str]) -> str:

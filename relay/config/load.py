@@ -49,9 +49,9 @@ from sinks.basics.start_folder import START_FOLDER
 from sinks.contract.sources import Consumable
 
 _FOR_DATABASE: Final = frozenset({"type", "order", "shards", "strict", "max_attempts", "schedule"})
-"""The keys of a sink that `relay apply` stores. Their `${…}` references must resolve even with `brokers=False`."""
-_FOR_DRIFT: Final = _FOR_DATABASE | {"history", "fair_by", "consumer_groups"}
-"""All settings of a sink that affect what is stored. A sink is checked for drift only if their references resolve."""
+"""The keys of a sink whose `${…}` references must resolve even with `brokers=False`."""
+_STORED: Final = _FOR_DATABASE | {"history", "fair_by", "consumer_groups"}
+"""The keys of a sink that affect what `relay apply` stores."""
 
 
 class _Sections(BaseModel):
@@ -72,7 +72,7 @@ class _Sections(BaseModel):
     dashboard: dict[str, Any] = Field(default_factory=dict)
 
 
-def load(config: Path | None, env: Mapping[str, str], *, brokers: bool = True) -> Settings:
+def load(config: Path | None, env: Mapping[str, str], *, brokers: bool = True, stored: bool = False) -> Settings:
     """Read and check the configuration.
 
     Args:
@@ -80,12 +80,13 @@ def load(config: Path | None, env: Mapping[str, str], *, brokers: bool = True) -
         env: the environment, for overrides and `${NAME}` references.
         brokers: False skips the checks of client libraries, and allows the URLs and secrets of brokers to be missing.
             A sink's `options` may then be incomplete.
+        stored: True if the result is written to the database, so that no stored setting may be missing.
 
     Raises:
         ConfigError: lists every problem.
     """
     sources, parts = _read(config, env)
-    parts["sinks"] = {name: _sink(sources, name, brokers=brokers) for name in parts["shards"]}
+    parts["sinks"] = {name: _sink(sources, name, brokers=brokers, stored=stored) for name in parts["shards"]}
     sources.resolve(("routes",))
     parts["routes"] = [_route(sources, index) for index in range(len(sources.at("routes") or ()))]
     parts["schedules"] = {name: read_schedule(sources, name) for name in sources.at("schedules") or ()}
@@ -152,7 +153,7 @@ def reload_stored(settings: BaseSettings) -> tuple[Settings, bool]:
     if sources.file and Path(START_FOLDER.locate_config(sources.file)).is_file():
         with suppress(ConfigError):
             sources = load_base(Path(sources.file), sources.env).sources
-    sinks, broken = _each(sources, "sinks", partial(_sink, brokers=False, needed=_FOR_DRIFT))
+    sinks, broken = _each(sources, "sinks", partial(_sink, brokers=False, stored=True))
     schedules, broken_schedules = _each(sources, "schedules", read_schedule)
     routes, written = [], len(sources.at("routes") or ())
     for index in range(written):
@@ -212,17 +213,17 @@ def _each(sources: Sources, section: str, read: Callable[[Sources, str], Any]) -
     return usable, broken
 
 
-def _sink(
-    sources: Sources, name: str, *, brokers: bool = True, needed: frozenset[str] = _FOR_DATABASE
-) -> SinkSettings | None:
+def _sink(sources: Sources, name: str, *, brokers: bool = True, stored: bool = False) -> SinkSettings | None:
     path = ("sinks", name)
     for key in list(sources.at(*path) or ()):
-        sources.resolve((*path, key), needed=brokers or key in needed)
+        sources.resolve((*path, key), needed=brokers or key in _FOR_DATABASE)
     if not NAME.fullmatch(name) or name == UNROUTED:
         expected = f'a sink name of 1 to 63 characters from a-z, 0-9, "_" and "-", not "{UNROUTED}"'
         sources.problem(path, expected, json.dumps(name, ensure_ascii=False))
     respell(sources, (*path, "type"), installed(GROUP))
     keys = build(sources, SinkKeys, path, only=SinkKeys.model_fields)
+    if stored:
+        _require_stored(sources, name)
     sink_class = plug_in(sources, (*path, "type"), load_sink)
     if sink_class is None:
         return None
@@ -241,7 +242,7 @@ def _sink(
         values["ordered_consumers"] = ordered_consumers(sources, name)
     if options is None:
         table = sources.at(*path)
-        options = sink_class.Options.model_construct(**{key: table[key] for key in _FOR_DRIFT & table.keys()})
+        options = sink_class.Options.model_construct(**{key: table[key] for key in _STORED & table.keys()})
     sink = SinkSettings(**values, name=name, sink_class=sink_class, options=options)
     if brokers:
         problems = list(find_problems(sink.new_sink, sink.config))
@@ -250,9 +251,19 @@ def _sink(
     return with_source(sources, sink, partial(_sink, brokers=brokers), check=brokers)
 
 
+def _require_stored(sources: Sources, name: str) -> None:
+    """Record a problem for each unresolved reference on which the sink's row in the database depends."""
+    path = ("sinks", name)
+    for key in sorted(_STORED):
+        sources.require((*path, key))
+    if sources.at(*path, "order") == "key":  # It decides `awaits_consumers` of the sink that it consumes.
+        sources.require((*path, "consume"))
+        sources.require((*path, "consume", "sink"))
+
+
 def _route(sources: Sources, index: int) -> Route | None:
     path = ("routes", index)
-    sink, sinks = sources.at(*path, "sink"), sources.at("sinks") or ()
+    sink, sinks = sources.text_of((*path, "sink")) or sources.at(*path, "sink"), sources.at("sinks") or ()
     if isinstance(sink, str) and sink not in sinks:
         sources.problem((*path, "sink"), f"a configured sink ({nearest(sink, sinks)})")
     route = build(sources, Route, path)

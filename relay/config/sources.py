@@ -4,15 +4,25 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from copy import deepcopy
 from functools import cache, partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from relay.config.env import NAMED, apply_environment
-from relay.config.interpolation import BadReference, check_limits, interpolate, look_up, show, trimmed
+from relay.config.interpolation import (
+    BadReference,
+    check_limits,
+    interpolate,
+    look_up,
+    referenced,
+    show,
+    trimmed,
+    unquoted,
+)
 from relay.config.key_paths import MISSING, KeyPath, find, put, spell
-from relay.config.masking import mask_value, mask_wrong
+from relay.config.masking import MASK, mask_value, mask_wrong
 from relay.config.postgres_url import libpq_url
 from relay.config.queues import complete_queues
 from relay.config.rds_iam import with_token
@@ -48,7 +58,10 @@ class Sources:
         """A warning line for each configured key that is accepted, but has no effect or is easily misread."""
         self._env = env
         self._origins = origins
-        self._failed: set[KeyPath] = set()
+        self._failed: dict[KeyPath, str] = {}
+        """The problem line of each string with a reference that could not be resolved."""
+        self._texts: dict[str, str] = {}
+        """The text of each reference. It is read once, so that all settings see the same version of a file."""
         self._written = tree
         self.tree: dict[str, Any] = deepcopy(tree)
         self._shown = interpolate(tree, lambda reference, _: show(reference, env), escape=False)
@@ -63,9 +76,31 @@ class Sources:
         value = find(self.tree, path)
         return None if value is MISSING else value
 
-    def copy(self) -> Sources:
-        """Return a copy of the configuration as written, with no references resolved and no problems recorded."""
-        return Sources(self.file, self._written, self._origins, self._env)
+    def copy(self, *, same_files: bool = False) -> Sources:
+        """Return a copy of the configuration as written, with no references resolved and no problems recorded.
+
+        The copy reads secret files again, unless `same_files` is true.
+        """
+        sources = Sources(self.file, self._written, self._origins, self._env)
+        sources._texts = self._texts if same_files else {}
+        return sources
+
+    def has_changed_files(self) -> bool:
+        """Return whether a secret file has changed or disappeared since it was read."""
+        try:
+            return any(look_up(reference, self._env) != text for reference, text in self._texts.copy().items())
+        except BadReference:
+            return True
+
+    def expanded(self, *path: str | int) -> Any:
+        """Return the value written at `path` with the references that can be resolved, or None. `tree` is unchanged."""
+        value = find(self._written, path)
+        return None if value is MISSING else interpolate(value, partial(self._look_up, needed=False), path)
+
+    def require(self, path: KeyPath) -> None:
+        """Record a problem if the string at `path` has a reference that `resolve` could not resolve."""
+        if path in self._failed and self._failed[path] not in self.problems:
+            self.problems.append(self._failed[path])
 
     def resolve(self, path: KeyPath, *, needed: bool = True) -> None:
         """Replace the `${…}` references in all strings at or below `path`, in place in `tree`.
@@ -122,13 +157,37 @@ class Sources:
         return next((self._origins[place] for place in above if place in self._origins), None)
 
     def text_of(self, path: KeyPath) -> str | None:
-        """Return the unparsed text of the environment variable that set exactly `path`, or None if none did."""
-        return trimmed(self._env[self._origins[path]]) if path in self._origins else None
+        """Return the text that a `RELAY_` variable or references supply for exactly `path`, or None if none do."""
+        written, value = find(self._written, path), self.at(*path)
+        if isinstance(value, str):
+            return value if path in self._origins or referenced(written) else None
+        if path not in self._origins or isinstance(written, str):
+            return None
+        text = unquoted(trimmed(self._env[self._origins[path]]))
+        with suppress(BadReference):  # `resolve` reports it.
+            text = interpolate(text, lambda reference, _: look_up(reference, self._env), path)
+        return text
+
+    def is_quoted(self, path: KeyPath) -> bool:
+        """Return whether a `RELAY_` variable has the value at `path` in quotes."""
+        return path in self._origins and self._env[self._origins[path]].lstrip().startswith(("'", '"'))
 
     def shown(self, path: KeyPath) -> Any:
         """Return the value written at `path` with its secrets masked, or `MISSING`."""
-        value = find(self._shown, path)
+        value = self._displayed(path)
         return value if value is MISSING else mask_value(setting_names(path), value)
+
+    def _string_above(self, path: KeyPath) -> KeyPath:
+        """Return the path of the string, such as `"${TABLE}"`, that supplies the value at `path`; or else `path`."""
+        above = (path[:length] for length in range(len(path)))
+        return next((place for place in above if isinstance(find(self._written, place), str)), path)
+
+    def _displayed(self, path: KeyPath) -> Any:
+        shown, value = find(self._shown, place := self._string_above(path)), find(self.tree, path)
+        if isinstance(shown, str) and isinstance(self.at(*place), (list, dict)):
+            # The parsed value has the keys by which secrets are recognized.
+            return MASK if MASK in shown and value is not MISSING else value
+        return find(self._shown, path)
 
     def origin(self, path: KeyPath) -> str:
         """Return the origin of the value at `path`: `environment NAME`, `file NAME` or `default`."""
@@ -145,9 +204,15 @@ class Sources:
         # An unresolved reference is reported once. Its value is unknown, so further problems with it mean nothing.
         if path in self._failed:
             return
-        got = self._got(path) if got is None else got
-        line = f"{self._error_origin(path)}: {spell(path)}: expected {expected}, got {got}"
-        self.problems.append(" ".join(line.splitlines()))
+        line = self._line(path, expected, self._got(path) if got is None else got)
+        written = find(self._written, self._string_above(path))
+        is_setting = len(path) > (2 if path[0] in NAMED else 1)
+        if is_setting and (references := sorted(referenced(written))):
+            line += f" (from {', '.join('${' + reference + '}' for reference in references)})"
+        self.problems.append(line)
+
+    def _line(self, path: KeyPath, expected: str, got: str) -> str:
+        return " ".join(f"{self._error_origin(path)}: {spell(path)}: expected {expected}, got {got}".splitlines())
 
     def deprecate(self, path: KeyPath, keys: Mapping[str, str]) -> None:
         """Record a deprecation warning for keys of the table at `path`. `keys` maps each key to its warning."""
@@ -182,7 +247,7 @@ class Sources:
         return self.file or "configuration"
 
     def _got(self, path: KeyPath) -> str:
-        value = find(self._shown, path)
+        value = self._displayed(path)
         if value is MISSING:
             unused = path == ("database", "url") and self._env.get("DATABASE_URL")
             return f"nothing; {_USE_DATABASE_URL}" if unused else "nothing"
@@ -191,11 +256,13 @@ class Sources:
 
     def _look_up(self, reference: str, path: KeyPath, needed: bool) -> str:
         try:
-            return look_up(reference, self._env)
+            if reference not in self._texts:
+                self._texts[reference] = look_up(reference, self._env)
+            return self._texts[reference]
         except BadReference as error:
+            self._failed.setdefault(path, self._line(path, error.expected, error.got))
             if needed:
-                self.problem(path, error.expected, error.got)
-            self._failed.add(path)
+                self.require(path)
             return f"${{{reference}}}"
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from typing import Any, Final, TypeVar, get_args, get_origin
 
 from pydantic import BaseModel, ValidationError
@@ -15,6 +16,7 @@ from relay.config.env import AS_TEXT
 from relay.config.key_paths import MISSING, KeyPath, find, nearest, put, same_word
 from relay.config.registry import PlugInError, UnknownPlugIn
 from relay.config.sources import Sources
+from relay.config.values import convert_texts
 from sinks.quantities import ambiguity
 
 M = TypeVar("M", bound=BaseModel)
@@ -55,6 +57,7 @@ def build(
         besides: keys to ignore, because they belong to another model.
         whole: False records no problem for a missing required key.
     """
+    convert_texts(sources, path, [model])
     table = sources.at(*path)
     if table is None and find(sources.tree, path) is not MISSING:
         return None  # `check_sections` has already reported that it is not a table.
@@ -65,7 +68,7 @@ def build(
         return built
     except ValidationError as error:
         errors = error.errors(include_url=False)
-    if _restore_strings(sources, model, path, errors) or _respell_choices(sources, model, path, errors):
+    if _respell_choices(sources, model, path, errors):
         return build(sources, model, path, only=only, besides=besides, whole=whole)
     _record_errors(sources, model, path, [error for error in errors if whole or error["type"] != "missing"], besides)
     return _build_from_valid_keys(model, chosen, errors)
@@ -121,19 +124,6 @@ def _warn_of_months(sources: Sources, value: object, path: KeyPath) -> None:
             _warn_of_months(sources, inner, (*path, index))
     elif isinstance(value, float) and str(written).endswith("M") and (readings := ambiguity(written)):
         sources.warn(path, readings)
-
-
-def _restore_strings(sources: Sources, model: type[BaseModel], path: KeyPath, errors: list[ErrorDetails]) -> bool:
-    """Where `errors` ask for a string and an environment variable set the key, put its text into `sources.tree`.
-
-    Returns whether any key was changed. For example, RELAY_SINKS__EMAILS__QUEUE=2024 is first read as a number.
-    """
-    places = {_error_path(sources, model, path, error) for error in errors if error["type"] == "string_type"}
-    texts = {place: text for place in places if (text := sources.text_of(place)) is not None}
-    for place, text in texts.items():
-        put(sources.tree, place, text)
-    # The caller's retry ends, because restored text cannot cause this error again.
-    return bool(texts)
 
 
 def _respell_choices(sources: Sources, model: type[BaseModel], path: KeyPath, errors: list[ErrorDetails]) -> bool:
@@ -197,17 +187,19 @@ def _record_unknown_key(sources: Sources, path: KeyPath, known: list[str]) -> No
 
 
 def _build_from_valid_keys(model: type[M], table: Mapping[str, Any], errors: list[ErrorDetails]) -> M | None:
-    """Build `model` without the invalid keys or, failing that, from its required keys alone. None if both fail."""
+    """Build `model` without the invalid keys or, failing that, from the keys that fit together. None if none do."""
     wrong = {error["loc"][0] for error in errors if error["loc"]}
     right = {key: value for key, value in table.items() if key not in wrong}
     fields = fields_of(model)
-    needed = {key: value for key, value in right.items() if key in fields and fields[key].is_required()}
-    for keys in (right, needed):
-        try:
-            return model.model_validate(keys)
-        except ValidationError:
-            continue
-    return None
+    with suppress(ValidationError):
+        return model.model_validate(right)
+    # A key may depend on an invalid one, as `burst` does on `rate`. The others must not fall back to their defaults.
+    built, kept = None, {key: value for key, value in right.items() if key in fields and fields[key].is_required()}
+    for addition in ({}, *({key: right[key]} for key in fields if key in right)):
+        with suppress(ValidationError):
+            built = model.model_validate(kept | addition)
+            kept |= addition
+    return built
 
 
 def _expected(model: type[BaseModel], error: ErrorDetails) -> str:

@@ -77,8 +77,9 @@ def run_command(
 
 def _ask(connection: Any, *words: str) -> Any:
     """Return the JSON document of a command, or raise its error."""
+    env = {**project.environment(connection, override=True), "OUTBOX_RELAY_DJANGO_TRIAL": "1"}
     try:
-        done = run_command([*words, "--json"], project.environment(connection, override=True), TIMEOUT_S)
+        done = run_command([*words, "--json"], env, TIMEOUT_S)
     except (OSError, subprocess.TimeoutExpired) as error:
         raise RelayError(f"relay {words[0]} did not run: {error}") from error
     try:

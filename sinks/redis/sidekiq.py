@@ -6,10 +6,11 @@ import json
 import math
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import suppress
 from functools import cache
 from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, BeforeValidator, Field
+from pydantic import AfterValidator, BeforeValidator, Field, TypeAdapter
 
 from sinks.base import SHADOW, Batch, Message, SinkConfig, read_headers
 from sinks.doctor import NOT_A_CLASS, Backlog, Finding
@@ -39,6 +40,11 @@ def _check_queue(queue: Template) -> Template:
 
 
 def _check_retry(retry: Any) -> Any:
+    if isinstance(retry, (str, float)):
+        with suppress(
+            ValueError
+        ):  # Otherwise pydantic would read "0" as false, with which Sidekiq discards failed jobs.
+            retry = TypeAdapter(int).validate_python(retry)
     if isinstance(retry, int) and retry < 0:
         raise ValueError("true, false or a number of retries")
     return retry

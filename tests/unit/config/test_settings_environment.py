@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from relay.config.env import parse_value
+from relay.config.interpolation import parse_value
 from relay.config.load import load
 from tests.harness.facts import Facts
 from tests.unit.configured import DATABASE, MEMORY, plug_in, problems, settings

@@ -139,4 +139,4 @@ def test_references_in_other_places_of_a_url(tmp_path: Path) -> None:
 def test_nothing_of_a_password_is_shown(tmp_path: Path, password: str) -> None:
     """Also where the rest of the URL is wrong, and where the variable is not named like a secret."""
     (line,) = problems(tmp_path, 'database.url = "mysql://relay:${X}@db/app"', {"X": f"s3{password}cret"})
-    assert line.endswith('got "mysql://relay:***@db/app"')
+    assert line.endswith('got "mysql://relay:***@db/app" (from ${X})')

@@ -1,0 +1,85 @@
+"""Converts the text of a variable or a secret file to the type of the setting that it is given for."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Collection, Iterator, Mapping
+from pathlib import PurePath
+from types import UnionType
+from typing import Annotated, Any, Final, Union, get_args, get_origin
+
+from pydantic import BaseModel, SecretStr
+
+from relay.config.interpolation import is_verbatim, parsed_or_text
+from relay.config.key_paths import KeyPath, put
+from relay.config.registry import EXTRAS
+from relay.config.sources import Sources
+from sinks.template import Template
+
+_TEXT: Final = (str, Template, SecretStr, PurePath)
+_IDENTIFIER: Final = re.compile(r"(^|[._])(user|username|name|id|appid|key)$")
+
+
+def convert_texts(sources: Sources, path: KeyPath, annotations: list[Any]) -> None:
+    """Convert the values at and below `path` in `sources.tree`. `annotations` are the types that `path` accepts."""
+    members = [member for annotation in annotations for member in _members(annotation)]
+    if (text := sources.text_of(path)) is not None:
+        value = _untyped(sources, path, text) if Any in members else _typed(text, members, sources.at(*path))
+        # A table that is parsed already has its references resolved, and other variables may have added keys.
+        if type(value) is not type(sources.at(*path)):
+            put(sources.tree, path, value)
+    value = sources.at(*path)
+    for key in value if isinstance(value, dict) else range(len(value)) if isinstance(value, list) else ():
+        if inner := [annotation for member in members for annotation in _annotations_at(member, key)]:
+            convert_texts(sources, (*path, key), inner)
+
+
+def _typed(text: str, members: list[Any], current: Any) -> Any:
+    """Return `text` as a number, boolean, list or table if the setting accepts one, and otherwise unchanged."""
+    value = parsed_or_text(text)
+    others = [member for member in members if not _is_a(member, _TEXT)]
+    if isinstance(value, (list, dict)):
+        fits = any(_is_a(member, (Collection, BaseModel)) for member in others)
+    else:
+        fits = any(_is_a(member, (int, float)) for member in others)
+        if fits and others != members:
+            return current  # Both readings are valid, as for a state in an adopted table.
+    if fits:
+        return value
+    # A plug-in may use a type that is unknown here, such as `timedelta`.
+    return text if any(_is_a(member, (*_TEXT, Collection)) for member in members) else current
+
+
+def _untyped(sources: Sources, path: KeyPath, text: str) -> Any:
+    """Return the value of a client option, or of a part of a message. Neither has a declared type."""
+    value, is_option = parsed_or_text(text), path[0] == "sinks" and "client" in path[2:]
+    is_built_in = is_option and sources.at(*path[:2], "type") in tuple(EXTRAS)
+    if (is_option and is_verbatim(path)) or (is_built_in and _IDENTIFIER.search(str(path[-1]))):
+        return text
+    # A plug-in may rely on getting text. So may an option whose text a number would change, such as "1.10".
+    if is_built_in and isinstance(value, (int, float)) and json.dumps(value) == text.strip().lower():
+        return value
+    return text if sources.is_quoted(path) else sources.at(*path)
+
+
+def _members(annotation: Any) -> Iterator[Any]:
+    """Yield the alternatives of a union, without `Annotated`."""
+    origin, arguments = get_origin(annotation), get_args(annotation)
+    if origin in (Annotated, Union, UnionType):
+        for argument in arguments[:1] if origin is Annotated else arguments:
+            yield from _members(argument)
+    else:
+        yield annotation
+
+
+def _annotations_at(member: Any, key: str | int) -> list[Any]:
+    """Return the types that a model, a mapping or a sequence accepts at `key`."""
+    if _is_a(member, (BaseModel,)):
+        return [field.annotation for name, field in member.model_fields.items() if key == (field.alias or name)]
+    return [Any] if member is Any else list(get_args(member)[1 if _is_a(member, (Mapping,)) else 0 :])
+
+
+def _is_a(annotation: Any, classes: tuple[type, ...]) -> bool:
+    origin = get_origin(annotation) or annotation
+    return isinstance(origin, type) and issubclass(origin, classes)
