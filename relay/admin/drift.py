@@ -6,8 +6,6 @@ and what an old relay still has during a rolling deployment.
 
 from __future__ import annotations
 
-import os
-import time
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import Any, Final
@@ -20,7 +18,6 @@ from relay.config.load import reload_stored
 from relay.config.settings import BaseSettings, Settings
 from relay.database.connection import Database
 from relay.errors import DatabaseUnavailable, RelayError, UsageError
-from sinks.basics.start_folder import START_FOLDER
 
 ROLLOUT_S: Final = 600.0
 """Seconds after an apply in which an earlier configuration is expected to be still deployed."""
@@ -67,13 +64,18 @@ def find_drift(database: Database, loaded: BaseSettings, own_relay: str | None =
     # If another relay runs the applied configuration, that one is deployed, and this one is older or a part of it.
     is_deployed = any(one.is_applied for relay, one in read_reports(database).items() if relay != own_relay)
     replaced = database.query(statement("admin/apply/replaced"), {"digest": changes.digests[1]})
-    # No apply has recorded a partial configuration, so only its age shows that it may be an earlier one.
-    replaced_s = replaced[0][0] if replaced else applied_s if is_partial else None
-    is_earlier = replaced_s is not None and _file_age_s(settings) > replaced_s
-    if (is_earlier and applied_s < ROLLOUT_S) or (replaced and is_deployed):
+    # No apply has recorded a partial configuration, so it may be an earlier one too.
+    is_rollout = (bool(replaced) or is_partial) and applied_s is not None and applied_s < ROLLOUT_S
+    if replaced and is_rollout and _applies_at_start(settings):
+        # Such a host runs what it has applied at once. So a later start with the replaced configuration is a revert,
+        # whose apply was skipped, unless another relay still has the applied one.
+        ((is_rollout,),) = database.query(statement("admin/drift/started_before_apply"), {"relay": own_relay})
+    if is_rollout or (replaced and is_deployed):
         return Drift()
     found = list(_differences(changes, settings, may_omit=is_partial or is_deployed, is_last=is_last))
     remedy = DEPLOY if replaced else APPLY_WHOLE if is_partial else APPLY
+    if replaced and _applies_at_start(settings):
+        remedy += ", without OUTBOX_RELAY_APPLY_UNLESS_REPLACED"
     return Drift(differences=found, remedy=remedy, is_applied=is_last and not found, applied_at=applied_at)
 
 
@@ -108,12 +110,9 @@ def describe_reports(reports: dict[str, Drift], sinks: Collection[str] = ()) -> 
     return [f"the configuration of relay {relay} is not in effect: {text}" for text, relay in relays.items() if text]
 
 
-def _file_age_s(settings: Settings) -> float:
-    """Return the seconds since the configuration file was modified; infinite if there is none."""
-    with suppress(OSError):
-        if settings.sources.file:
-            return time.time() - os.path.getmtime(START_FOLDER.locate_config(settings.sources.file))
-    return float("inf")
+def _applies_at_start(settings: Settings) -> bool:
+    flag = settings.sources.env.get("OUTBOX_RELAY_APPLY_UNLESS_REPLACED", "")
+    return flag.strip().lower() in ("1", "true", "t", "yes", "y", "on")
 
 
 def _differences(

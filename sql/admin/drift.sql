@@ -6,6 +6,11 @@ select coalesce(date_part('epoch', max(replaced_at)), 0), date_part('epoch', now
        coalesce(bool_or(digest = %(digest)s and replaced_at is null), false)
   from relay.configurations
 
+-- name: started_before_apply
+-- Whether this relay, or any relay if none is named, has been running since before the last apply that changed something.
+select exists (select from relay.live_relays
+                where worker = coalesce(%(relay)s::text, worker) and started_at < (select max(replaced_at) from relay.configurations))
+
 -- name: reports
 -- Each running relay's last comparison, which is in the entry of one of its sinks. The dashboard's role can read only the view.
 select r.worker, s.said ->> 'drift'

@@ -30,11 +30,10 @@ def applied(outbox, text, **options):
         apply(database, load(file, {"RELAY_DATABASE_URL": outbox.url}), **options)
 
 
-def drift(outbox, text, *sinks, is_old=False):
+def drift(outbox, text, *sinks, **env):
     (file := outbox.folder / "deployed.toml").write_text(text)
-    os.utime(file, (0, 0 if is_old else file.stat().st_mtime + 60))
     with closing(Database(outbox.url)) as database:
-        return "\n".join(drift_problems(database, load_base(file, {"RELAY_DATABASE_URL": outbox.url}), sinks))
+        return "\n".join(drift_problems(database, load_base(file, {"RELAY_DATABASE_URL": outbox.url, **env}), sinks))
 
 
 def use_file(outbox):
@@ -61,7 +60,7 @@ def test_a_route_that_nobody_applied_is_reported_until_the_apply(stage, outbox):
         wait_until(lambda: "drift" not in words(user.page("/")), timeout=60, interval=1)
         assert len(relay.events("config_not_applied")) == 1
         outbox.sql(LATER)
-        assert drift(outbox, SINKS, is_old=True) == "", "a long rollout, in which a relay has the new file"
+        assert drift(outbox, SINKS) == "", "a long rollout, in which a relay has the new file"
 
 
 def test_each_kind_of_difference(outbox):
@@ -75,29 +74,57 @@ def test_each_kind_of_difference(outbox):
         SINKS + COPY + COPY: "expected one route",
         HISTORY + COPY + SCHEDULE: "sink emails differs in history",
     }.items():
-        assert expected in drift(outbox, text, is_old=True)
+        assert expected in drift(outbox, text)
     assert drift(outbox, SINKS + SCHEDULE, "orders") == ""
     outbox.sql("delete from relay.routes where kind = 'Send*'")
-    assert "route Send* → emails is missing" in drift(outbox, SINKS + COPY + SCHEDULE, is_old=True)
+    assert "route Send* → emails is missing" in drift(outbox, SINKS + COPY + SCHEDULE)
 
 
 def test_a_partial_configuration_differs_only_in_what_it_says(outbox):
     applied(outbox, HISTORY + SCHEDULE)
+    assert drift(outbox, EMAILS + COPY) == "", "a rollout may be about to replace it"
+    outbox.sql(LATER)
     routes = SINKS[SINKS.index("[[routes]]") :]
     no_plug_in = SINKS.replace("memory", "absent", 1)
     for text in ("", EMAILS, EMAILS + routes, SINKS.removesuffix(routes), no_plug_in):
         assert drift(outbox, text) == ""
     assert drift(outbox, EMAILS + COPY) == Facts("is missing ... partial")
-    assert drift(outbox, EMAILS + COPY, is_old=True) == "", "a rollout may be about to replace it"
 
 
 def test_an_earlier_configuration_is_reported_once_the_rollout_is_overdue(outbox):
     applied(outbox, SINKS + COPY)
     applied(outbox, SINKS)
-    assert drift(outbox, SINKS + COPY, is_old=True) == ""
-    assert "is missing" in drift(outbox, SINKS + COPY), "somebody has reverted the file"
+    assert drift(outbox, SINKS + COPY) == "", "an old relay has restarted with a fresh copy of its file"
     outbox.sql(LATER)
-    assert drift(outbox, SINKS + COPY, is_old=True) == Facts("is missing ... A later apply")
+    assert drift(outbox, SINKS + COPY) == Facts("is missing ... A later apply")
+
+
+def test_a_revert_that_the_apply_at_the_start_skips_is_reported(outbox):
+    use_file(outbox)
+    (outbox.folder / "relay.toml").write_text(SINKS)
+    os.utime(outbox.folder / "relay.toml", (1, 1))
+    old = {"OUTBOX_RELAY_APPLY_UNLESS_REPLACED": "1", "RELAY_ROUTES": '[{ kind = "restored", sink = "emails" }]'}
+    outbox.environment |= old
+    assert outbox.run_relay("apply", "--yes").returncode == 0
+    with outbox.relay():
+        applied(outbox, SINKS + COPY)
+        assert drift(outbox, SINKS, **old) == "", "the rollout has only begun"
+    assert json.loads(outbox.run_relay("apply", "--yes", "--json").stdout)["replaced"]
+    with outbox.relay() as relay:
+        wait_until(lambda: relay.events("config_not_applied"), timeout=60)
+        checked = outbox.run_relay("status", "--check")
+    assert (checked.returncode, checked.stderr) == (3, Facts("restored ... OUTBOX_RELAY_APPLY_UNLESS_REPLACED"))
+
+
+def test_an_apply_without_the_variable_of_a_history_keeps_the_history(outbox):
+    use_file(outbox)
+    applied(outbox, HISTORY)
+    (outbox.folder / "relay.toml").write_text(HISTORY.replace("7d", "${KEEP}"))
+    refused = outbox.run_relay("apply", "--yes")
+    assert (refused.returncode, refused.stderr) == (2, Facts("KEEP"))
+    assert outbox.count("history is not null", table="sinks") == 1
+    outbox.environment["OUTBOX_RELAY_DJANGO_TRIAL"] = "1"
+    assert outbox.run_relay("apply", "--dry-run").returncode == 0
 
 
 def test_what_an_apply_has_kept_on_purpose_is_no_drift(outbox):
