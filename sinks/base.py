@@ -246,9 +246,7 @@ class Sink(ABC, Generic[OptionsT_co]):
     shadows: ClassVar[bool] = False
     """True if the sink can send shadow copies to separate `-shadow` destinations; see `sinks.wire.destination_of`."""
     secrets_interval_s: ClassVar[float | None] = None
-    """Seconds between the relay's checks of the `${file:…}` secrets of an open sink; after a change it makes a new
-    instance. With None it checks only before `open`, which is enough if an outdated secret raises `SinkUnavailable`.
-    """
+    """It has no effect. The relay replaces every sink whose `${file:…}` secrets have changed."""
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)

@@ -36,7 +36,6 @@ class Engine(ABC):
     Args:
         queue, sink: objects that no other worker uses.
         leases: the process's leases, which the heartbeat renews.
-        renew: called before the sink is opened; returns it, or a new one if its secrets have changed.
     """
 
     def __init__(
@@ -47,7 +46,6 @@ class Engine(ABC):
         leases: Leases,
         shutdown: Shutdown,
         metrics: Metrics,
-        renew: Callable[[Sink], Sink] = lambda sink: sink,
     ) -> None:
         self._settings = settings = queue.shared.settings
         self.name = settings.name
@@ -57,7 +55,7 @@ class Engine(ABC):
         queue.shared.destinations.bind(sink)
         limiter = Limiter(queue.database, settings, metrics) if settings.rate or settings.window else None
         self._calls = DatabaseCalls(self.name, shutdown.wait_for_abort, self._unsettled, settings.lease)
-        self._sender = Sender(queue.shared, sink, shutdown, renew, limiter)
+        self._sender = Sender(queue.shared, sink, shutdown, limiter)
         self._recovery = Recovery(queue, self._sender, shutdown)
         self._claimer = Claimer(queue, self._sender, self._recovery, self._calls, leases, metrics)
         self._settler = Settler(queue, self._sender, self._recovery, self._claimer, self._calls, metrics)

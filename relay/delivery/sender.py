@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import math
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 from uuid import UUID
 
@@ -21,7 +20,6 @@ from relay.runtime.liveness import expect_progress_within
 from relay.runtime.log import log
 from relay.runtime.outage_retries import Backoff
 from relay.runtime.shutdown import Shutdown
-from relay.runtime.timers import Interval
 from relay.telemetry.metrics import Metrics
 from sinks.base import Batch, Defer, Outcome, Retry, Sink, SinkUnavailable
 from sinks.contract.concurrency import Concurrent
@@ -38,8 +36,6 @@ class Sender:
 
     Args:
         sink: an object that no other worker uses.
-        renew: called before the sink is opened, and every `Sink.secrets_interval_s`; returns a new one if its secrets
-            have changed.
         limiter: the sink's rate limiter, which also learns of outages.
     """
 
@@ -48,12 +44,10 @@ class Sender:
         shared: SharedState,
         sink: Sink,
         shutdown: Shutdown,
-        renew: Callable[[Sink], Sink] = lambda sink: sink,
         limiter: Limiter | None = None,
     ) -> None:
         self.limiter = limiter
         self.sink = sink
-        self._renew = renew
         self._shared = shared
         self._settings = shared.settings
         self._circuit = shared.circuit
@@ -63,11 +57,6 @@ class Sender:
         """Tokens of settled claims. The next batch passes them on, so that the broker can delete its fence records."""
         self._counts = {"clients_replaced": 0, "messages_dropped": 0}
         self._open = False
-        self._secrets_timer = Interval(sink.secrets_interval_s or math.inf)
-        self._secrets_timer.restart()
-        self._secrets_failed = False
-        self._replaced: Sink | None = None
-        """The sink with the previous secrets. It is closed once more, as a starting call may have reopened it."""
 
     @property
     def is_open(self) -> bool:
@@ -82,13 +71,11 @@ class Sender:
         """
         full = self._settings.batch_messages
         limit = min(full, self._circuit.probe_messages) if continues_probe else self._circuit.allowance(self, full)
-        if limit and self._open and self._secrets_timer.fire():
-            self._check_secrets()
         return min(limit, self.timer.limit) if limit and (self._open or self._opened()) else 0
 
     def usual_allowance(self) -> int:
-        """Return what `allowance` would, or 0 if that has to probe, open the sink or check its secrets first."""
-        is_usual = self._open and self._circuit.reason is None and not self._secrets_timer.is_due()
+        """Return what `allowance` would, or 0 if that has to probe or open the sink first."""
+        is_usual = self._open and self._circuit.reason is None
         return self._circuit.allowance(self, self.timer.limit) if is_usual else 0
 
     def send_whole(self, active: ActiveClaim, decided: Mapping[int, Outcome], *, has_backlog: bool) -> Sent:
@@ -215,22 +202,8 @@ class Sender:
 
     def close(self) -> None:
         self._open = False
-        self._close_replaced()
-        self._close(self.sink)
-
-    def _close_replaced(self) -> None:
-        if self._replaced is not None:
-            self._close(self._replaced)
-        self._replaced = None
-
-    def _renew_sink(self) -> None:
-        if (renewed := self._renew(self.sink)) is not self.sink:
-            self._close_replaced()
-            self._replaced, self.sink, self._open = self.sink, renewed, False
-
-    def _close(self, sink: Sink) -> None:
         try:
-            sink.close()
+            self.sink.close()
         except BaseException as error:  # noqa: BLE001 - a sink may raise anything
             log.warning(
                 "sink did not close",
@@ -240,22 +213,8 @@ class Sender:
                 where=error_location(error),
             )
 
-    def _check_secrets(self) -> None:
-        """Replace the open sink by a closed one if its secrets have changed. If the new ones are invalid, keep it."""
-        self._close_replaced()
-        try:
-            self._renew_sink()
-        except Exception as error:  # noqa: BLE001 - a sink may raise anything
-            if not self._secrets_failed:
-                text = "sink keeps its secrets: the new ones are missing or invalid; run `relay config check`"
-                log.warning(text, code="secrets_rejected", sink=self._settings.name, error=type(error).__name__)
-            self._secrets_failed = True
-        else:
-            self._secrets_failed = False
-
     def _opened(self) -> bool:
         try:
-            self._renew_sink()
             self.sink.open()
         except BaseException as error:  # noqa: BLE001 - a sink may raise anything
             self.close()

@@ -13,7 +13,6 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 
 from relay.basics.statements import statement
-from relay.config.interpolation import BadReference
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.errors import RelayError
@@ -29,7 +28,7 @@ MAX_MESSAGES = 100_000
 MAX_KEYS = 10_000
 """The most keys that one run releases, for each switch."""
 
-_FAILURES = (SinkUnavailable, RelayError, BadReference, BadOption)
+_FAILURES = (SinkUnavailable, RelayError, BadOption)
 _Sent = tuple[int, str, list[int]]
 """A switch's id, its new sink, and the buckets that wait only for consumers."""
 
@@ -59,24 +58,19 @@ class SinkSwitches(MaintenanceJob):
         return Result(next_run_s=0 if advance(self.database) else None)
 
 
-def follow_consumers(
-    database: Database, settings: SinkSettings, wait: Callable[[float], bool], renew: Callable[[Sink], Sink]
-) -> None:
+def follow_consumers(database: Database, settings: SinkSettings, wait: Callable[[float], bool]) -> None:
     """Until told to stop, watch a sink that awaits consumers and is the old sink of a sink switch. Mark the buckets
     that it has sent as finished once its consumers are done with them, so that the new sink may send their keys.
 
     Args:
         wait: waits this many seconds; returns True if the thread must stop.
-        renew: returns the given sink, or a new one if its secrets have changed.
     """
     sink = settings.sink_class(settings.config)
     with closing(database):
         while not wait(POLL_INTERVAL_S):
             try:
-                if sent := _sent(database, settings):
-                    sink = renew(sink)
-                    if not _finish(database, settings, sink, sent, wait):
-                        return
+                if (sent := _sent(database, settings)) and not _finish(database, settings, sink, sent, wait):
+                    return
             except _FAILURES as error:
                 _log_failure(settings, error)
                 wait(FAILURE_WAIT_S)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable
 from contextlib import closing
 from typing import Any, Final
 
@@ -53,16 +52,10 @@ class AgeEstimate:
 
 
 class LagWatch:
-    """Measures from its creation until `stop`, or until the relay stops.
+    """Measures from its creation until `stop`, or until the relay stops."""
 
-    Args:
-        reload: returns the sink's settings with its current secrets.
-    """
-
-    def __init__(
-        self, sink: SinkSettings, reload: Callable[[], SinkSettings], observer: SourceObserver, shutdown: Shutdown
-    ) -> None:
-        self._sink, self._reload, self._observer, self._shutdown = sink, reload, observer, shutdown.child()
+    def __init__(self, sink: SinkSettings, observer: SourceObserver, shutdown: Shutdown) -> None:
+        self._sink, self._observer, self._shutdown = sink, observer, shutdown.child()
         self._estimate = AgeEstimate(time.time())
         self._last: tuple[float, dict[str, Any] | None] = time.monotonic(), None
         # Neither a stop nor `/livez` waits for a broker that does not answer.
@@ -77,18 +70,16 @@ class LagWatch:
         return fields if time.monotonic() < at + STALE_S else {"reason": SILENT}
 
     def _run(self) -> None:
-        has_failed = False
         while True:
             try:
-                self._measure_until_stop(self._reload() if has_failed else self._sink)
+                self._measure_until_stop()
             except Exception as error:  # noqa: BLE001 - a sink may raise anything
                 self._last = time.monotonic(), {"reason": describe_error(error)[:MAX_TEXT_LENGTH]}
-                has_failed = True
             if self._shutdown.wait(INTERVAL_S):
                 return
 
-    def _measure_until_stop(self, sink: SinkSettings) -> None:
-        with closing(open_source(sink)) as source:
+    def _measure_until_stop(self) -> None:
+        with closing(open_source(self._sink)) as source:
             while True:
                 started = time.monotonic()
                 fields = self._fields_of(source.measure())

@@ -3,7 +3,8 @@
 A sink is served if its configuration is valid and fits the database, and no other relay delivers it to a different
 destination. A sink that cannot be served is checked again every few seconds, and stops no other.
 
-The configuration is reloaded on SIGHUP, and when the sinks in the database have changed.
+The configuration is reloaded on SIGHUP, and when the sinks in the database have changed. A sink whose secret files
+have changed restarts in the same way, but the configuration file is not read for that.
 """
 
 from __future__ import annotations
@@ -12,7 +13,6 @@ import os
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing
-from functools import partial
 from itertools import count
 from typing import Any, NamedTuple
 
@@ -66,6 +66,9 @@ class SinkState:
 
     def __init__(self, name: str) -> None:
         self.name = name
+        self.configuration: Settings | None = None
+        """The configuration that `settings` come from. After a rejected reload, it is an earlier one."""
+        self.has_rejected_secrets = False
         self.settings: SinkSettings | None = None
         self.written: Any = None
         """What the configuration says about the sink, kept to detect a change."""
@@ -110,6 +113,19 @@ class SinkState:
             sink.close()
         except Exception as error:  # noqa: BLE001 - a plug-in may raise anything
             self.fail(error)
+
+    def read_secrets(self, configuration: Settings) -> None:
+        """Read the sink's secret files again, and use them if they have changed or the sink is broken.
+
+        Raises:
+            ConfigError: the new values are missing or invalid. Nothing was changed.
+        """
+        sources = configuration.sources.copy()
+        written = written_for(sources, self.name)
+        if self.broken or written != self.written:
+            self.use(reload_sink(configuration, self.name))
+            self.outdated = self.group is not None
+        self.configuration, self.written = configuration.model_copy(update={"sources": sources}), written
 
     def fail(self, error: Exception) -> None:
         """Drop the settings, and set `broken` to this error of the sink's class, with passwords masked."""
@@ -265,6 +281,7 @@ class Supervisor:
         self._context.metrics.may_reap(known)
         if self._retry_timer.fire():
             self._retry_broken()
+        self._follow_secrets()
         while self._reconcile_once(known, register):
             pass
         self.began = True
@@ -310,8 +327,7 @@ class Supervisor:
                 sink.lag_watch.stop()
             sink.lag_watch = None
         elif sink.lag_watch is None:
-            reload, context = partial(reload_sink, self._settings, sink.name), self._context
-            sink.lag_watch = LagWatch(sink.settings, reload, context.metrics.observer(sink.name), context.shutdown)
+            sink.lag_watch = LagWatch(sink.settings, self._context.metrics.observer(sink.name), self._context.shutdown)
 
     def _try_imports(self, sink: SinkState) -> None:
         waits = sink.group is None and not sink.unfit and sink.waits not in (None, STARTING)
@@ -349,6 +365,7 @@ class Supervisor:
             self._context.metrics.begin(name)
             written = written_for(settings.sources, name)
             if written == sink.written and not sink.broken and name in settings.sinks:
+                sink.configuration = settings
                 continue
             if sink.group is not None and name in settings.broken:
                 log.error(
@@ -356,7 +373,7 @@ class Supervisor:
                 )
                 continue
             sink.outdated = sink.group is not None
-            sink.written = written
+            sink.configuration, sink.written = settings, written
             if name in settings.sinks:
                 sink.use(settings.sinks[name])
             else:
@@ -368,9 +385,21 @@ class Supervisor:
         for sink in self._sinks.values():
             if sink.broken and sink.name in self._settings.shards:
                 try:
-                    sink.use(reload_sink(self._settings, sink.name))
+                    sink.read_secrets(self._settings)
                 except ConfigError as error:
                     sink.broken = "; ".join(error.problems)
+
+    def _follow_secrets(self) -> None:
+        for sink in self._sinks.values():
+            try:
+                if not sink.broken and sink.configuration and sink.configuration.sources.has_changed_files():
+                    sink.read_secrets(sink.configuration)
+                sink.has_rejected_secrets = False
+            except Exception as error:  # noqa: BLE001 - a plug-in may raise anything
+                if not sink.has_rejected_secrets:
+                    text = "sink keeps its secrets: the new ones are missing or invalid; run `relay config check`"
+                    log.warning(text, code="secrets_rejected", sink=sink.name, error=type(error).__name__)
+                sink.has_rejected_secrets = True
 
     def _set_reason(self, sink: SinkState, reason: str | None) -> None:
         if reason is not None and reason != sink.waits:

@@ -9,7 +9,6 @@ from typing import TypeVar
 
 from relay.admin.connections import pool_size
 from relay.claims.queue import SharedState
-from relay.config.load import reload_sink
 from relay.config.settings import Settings, SinkSettings
 from relay.delivery.call_engine import CallEngine
 from relay.delivery.consuming.fetcher import Fetcher
@@ -95,31 +94,6 @@ class WorkerGroup:
         return self._shutdown.is_set() or all(thread.is_alive() for thread in self._threads)
 
 
-class SecretRenewal:
-    """Replaces a `Sink` object when a file or variable that its settings refer to has changed, such as a password."""
-
-    def __init__(self, settings: Settings, sink: SinkSettings) -> None:
-        self._settings = settings
-        self._path = ("sinks", sink.name)
-        self._written = settings.sources.tree["sinks"][sink.name]
-
-    def __call__(self, current: Sink) -> Sink:
-        """Return `current` if nothing has changed. Otherwise close it, and return a new one.
-
-        Raises:
-            ConfigError, BadReference: the new values are missing or invalid.
-        """
-        written = self._settings.sources.again(self._path)
-        if written == self._written:
-            return current
-        sink = reload_sink(self._settings, self._path[1])
-        # The threads that only measure the broker use the sink's own class, without a wrapper.
-        renewed = sink.sink_class(sink.config) if type(current) is sink.sink_class else sink.new_sink()
-        current.close()
-        self._written = written
-        return renewed
-
-
 def new_worker_group(
     context: Context, settings: Settings, sink: SinkSettings, destination: str, mark: str = ""
 ) -> WorkerGroup:
@@ -143,7 +117,6 @@ def new_worker_group(
             leases=context.leases,
             shutdown=shutdown,
             metrics=context.metrics,
-            renew=SecretRenewal(settings, sink),
         )
 
     def new_worker(number: int) -> Worker:
@@ -170,7 +143,6 @@ def new_worker_group(
                 database(f"failures {name}"),
                 shutdown=shutdown,
                 metrics=context.metrics,
-                renew=SecretRenewal(settings, source),
                 is_paused=lambda: group.is_paused,
                 relay_id=context.relay_name.rpartition(":")[2],
             )
@@ -179,12 +151,9 @@ def new_worker_group(
             group.add(f"failures {name}", fetcher.store_failures)
     if sink.awaits_consumers:
         name = f"consumers {sink.name}"
-        follower = database(name)
-        # A restarted thread builds its sink from the first settings again, so it needs a new `SecretRenewal` too.
-        group.add(name, lambda: follow_consumers(follower, sink, shutdown.wait, SecretRenewal(settings, sink)))
+        group.add(name, partial(follow_consumers, database(name), sink, shutdown.wait))
     if sink.window:
         name = f"window {sink.name}"
-        renew = SecretRenewal(settings, sink)
-        watch = WindowPoller(database(name), sink, context.metrics, workers[0].wake, renew, context.floors)
+        watch = WindowPoller(database(name), sink, context.metrics, workers[0].wake, context.floors)
         group.add(name, partial(watch.run, shutdown.wait))
     return group

@@ -20,7 +20,7 @@ from relay.errors import RelayError
 from relay.rate_limits.state import LimitState, ensure_limit_state
 from relay.runtime.log import log
 from relay.telemetry.metrics import Metrics
-from sinks.base import Sink, SinkUnavailable
+from sinks.base import SinkUnavailable
 from sinks.window import Load, Measured
 
 READ_EVERY_S = 1.0
@@ -37,7 +37,6 @@ class WindowPoller:
 
     Args:
         wake: called when the window may have room again.
-        renew: called after a failed poll; returns the sink object to use next, which may have rotated credentials.
         floors: returns the parameters with which a read skips the claims that have ended.
     """
 
@@ -47,14 +46,12 @@ class WindowPoller:
         settings: SinkSettings,
         metrics: Metrics,
         wake: Callable[[], None] = lambda: None,
-        renew: Callable[[Sink], Sink] = lambda sink: sink,
         floors: Callable[[], Mapping[str, Any]] = lambda: NO_FLOORS,
     ) -> None:
         self._database = database
         self._settings = settings
         self._metrics = metrics
         self._wake = wake
-        self._renew = renew
         self._floors = floors
         self._sink = settings.sink_class(settings.config)
         self._last: LimitState | None = None
@@ -110,8 +107,6 @@ class WindowPoller:
         )
 
     def _load(self) -> Load:
-        if self._last is not None and self._last.failure is not None:
-            self._sink = self._renew(self._sink)
         wanted = self._settings.window.wanted
         load = self._sink.load(wanted) if isinstance(self._sink, Measured) else Load()
         if (wanted.depth and load.depth is None) or (wanted.memory and load.memory is None):

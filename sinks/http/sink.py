@@ -43,7 +43,6 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
 
     Options = HttpOptions
     # A receiver accepts the old signing secret for a while, so no error would say that there is a new one.
-    secrets_interval_s = 2.0
 
     def __init__(self, config: SinkConfig[HttpOptions]) -> None:
         """Check the options, without connecting. Raises `ValueError` if they contradict each other."""

@@ -86,7 +86,6 @@ class LargePayloadSink(Sink, Uploading, Examined):
     """
 
     # Refused credentials defer the messages, so the relay does not open the sink again.
-    secrets_interval_s = 5.0
 
     def __init__(self, sink: Sink, options: LargePayloads) -> None:
         super().__init__(sink.config)

@@ -10,7 +10,6 @@ import math
 import threading
 import time
 from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
 from functools import lru_cache
 from heapq import heappop, heappush
 from typing import Final, cast
@@ -47,7 +46,6 @@ class Fetcher:
 
     Args:
         broker: the sink that names the broker. It is never opened.
-        renew: returns that sink, or a new one if its secrets have changed.
         is_paused: returns whether an operator has paused the local sink.
         relay_id: the random end of the relay's name.
     """
@@ -60,12 +58,11 @@ class Fetcher:
         *,
         shutdown: Shutdown,
         metrics: Metrics,
-        renew: Callable[[Sink], Sink],
         is_paused: Callable[[], bool],
         relay_id: str,
     ) -> None:
         self._link, self._broker, self._shutdown = link, broker, shutdown
-        self._renew, self._is_paused = renew, is_paused
+        self._is_paused = is_paused
         self._shared = shared = link.shared
         self._settings = settings = shared.settings
         self.name = settings.name
@@ -193,7 +190,6 @@ class Fetcher:
         except SinkUnavailable as error:
             self._note_broker(sanitize(error.reason))
             self._fetch_at = time.monotonic() + self._backoff.next()
-            self._renew_secrets()
             # Replace the broker's client from time to time, because a client reads files, such as a certificate, only
             # when it is made. Do not replace it while jobs are under way, because they would lose their leases.
             if not self._dispatcher.jobs.taken and self._reconnect.fire():
@@ -249,10 +245,3 @@ class Fetcher:
             problems[self] = f'the broker of sink "{source}" cannot be read: {problem}'
         elif problems.pop(self, None):
             log.info("broker can be read again", code="source_recovered", sink=self.name)
-
-    def _renew_secrets(self) -> None:
-        with suppress(Exception):  # The broker's own sink reports secrets that are missing or invalid.
-            if (broker := self._renew(self._broker)) is not self._broker:
-                source = cast(Consumable, broker).source(self._settings.subscription, self._owner)
-                self._source.close()
-                self._broker, self._source = broker, source

@@ -43,7 +43,6 @@ class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, Client
 
     shadows = True
     # Refused credentials defer the messages, so the relay does not open the sink again.
-    secrets_interval_s = 5.0
 
     def __init__(
         self, config: SinkConfig[AwsOptionsT], maker: EntryMaker, connect: Callable[[SinkConfig[AwsOptionsT]], ClientT]

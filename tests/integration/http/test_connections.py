@@ -11,13 +11,8 @@ from pathlib import Path
 import pytest
 from standardwebhooks import Webhook
 
-from relay.claims.queue import SharedState
-from relay.config.load import load
-from relay.delivery.sender import Sender
-from relay.runtime.shutdown import Shutdown
 from sinks.base import DELIVERED
 from sinks.http import client, exchange
-from sinks.http.sink import HttpSink
 from sinks.testing import message
 from tests.harness.downloads import AIOHTTP_TRACER
 from tests.harness.http_sinks import opened, send
@@ -68,27 +63,6 @@ def test_a_busy_sink_follows_a_change_of_dns_and_cuts_no_request(monkeypatch):
                 moved.set()
             assert slow.result() == [DELIVERED]
     assert sum(request.body.startswith(b"[0,") for request in old.requests + new.requests) == 1
-
-
-def test_a_call_that_starts_during_a_change_of_secrets_leaves_no_event_loop_behind(receiver, monkeypatch):
-    monkeypatch.setattr(HttpSink, "secrets_interval_s", 1e-9)
-    sinks = json.dumps({"main": {"type": "http", "url": receiver.url}})
-    settings = load(None, {"RELAY_DATABASE_URL": "postgresql://nowhere", "RELAY_SINKS": sinks}).sinks["main"]
-
-    def renew(current):
-        if current is old:
-            old.close()
-            assert send(old, message(1)) == [DELIVERED]
-        return new
-
-    def has_loop():
-        return any(thread.name == f"http {old.config.name}" for thread in threading.enumerate())
-
-    with opened(receiver.url) as old, opened(receiver.url) as new:
-        sender = Sender(SharedState(settings), old, Shutdown(), renew)
-        assert sender.allowance()
-        assert (sender.sink, has_loop()) == (new, True)
-        wait_until(lambda: sender.allowance() and not has_loop())
 
 
 @pytest.mark.parametrize("status", [200, 204, 500])

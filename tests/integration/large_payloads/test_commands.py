@@ -12,7 +12,6 @@ from relay.basics.installation import install_command
 from relay.config.effective import load_effective
 from relay.config.load import load
 from relay.errors import ConfigError
-from relay.process.worker_group import SecretRenewal
 from sinks.large_payloads import sink as wrapper
 from tests.servers.moto import REGION
 
@@ -89,16 +88,3 @@ def test_only_a_sink_with_the_table_is_wrapped_and_adopts_large_jobs():
     assert type(plain.new_sink()) is plain.sink_class
     job = Content(kind="a", payload=json.dumps("x" * 2**21))
     assert [SinkLimits(sink).refusal(job, {}) is None for sink in (plain, referring)] == [False, True]
-
-
-def test_a_new_secret_keeps_the_wrapper_for_workers_and_the_bare_sink_for_a_window(tmp_path):
-    secret = tmp_path / "secret"
-    secret.write_text("old")
-    table = {**TABLE, "client": {"aws_access_key_id": "a", "aws_secret_access_key": f"${{file:{secret}}}"}}
-    settings = load(None, environment(**SQS, large_payloads=table))
-    main = settings.sinks["main"]
-    pairs = [(one, SecretRenewal(settings, main)) for one in (main.new_sink(), main.sink_class(main.config))]
-    secret.write_text("new")
-    for before, renew in pairs:
-        after = renew(before)
-        assert (after is before, type(after)) == (False, type(before))

@@ -394,3 +394,41 @@ def test_a_relay_that_could_serve_nothing_does_not_start(
         Relay(relay_database_url, *only, **sinks)
     assert type(raised.value) is error
     assert str(raised.value) == Facts(text)
+
+
+def test_a_new_address_in_a_secret_file_moves_all_relays_together(relay, relay_database_url, redis_url, tmp_path):
+    (secret := tmp_path / "url").write_text("redis://127.0.0.1:1/0")
+    sink = {"type": "redis-stream", "url": f"${{file:{secret}}}"}
+    applied(relay_database_url, main=sink)
+    first, second = relay(main=sink), relay(main=sink)
+    first.until_served(main=1)
+    second.until_served(main=1)
+    old = first.registered[-1]["main"].destination
+
+    secret.write_text(redis_url)
+    first.until_served()
+    assert second.context.relay_name in first.waits()["main"]
+    wait_until(lambda: "sink_served" in second.look())
+    first.until_served(main=1)
+    assert first.registered[-1]["main"].destination == second.registered[-1]["main"].destination != old
+
+
+def test_a_changed_secret_restarts_only_its_sink_and_only_if_it_is_valid(relay, relay_database_url, tmp_path):
+    (secret := tmp_path / "workers").write_text("1")
+    applied(relay_database_url, main=MEMORY, other=MEMORY)
+    running = relay(main={**MEMORY, "workers": f"${{file:{secret}}}"}, other=MEMORY)
+    running.look()
+    workers = running.supervisor.workers
+    secret.unlink()
+    assert running.look() == ["secrets_rejected"]
+    secret.write_text("")
+    assert (running.look(), running.supervisor.workers) == ([], workers)
+
+    # Neither a rejected configuration nor one that was not reloaded takes part.
+    running.sinks["main"] = {**MEMORY, "no such key": 1}
+    running.supervisor.reload()
+    assert "config_rejected" in running.look()
+    running.sinks["other"] = {**MEMORY, "workers": 3}
+    secret.write_text("2")
+    running.until_served(main=2, other=1)
+    assert (running.look(), running.supervisor.workers[-1]) == ([], workers[-1])

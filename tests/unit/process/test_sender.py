@@ -124,23 +124,6 @@ def test_what_cannot_be_opened_opens_the_circuit(settings: SinkSettings, error: 
     assert one.allowance() == PROBE_MESSAGES
 
 
-def test_another_sender_is_taken_before_it_is_opened(settings: SinkSettings) -> None:
-    """A password was rotated. One that cannot be made is as one that cannot be opened."""
-    first, second = Broker(), Broker()
-    one = Sender(SharedState(settings), first, Ending(), lambda _: second)
-    assert one.allowance()
-    assert one.sink is second
-    assert (first.did, second.did) == ([], ["open"])
-
-    def fail(_: Sink) -> Sink:
-        raise ValueError("no such file")
-
-    shared = SharedState(settings)
-    one = Sender(shared, first, Ending(), fail)
-    assert one.allowance() == 0
-    assert "ValueError" in str(shared.circuit.reason)
-
-
 def test_an_unknown_answer_is_asked_for_again_under_the_same_token(settings: SinkSettings, lease: Lease) -> None:
     broker, stopping = Broker(SILENT, SILENT, None), Ending()
     one, circuit = sender(settings, broker, stopping)
@@ -239,25 +222,3 @@ def test_a_sink_that_does_not_close_stops_nothing(settings: SinkSettings) -> Non
     with capture_logs() as said:
         one.close()
     assert said[0]["error"] == "KeyboardInterrupt"
-
-
-@pytest.mark.parametrize("interval", [1e-9, None])
-def test_secrets_are_read_again_while_a_sink_is_open_if_it_asks(settings: SinkSettings, interval: float | None) -> None:
-    class Signing(Broker):
-        secrets_interval_s = interval
-
-    first, second = Signing(), Signing()
-    answers = [first, first, None, None, second]
-
-    def renew(_: Sink) -> Sink:
-        if (answer := answers.pop(0) if answers else second) is None:
-            raise OSError
-        return answer
-
-    one = Sender(SharedState(settings), first, Shutdown(), renew)
-    with capture_logs() as logs:
-        assert all(one.allowance() for _ in range(7))
-    assert one.sink is (second if interval else first)
-    # `renew` closes the old sink, but a call that starts just then would open it again.
-    assert (first.did, second.did) == ((["open", "close"], ["open"]) if interval else (["open"], []))
-    assert [line["code"] for line in logs] == (["secrets_rejected"] if interval else [])
