@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, cached_property
 from pathlib import Path
 from typing import Any, Final, LiteralString
 
@@ -86,7 +86,7 @@ class ConcurrentStep:
         )
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Migration:
     """One file, `sql/migrations/NNNN_name.sql`."""
 
@@ -97,7 +97,7 @@ class Migration:
     def __str__(self) -> str:
         return f"{self.version:04}_{self.name}"
 
-    @property
+    @cached_property
     def concurrent_steps(self) -> list[ConcurrentStep]:
         found = [(str(match.lastgroup), match) for match in CONCURRENT.finditer(self.text)]
         return [ConcurrentStep(action, match[action], match[0]) for action, match in found]
@@ -108,13 +108,15 @@ def _files() -> list[tuple[int, Path]]:
     return [(int(file.name.partition("_")[0]), file) for file in sorted((folder() / "migrations").glob("[0-9]*_*.sql"))]
 
 
+@cache
+def _read(version: int, file: Path) -> Migration:
+    # A database that is not UTF-8 may refuse the box-drawing characters in the comments.
+    return Migration(version, file.stem.partition("_")[2], file.read_text(encoding="utf-8").translate(TO_ASCII))
+
+
 def migrations() -> list[Migration]:
     """Return all migrations of this release, in order."""
-    # A database that is not UTF-8 may refuse the box-drawing characters in the comments.
-    return [
-        Migration(version, file.stem.partition("_")[2], file.read_text(encoding="utf-8").translate(TO_ASCII))
-        for version, file in _files()
-    ]
+    return [_read(version, file) for version, file in _files()]
 
 
 def newest_version() -> int:
