@@ -129,6 +129,7 @@ def _fork(python, request, streams):
 
 def _serve(channel):
     """Answer requests until the tests end. In a fork it returns that fork's arguments."""
+    gc.disable()  # Imports create many objects and little garbage.
     for package in map(import_module, ("relay", "sinks")):
         for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             if not any(part in module.name for part in NOT_IMPORTED):
@@ -137,6 +138,7 @@ def _serve(channel):
     if Path(sys.modules["relay"].__file__).resolve().parents[1] == ROOT:  # An earlier release has other caches.
         _fill_caches()
     gc.freeze()
+    gc.enable()
     while True:
         text, streams, _, _ = socket.recv_fds(channel, 1 << 20, 3)
         if not text:
@@ -155,10 +157,15 @@ def _serve(channel):
 
 
 def _fill_caches():
-    """Read the entry points and the AWS service models once, which is much of the work of a short command."""
+    """Read the SQL, the entry points and the AWS service models once, which is much of a short command's work."""
+    from relay.basics.statements import folder, read_statements
     from relay.config import registry
+    from relay.database.migrations import concurrent_steps
     from sinks.shared.aws.client import _models
 
+    concurrent_steps()
+    for file in folder().rglob("*.sql"):
+        read_statements(file)
     for group in (registry.GROUP, registry.LIBRARIES):
         registry.installed(group)
     _models().load_data_with_path("endpoints")

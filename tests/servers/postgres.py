@@ -23,6 +23,7 @@ import psycopg
 import pytest
 from psycopg.sql import SQL, Identifier
 
+from tests.servers import forked
 from tests.servers.base import LOCALHOST, Server, ServerUnavailable, as_user, free_port, locked, run_server
 from tests.servers.containers import container
 from tests.servers.given import given
@@ -258,7 +259,10 @@ def migrate(url: str, **env: str) -> None:
     Args:
         env: variables on top of this process's own.
     """
-    run_quietly(sys.executable, "-m", "relay", "migrate", RELAY_DATABASE_URL=url, **env)
+    environment = {**os.environ, "RELAY_DATABASE_URL": url, **env}
+    result = forked.run([sys.executable, "-m", "relay", "migrate"], env=environment, cwd="/", timeout=900)
+    if result.returncode:
+        raise RuntimeError(f"relay migrate ended with {result.returncode}:\n{result.stderr[-3000:]}")
 
 
 @pytest.fixture
