@@ -28,6 +28,8 @@ rest-sqs {{ enabled = true, bind-hostname = {host}, bind-port = {port}, sqs-limi
 rest-stats {{ enabled = false }}
 queues-storage {{ enabled = false }}
 messages-storage {{ enabled = false }}
+# The default tick of 10 ms is most of the work of an idle server.
+pekko.scheduler.tick-duration = 50ms
 """
 
 

@@ -418,7 +418,8 @@ def _properties(broker: Broker, nodes: list[Broker], settings: Mapping[str, str 
         "broker.session.timeout.ms": 4000 if len(nodes) > 1 else 60_000,
         # A killed node can register again only when that session has expired. Kafka's default gives up at that moment.
         "initial.broker.registration.timeout.ms": START_TIMEOUT_S * 1000,
-        "broker.heartbeat.interval.ms": 500,
+        # Heartbeats are most of the work of an idle broker.
+        "broker.heartbeat.interval.ms": 500 if len(nodes) > 1 else 2000,
         # Otherwise an idle controller writes a record twice a second.
         "metadata.max.idle.interval.ms": 0,
         "controller.quorum.fetch.timeout.ms": 1000,
