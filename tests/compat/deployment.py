@@ -9,13 +9,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.compat.releases import Release
-from tests.harness.outbox import Relay
+from tests.harness.outbox import LONG_LEASE, Relay
 from tests.servers import forked
 from tests.servers.base import LOCALHOST, autocommit, free_port, port_open, run_server
 
 PLUGINS = Path(__file__).parent / "plugins"
-QUICK = {"lease": "4s", "send_timeout": "2s", "backoff": {"base": "50ms", "max": "200ms"}}
+QUICK = {"lease": LONG_LEASE, "send_timeout": "10s", "backoff": {"base": "50ms", "max": "200ms"}}
 """Keys of every sink."""
+SHORT_LEASE = {"lease": "4s", "send_timeout": "2s"}
+"""Keys of a sink whose claims must expire after its relay is killed."""
 
 REFUSE_SETTLES = """
 create function public.refuse() returns trigger language plpgsql as $$ begin raise 'no settle'; end $$;

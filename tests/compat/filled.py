@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
 
-from tests.compat.deployment import Deployment, in_stream
+from tests.compat.deployment import SHORT_LEASE, Deployment, in_stream
 from tests.servers.base import autocommit, wait_until
 from tests.servers.postgres import new_database
 from tests.servers.redis import DEFAULT_VERSION, run_redis
@@ -65,6 +65,7 @@ def fill(release, postgres, kafka, elasticmq, folder, migrated_by=None):
         }
         deployment = Deployment(release, url, folder)
         sections = _add_later_features(deployment, sinks, redis.url)
+        sinks = {name: SHORT_LEASE | keys for name, keys in sinks.items()}
         deployment.configure(sinks, **sections)
         deployment.must(migrated_by or release, "migrate")
         deployment.must(release, "apply")

@@ -9,7 +9,7 @@ from uuid import uuid4
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from tests.compat.deployment import Deployment, copies, in_stream
+from tests.compat.deployment import SHORT_LEASE, Deployment, copies, in_stream
 from tests.compat.releases import TREE, install
 from tests.servers.base import wait_until
 
@@ -37,12 +37,13 @@ ORDERED = {"order": "key", "shards": 4}
 @pytest.fixture
 def sinks(redis_url, kafka):
     once = {"exactly_once": True, "client": kafka.client, "lease": "8s", "send_timeout": "4s"}
-    return {
+    sinks = {
         "stream": {"type": "redis-stream", "url": redis_url, "stream": "stream", "workers": 2},
         "ordered": {"type": "redis-stream", "url": redis_url, "stream": "ordered", "strict": True, **ORDERED},
         "once": {"type": "kafka", "topic": kafka.new_topic(partitions=2), **once, **ORDERED},
         "keys": {"type": "file", **ORDERED},
     }
+    return {name: SHORT_LEASE | keys for name, keys in sinks.items()}
 
 
 def deploy(release, url, folder, sinks):

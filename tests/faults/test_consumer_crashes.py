@@ -48,7 +48,7 @@ def test_no_job_is_lost_keys_stay_in_order_and_each_takes_effect_once(
         outbox = Outbox(cluster.url(), tmp_path, ScriptedBroker(tmp_path))
         handlers = {"*": f"{__name__}:charge"}
         real = new_broker(request, broker, ordered=ordered, partitions=4)
-        shop = Shop(outbox, real, ordered=ordered, handlers=handlers, concurrency=3)
+        shop = Shop(outbox, real, ordered=ordered, short_lease=True, handlers=handlers, concurrency=3)
         outbox.environment[APPLICATION] = relay_database_url
         stack.enter_context(outbox.relay("--sink", "orders"))
         written = 0

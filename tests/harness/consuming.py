@@ -146,13 +146,18 @@ def new_proxy(request, broker):
 class Shop:
     """The sink `orders`, which writes everything to a broker, and the local sink `billing`, which consumes it.
 
-    Without a broker, everything goes straight to `billing`.
+    Without a broker, everything goes straight to `billing`. Pass `short_lease` if the test waits for a lease to be
+    renewed or to expire, or for a call to time out.
     """
 
-    def __init__(self, outbox, broker, *, ordered=False, orders=None, consume=None, others=None, **billing):
+    def __init__(
+        self, outbox, broker, *, ordered=False, short_lease=False, orders=None, consume=None, others=None, **billing
+    ):
         self.outbox, self.broker, self.group = outbox, broker, f"billing-{uuid4().hex[:8]}"
         common = {"order": "key", "shards": 4} if ordered else {}
-        common |= {"lease": "6s", "send_timeout": "3s", "batch_messages": 200}
+        common |= {"batch_messages": 200}
+        if short_lease:
+            common |= {"lease": "6s", "send_timeout": "3s"}
         self.local = {"type": "local", "handlers": {"*": "tests.harness.consuming:handle"}, "concurrency": 8, **common}
         self.sinks = {
             "orders": {**broker.sink, **common, **(orders or {})},

@@ -21,6 +21,6 @@ def shop(request, outbox, way):
             found = server.boto().get_queue_attributes(QueueUrl=server.new_queue(), AttributeNames=["QueueArn"])
             policy = {"deadLetterTargetArn": found["Attributes"]["QueueArn"], "maxReceiveCount": 3}
             broker.sink["queue"] = server.new_queue(RedrivePolicy=json.dumps(policy))
-        return Shop(outbox, broker, ordered=ordered, **keys)
+        return Shop(outbox, broker, ordered=ordered, short_lease=True, **keys)
 
     return make

@@ -75,7 +75,7 @@ def test_an_outage_of_the_broker_shows_in_readyz_and_loses_nothing(request, outb
         proxy = FaultProxy.before(keys[name]).__enter__()
         request.addfinalizer(proxy.__exit__)
         keys[name] = proxy.url(keys[name])
-    shop = Shop(outbox, real, ordered=ordered)
+    shop = Shop(outbox, real, ordered=ordered, short_lease=True)
     shop.write({"n": 0, "until": "go"}, *({"n": n} for n in range(1, 30)), key="one")
     shop.send()
     with outbox.relay("--sink", "billing") as relay:

@@ -35,7 +35,7 @@ def test_a_consumer_reads_the_new_files_as_the_sending_sink_does(outbox, tmp_pat
     }
     with new_cluster(**settings) as kafka:
         sink = {"type": "kafka", "topic": kafka.new_topic(), "client": kafka.proxied_client | tls}
-        shop = Shop(outbox, Broker("kafka", sink, None))
+        shop = Shop(outbox, Broker("kafka", sink, None), short_lease=True)
         shop.write(*numbered(3))
         with outbox.relay() as relay:
             wait_until(lambda: relay.events("source_unavailable") and relay.events("sink_unavailable"), timeout=90)

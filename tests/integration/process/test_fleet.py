@@ -22,7 +22,7 @@ select substring(application_name from '[^ ]+$') from pg_stat_activity
 
 @pytest.mark.parametrize("ordered", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_a_full_worker_calls_the_next_and_they_stand_by_again_afterwards(outbox, ordered):
-    shop = Shop(outbox, Broker("table", {}, None), ordered=ordered, concurrency=2)
+    shop = Shop(outbox, Broker("table", {}, None), ordered=ordered, short_lease=True, concurrency=2)
     (outbox.folder / "sitecustomize.py").write_text(ONLY_WHEN_CALLED)
     outbox.environment["PYTHONPATH"] = os.pathsep.join([str(outbox.folder), os.getenv("PYTHONPATH", "")])
 
