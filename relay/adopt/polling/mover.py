@@ -69,6 +69,8 @@ class Mover:
         self.last_round = Round(Outcome.BLOCKED)
         self.moved = 0
         """The number of rows that this mover has moved."""
+        self.round_seconds = dict.fromkeys(Outcome, 0.0)
+        """The total duration of its rounds, by their outcome."""
         self.ended = threading.Event()
         """Set once `run` has left all rows to native workers and to other relays."""
         self.sleep = Sleep(wait)
@@ -102,6 +104,7 @@ class Mover:
         except RelayError as error:
             result = self._after_error(error)
         self._reporter.log_problem(result.problem)
+        self.round_seconds[result.outcome] += time.monotonic() - started
         self.last_round = result
         return result
 
