@@ -19,14 +19,14 @@ from relay.database.connection import Database
 from relay.database.scans import NO_FLOORS
 from relay.errors import ActionRequired, RelayError
 from relay.runtime.log import log
-from relay.runtime.timers import Interval
+from relay.runtime.timers import Interval, period_s
 
 FIRST_COUNT_S: Final = 2.0
-"""Seconds from the start of the process to the first count of skipped jobs."""
+"""Seconds from the start of the process to the first counts."""
 MIN_COUNT_INTERVAL_S: Final = 60.0
 """Minimum seconds between two counts of skipped jobs."""
 COUNT_TIME_FRACTION: Final = 0.01
-"""The largest fraction of the time that counting jobs may take."""
+"""The largest fraction of the time that counting skipped jobs and sampling cut-overs may take."""
 
 
 class DatabaseFactory(Protocol):
@@ -81,7 +81,7 @@ class Adoptions:
             for name, adoption in settings.adopt.items()
             if not only or adoption.sink in only
         }
-        self._backlogs = {name: BacklogWatch(mover.adoption) for name, mover in self._movers.items()}
+        self._backlogs = {name: BacklogWatch(mover) for name, mover in self._movers.items()}
         for name, problems in self._broken.items():
             log.error("jobs are not moved", code="adoption_failed", adoption=name, reason="; ".join(problems))
 
@@ -89,7 +89,7 @@ class Adoptions:
         """Yield the name and the function of each thread that the process must start."""
         yield from ((f"adopt {name}", mover.run) for name, mover in self._movers.items())
         if self._movers:
-            yield "skipped jobs", self._count_skipped
+            yield "skipped jobs", self._count
 
     def notified(self, tables: Collection[str], *, may_miss_some: bool) -> None:
         """Wake the movers of the tables with these names, which have new rows.
@@ -113,40 +113,36 @@ class Adoptions:
             if mover.mode.may_return and mover.adoption.head_start:
                 mover.ended.wait(max(deadline - time.monotonic(), 0.0))
 
-    def _count_skipped(self) -> None:
+    def _count(self) -> None:
         """Periodically count each adoption's skipped jobs and its backlog, and sample cut-overs.
 
         This has its own thread, because a count can take longer than a head start lasts. Its connection is open only
         during a count.
         """
-        pause, skipped = FIRST_COUNT_S, Interval(MIN_COUNT_INTERVAL_S)
-        while not self._wait(pause):
-            started, is_due = time.monotonic(), skipped.fire()
-            for mover in self._movers.values():
-                sink = self._sinks.get(mover.adoption.sink or "")
-                # If the table cannot be read, the mover logs the reason.
-                with suppress(RelayError), closing(self._database("skipped jobs", brief=True)) as database:
-                    # A table that is known to be empty is counted less often, to keep an idle relay cheap.
-                    last = self._backlogs[mover.adoption.name].last
-                    is_quiet = (
-                        mover.last_round.outcome is Outcome.IDLE
-                        and not mover.last_round.problem
-                        and last
-                        and not last.rows
-                    )
-                    if mover.mode.share and (is_due or not is_quiet):
-                        with suppress(RelayError):
-                            self._backlogs[mover.adoption.name].count(
-                                database, mover.mode.share, mover.poller.skip_list.current_ids()
-                            )
-                    # Skipped rows of an outbox fail the health check, which must pass soon after they are mended.
-                    if is_due or (
-                        mover.poller.skip_list.counted and not mover.adoption.has_native_workers(mover.mode.share)
-                    ):
-                        mover.poller.skip_list.counted = read_skipped(database, mover.adoption, sink)
-                    if mover.mode.may_return:
-                        add_sample(database, mover.adoption)
-            pause = max(SAMPLE_INTERVAL_S, (time.monotonic() - started) / COUNT_TIME_FRACTION)
+        pause_s, inspection, skipped = FIRST_COUNT_S, Interval(SAMPLE_INTERVAL_S), Interval(MIN_COUNT_INTERVAL_S)
+        while not self._wait(pause_s):
+            with closing(self._database("skipped jobs", brief=True)) as database:
+                for watch in self._backlogs.values():
+                    if watch.timer.is_due():
+                        watch.count(database)
+                # This reads payloads, so its pause can last for minutes, and must not apply to the backlogs.
+                if inspection.is_due():
+                    started = time.monotonic()
+                    self._inspect(database, count_skipped=skipped.fire())
+                    took_s = time.monotonic() - started
+                    inspection.restart(period_s(took_s, COUNT_TIME_FRACTION, shortest_s=SAMPLE_INTERVAL_S))
+            pause_s = min(inspection.remaining, *(watch.timer.remaining for watch in self._backlogs.values()))
+
+    def _inspect(self, database: Database, *, count_skipped: bool) -> None:
+        for mover in self._movers.values():
+            adoption, skip_list = mover.adoption, mover.poller.skip_list
+            # If the table cannot be read, the mover logs the reason.
+            with suppress(RelayError):
+                # Skipped rows of an outbox fail the health check, which must pass soon after they are mended.
+                if count_skipped or (skip_list.counted and not adoption.has_native_workers(mover.mode.share)):
+                    skip_list.counted = read_skipped(database, adoption, self._sinks.get(adoption.sink or ""))
+                if mover.mode.may_return:
+                    add_sample(database, adoption)
 
     def refuse_failed(self) -> None:
         """Raise `ActionRequired` if an adoption is misconfigured, or its mover's last error needs an operator.

@@ -18,7 +18,7 @@ from relay.commands import Globals
 from relay.commands.connection import database_of, unknown_sink
 from relay.commands.options import duration
 from relay.commands.output import age, describe_hold, print_json, print_notice
-from relay.errors import CheckFailed, DatabaseUnavailable, UsageError
+from relay.errors import ActionRequired, CheckFailed, DatabaseUnavailable, UsageError
 from relay.runtime.terminal import counted, new_table, one_line, print_table, timestamp
 from relay.runtime.timers import Interval
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from relay.config.settings import BaseSettings
     from relay.database.connection import Database
     from relay.telemetry.source_stats import SourceStats
-    from relay.telemetry.source_tables import SourceTable
+    from relay.telemetry.source_tables import SourceTable, TotalBacklog
 
 TITLES: Final = (
     *("SINK", "DUE", "LATER", "RETRYING", "HELD", "KEYS", "CLAIMED", "DEAD", "OLDEST DUE", "PAUSED", "CIRCUIT"),
@@ -90,10 +90,10 @@ def status(
         if watch:
             _watch(database, settings, interval, sinks)
             return
-        now = _read(database, sinks)
+        tables = _of_sinks(_source_tables(database, settings), sinks)
+        now, backlogs = _read(database, sinks, tables)
         lags = read_lags(database, settings, [sink.name for sink in now.sinks])
         found = [one for one in find_problems(database) if _concerns(one, sinks)] if check else []
-        tables = [one for one in _source_tables(database, settings) if not sinks or one.sink in (None, *sinks)]
         if check:
             # Imported here because only a check needs the adapters of job libraries.
             from relay.adopt.cutover.faults import problem_lines
@@ -109,9 +109,9 @@ def status(
     warnings = [{"code": one.kind.code, "text": describe(one)} for one in jobs if _concerns(one.what, sinks)]
     if as_json:
         more = {"job_warnings": warnings, "source_tables": [one.model_dump() | {"state": one.state} for one in tables]}
-        print_json(_document(now, lags) | {name: part for name, part in more.items() if part})
+        print_json(_document(now, lags, backlogs) | {name: part for name, part in more.items() if part})
     else:
-        _print(now, lags, tables)
+        _print(now, lags, _table_lines(tables, backlogs))
         _print_lines(*(warning["text"] for warning in warnings))
     checked = replace(now, unrouted=0) if sinks else now
     problems = [*checked.problems(max_age=max_age, max_dead=max_dead), *found] if check else []
@@ -120,16 +120,25 @@ def status(
         raise CheckFailed("\n".join(" ".join(problem.splitlines()) for problem in problems))
 
 
-def _read(database: Database, sinks: Sequence[str]) -> Status:
-    """Read the status, narrowed to `sinks` if there are any.
+def _read(
+    database: Database, sinks: Sequence[str], tables: Sequence[SourceTable]
+) -> tuple[Status, dict[str, TotalBacklog]]:
+    """Read the status and the backlog of each sink that `tables` feed, narrowed to `sinks` if there are any.
 
     Raises `UsageError` for a sink that is not in the database, unless messages name it.
     """
     from relay.admin.status import read_status
+    from relay.telemetry.source_tables import TotalBacklog
 
     now = read_status(database)
+    messages = {sink.name: sink.due + sink.claimed for sink in now.sinks if sink.known}
+    backlogs = {
+        name: backlog
+        for name in sinks or messages
+        if (backlog := TotalBacklog.of(name, messages.get(name, 0), tables, is_only_sink=[name] == list(messages)))
+    }
     if not sinks:
-        return now
+        return now, backlogs
     if unknown := set(sinks) - {sink.name for sink in now.sinks}:
         raise unknown_sink(database, min(unknown))
     return replace(
@@ -138,7 +147,11 @@ def _read(database: Database, sinks: Sequence[str]) -> Status:
         unavailable=[one for one in now.unavailable if one.sink in sinks],
         limits={name: one for name, one in now.limits.items() if name in sinks},
         holds=[hold for hold in now.holds if hold.sink in (None, *sinks)],
-    )
+    ), backlogs
+
+
+def _of_sinks(tables: Sequence[SourceTable], sinks: Sequence[str]) -> list[SourceTable]:
+    return [table for table in tables if not sinks or table.sink in (None, *sinks)]
 
 
 def _source_tables(database: Database, settings: BaseSettings) -> list[SourceTable]:
@@ -164,13 +177,13 @@ def _warn_if_ignored(option: str, *, needs: str, given: bool) -> None:
         print_notice(f"Warning: --{option.replace('_', '-')} without --{needs} is deprecated: it has no effect")
 
 
-def _print(now: Status, lags: Mapping[str, SourceStats], tables: Sequence[SourceTable]) -> None:
+def _print(now: Status, lags: Mapping[str, SourceStats], table_lines: Sequence[str]) -> None:
     if sys.stdout.isatty():
         print_table(*_narrow_table(now.sinks))
         _print_lines(*_reason_lines(now.sinks))
     else:
         print_table(TITLES, [_cells(sink) for sink in now.sinks])
-    _print_lines(*_lag_lines(lags), *map(_table_line, tables), *_bottleneck_lines(now))
+    _print_lines(*_lag_lines(lags), *table_lines, *_bottleneck_lines(now))
     for one in now.unavailable:
         _print_lines(
             f'{one.sink}: destination "{one.name}" is unavailable for {age(one.seconds)}, '
@@ -222,8 +235,13 @@ def _lag_lines(lags: Mapping[str, SourceStats]) -> Iterator[str]:
         yield one_line(f'{name}: {group} of sink "{one.source}" has {lag}')
 
 
+def _table_lines(tables: Sequence[SourceTable], backlogs: Mapping[str, TotalBacklog]) -> list[str]:
+    totals = [f"{name} has {backlog.text}" for name, backlog in backlogs.items() if backlog.rows]
+    return [one_line(line) for line in (*map(_table_line, tables), *totals)]
+
+
 def _table_line(one: SourceTable) -> str:
-    backlog = "" if one.backlog is None else f", {counted(one.backlog, 'row')} due"
+    backlog = "" if one.backlog is None else f", {one.backlog_text} due"
     oldest = f", the oldest for {age(one.oldest_seconds)}" if one.oldest_seconds else ""
     return f"{one.title}: {one.state}{backlog}{oldest}" + (f": {one.reasons}" if one.reasons else "")
 
@@ -253,13 +271,15 @@ def _print_lines(*lines: str) -> None:
         click.echo(one_line(line))
 
 
-def _document(now: Status, lags: Mapping[str, SourceStats]) -> dict[str, Any]:
+def _document(now: Status, lags: Mapping[str, SourceStats], backlogs: Mapping[str, TotalBacklog]) -> dict[str, Any]:
     sinks: dict[str, dict[str, Any]] = {}
     for sink in now.sinks:
         unknown = {} if sink.known else {"unknown": True}
         sinks[sink.name] = {**_json_fields(sink, "name", "known", "served"), "circuit": sink.circuit, **unknown}
     for name, lag in lags.items():
         sinks[name]["consume"] = lag.model_dump()
+    for name, backlog in backlogs.items():
+        sinks[name]["backlog"] = backlog.model_dump(exclude={"polling"})
     for one in now.unavailable:
         facts = {"reason": one.reason, "seconds": round(one.seconds, 3), "waiting": one.waiting}
         sinks[one.sink].setdefault("unavailable", {})[one.name] = facts
@@ -338,6 +358,7 @@ class WatchSample(NamedTuple):
     growth: dict[str, str]
     """The change in due messages per second, formatted, by sink name."""
     lags: Mapping[str, SourceStats] = {}
+    table_lines: Sequence[str] = ()
 
 
 def _watch(database: Database, settings: BaseSettings, interval: float, sinks: Sequence[str]) -> None:
@@ -361,18 +382,26 @@ def _samples(
     """Yield a sample every `interval` seconds, or an error text while the database is unavailable."""
     from relay.admin.lags import read_lags
     from relay.admin.status import read_traffic
+    from relay.telemetry.source_tables import read_adopted
 
     before, lags, lag_timer = None, {}, Interval(LAG_INTERVAL_S)
     while True:
         try:
-            now = _read(database, sinks), read_traffic(database)
+            tables = []
+            with suppress(ActionRequired):  # Grants that were made by hand may not cover the list of tables.
+                tables = _of_sinks(read_adopted(database), sinks)
+            current, backlogs = _read(database, sinks, tables)
+            now = current, read_traffic(database)
             if lag_timer.fire():
                 lags = read_lags(database, settings, [sink.name for sink in now[0].sinks])
         except DatabaseUnavailable as error:
             before = None
             yield f"the database is unavailable: {error}"
         else:
-            yield _compare(*now, before)._replace(lags=lags)
+            sample = _compare(*now, before)
+            # The outbox does not show the growth of a backlog that is mostly in a table.
+            sample.growth.update({name: "-" for name, backlog in backlogs.items() if backlog.rows > backlog.messages})
+            yield sample._replace(lags=lags, table_lines=_table_lines(tables, backlogs))
             before = now
         time.sleep(interval)
 
@@ -399,7 +428,8 @@ def _sample_lines(sample: WatchSample) -> Iterator[str]:
         facts = " ".join(f"{name}={value}" for name, value in zip(names, _cells(sink), strict=True))
         yield f"{timestamp(sample.at)} {facts} growth={sample.growth[sink.name]}"
     yield from (
-        f"{timestamp(sample.at)} {line}" for line in (*_lag_lines(sample.lags), *_bottleneck_lines(sample.status))
+        f"{timestamp(sample.at)} {line}"
+        for line in (*_lag_lines(sample.lags), *sample.table_lines, *_bottleneck_lines(sample.status))
     )
 
 
@@ -415,6 +445,7 @@ def _sample_table(sample: WatchSample) -> Group:
     lines = [
         *_reason_lines(sample.status.sinks),
         *_lag_lines(sample.lags),
+        *sample.table_lines,
         *_bottleneck_lines(sample.status),
         sample.summary,
     ]

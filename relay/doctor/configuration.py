@@ -79,10 +79,12 @@ def cutovers(database: Database, settings: Settings) -> Iterator[Finding]:
 
 
 def source_tables(database: Database, settings: Settings, known: Sequence[Finding]) -> Iterator[Finding]:
-    """Yield a finding for each table that has stopped feeding the relay, unless one of `known` has the cause."""
+    """Yield a finding for each table that is late or has stopped, unless one of `known` has the cause."""
     for one in current_source_tables(database, settings, thorough=True):
         if (fault := one.fault(LATE_S)) and not (one.problem and any(one.problem in other.what for other in known)):
-            yield KINDS["source_table_stopped"].found(fault, "relay status")
+            yield KINDS["source_table_stopped" if one.problem or one.abandoned else "source_table_late"].found(
+                fault, "relay status"
+            )
         if one.notice:
             yield KINDS["cutover_not_started"].found(
                 f"{one.title}: {one.notice}", f"relay cutover start {one.adoption}"

@@ -4,16 +4,62 @@ from __future__ import annotations
 
 import json
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final, Self
 
 from pydantic import BaseModel
 
 from relay.basics.statements import statement
 from relay.database.connection import Database
+from relay.runtime.terminal import counted
 
 MOST_COUNTED: Final = 10_000
 """The number of waiting rows at which the count of a backlog stops."""
+STALE_COUNT_S: Final = 30.0
+"""The age in seconds from which a count is shown as out of date."""
+BUSY_FRACTION: Final = 0.7
+"""Relays that move rows for this fraction of the time are not waiting for the sink."""
+_COUNT_FIELDS: Final = ("backlog", "oldest_seconds", "is_capped", "count_age_seconds", "abandoned", "abandoned_rows")
+
+
+class Polling(BaseModel):
+    """What relays did between their last two counts of a table that has due rows."""
+
+    rows_per_second: float = 0.0
+    busy_fraction: float = 0.0
+    """The fraction of the time that was spent moving rows."""
+    was_blocked: bool = False
+    passes_first_row: bool = False
+    """True if polls have left the first due row in the table."""
+    lacks_index: bool = False
+    runs_triggers: bool = False
+
+    @classmethod
+    def total(cls, relays: Sequence[Polling]) -> Self:
+        sums = {name: sum(getattr(relay, name) for relay in relays) for name in cls.model_fields}
+        flags = {name: sums[name] > 0 for name, field in cls.model_fields.items() if field.annotation is bool}
+        return cls.model_validate(sums | flags)
+
+    @property
+    def cause(self) -> str | None:
+        """What the due rows wait for: `sink`, `row` or `moves`. None if the measurements do not show it."""
+        if self.passes_first_row:
+            return "row"
+        if self.was_blocked and self.busy_fraction < BUSY_FRACTION:
+            return "sink"
+        return "moves" if self.rows_per_second else None
+
+    @property
+    def text(self) -> str:
+        if self.cause == "sink":
+            return "Rows stay in the table until their sink can take more"
+        if self.cause == "row":
+            return "Polls pass over the first row: it is locked or skipped, or waits for other jobs"
+        if self.cause is None:
+            return "No batch has finished recently"
+        busy = f"{min(self.busy_fraction, 1):.0%} of the time" + ", including the table's triggers" * self.runs_triggers
+        index = ". The table lacks an index, which relay doctor prints" * self.lacks_index
+        return f"Relays move {self.rows_per_second:,.1f} rows per second, which takes {busy}{index}"
 
 
 class SourceTable(BaseModel):
@@ -29,12 +75,19 @@ class SourceTable(BaseModel):
     """The number of due rows that have yet to move, up to `MOST_COUNTED`. None if that is unknown."""
     oldest_seconds: float | None = None
     """The seconds for which the oldest of them has been due, or 0. None if that is unknown."""
+    is_capped: bool = False
+    """True if the count stopped at its limit, so that both numbers are minimums."""
+    count_age_seconds: float | None = None
+    """The seconds since the count. None if that is unknown."""
+    polling: Polling | None = None
     is_paused: bool = False
     """True if an operator keeps its rows from moving: its sink is paused, or its cut-over has a share of 0."""
     problem: str | None = None
     """The reason why its rows do not reach the relay, with the remedy."""
     abandoned: str | None = None
     """A description of the rows that a former poller has left unfinished, with the remedy."""
+    abandoned_rows: int = 0
+    """Their number, which is part of `backlog`."""
     notice: str | None = None
     """The next step for a table whose cut-over is configured, but was never started. It is no fault."""
 
@@ -57,19 +110,69 @@ class SourceTable(BaseModel):
         """All known reasons why rows do not reach the relay; empty if there are none."""
         return "; ".join(filter(None, (self.abandoned, self.problem, self.notice)))
 
+    @property
+    def is_stale(self) -> bool:
+        return (self.count_age_seconds or 0.0) > STALE_COUNT_S
+
+    @property
+    def backlog_text(self) -> str:
+        """The number of due rows, marked if it is capped or stale."""
+        if self.backlog is None:
+            return "unknown"
+        count_age = f" (counted {self.count_age_seconds:,.0f} seconds ago)" if self.is_stale else ""
+        return f"{'at least ' * self.is_capped}{counted(self.backlog, 'row')}{count_age}"
+
     def fault(self, max_age: float) -> str | None:
         """Return a line for an operator if the table has stopped, or a row has been due for over `max_age` seconds."""
-        rows = f"; rows that are due: {self.backlog:,}" if self.backlog else ""
+        rows = f"; due: {self.backlog_text}" if self.backlog else ""
         if self.problem:
             return f"{self.title} does not feed the relay{rows}: {self.reasons}"
         if self.abandoned:
             return f"{self.title}: {self.abandoned}"
         if not self.is_paused and (self.oldest_seconds or 0.0) > max_age:
-            return (
-                f"{self.title} has a row that has been due for {self.oldest_seconds:,.0f} seconds{rows}. Its sink may "
-                f"be behind, a transaction may lock it, or it may be skipped: relay adopt inventory {self.adoption}"
-            )
+            late = f"{self.title} has a row that has been due for {self.oldest_seconds:,.0f} seconds{rows}"
+            return f"{late}. {self.polling.text}" if self.polling else late
         return None
+
+
+class TotalBacklog(BaseModel):
+    """The backlog of a sink that adopted tables feed: their due rows, and its due and claimed messages."""
+
+    rows: int
+    messages: int
+    is_minimum: bool
+    """True if a count is capped or missing, or if routes may send further rows to the sink."""
+    is_stale: bool
+    oldest_row_seconds: float
+    polling: Polling | None
+    """That of the table with the most due rows."""
+
+    @classmethod
+    def of(cls, sink: str, messages: int, tables: Sequence[SourceTable], *, is_only_sink: bool) -> Self | None:
+        """Return None if no adopted table can feed the sink."""
+        feeding = [table for table in tables if table.adoption and (is_only_sink or table.sink in (sink, None))]
+        # A cut-over with a share of 0 has no count, and no rows for the sink.
+        if not (feeding := [table for table in feeding if table.backlog is not None or not table.is_paused]):
+            return None
+        waiting = [table for table in feeding if table.backlog != 0]
+        # The rows of an adoption that uses routes have no sink yet, unless there is only one.
+        own = [table for table in waiting if table.backlog and (table.sink or is_only_sink)]
+        return cls(
+            rows=sum(table.backlog or 0 for table in own),
+            messages=messages,
+            is_minimum=own != waiting or any(table.is_capped for table in own),
+            is_stale=any(table.is_stale for table in feeding),
+            oldest_row_seconds=max((table.oldest_seconds or 0.0 for table in own), default=0.0),
+            polling=max(own, key=lambda table: table.backlog or 0).polling if own else None,
+        )
+
+    @property
+    def size_text(self) -> str:
+        return f"{'at least ' * self.is_minimum}{self.rows + self.messages:,}{' (out of date)' * self.is_stale}"
+
+    @property
+    def text(self) -> str:
+        return f"a backlog of {self.size_text}: {counted(self.rows, 'row')} and {counted(self.messages, 'message')}"
 
 
 def read_source_tables(database: Database) -> list[SourceTable]:
@@ -103,9 +206,18 @@ def read_triggered(database: Database) -> Iterator[SourceTable]:
 def _adopted(name: str, adoption: str, sink: str | None, is_paused: bool, reports_json: str) -> SourceTable:
     if not (reports := json.loads(reports_json)):
         return SourceTable.without_relay(name, adoption, sink, is_paused)
-    # One relay that works is enough. Those of earlier releases report no backlog.
-    best = min(reports, key=lambda one: (one.get("waits") is not None, "backlog" not in one))
-    counts = {field: best.get(field) for field in ("backlog", "oldest_seconds", "abandoned") if best.get("share")}
+    for report in reports:
+        report["count_age_seconds"] = round(report.get("count_age_seconds", 0) + report["report_age_seconds"], 3)
+    # One relay that works is enough. Those of earlier releases report no backlog, or not whether it is capped.
+    best = min(
+        reports, key=lambda report: (bool(report.get("waits")), "backlog" not in report, report["count_age_seconds"])
+    )
+    best.setdefault("is_capped", best.get("backlog", 0) >= MOST_COUNTED)
+    counts = {field: best[field] for field in _COUNT_FIELDS if field in best and best.get("share")}
+    if "backlog" not in counts:
+        counts["count_age_seconds"] = None
+    elif relays := [Polling(**report["polling"]) for report in reports if report.get("polling")]:
+        counts["polling"] = Polling.total(relays)
     is_paused = is_paused or best.get("share") == 0
     problem = best.get("waits")
     return SourceTable(name=name, adoption=adoption, sink=sink, is_paused=is_paused, problem=problem, **counts)

@@ -18,7 +18,7 @@ from relay.database.connection import Database
 from relay.errors import ActionRequired
 from relay.runtime.terminal import shown_key
 from relay.telemetry.source_stats import SourceStats
-from relay.telemetry.source_tables import SourceTable
+from relay.telemetry.source_tables import SourceTable, TotalBacklog
 
 ALL: Final = "*"
 """The sink name of the total over all sinks."""
@@ -32,6 +32,7 @@ CAUSES: Final = {
     "hot_key": "one hot key",
     "slow_receiver": "a slow broker or receiver",
     "rate_limit": "its rate limit or window",
+    "slow_table": "the time that it takes to move rows from its table",
     "slow_database": "a slow database",
     "too_few_relays": "too few relays",
 }
@@ -110,6 +111,8 @@ class SinkStats(BaseModel):
     latency_p99: float | None = None
     consume: SourceStats | None = None
     """The backlog in the broker that the sink consumes. It is part of `due` and `oldest_due_seconds`."""
+    backlog: TotalBacklog | None = None
+    """Set if adopted tables feed the sink. Their rows are not part of `due`."""
     bottleneck: Bottleneck | None = None
     """Set while the sink is behind although it can deliver."""
 
@@ -117,6 +120,11 @@ class SinkStats(BaseModel):
     def waiting(self) -> int:
         """The number of pending messages that are not due, including claimed ones."""
         return self.later + self.retrying + self.held + self.keys + self.claimed
+
+    @property
+    def backlog_size(self) -> int:
+        """The number of due and claimed messages, and of due rows in adopted tables."""
+        return self.due + self.claimed + (self.backlog.rows if self.backlog else 0)
 
     def is_exact(self, field: str) -> bool:
         """Return whether the number in `field`, such as "dead", was counted and not estimated."""

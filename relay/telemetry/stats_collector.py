@@ -28,7 +28,7 @@ from relay.errors import ActionRequired, DatabaseTooSlow, DatabaseUnavailable, R
 from relay.runtime.log import log
 from relay.runtime.timers import Interval
 from relay.telemetry.source_stats import add_losses, from_reports
-from relay.telemetry.source_tables import SourceTable, read_adopted, read_triggered
+from relay.telemetry.source_tables import SourceTable, TotalBacklog, read_adopted, read_triggered
 from relay.telemetry.stats import (
     ALL,
     STALE_S,
@@ -277,10 +277,15 @@ class SnapshotBuilder:
             del self._sinks[UNKNOWN]
         total = self._total(unrouted)
         self._add_rates(total)
+        has = Present(*(self._rows("present") or [()])[0])
+        source_tables = self._part("source_tables", lambda: self._source_tables(has)) or []
+        configured = [sink for sink in self._sinks.values() if sink.name != UNKNOWN]
+        for sink in (*configured, total):
+            is_only_sink = sink is total or len(configured) == 1
+            sink.backlog = TotalBacklog.of(sink.name, sink.due + sink.claimed, source_tables, is_only_sink=is_only_sink)
         if diagnose:
             self._part("bottlenecks", lambda: self._add_bottlenecks(diagnose))
         ((holds, oldest_hold_seconds),) = self._rows("holds") or [(None, None)]
-        has = Present(*(self._rows("present") or [()])[0])
         ((rewound_at,),) = (self._rows("rewinds") or [(None,)]) if has.rewinds else [(0.0,)]
         return Snapshot(
             sinks=list(self._sinks.values()),
@@ -293,7 +298,7 @@ class SnapshotBuilder:
             oldest_hold_seconds=oldest_hold_seconds,
             rewound_at=rewound_at,
             ramps=(self._part("ramps", self._ramps) or []) if has.cutovers else [],
-            source_tables=self._part("source_tables", lambda: self._source_tables(has)) or [],
+            source_tables=source_tables,
             tables=[TableStats(*row) for row in self._rows("tables") or ()],
             server=self._part("server", self._server),
             problems=self._problems,

@@ -61,6 +61,12 @@ METRICS: Final = {
         "adoption",
     ),
     "relay_source_table_oldest_seconds": ("Time for which the oldest of them has been due, or 0.", "table", "adoption"),
+    "relay_source_table_backlog_capped": ("1 while the count of those rows stops at its limit.", "table", "adoption"),
+    "relay_source_table_count_age_seconds": ("Age of that count. Above 30, it is out of date.", "table", "adoption"),
+    "relay_sink_backlog_messages": (
+        "Due and claimed messages, plus the due rows of the sink's adopted tables.",
+        "sink",
+    ),
     "relay_sink_source_table_rows": ("Due rows of the adopted tables that feed the sink, up to 10,000 each.", "sink"),
     "relay_sink_paused": ("1 while the sink is paused.", "sink"),
     "relay_sink_circuit_open": ("1 while a relay finds the sink unavailable.", "sink"),
@@ -187,6 +193,8 @@ def _samples(stats: StoredStats) -> Iterator[Sample]:
         yield "relay_source_table_state", (*labels, source.state), 1
         yield "relay_source_table_backlog_rows", labels, source.backlog
         yield "relay_source_table_oldest_seconds", labels, source.oldest_seconds
+        yield "relay_source_table_backlog_capped", labels, None if source.backlog is None else source.is_capped
+        yield "relay_source_table_count_age_seconds", labels, source.count_age_seconds
     for table in snapshot.tables:
         yield "relay_table_live_tuples", (table.name,), table.live_rows
         yield "relay_table_dead_tuples", (table.name,), table.dead_rows
@@ -208,6 +216,7 @@ def _sink_samples(sink: SinkStats, now: float) -> Iterator[Sample]:
         yield "relay_backlog_estimated_state", (sink.name, field), 1
     if sink.name == UNKNOWN:
         return
+    yield "relay_sink_backlog_messages", name, None if "due" in sink.uncounted else sink.backlog_size
     yield "relay_backlog_keys", (sink.name, "stuck"), number("stuck_keys")
     yield "relay_backlog_keys", (sink.name, "blocked"), number("blocked_keys")
     yield "relay_backlog_oldest_due_seconds", name, number("oldest_due_seconds")

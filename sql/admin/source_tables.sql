@@ -29,7 +29,8 @@ select n.name, c.oid as relid, p.fires,
 -- Each adoption that a relay has or had, with the reports of the running relays. Those of earlier releases note none.
 -- A queue of jobs is left out once no relay has it, if its cut-over is finished or was taken back.
 with reports as materialized (
-  select a.name, a.said from relay.live_relays r cross join lateral jsonb_each(r.adoptions) as a (name, said)
+  select a.name, a.said || jsonb_build_object('report_age_seconds', greatest(extract(epoch from now() - r.seen_at), 0)) as said
+    from relay.live_relays r cross join lateral jsonb_each(r.adoptions) as a (name, said)
 ), known as (
   select distinct on (name, adoption) *
     from (select s.name, s.adoption, s.sink, s.is_permanent, 1 as nth from relay.source_tables s where s.adoption <> ''

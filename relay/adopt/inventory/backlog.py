@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -11,8 +12,12 @@ from psycopg.sql import SQL
 
 from relay.adopt.inventory.abandoned import Abandoned, find_abandoned, is_small
 from relay.adopt.libraries import table_checks
+from relay.adopt.libraries.custom_table.fragments import AND
+from relay.adopt.libraries.custom_table.indexes import needed_indexes
 from relay.adopt.libraries.table import Table
+from relay.adopt.polling.mover import Mover
 from relay.adopt.polling.reporter import not_started_notice
+from relay.adopt.polling.rounds import Outcome
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings, usable_adoption
 from relay.config.settings import BaseSettings
@@ -20,10 +25,18 @@ from relay.database.connection import Database
 from relay.errors import ActionRequired, ConfigError, RelayError
 from relay.runtime.log import log
 from relay.runtime.timers import Interval, period_s
-from relay.telemetry.source_tables import MOST_COUNTED, SourceTable, read_source_tables
+from relay.telemetry.source_tables import MOST_COUNTED, Polling, SourceTable, read_source_tables
 
+COUNT_INTERVAL_S: Final = 10.0
+"""Seconds between counts. A count reaches the stats up to 15 seconds later, through the relay's registration."""
+COUNT_TIME_FRACTION: Final = 0.02
+"""The largest fraction of a relay's time that counting one table may take."""
+MAX_COUNT_INTERVAL_S: Final = 60.0
+"""The longest pause after a count that found rows, so that a backlog that is gone cannot raise an alert."""
 SEARCH_TIME_FRACTION: Final = 0.0005
 """The largest fraction of a relay's time that searches for abandoned rows may take, while they find none."""
+MAX_TRACKED: Final = 100
+"""The number of rows from which a relay stops tracking further ones, in a table without times."""
 
 
 class Backlog(NamedTuple):
@@ -31,17 +44,43 @@ class Backlog(NamedTuple):
     """The number of due rows of the share, among the first `MOST_COUNTED` that wait."""
     oldest_seconds: float | None
     """The seconds for which the oldest has been due. It is 0 without a row, and None if the table has no times."""
+    is_capped: bool
     first_id: str | None
+    last_id: str | None
+    tracked_ids: list[str]
+    """Those of the tracked rows that are still due."""
 
 
-def count_backlog(database: Database, adoption: AdoptionSettings, share: int, left_out: Sequence[str] = ()) -> Backlog:
-    """Count the adoption's backlog, without the ids `left_out`. Raises `ActionRequired` if the table cannot be read."""
+def count_backlog(
+    database: Database,
+    adoption: AdoptionSettings,
+    share: int,
+    left_out: Sequence[str] = (),
+    tracked: Sequence[str | None] = (),
+    *,
+    is_checked: bool = False,
+) -> Backlog:
+    """Count the adoption's backlog, without the ids `left_out`. Raises `ActionRequired` if the table cannot be read.
+
+    Args:
+        tracked: the ids of rows to look for.
+        is_checked: the adapter is known to match its tables.
+    """
+    adapter, overrides = adoption.adapter, {}
     with database.transaction() as conn:
         conn.execute(statement("adopt/inventory/report/begin"))
-        table_checks.check(conn, adoption, thorough=False)
-        query = SQL(statement("adopt/inventory/report/backlog")).format(sample=adoption.adapter.statement("sample"))
-        asked = {"limit": MOST_COUNTED, "copying": False, "share": share, "left_out": list(left_out)}
-        (row,) = conn.execute(query, {**adoption.adapter.values(), **adoption.filters, **asked})
+        if not is_checked:
+            table_checks.check(conn, adoption, thorough=False)
+        if isinstance(adapter, Table):
+            if not any(needed_indexes(adapter)):
+                conn.execute(statement("adopt/inventory/report/prefer_index"))
+            # Otherwise, scheduled rows could use up the limit.
+            names = adapter.names()
+            overrides["waiting"] = AND.join(SQL("({})").format(names[name]) for name in ("waiting", "due_soon", "due"))
+        query = SQL(statement("adopt/inventory/report/backlog")).format(sample=adapter.statement("sample", **overrides))
+        params = {"limit": MOST_COUNTED, "share": share, "left_out": list(left_out), "tracked": list(tracked)}
+        params |= {"copying": False, "scheduled": False, "head_start": 0}
+        (row,) = conn.execute(query, {**adapter.values(), **adoption.filters, **params})
     return Backlog(*row)
 
 
@@ -73,53 +112,96 @@ def partial_share_warning(name: str, share: int) -> str:
 class BacklogWatch:
     """A relay's latest count of one adoption's backlog, which it reports in its registration."""
 
-    def __init__(self, adoption: AdoptionSettings) -> None:
-        self.last: Backlog | None = None
-        """None if the last count failed."""
-        self._adoption = adoption
+    def __init__(self, mover: Mover) -> None:
+        self.timer = Interval(COUNT_INTERVAL_S)
+        self._mover = mover
+        self._adoption = mover.adoption
+        self._report: dict[str, Any] = {}
+        """Empty if the last count failed."""
+        self._counted_at, self._count_s = time.monotonic(), 0.0
+        self._first_id: str | None = None
+        self._moved, self._round_seconds = mover.moved, dict(mover.round_seconds)
         self._first_seen_at: dict[str | None, float] = {}
         """By id, the monotonic time of the first count that had a row whose own time is unknown."""
         self._abandoned: Abandoned | None = None
         self._search = Interval(0.0)
 
-    def count(self, database: Database, share: int, skipped: Sequence[str]) -> None:
-        """Count again. Raises as `Database.query` does."""
-        has_workers = self._adoption.has_native_workers(share)
-        # Without another reader, the rows outside the share become late too.
-        counted_share = 100 if self._adoption.native_workers == "none" else share
+    def count(self, database: Database) -> None:
+        """Count again, and restart `timer`."""
+        share = self._mover.mode.share
+        self._search_abandoned(database, share)
+        started = time.monotonic()
         try:
-            found = count_backlog(database, self._adoption, counted_share, skipped if has_workers else ())
-        except RelayError:
-            self.last = None
-            raise
-        # No statement reads the rows for which an expression fails, so they have no time either.
-        unread = [] if has_workers else self._adoption.adapter.waiting_left_out()
-        without_time = [*unread, found.first_id] if found.oldest_seconds is None else unread
-        # Abandoned rows count as due, so that they grow old and raise the alert for a late table.
-        abandoned = self._count_abandoned(database, share)
-        without_time = [*without_time, None] if abandoned else without_time
-        now = time.monotonic()
-        self._first_seen_at = {one: self._first_seen_at.get(one, now) for one in without_time}
-        seen_s = now - min(self._first_seen_at.values(), default=now)
-        rows = found.rows + len(unread) + abandoned
-        self.last = Backlog(rows, max(found.oldest_seconds or 0.0, seen_s), found.first_id)
+            self._report = self._new_report(database, share) if share else {}
+        except RelayError:  # If the table cannot be read, the mover logs the reason.
+            self._report = {}
+        # The faster of two counts sets the pace, because any single one may be slow.
+        previous_s, self._count_s = self._count_s, time.monotonic() - started
+        pause_s = period_s(min(previous_s, self._count_s), COUNT_TIME_FRACTION, shortest_s=COUNT_INTERVAL_S)
+        self.timer.restart(min(pause_s, MAX_COUNT_INTERVAL_S if self._report.get("backlog") else math.inf))
 
-    def _count_abandoned(self, database: Database, share: int) -> int:
-        if self._abandoned or self._search.is_due():
+    def _new_report(self, database: Database, share: int) -> dict[str, Any]:
+        adoption, has_workers = self._adoption, self._adoption.has_native_workers(share)
+        backlog = count_backlog(
+            database,
+            adoption,
+            # Without another reader, the rows outside the share become late too.
+            100 if adoption.native_workers == "none" else share,
+            self._mover.poller.skip_list.current_ids() if has_workers else (),
+            list(self._first_seen_at),
+            # The mover shares the adapter, and checks it every few seconds.
+            is_checked=bool(self._report) and not self._mover.last_round.problem,
+        )
+        # No statement reads the rows for which an expression fails, so they have no time either.
+        unread = [] if has_workers else adoption.adapter.waiting_left_out()
+        # Abandoned rows count as due, so that they grow old and raise the alert for a late table.
+        abandoned = self._abandoned.rows if self._abandoned else 0
+        without_time = [*unread, None] if abandoned else [*unread]
+        if backlog.oldest_seconds is None:
+            without_time += [*backlog.tracked_ids, backlog.first_id, backlog.last_id][:MAX_TRACKED]
+        now = time.monotonic()
+        self._first_seen_at = {row_id: self._first_seen_at.get(row_id, now) for row_id in without_time}
+        seen_s = now - min(self._first_seen_at.values(), default=now)
+        polling = self._measure_polling(backlog.first_id, now - self._counted_at)
+        self._counted_at = now
+        return {
+            "backlog": backlog.rows + len(unread) + abandoned,
+            "oldest_seconds": round(max(backlog.oldest_seconds or 0.0, seen_s), 3),
+            "is_capped": backlog.is_capped or abandoned >= MOST_COUNTED,
+            "polling": polling.model_dump() if backlog.rows else None,
+        }
+
+    def _measure_polling(self, first_id: str | None, elapsed_s: float) -> Polling:
+        """Return what the mover has done since the previous count."""
+        moved, totals, adapter = self._mover.moved, dict(self._mover.round_seconds), self._adoption.adapter
+        seconds = {outcome: total - self._round_seconds[outcome] for outcome, total in totals.items()}
+        polling = Polling(
+            rows_per_second=(moved - self._moved) / elapsed_s,
+            busy_fraction=seconds[Outcome.MOVED] / elapsed_s,
+            was_blocked=seconds[Outcome.BLOCKED] > 0,
+            passes_first_row=first_id == self._first_id and (moved > self._moved or seconds[Outcome.IDLE] > 0),
+            lacks_index=isinstance(adapter, Table) and any(needed_indexes(adapter)),
+            runs_triggers=isinstance(adapter, Table) and adapter.has_side_effects,
+        )
+        self._first_id, self._moved, self._round_seconds = first_id, moved, totals
+        return polling
+
+    def _search_abandoned(self, database: Database, share: int) -> None:
+        if self._search.is_due():
             started, before = time.monotonic(), self._abandoned
             with suppress(RelayError):
                 self._abandoned = search_abandoned(database, self._adoption, share)
-            self._search.restart(period_s(time.monotonic() - started, SEARCH_TIME_FRACTION))
+            fraction = COUNT_TIME_FRACTION if self._abandoned else SEARCH_TIME_FRACTION
+            self._search.restart(period_s(time.monotonic() - started, fraction))
             if self._abandoned and not before:
                 name, reason = self._adoption.name, self._abandoned.text
                 log.warning("unfinished rows are not sent", code="rows_abandoned", adoption=name, reason=reason)
-        return self._abandoned.rows if self._abandoned else 0
 
     def shown(self) -> dict[str, Any]:
         """Return the fields of the adoption's report. Any thread may call this."""
-        last, abandoned = self.last, self._abandoned
-        counts = {"backlog": last.rows, "oldest_seconds": round(last.oldest_seconds or 0.0, 3)} if last else {}
-        return {**counts, "abandoned": abandoned.text} if abandoned else counts
+        report, abandoned = self._report, self._abandoned
+        counts = report and {**report, "count_age_seconds": round(time.monotonic() - self._counted_at, 3)}
+        return {**counts, "abandoned": abandoned.text, "abandoned_rows": abandoned.rows} if abandoned else counts
 
 
 def current_source_tables(database: Database, settings: BaseSettings, *, thorough: bool = False) -> list[SourceTable]:
@@ -164,8 +246,7 @@ def _counted(
     if adoption.native_workers == "none" and share < 100:
         with suppress(RelayError):
             if (whole := count_backlog(database, adoption, 100)).rows:
-                counts = {"backlog": whole.rows, "oldest_seconds": whole.oldest_seconds}
-                return table.model_copy(update={**counts, "problem": partial_share_warning(adoption.name, share)})
+                return _with_count(table, whole, partial_share_warning(adoption.name, share))
     if table.backlog is not None and adoption.has_native_workers(share):
         return table  # Only a relay knows which jobs it has skipped.
     try:
@@ -178,9 +259,16 @@ def _counted(
         return table.model_copy(update={"problem": "; ".join(wrong) or table.problem})
     with suppress(RelayError):
         abandoned = search_abandoned(database, adoption, share, only_if_small=not thorough)
-        table = table.model_copy(update={"abandoned": abandoned and abandoned.text})
-    # A table without times has only the age for which a relay has seen its first row.
-    oldest = table.oldest_seconds if backlog.oldest_seconds is None else backlog.oldest_seconds
+        table.abandoned_rows, table.abandoned = abandoned or (0, None)
     # As for the outbox, it is no problem that no relay runs while nothing is due.
-    problem = table.problem if backlog.rows or has_relays else None
-    return table.model_copy(update={"backlog": backlog.rows, "oldest_seconds": oldest, "problem": problem})
+    return _with_count(table, backlog, table.problem if backlog.rows or has_relays else None)
+
+
+def _with_count(table: SourceTable, backlog: Backlog, problem: str | None) -> SourceTable:
+    # Abandoned rows, and those of a table without times, have only the age for which a relay has seen them.
+    if backlog.oldest_seconds is not None:
+        table.oldest_seconds = max(backlog.oldest_seconds, (table.oldest_seconds or 0.0) if table.abandoned else 0.0)
+    table.backlog = backlog.rows + table.abandoned_rows
+    table.is_capped = backlog.is_capped or table.abandoned_rows >= MOST_COUNTED
+    table.count_age_seconds, table.problem = 0.0, problem
+    return table

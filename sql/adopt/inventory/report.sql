@@ -29,17 +29,24 @@ select n.id, n.queue, n.kind, case when n.bytes <= %(bytes)s then n.body end as 
        n.attempts, n.max_attempts, n.priority, n.headers, n.size, n.age
   from numbered n
 
+-- name: prefer_index
+-- Statistics from before a backlog would make the planner read and sort all of it. JIT would react to the cost of a disabled sort.
+select set_config('enable_sort', 'off', true), set_config('jit', 'off', true)
+
 -- name: backlog
 -- The fields of `Backlog`. It wraps the library's `sample`, whose bodies are not read.
-select count(*),
-       case when count(*) = 0 then 0
-            else max(coalesce(case when s.run_at > 'epoch' then extract(epoch from now() - s.run_at) end, s.age)) end::float8,
-       (array_agg(s.id))[1]
-  from (
+select count(*) filter (where c.is_due),
+       case when bool_or(c.is_due) then max(c.age) filter (where c.is_due) else 0 end::float8,
+       count(*) >= %(limit)s,
+       (array_agg(c.id) filter (where c.is_due))[1],
+       (array_agg(c.id) filter (where c.is_due))[count(*) filter (where c.is_due)],
+       coalesce(array_agg(c.id) filter (where c.is_due and c.id = any (%(tracked)s::text[])), array[]::text[])
+  from (select s.id, coalesce(case when s.run_at > 'epoch' then date_part('epoch', now() - least(s.run_at, now())) end, s.age) as age,
+               (s.run_at is null or s.run_at <= now()) and s.id <> all (%(left_out)s::text[])
+               and (%(share)s = 100 or relay.bucket_of(s.key, s.id, null) < %(share)s) as is_due
+          from (
 {sample}
-) s
- where (s.run_at is null or s.run_at <= now()) and s.id <> all (%(left_out)s::text[])
-   and (%(share)s = 100 or relay.bucket_of(s.key, s.id, null) < %(share)s)
+) s offset 0) c
 
 -- name: sessions
 -- The sessions in this database that are not relays. Any of them may write jobs.

@@ -181,9 +181,9 @@ def test_a_row_without_a_readable_time_is_as_old_as_the_relay_has_seen_it(shop, 
     shop.start(100)
     shop.sql("insert into jobs (payload) values ('not json')")
     mover = shop.mover()
-    watch = BacklogWatch(mover.adoption)
+    watch = BacklogWatch(mover)
     for _ in range(2):
-        watch.count(mover.database, 100, mover.poller.skip_list.current_ids())
+        watch.count(mover.database)
     assert (watch.shown()["backlog"], watch.shown()["oldest_seconds"] > 0) == (1, True)
 
 
