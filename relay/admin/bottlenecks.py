@@ -15,11 +15,14 @@ from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.rate_limits.state import LimitState, read_limit_states
 from relay.telemetry.load import Load
+from relay.telemetry.source_tables import MOST_COUNTED
 from relay.telemetry.stats import Bottleneck, SinkStats, StoredStats
 
 BEHIND_S: Final = 15.0
 """A sink is behind once a due message has waited for this many seconds."""
 TREND_S: Final = 60.0
+MIN_TABLE_TREND_S: Final = 30.0
+"""The shortest period of a trend that includes a table, which is counted less often than the outbox."""
 SAMPLE_ROWS: Final = 16_000
 MIN_HOT_MESSAGES: Final = 10
 MOST: Final = 0.7
@@ -44,7 +47,11 @@ class TopKey(NamedTuple):
 def is_behind(sink: SinkStats) -> bool:
     """Return whether the sink is late although it can deliver. A pause or an outage has its own explanation."""
     is_down = not sink.working_relays or (sink.unavailable_destinations and not sink.delivered)
-    return sink.due > 0 and sink.oldest_due_seconds > BEHIND_S and sink.paused is None and not is_down
+    is_late = sink.due > 0 and sink.oldest_due_seconds > BEHIND_S
+    if (backlog := sink.backlog) and backlog.polling and backlog.polling.cause in ("sink", "moves"):
+        # The size counts too, because the age of rows without times is only a minimum.
+        is_late = is_late or backlog.oldest_row_seconds > BEHIND_S or backlog.rows >= MOST_COUNTED
+    return is_late and sink.paused is None and not is_down
 
 
 def diagnose(
@@ -64,6 +71,11 @@ def diagnose(
         )
         top = TopKey(*rows[0]) if rows else None
     found = judge(loads, top, read_limit_states(database, [sink.name]).get(sink.name))
+    if (backlog := sink.backlog) and backlog.rows:
+        if found.cause == "unknown" and backlog.polling and backlog.polling.cause == "moves":
+            remedy = "Check the table's indexes and triggers, and whether the relays get enough CPU"
+            found = Bottleneck(cause="slow_table", evidence=backlog.polling.text, remedy=remedy)
+        found.evidence += f". The sink has {backlog.text}"
     if before:
         _add_trend(found, sink, before)
     return found
@@ -146,6 +158,10 @@ def _unknown(evidence: str) -> Bottleneck:
     )
 
 
+def _has_comparable_size(sink: SinkStats) -> bool:
+    return not (sink.backlog and (sink.backlog.is_minimum or sink.backlog.is_stale))
+
+
 def _add_trend(found: Bottleneck, sink: SinkStats, before: StoredStats) -> None:
     """Compare the backlog with its size up to `TREND_S` ago."""
     earlier = next((one for one in before.snapshot.sinks if one.name == sink.name), None)
@@ -154,11 +170,19 @@ def _add_trend(found: Bottleneck, sink: SinkStats, before: StoredStats) -> None:
     # Due and claimed messages are counted one after the other, so a first claim in between is in neither number.
     if sink.claimed and not (earlier.claimed or earlier.delivered):
         return
+    if _has_comparable_size(sink) and not _has_comparable_size(earlier):
+        return
     now = before.at + before.age_seconds
     kept = [one for one in (earlier.bottleneck.sizes if earlier.bottleneck else ()) if one[0] > now - TREND_S]
-    found.sizes = [*kept, (before.at, earlier.due + earlier.claimed)]
+    found.sizes = [*kept, (before.at, earlier.backlog_size)]
     at, size = found.sizes[0]
-    change = sink.due + sink.claimed - size
+    change = sink.backlog_size - size
+    if not _has_comparable_size(sink):
+        return
+    # Rows that have moved since their table was counted are in both numbers.
+    rows, messages = (sink.backlog.rows, sink.backlog.messages) if sink.backlog else (0, 0)
+    if rows and (now - at < MIN_TABLE_TREND_S or abs(change) <= min(rows, messages)):
+        return
     # A small change of an estimate may be the sample's error.
     if now > at and (sink.is_exact("due") or abs(change) > 0.02 * size):
         found.trend = "growing" if change > 0 else "shrinking" if change < 0 else "steady"
