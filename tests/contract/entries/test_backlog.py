@@ -1,0 +1,58 @@
+"""Monitoring describes the whole backlog as it is now, wherever the events wait."""
+
+import json
+
+import pytest
+
+from tests.harness.backlogs import QUICK_COUNTS, stored_stats
+from tests.servers.base import wait_until
+
+SLOW_INSPECTION = """
+from relay.adopt import adoptions
+adoptions.COUNT_TIME_FRACTION = 1e-6
+"""
+"""The search for skipped rows is followed by a long pause, as if it had read thousands of large payloads."""
+
+
+def backlog_in_status(outbox):
+    sink = json.loads(outbox.run_relay("status", "--json").stdout)["sinks"]["main"]
+    return sink["backlog"]["rows"] + sink["backlog"]["messages"] if "backlog" in sink else sink["due"] + sink["claimed"]
+
+
+def test_the_status_and_the_metrics_follow_a_backlog_through_an_outage(entry):
+    def expect_backlog(size):
+        wait_until(lambda: relay.metric("relay_sink_backlog_messages", sink="main") == size, timeout=60, interval=0.3)
+        wait_until(lambda: backlog_in_status(outbox) == size, timeout=60, interval=0.5)
+
+    outbox = entry.outbox
+    entry.configure(ahead=100)
+    outbox.patch_relays(QUICK_COUNTS + SLOW_INSPECTION)
+    outbox.broker.script(open="unavailable")
+    entry.write(300)
+    with outbox.relay() as relay:
+        expect_backlog(300)
+        entry.write(200)
+        expect_backlog(500)
+        assert outbox.run_relay("status", "--check").returncode == 3
+        outbox.broker.script()
+        entry.expect("good")
+        expect_backlog(0)
+        assert relay.metric("relay_source_table_oldest_seconds") == 0
+
+
+@pytest.mark.parametrize(("written_per_poll", "expected"), [(100, "growing"), (0, "shrinking")])
+def test_the_trend_is_that_of_the_whole_backlog(entry, written_per_poll, expected):
+    def has_expected_trend():
+        entry.write(written_per_poll)
+        stats = stored_stats(entry.outbox)
+        bottleneck = stats and stats.sinks[0].bottleneck
+        # The change must be more than the outbox of an adoption can hold.
+        has_changed = bottleneck and bottleneck.sizes and abs(stats.sinks[0].backlog_size - bottleneck.sizes[0][1]) > 40
+        return has_changed and bottleneck.trend == expected
+
+    entry.configure(ahead=20, batch_messages=10, workers=1)
+    entry.outbox.patch_relays(QUICK_COUNTS)
+    entry.outbox.broker.script(delay=0.25)
+    entry.write(2000)
+    with entry.outbox.relay():
+        wait_until(has_expected_trend, timeout=60, interval=0.5)
