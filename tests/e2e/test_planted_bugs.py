@@ -17,7 +17,7 @@ POOL = [("relay/database/pool.py", "self.last.has_lost_backend", "False")]
 """A worker overtakes its lost statement on another connection. No world has the standby that would show it."""
 CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
     "any connection after a lost one": POOL,
-    "a scan floor ignores open writers": [("relay/adopt/polling/scan_floor.py", ".next, writing)", ".next, [])")],
+    "a scan floor ignores open writers": [("relay/adopt/polling/scan_floor.py", ".next, writers)", ".next, [])")],
     "a publication copy is usable too early": [
         ("sql/adopt/comparison/debezium.sql", "age(s.catalog_xmin) < age(d.xmin)", "true")
     ],

@@ -74,42 +74,50 @@ def inspect(database: Database, table: tuple[str, str], slot: str | None, public
 
     if obstacle:
         raise refuse(obstacle)
-    found = database.query(statement("adopt/comparison/debezium/publications"), {"oids": oids})
-    publications = {row[0]: Publication(*row) for row in found}
-    plugins, may_read = {}, {}
-    for one, plugin, names in database.query(statement("adopt/comparison/debezium/slots")):
-        plugins[one] = plugin
-        may_read[one] = [each for each in publications if names is None or each in re.findall(r"\w+", names)]
-    readers = [one for one in plugins if may_read[one] or plugins[one] != "pgoutput"]
+    publication_rows = database.query(statement("adopt/comparison/debezium/publications"), {"oids": oids})
+    publications = {row[0]: Publication(*row) for row in publication_rows}
+    plugins, readable_publications = {}, {}
+    for slot_name, plugin, requested_names in database.query(statement("adopt/comparison/debezium/slots")):
+        plugins[slot_name] = plugin
+        readable_publications[slot_name] = [
+            candidate
+            for candidate in publications
+            if requested_names is None or candidate in re.findall(r"\w+", requested_names)
+        ]
+    readers = [
+        slot_name for slot_name in plugins if readable_publications[slot_name] or plugins[slot_name] != "pgoutput"
+    ]
     if not readers:
         raise refuse("no replication slot of this database reads it; check the connector's database and publication")
     slot = _choose("slot", slot, readers)
     if plugins[slot] != "pgoutput":
         raise refuse(f"{plugins[slot]} ignores publications; stop the writers: see relay docs guides/debezium.md")
-    publication = _choose("publication", publication, may_read[slot])
+    publication = _choose("publication", publication, readable_publications[slot])
     members = database.query(statement("adopt/comparison/debezium/members"), {"publication": publication, "oids": oids})
     setup = Setup(
         name,
         slot,
         publications[publication],
-        published=[one for one, is_outbox, _ in members if is_outbox],
-        other_tables=[one for one, is_outbox, _ in members if not is_outbox],
-        other_slots=[one for one in readers if one != slot and publication in may_read[one]],
+        published=[member for member, is_outbox, _ in members if is_outbox],
+        other_tables=[member for member, is_outbox, _ in members if not is_outbox],
+        other_slots=[reader for reader in readers if reader != slot and publication in readable_publications[reader]],
         roles_to_grant=roles,
     )
-    for one, is_outbox, is_filtered in members:
+    for member, is_outbox, is_filtered in members:
         if is_filtered and (is_outbox or setup.private_publication != publication):
-            raise refuse(f"{publication} filters the rows or columns of {one}; check what consumers must not receive")
+            raise refuse(
+                f"{publication} filters the rows or columns of {member}; check what consumers must not receive"
+            )
     if not has_free_slot:
         raise refuse("counting the unsent events needs a free replication slot; raise max_replication_slots")
     return setup
 
 
-def _choose(option: str, given: str | None, choices: Sequence[str]) -> str:
-    matching = [one for one in choices if given in (None, one)]
-    if len(matching) != 1:
+def _choose(option: str, requested_name: str | None, choices: Sequence[str]) -> str:
+    matches = [choice for choice in choices if requested_name in (None, choice)]
+    if len(matches) != 1:
         raise UsageError(f"expected the connector's {option}.name in --{option}: {' or '.join(choices)}")
-    return matching[0]
+    return matches[0]
 
 
 def checks(setup: Setup, sink: str) -> Iterator[str]:
@@ -131,10 +139,10 @@ def checks(setup: Setup, sink: str) -> Iterator[str]:
 
 def steps(setup: Setup, sink: str, columns: Sequence[str]) -> Iterator[Step]:
     """Yield the steps of the switch, and then the rollback. `columns` are the trigger's arguments."""
-    original, private = setup.publication, setup.private_publication
+    original, private_name = setup.publication, setup.private_publication
     values = {
-        "publication": Identifier(private),
-        "publication_name": Literal(private),
+        "publication": Identifier(private_name),
+        "publication_name": Literal(private_name),
         "original": Identifier(original.name),
         "actions": Literal(original.actions),
         "via_root": Literal(original.via_root),
@@ -142,18 +150,18 @@ def steps(setup: Setup, sink: str, columns: Sequence[str]) -> Iterator[Step]:
         "table_name": Literal(setup.table),
         "arguments": SQL(", ").join(map(Literal, columns)),
     }
-    texts = {name: one.as_string() for name, one in values.items()} | {
+    texts = {name: value.as_string() for name, value in values.items()} | {
         "table": setup.table,
         "published": ", ".join(setup.published),
-        "members": ",\n    ".join(f"only {one}" for one in (*setup.published, *setup.other_tables)),
+        "members": ",\n    ".join(f"only {table}" for table in (*setup.published, *setup.other_tables)),
     }
 
     def with_sql(code: str, text: str, *commands: str) -> Step:
         return Step(code, text, (), statement(f"adopt/comparison/debezium/{code}").format(**texts), commands)
 
-    if private != original.name:
-        why = f"may also be read by {', '.join(setup.other_slots)}" if setup.other_slots else "covers whole schemas"
-        yield with_sql("copy_publication", f"Copy the publication {original.name}, because it {why}.")
+    if private_name != original.name:
+        reason = f"may also be read by {', '.join(setup.other_slots)}" if setup.other_slots else "covers whole schemas"
+        yield with_sql("copy_publication", f"Copy the publication {original.name}, because it {reason}.")
         yield with_sql(
             "is_copy_usable",
             "Repeat this until it returns true, which takes a few minutes and some new events. If the connector used "
@@ -165,23 +173,25 @@ def steps(setup: Setup, sink: str, columns: Sequence[str]) -> Iterator[Step]:
         "__debezium-heartbeat.PREFIX, where PREFIX is its topic.prefix, and allow it to write there. Then change only "
         "these settings of the connector, and wait until it is running again. From now on, add any new table or "
         "separately listed partition that it should read to this publication yourself.",
-        [f"publication.name={private}", "publication.autocreate.mode=disabled", "heartbeat.interval.ms=1000"],
+        [f"publication.name={private_name}", "publication.autocreate.mode=disabled", "heartbeat.interval.ms=1000"],
     )
     pause = shlex.join(["relay", "pause", sink, "--reason", "Debezium is not done"])
     yield Step("pause", "Once relay compare passes, pause the sink, so that new events wait.", commands=[pause])
     yield with_sql("switch", "Give all later rows to the relay. If this times out, run it again.")
     yield with_sql("count_unsent", "Repeat this, as a role with REPLICATION, until Debezium has 0 unsent events.")
     yield Step("resume", "Start relay run, and resume the sink.", commands=[shlex.join(["relay", "resume", sink])])
-    retire = "Delete the connector, and drop its slot, which would otherwise retain WAL until the disk is full."
+    drop_slot_text = "Delete the connector, and drop its slot, which would otherwise retain WAL until the disk is full."
     if setup.other_tables:
-        retire = (
+        drop_slot_text = (
             f"Skip this step if the connector also reads other tables, such as {setup.other_tables[0]}: check its "
-            f"table.include.list. {retire}"
+            f"table.include.list. {drop_slot_text}"
         )
-    yield with_sql("drop_slot", retire)
-    if private != original.name and not setup.other_slots:
-        unused = "Unless it has gained another reader, drop the original publication, so deliveries write less WAL."
-        yield with_sql("drop_original", unused, "relay migrate")
+    yield with_sql("drop_slot", drop_slot_text)
+    if private_name != original.name and not setup.other_slots:
+        drop_original_text = (
+            "Unless it has gained another reader, drop the original publication, so deliveries write less WAL."
+        )
+        yield with_sql("drop_original", drop_original_text, "relay migrate")
     yield with_sql(
         "roll_back",
         "If you deleted the connector, create it under a new name, with its last settings and snapshot.mode=no_data. "

@@ -29,25 +29,25 @@ _ALIAS: Final = re.compile(r"""(?<![\w."'])t\.(?=")""")
 
 def digest(adoption: AdoptionSettings) -> str:
     """Return a short text that differs for configurations that need different conditions."""
-    given = adoption.options.model_dump(mode="json")
-    chosen = [adoption.adapter.table, adoption.queues, adoption.kinds, *(given[key] for key in SELECTING_KEYS)]
-    return hashlib.blake2b(json.dumps(chosen).encode(), digest_size=4).hexdigest()
+    options = adoption.options.model_dump(mode="json")
+    settings = [adoption.adapter.table, adoption.queues, adoption.kinds, *(options[key] for key in SELECTING_KEYS)]
+    return hashlib.blake2b(json.dumps(settings).encode(), digest_size=4).hexdigest()
 
 
 def text_of(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> str:
     """Return the SQL condition that a worker may claim a job. Call `table_checks.problems` first."""
     table = Table.of(adoption.adapter).for_new_rows()
-    names, given = table.names(), table.options
-    types = [table.sql.types.get(one, "") for one in (*given.id_parts, given.key) if one]
-    needed = {
+    names, options = table.names(), table.options
+    types = [table.sql.types.get(column, "") for column in (*options.id_parts, options.key) if column]
+    needed_parts = {
         "in_share": True,
         "not_skipped": True,
         "taken": True,
         "in_queues": adoption.queues is not None,
         "of_kinds": adoption.kinds is not None,
-        "same_formats": any(one.startswith(("timestamp", "date")) for one in types),
+        "same_formats": any(type_name.startswith(("timestamp", "date")) for type_name in types),
     }
-    parts = [_sql(name, **names) for name, is_needed in needed.items() if is_needed]
+    parts = [_sql(name, **names) for name, is_needed in needed_parts.items() if is_needed]
     values = {**table.values(), **adoption.filters, "adoption": adoption.name, "digest": digest(adoption)}
     text = psycopg.ClientCursor(conn).mogrify(_sql("whole", parts=AND.join(parts)), values)
     return _ALIAS.sub("", text)

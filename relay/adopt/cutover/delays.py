@@ -22,16 +22,16 @@ from relay.config.adoptions import AdoptionSettings
 from relay.database.bisection import bisect_batch
 from relay.database.failures import is_row_error
 
-SETTLING_S: Final = 0.25
+MOVE_GRACE_S: Final = 0.25
 """Seconds for which relays leave a delayed job alone, but at most a quarter of the head start.
 
 Many applications save a new job once more, right after its insert. If the job had moved in between, it would run twice.
 """
-ENDED_AT_ONCE: Final = 1000
+MAX_ENDED_DELAYS: Final = 1000
 """The most delays that one transaction ends without moving their jobs."""
 
 
-class Ended(NamedTuple):
+class EndedDelays(NamedTuple):
     """The result of ending some delays."""
 
     notes: int = 0
@@ -43,7 +43,7 @@ class Ended(NamedTuple):
 
 
 class _Note(NamedTuple):
-    place: str
+    ctid: str
     job_id: str
     original: str | None
     delayed: str
@@ -70,30 +70,34 @@ class Delays:
     def __init__(self, adoption: AdoptionSettings) -> None:
         self._adoption = adoption
 
-    def end_for_move(self, conn: psycopg.Connection[Any], limit: int) -> Ended:
+    def end_for_move(self, conn: psycopg.Connection[Any], limit: int) -> EndedDelays:
         """Make up to `limit` delayed jobs due, the oldest first. The caller moves them before it commits."""
-        return self._end(conn, limit, min(SETTLING_S, self._adoption.head_start / 4))
+        return self._end(conn, limit, min(MOVE_GRACE_S, self._adoption.head_start / 4))
 
-    def end_late(self, conn: psycopg.Connection[Any], share: int) -> Ended:
+    def end_late(self, conn: psycopg.Connection[Any], share: int) -> EndedDelays:
         """Leave the jobs whose head start is over to native workers, or any delayed jobs at a `share` of 0."""
-        return self._end(conn, ENDED_AT_ONCE, self._adoption.head_start if share else None)
+        return self._end(conn, MAX_ENDED_DELAYS, self._adoption.head_start if share else None)
 
-    def _end(self, conn: psycopg.Connection[Any], limit: int, age_s: float | None) -> Ended:
+    def _end(self, conn: psycopg.Connection[Any], limit: int, age_s: float | None) -> EndedDelays:
         table = self._adoption.adapter
         if not isinstance(table, Table):
-            return Ended()
-        asked = {"adoption": self._adoption.name, "schema": table.table[0], "table": table.table[1]}
-        found = conn.execute(_sql("lock_notes"), {**asked, "limit": limit + 1, "seconds": age_s}).fetchall()
-        ripe = [(_Note(*note), is_ours) for *note, is_ours, is_ripe in found[:limit] if is_ripe]
-        if not ripe:
-            return Ended(more=bool(found))
+            return EndedDelays()
+        params = {"adoption": self._adoption.name, "schema": table.table[0], "table": table.table[1]}
+        rows = conn.execute(_sql("lock_notes"), {**params, "limit": limit + 1, "seconds": age_s}).fetchall()
+        ready_notes = [(_Note(*note), is_for_table) for *note, is_for_table, is_ready in rows[:limit] if is_ready]
+        if not ready_notes:
+            return EndedDelays(more=bool(rows))
         # A job whose own time cannot be restored keeps its delay, which passes by itself.
-        ours = [note for note, is_ours in ripe if is_ours]
-        parts = bisect_batch(ours, lambda part: _restore(conn, table, part), _is_about_a_job).results if ours else []
-        kept = {place for _, waiting in parts for place in waiting}
-        places = [note.place for note, _ in ripe if note.place not in kept]
-        conn.execute(_sql("delete_notes"), {"places": places})
-        return Ended(len(places), sum(jobs for jobs, _ in parts), more=len(found) > len(ripe))
+        table_notes = [note for note, is_for_table in ready_notes if is_for_table]
+        results = (
+            bisect_batch(table_notes, lambda part: _restore(conn, table, part), _is_caused_by_job).results
+            if table_notes
+            else []
+        )
+        kept_ctids = {ctid for _, waiting_ctids in results for ctid in waiting_ctids}
+        ctids = [note.ctid for note, _ in ready_notes if note.ctid not in kept_ctids]
+        conn.execute(_sql("delete_notes"), {"places": ctids})
+        return EndedDelays(len(ctids), sum(jobs for jobs, _ in results), more=len(rows) > len(ready_notes))
 
 
 def _restore(conn: psycopg.Connection[Any], table: Table, notes: list[_Note]) -> tuple[int, list[str]]:
@@ -104,25 +108,27 @@ def _restore(conn: psycopg.Connection[Any], table: Table, notes: list[_Note]) ->
     if (column := table.delay_column) is None:
         return 0, []
     names = {**table.names(), "column": identifier(column.name), "type": SQL(column.type)}
-    places, ids, originals, delayed = map(list, zip(*notes, strict=True))
-    asked = {**table.values(), "name": column.name, "ids": ids, "originals": originals, "delayed": delayed}
-    free, waiting, waiting_keys = [], [], set()
+    note_ctids, ids, original_times, delayed_times = map(list, zip(*notes, strict=True))
+    params = {**table.values(), "name": column.name, "ids": ids, "originals": original_times, "delayed": delayed_times}
+    locked_jobs, waiting_ctids, waiting_keys = [], [], set()
     with conn.transaction():
-        for nth, key, relation, row in conn.execute(_sql("lock_jobs", **names), asked).fetchall():
-            if row is None or (key is not None and key in waiting_keys):
-                waiting.append(places[nth - 1])
+        for note_number, key, relation, job_ctid in conn.execute(_sql("lock_jobs", **names), params).fetchall():
+            if job_ctid is None or (key is not None and key in waiting_keys):
+                waiting_ctids.append(note_ctids[note_number - 1])
                 waiting_keys.add(key)
             else:
-                free.append((relation, row, originals[nth - 1]))
-        if free:
-            changes = dict(zip(("relations", "rows", "originals"), map(list, zip(*free, strict=True)), strict=True))
+                locked_jobs.append((relation, job_ctid, original_times[note_number - 1]))
+        if locked_jobs:
+            changes = dict(
+                zip(("relations", "rows", "originals"), map(list, zip(*locked_jobs, strict=True)), strict=True)
+            )
             conn.execute(statement("adopt/polling/transfer/enter_schema"), {"schema": table.table[0]})
             conn.execute(_sql("restore", **names), changes)
             conn.execute(statement("adopt/polling/transfer/leave_schema"))
-    return len(free), waiting
+    return len(locked_jobs), waiting_ctids
 
 
-def _is_about_a_job(error: Exception) -> bool:
+def _is_caused_by_job(error: Exception) -> bool:
     return isinstance(error, JOB_ERRORS) or is_row_error(error)
 
 

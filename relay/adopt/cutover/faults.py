@@ -24,7 +24,7 @@ from relay.database.connection import Database
 from relay.errors import ActionRequired, ConfigError, DatabaseUnavailable, RelayError
 
 
-class Installed(NamedTuple):
+class InstalledTrigger(NamedTuple):
     """The head start's trigger on the native table."""
 
     source: str
@@ -45,12 +45,14 @@ def note_table(database: Database, adoption: AdoptionSettings) -> None:
 
 def recompile_trigger(database: Database, adoption: AdoptionSettings) -> None:
     """Make open sessions forget the trigger's plans, if a column's type has changed and this role owns the trigger."""
-    installed = _installed(database, head_start.names(adoption))
-    if installed and installed.retyped:
+    trigger = _read_trigger(database, head_start.names(adoption))
+    if trigger and trigger.retyped:
         # `of_table` goes on reporting it.
         with suppress(ActionRequired), database.transaction() as conn:
-            wanted = None if table_checks.problems(conn, adoption.adapter) else head_start.trigger_of(conn, adoption)
-            if wanted and head_start.is_installed(database, adoption, wanted):
+            expected_trigger = (
+                None if table_checks.problems(conn, adoption.adapter) else head_start.trigger_of(conn, adoption)
+            )
+            if expected_trigger and head_start.is_installed(database, adoption, expected_trigger):
                 conn.execute(_ddl(database, "recompile", adoption).encode(conn.info.encoding))
 
 
@@ -84,7 +86,7 @@ def find_all(database: Database, adoptions: Mapping[str, AdoptionSettings]) -> I
         if name in adoptions:
             yield from ((name, fault) for fault in of_table(database, adoptions[name], share, has_shadow=has_shadow))
         elif share:
-            yield from ((name, fault) for fault in _of_reported_table(database, name, share))
+            yield from ((name, fault) for fault in _reported_table_faults(database, name, share))
 
 
 def of_table(database: Database, adoption: AdoptionSettings, share: int, *, has_shadow: bool = False) -> list[Fault]:
@@ -92,82 +94,85 @@ def of_table(database: Database, adoption: AdoptionSettings, share: int, *, has_
     name, table = adoption.name, ".".join(adoption.adapter.table)
     with database.transaction() as conn:
         conn.execute(statement("adopt/inventory/report/begin"))
-        if wrong := table_checks.problems(conn, adoption.adapter, adoption.stay_if, may_be_hidden=True):
-            cause = f"{'; '.join(wrong)}; correct [adopt.{name}], restart the relays, and run"
-            return [Fault("adoption_unfit", cause, _set(name, share))]
-        wanted = head_start.trigger_of(conn, adoption) if share and adoption.head_start else None
+        if problems := table_checks.problems(conn, adoption.adapter, adoption.stay_if, may_be_hidden=True):
+            cause = f"{'; '.join(problems)}; correct [adopt.{name}], restart the relays, and run"
+            return [Fault("adoption_unfit", cause, _set_command(name, share))]
+        expected_trigger = head_start.trigger_of(conn, adoption) if share and adoption.head_start else None
     if has_shadow and not shadow.has_trigger(database, adoption):
         cause = f"{table} has lost the trigger for shadow copies, so no job is copied; run"
         return [Fault("cutover_trigger_lost", cause, f"relay cutover shadow {name}")]
     if not (share and adoption.head_start):
         return []
-    asked = head_start.names(adoption)
-    if (installed := _installed(database, asked)) is None:
-        return _lost(database, asked, share) if wanted else []
-    ours, command = f"the head start's trigger on {table}", _set(name, share)
-    is_inherited = installed.reserves_jobs and head_start.may_inherit(adoption)
-    if wanted is None and not is_inherited:
+    params = head_start.names(adoption)
+    if (trigger := _read_trigger(database, params)) is None:
+        return _lost_trigger_faults(database, params, share) if expected_trigger else []
+    subject, command = f"the head start's trigger on {table}", _set_command(name, share)
+    is_inherited = trigger.reserves_jobs and head_start.may_inherit(adoption)
+    if expected_trigger is None and not is_inherited:
         if head_start.is_possible(adoption):
             return []
         cause = (
-            f'{ours} does nothing: {adoption.adapter.no_head_start()}; change that, or set head_start = "0s", and run'
+            f"{subject} does nothing: {adoption.adapter.no_head_start()}; "
+            'change that, or set head_start = "0s", and run'
         )
         return [Fault("cutover_trigger_unfit", cause, command)]
-    if not installed.is_enabled:
-        cause = f"{ours} is disabled, so existing workers take the relays' jobs; run"
+    if not trigger.is_enabled:
+        cause = f"{subject} is disabled, so existing workers take the relays' jobs; run"
         return [Fault("cutover_trigger_lost", cause, f"{_ddl(database, 'enable', adoption)};")]
-    if why := _misfit(adoption.adapter, installed, wanted.source if wanted else ""):
-        cause = f"{ours} does not fit it, so existing workers can take the relays' jobs: {why}; as its owner, run"
+    if reason := _mismatch_reason(adoption.adapter, trigger, expected_trigger.source if expected_trigger else ""):
+        cause = f"{subject} does not fit it, so existing workers can take the relays' jobs: {reason}; as its owner, run"
         return [Fault("cutover_trigger_unfit", cause, command)]
     return []
 
 
-def _installed(database: Database, asked: dict[str, Any]) -> Installed | None:
-    found = database.query(statement("adopt/cutover/faults/trigger"), asked)
-    return Installed(*found[0]) if found else None
+def _read_trigger(database: Database, params: dict[str, Any]) -> InstalledTrigger | None:
+    rows = database.query(statement("adopt/cutover/faults/trigger"), params)
+    return InstalledTrigger(*rows[0]) if rows else None
 
 
-def _of_reported_table(database: Database, name: str, share: int) -> list[Fault]:
+def _reported_table_faults(database: Database, name: str, share: int) -> list[Fault]:
     """Return the faults that are found without the adoption's configuration, from the table that relays report."""
-    asked = {"adoption": name, "trigger": f"relay_head_start_{name}"}
-    for schema, table in database.query(statement("adopt/cutover/faults/reported_table"), asked):
-        asked |= {"schema": schema, "table": table}
-        if not _installed(database, asked):
-            return _lost(database, asked, share)
+    params = {"adoption": name, "trigger": f"relay_head_start_{name}"}
+    for schema, table in database.query(statement("adopt/cutover/faults/reported_table"), params):
+        params |= {"schema": schema, "table": table}
+        if not _read_trigger(database, params):
+            return _lost_trigger_faults(database, params, share)
     return []
 
 
-def _lost(database: Database, asked: dict[str, Any], share: int) -> list[Fault]:
-    ((had_trigger, other_table),) = database.query(statement("adopt/cutover/faults/had_trigger"), asked)
+def _lost_trigger_faults(database: Database, params: dict[str, Any], share: int) -> list[Fault]:
+    ((had_trigger, other_table),) = database.query(statement("adopt/cutover/faults/had_trigger"), params)
     if not had_trigger:  # `set` has warned of the low share.
         return []
-    where = f"stayed on {other_table}" if other_table else "was dropped"
+    trigger_fate = f"stayed on {other_table}" if other_table else "was dropped"
     cause = (
-        f"{asked['schema']}.{asked['table']} lacks the head start's trigger, which {where}, so existing workers take "
-        "the relays' jobs; run"
+        f"{params['schema']}.{params['table']} lacks the head start's trigger, which {trigger_fate}, "
+        "so existing workers take the relays' jobs; run"
     )
-    return [Fault("cutover_trigger_lost", cause, _set(asked["adoption"], share))]
+    return [Fault("cutover_trigger_lost", cause, _set_command(params["adoption"], share))]
 
 
-def _misfit(library: Library, installed: Installed, wanted: str) -> str | None:
+def _mismatch_reason(library: Library, trigger: InstalledTrigger, expected_source: str) -> str | None:
     """Return why the trigger does not fit the table; None if it fits.
 
     Another source than `wanted` is no reason by itself, as the trigger of an older release goes on working.
     """
-    columns, quoted = set(library.installed[library.table]), _quoted(installed.source)
-    if gone := quoted - _quoted(wanted) - columns - set(library.table):
-        return f"it names {', '.join(sorted(gone))}, which was renamed or dropped"
+    columns, known_names = set(library.installed[library.table]), _quoted_names(trigger.source)
+    if missing_columns := known_names - _quoted_names(expected_source) - columns - set(library.table):
+        return f"it names {', '.join(sorted(missing_columns))}, which was renamed or dropped"
     # A trigger that reserves jobs saves every column.
-    if new := (columns if installed.reserves_jobs else columns & _quoted(wanted)) - quoted:
-        return f"it does not know the column {', '.join(sorted(new))}"
+    if new_columns := (columns if trigger.reserves_jobs else columns & _quoted_names(expected_source)) - known_names:
+        return f"it does not know the column {', '.join(sorted(new_columns))}"
     # Unless a trigger names its table, a session keeps its plans, and they fail for another type.
-    is_replanned = "regclass" in names_in(wanted) and code_tokens(installed.source) == code_tokens(wanted)
-    if not is_replanned and (retyped := names_in(installed.source) & set(installed.retyped)):
-        return f"the type of {', '.join(sorted(retyped))} has changed"
+    is_replanned = "regclass" in names_in(expected_source) and code_tokens(trigger.source) == code_tokens(
+        expected_source
+    )
+    if not is_replanned and (retyped_columns := names_in(trigger.source) & set(trigger.retyped)):
+        return f"the type of {', '.join(sorted(retyped_columns))} has changed"
     return None
 
 
-def _quoted(source: str) -> set[str]:
+def _quoted_names(source: str) -> set[str]:
     """Return the quoted names of a trigger's source, also those of a table that is given as a constant.
 
     All names that come from the catalog or from keys are quoted.
@@ -183,5 +188,5 @@ def _ddl(database: Database, name: str, adoption: AdoptionSettings) -> str:
     return SQL(statement(f"adopt/cutover/faults/{name}")).format(**names).as_string(database.connection()).strip()
 
 
-def _set(name: str, share: int) -> str:
+def _set_command(name: str, share: int) -> str:
     return f"relay cutover set {name} {share}"

@@ -61,28 +61,28 @@ def share_gate(share: int) -> Gate:
 
 def native_gates(adoption: AdoptionSettings, native: list[KindCount], skipped: list[Skipped]) -> Iterator[Gate]:
     """Yield the gate `native`, and `skipped` if it fails. The arguments are as for `check_gates`."""
-    remain, lag = adoption.native_workers == "remain", (adoption.cutover or CutoverSettings()).gates.lag
+    workers_remain, lag = adoption.native_workers == "remain", (adoption.cutover or CutoverSettings()).gates.lag
     if adoption.native_workers == "none":
         lag = lag or OUTBOX_LAG_S
-    yield _native(native, lag, sum(one.due for one in skipped), workers_remain=remain)
-    if skipped and not remain:
-        jobs = counted(sum(one.jobs for one in skipped), "job")
+    yield _native_gate(native, lag, sum(group.due for group in skipped), workers_remain=workers_remain)
+    if skipped and not workers_remain:
+        jobs = counted(sum(group.jobs for group in skipped), "job")
         remedy = f'run or delete them, or set native_workers = "remain" in [adopt.{adoption.name}]'
         yield Gate("skipped", False, f"{jobs} can never move, such as {skipped[0].kind}: {skipped[0].reason}; {remedy}")
 
 
 def reserved_gates(database: Database, adoption: AdoptionSettings) -> Iterator[Gate]:
     """Yield the gate `reserved` if it fails."""
-    if found := stranded.find(database, adoption.name, adoption):
-        yield Gate("reserved", False, "; ".join(fault.text() for fault in found))
+    if faults := stranded.find(database, adoption.name, adoption):
+        yield Gate("reserved", False, "; ".join(fault.text() for fault in faults))
 
 
 def sink_gates(database: Database, adoption: AdoptionSettings) -> Iterator[Gate]:
     """Yield the gate `dead`, and `sink` if it fails."""
-    asked = {"adoption": adoption.name, "sink": adoption.sink}
-    ((halted, dead),) = database.query(statement("adopt/cutover/gates/sink"), asked)
-    yield Gate("dead", not dead, f"dead messages to requeue or discard: {dead:,}")
-    if halted:
+    params = {"adoption": adoption.name, "sink": adoption.sink}
+    ((is_halted, dead_count),) = database.query(statement("adopt/cutover/gates/sink"), params)
+    yield Gate("dead", not dead_count, f"dead messages to requeue or discard: {dead_count:,}")
+    if is_halted:
         yield Gate("sink", False, "a rollback or a reshard has not ended; if it was killed, run it again")
 
 
@@ -95,29 +95,31 @@ def shadow_gates(database: Database, adoption: AdoptionSettings) -> Iterator[Gat
 def horizon_gates(database: Database, adoption: AdoptionSettings) -> Iterator[Gate]:
     """Yield the gate `horizon` if the configuration turns it on."""
     if horizon := (adoption.cutover or CutoverSettings()).gates.horizon:
-        soon = _due_within(database, adoption, horizon)
-        yield Gate("horizon", not soon, f"jobs in the table that are due within {format_duration(horizon)}: {soon:,}")
+        job_count = _count_due_within(database, adoption, horizon)
+        yield Gate(
+            "horizon", not job_count, f"jobs in the table that are due within {format_duration(horizon)}: {job_count:,}"
+        )
 
 
 def recorded_gates(database: Database, adoption: AdoptionSettings) -> Iterator[Gate]:
     """Yield those of `verified`, `quiet` and `deployed` that are turned on, from what has been recorded so far."""
-    asked, is_used_for_good = {"adoption": adoption.name}, adoption.native_workers != "stop"
+    params, stays_in_use = {"adoption": adoption.name}, adoption.native_workers != "stop"
     gates = (adoption.cutover or CutoverSettings()).gates
-    for name, wanted, words in (
+    for name, required_s, label in (
         ("verified", gates.verified, "clean runs of relay verify at this percentage cover"),
-        ("quiet", 0.0 if is_used_for_good else gates.quiet, "only relays have been seen using the jobs table for"),
+        ("quiet", 0.0 if stays_in_use else gates.quiet, "only relays have been seen using the jobs table for"),
     ):
-        if wanted:
-            seconds = max(database.query(statement(f"adopt/cutover/gates/{name}"), asked)[0][0], 0.0)
-            yield Gate(name, seconds >= wanted, f"{words} {int(seconds):,} s of {format_duration(wanted)}")
-    if gates.deployed and not is_used_for_good:
-        old = database.query(statement("adopt/cutover/gates/old_sessions"), asked)
-        names = ", ".join(name or role for role, name in old[:3])
-        found = f"connections opened before the rollout percentage last changed: {names or 'none'}"
-        yield Gate("deployed", not old, found)
+        if required_s:
+            seconds = max(database.query(statement(f"adopt/cutover/gates/{name}"), params)[0][0], 0.0)
+            yield Gate(name, seconds >= required_s, f"{label} {int(seconds):,} s of {format_duration(required_s)}")
+    if gates.deployed and not stays_in_use:
+        old_sessions = database.query(statement("adopt/cutover/gates/old_sessions"), params)
+        names = ", ".join(name or role for role, name in old_sessions[:3])
+        finding = f"connections opened before the rollout percentage last changed: {names or 'none'}"
+        yield Gate("deployed", not old_sessions, finding)
 
 
-def _native(counts: list[KindCount], lag: float, skipped: int, *, workers_remain: bool) -> Gate:
+def _native_gate(counts: list[KindCount], lag: float, skipped: int, *, workers_remain: bool) -> Gate:
     """Return the gate that holds if no job in the native table is running or late.
 
     Args:
@@ -125,15 +127,17 @@ def _native(counts: list[KindCount], lag: float, skipped: int, *, workers_remain
         skipped: the number of due jobs that cannot move.
         workers_remain: native workers stay after the cut-over, so running and skipped jobs do not count.
     """
-    late = sum(one.due for one in counts if not lag or one.oldest_seconds is None or one.oldest_seconds >= lag)
-    jobs = max(late - skipped, 0) if workers_remain else late + sum(one.running for one in counts)
+    late_jobs = sum(
+        count.due for count in counts if not lag or count.oldest_seconds is None or count.oldest_seconds >= lag
+    )
+    jobs = max(late_jobs - skipped, 0) if workers_remain else late_jobs + sum(count.running for count in counts)
     return Gate("native", not jobs, f"{counted(jobs, 'job')} due or running in the jobs table")
 
 
-def _due_within(database: Database, adoption: AdoptionSettings, seconds: float) -> int:
-    asked = {**adoption.adapter.values(), **adoption.filters, "limit": None, "copying": False, "horizon": seconds}
+def _count_due_within(database: Database, adoption: AdoptionSettings, seconds: float) -> int:
+    params = {**adoption.adapter.values(), **adoption.filters, "limit": None, "copying": False, "horizon": seconds}
     with database.transaction() as conn:
         conn.execute(statement("adopt/inventory/report/begin"))
         query = SQL(statement("adopt/cutover/gates/horizon")).format(sample=adoption.adapter.statement("sample"))
-        ((jobs,),) = conn.execute(query, asked)
+        ((jobs,),) = conn.execute(query, params)
     return int(jobs)

@@ -58,7 +58,7 @@ class Trigger(NamedTuple):
     """The bodies that earlier releases made for the same configuration. Relays still work with those."""
 
 
-class _Installed(NamedTuple):
+class _InstalledTrigger(NamedTuple):
     source: str
     is_deferred: bool
     has_gate: bool
@@ -67,8 +67,12 @@ class _Installed(NamedTuple):
 def names(adoption: AdoptionSettings) -> dict[str, Any]:
     """Return the parameters for `head_start.sql`: `schema`, `table`, `adoption`, `trigger` (a name) and `seconds`."""
     schema, table = adoption.adapter.table
-    ours = {"adoption": adoption.name, "trigger": f"relay_head_start_{adoption.name}", "seconds": adoption.head_start}
-    return {"schema": schema, "table": table, **ours}
+    trigger_params = {
+        "adoption": adoption.name,
+        "trigger": f"relay_head_start_{adoption.name}",
+        "seconds": adoption.head_start,
+    }
+    return {"schema": schema, "table": table, **trigger_params}
 
 
 def trigger_of(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> Trigger | None:
@@ -76,9 +80,9 @@ def trigger_of(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> Tri
 
     While a reservation of an earlier release is at work, that is the trigger. Call `table_checks.problems` first.
     """
-    found = conn.execute(statement("adopt/cutover/head_start/installed"), names(adoption)).fetchone()
-    is_inherited = may_inherit(adoption) and found is not None and _Installed(*found).is_deferred
-    return _trigger(conn, adoption, "reservation" if is_inherited else adoption.adapter.head_start_method())
+    row = conn.execute(statement("adopt/cutover/head_start/installed"), names(adoption)).fetchone()
+    is_inherited = may_inherit(adoption) and row is not None and _InstalledTrigger(*row).is_deferred
+    return _build_trigger(conn, adoption, "reservation" if is_inherited else adoption.adapter.head_start_method())
 
 
 def may_inherit(adoption: AdoptionSettings) -> bool:
@@ -86,30 +90,30 @@ def may_inherit(adoption: AdoptionSettings) -> bool:
     return bool(adoption.head_start) and isinstance(adoption.adapter, Table) and adoption.adapter.options.allows_delay
 
 
-def _trigger(
+def _build_trigger(
     conn: psycopg.Connection[Any], adoption: AdoptionSettings, method: HeadStartMethod | None
 ) -> Trigger | None:
     library = adoption.adapter.for_new_rows()
     column = library.time_column()
-    gate, released = ("gate_function", "gate"), []
+    gate, older_sources = ("gate_function", "gate"), []
     if method == "reservation":
         source = reservations.trigger_source(conn, adoption)
         parts: tuple[str, ...] = (*gate, "reserving_function", "returning_trigger", "deferred_trigger")
     elif method == "delay" and isinstance(library, Table) and library.delay_column:
         source = delays.trigger_source(conn, adoption, library.delay_column)
         parts = (*gate, "noting_function", "gated_trigger")
-        released = [_source(conn, adoption, column)] if column else []
+        older_sources = [_delay_trigger_source(conn, adoption, column)] if column else []
     elif method == "delay" and column:
-        source = _source(conn, adoption, column, only_movable=True)
-        released = [_source(conn, adoption, column)]
+        source = _delay_trigger_source(conn, adoption, column, only_movable=True)
+        older_sources = [_delay_trigger_source(conn, adoption, column)]
         # A gate would let the last jobs of a bulk insert overtake the first, and some libraries promise an order.
         parts = (*gate, "function", "deferred_trigger") if library.delays_at_commit else ("function", "trigger")
     else:
         return None
-    return Trigger(source, [definition(conn, adoption, name, source) for name in ("drop", *parts)], released)
+    return Trigger(source, [definition(conn, adoption, name, source) for name in ("drop", *parts)], older_sources)
 
 
-def _source(
+def _delay_trigger_source(
     conn: psycopg.Connection[Any], adoption: AdoptionSettings, column: TimeColumn, *, only_movable: bool = False
 ) -> str:
     """Return the body of the trigger function that gives new jobs a published time.
@@ -122,8 +126,8 @@ def _source(
     if only_movable and library.has("movable") and adoption.otherwise != "raw":
         new_row = library.statement("movable")
     sample = library.statement("sample", jobs=new_row)
-    usual = SQL(statement("adopt/cutover/head_start/delay")).format(column=identifier(column.name))
-    delay = library.statement("delay") if library.has("delay") else usual
+    default_delay = SQL(statement("adopt/cutover/head_start/delay")).format(column=identifier(column.name))
+    delay = library.statement("delay") if library.has("delay") else default_delay
     body = SQL(statement("adopt/cutover/head_start/body")).format(sample=sample, delay=delay)
     values = {**library.values(), **adoption.filters, **names(adoption), "zone": column.zone}
     return psycopg.ClientCursor(conn).mogrify(body, {**values, "limit": 1, "copying": True})
@@ -196,17 +200,17 @@ def missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) ->
     if method_of(adoption) == "condition":
         return producers.lacks_of_workers(conn, library)
     if library.reserves_jobs():
-        on_native = ["select", "insert", *library.finishing()]
-        return producers.lacks(conn, library, ["head_starts", "own_reserved_jobs"], on_native)
-    without_notes = producers.lacks(conn, library, ["head_starts"], [])
+        table_privileges = ["select", "insert", *library.finishing()]
+        return producers.lacks(conn, library, ["head_starts", "own_reserved_jobs"], table_privileges)
+    basic_lacks = producers.lacks(conn, library, ["head_starts"], [])
     if not isinstance(library, Table):
-        return without_notes
-    with_notes = producers.lacks(conn, library, ["head_starts", "own_delayed_jobs"], ["select", "update"])
+        return basic_lacks
+    note_lacks = producers.lacks(conn, library, ["head_starts", "own_delayed_jobs"], ["select", "update"])
     if not library.is_delay_precise():
-        return with_notes
+        return note_lacks
     # A time with microseconds needs no note, so only a role that lacks more than that gets no head start.
-    noting = {one.role: one for one in with_notes if not one.obstacle}
-    return [noting.get(one.role, one) for one in without_notes]
+    grantable_lacks = {lack.role: lack for lack in note_lacks if not lack.obstacle}
+    return [grantable_lacks.get(lack.role, lack) for lack in basic_lacks]
 
 
 def turn_on(
@@ -224,18 +228,23 @@ def turn_on(
         conn.execute(statement("adopt/inventory/report/begin"))
         if table_checks.problems(conn, adoption.adapter):
             return
-        method, was_reserving = method_of(adoption), _is_reserving(adoption, _installed(database, adoption))
-        needed = changes(database, adoption)
+        method, was_reserving = method_of(adoption), _is_reserving(adoption, _read_trigger(database, adoption))
+        statements = changes(database, adoption)
         lacks = missing_grants(conn, adoption) if method else []
     if was_reserving and keep_reserving and method != "reservation":
         remedy = f"relay cutover set {adoption.name} SHARE replaces the trigger"
         on_notice(one_line(f"warning: {APPEND_ONLY}. If that is not so, {remedy}"))
         return
-    if needed:
-        not_created = f"{LOW_SHARE_WARNING}. The trigger for a head start was not created"
-        otherwise = "the earlier trigger for a head start is still at work"
-        _alter(database, needed, on_notice, otherwise if was_reserving or len(needed) == 1 else not_created)
-    if was_reserving and not _is_reserving(adoption, _installed(database, adoption)):
+    if statements:
+        not_created_warning = f"{LOW_SHARE_WARNING}. The trigger for a head start was not created"
+        not_replaced_warning = "the earlier trigger for a head start is still at work"
+        _run_ddl_or_warn(
+            database,
+            statements,
+            on_notice,
+            not_replaced_warning if was_reserving or len(statements) == 1 else not_created_warning,
+        )
+    if was_reserving and not _is_reserving(adoption, _read_trigger(database, adoption)):
         on_notice('new jobs are no longer reserved, because head_start_by does not choose "reservation" or allow it')
         _return_reserved(database, adoption)
     if method is None and (adoption.head_start or adoption.native_workers != "none"):
@@ -247,8 +256,8 @@ def turn_on(
 
 def changes(database: Database, adoption: AdoptionSettings) -> list[str]:
     """Return the statements that `turn_on` would run. Call `table_checks.problems` first, in the same transaction."""
-    conn, installed = database.connection(), _installed(database, adoption)
-    trigger = _trigger(conn, adoption, method_of(adoption))
+    conn, installed = database.connection(), _read_trigger(database, adoption)
+    trigger = _build_trigger(conn, adoption, method_of(adoption))
     if trigger is None:
         return [definition(conn, adoption, "drop")] if installed else []
     lacks_gate = installed is not None and _is_reserving(adoption, installed) and not installed.has_gate
@@ -261,7 +270,7 @@ def is_installed(database: Database, adoption: AdoptionSettings, trigger: Trigge
     Comments do not count, because they differ between releases. Replacing a trigger that works would lock the native
     table, and would need its owner.
     """
-    installed = _installed(database, adoption)
+    installed = _read_trigger(database, adoption)
     return installed is not None and code_tokens(installed.source) in map(
         code_tokens, (trigger.source, *trigger.released)
     )
@@ -272,46 +281,48 @@ def turn_off(database: Database, adoption: AdoptionSettings, on_notice: NoticeCa
 
     The share must be 0, or the cut-over finished. If the drop fails, `on_notice` gets a warning and the SQL to run.
     """
-    if _installed(database, adoption) is not None:
+    if _read_trigger(database, adoption) is not None:
         database.query(statement("adopt/cutover/head_start/wait"), names(adoption))
         drop = definition(database.connection(), adoption, "drop")
-        _alter(database, [drop], on_notice, "the trigger for a head start changes no more jobs, but was not dropped")
-    ended = delays.Ended(notes=1)
-    while ended.notes:
+        _run_ddl_or_warn(
+            database, [drop], on_notice, "the trigger for a head start changes no more jobs, but was not dropped"
+        )
+    ended_delays = delays.EndedDelays(notes=1)
+    while ended_delays.notes:
         with database.transaction() as conn:
             conn.execute(statement("adopt/polling/transfer/begin"), names(adoption))
-            ended = delays.Delays(adoption).end_late(conn, 0)
+            ended_delays = delays.Delays(adoption).end_late(conn, 0)
     _return_reserved(database, adoption)
 
 
 def _return_reserved(database: Database, adoption: AdoptionSettings) -> None:
-    returned = 1
-    while returned:
+    job_count = 1
+    while job_count:
         with database.transaction() as conn:
             conn.execute(statement("adopt/polling/transfer/begin"), names(adoption))
-            returned = reservations.Reservations(adoption).return_late(conn, MoveMode(0, may_return=True))
+            job_count = reservations.Reservations(adoption).return_late(conn, MoveMode(0, may_return=True))
 
 
 def missing(database: Database, adoption: AdoptionSettings) -> list[str]:
     """Return a list with one warning if the native table lacks the head-start trigger that it needs, else []."""
     if method_of(adoption) in (None, "condition"):
         return []
-    if (installed := _installed(database, adoption)) is None:
-        why = "the table has no trigger for a head start"
+    if (installed := _read_trigger(database, adoption)) is None:
+        reason = "the table has no trigger for a head start"
     elif (
         installed.has_gate
         and not installed.is_deferred
-        and any(one not in installed.source for one in checks_of(adoption))
+        and any(check not in installed.source for check in checks_of(adoption))
     ):
-        why = "the head start is off, because its trigger does not know a new check constraint"
+        reason = "the head start is off, because its trigger does not know a new check constraint"
     else:
         return []
-    return [f"{LOW_SHARE_WARNING}: {why}; relay cutover set creates it, or prints its SQL"]
+    return [f"{LOW_SHARE_WARNING}: {reason}; relay cutover set creates it, or prints its SQL"]
 
 
-def _installed(database: Database, adoption: AdoptionSettings) -> _Installed | None:
-    found = database.query(statement("adopt/cutover/head_start/installed"), names(adoption))
-    return _Installed(*found[0]) if found else None
+def _read_trigger(database: Database, adoption: AdoptionSettings) -> _InstalledTrigger | None:
+    rows = database.query(statement("adopt/cutover/head_start/installed"), names(adoption))
+    return _InstalledTrigger(*rows[0]) if rows else None
 
 
 def checks_of(adoption: AdoptionSettings) -> list[str]:
@@ -320,11 +331,11 @@ def checks_of(adoption: AdoptionSettings) -> list[str]:
     return list(column.checks) if column else []
 
 
-def _is_reserving(adoption: AdoptionSettings, installed: _Installed | None) -> bool:
+def _is_reserving(adoption: AdoptionSettings, installed: _InstalledTrigger | None) -> bool:
     return installed is not None and installed.is_deferred and isinstance(adoption.adapter, Table)
 
 
-def _alter(database: Database, statements: Sequence[str], on_notice: NoticeCallback, otherwise: str) -> None:
+def _run_ddl_or_warn(database: Database, statements: Sequence[str], on_notice: NoticeCallback, warning: str) -> None:
     def work() -> None:
         with database.transaction() as conn:
             conn.execute(statement("admin/apply/begin"))
@@ -335,5 +346,5 @@ def _alter(database: Database, statements: Sequence[str], on_notice: NoticeCallb
         retry_for_locks(work, database, on_notice, LOCK_WAIT_S)
     except RelayError as error:
         reason = "this role lacks the privileges" if isinstance(error.__cause__, pg.InsufficientPrivilege) else error
-        on_notice(one_line(f"warning: {otherwise}: {reason}. Run this as the owner of the table:"))
+        on_notice(one_line(f"warning: {warning}: {reason}. Run this as the owner of the table:"))
         on_notice("".join(f"{change};\n" for change in statements))

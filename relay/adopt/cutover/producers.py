@@ -26,8 +26,8 @@ class Lack(NamedTuple):
 
     def warning(self, missed: str) -> str:
         """Return the text that says that the role's jobs get no `missed`, such as "copy", and why."""
-        why = f", because {self.obstacle}" if self.obstacle else f" until you run: {' '.join(self.grants)}"
-        return f'jobs of role "{self.role}" get no {missed}{why}'
+        explanation = f", because {self.obstacle}" if self.obstacle else f" until you run: {' '.join(self.grants)}"
+        return f'jobs of role "{self.role}" get no {missed}{explanation}'
 
     def worker_warning(self) -> str:
         """Return the text that says that the role cannot evaluate the claim condition."""
@@ -36,9 +36,9 @@ class Lack(NamedTuple):
 
 def lacks_of_workers(conn: psycopg.Connection[Any], library: Library) -> list[Lack]:
     """Return each role that can claim jobs, and cannot yet evaluate a claim condition. The schema need not exist."""
-    asked = dict(zip(("schema", "table"), library.table, strict=True))
+    params = dict(zip(("schema", "table"), library.table, strict=True))
     return [
-        Lack(role, grants, None) for role, grants in conn.execute(statement("adopt/cutover/producers/workers"), asked)
+        Lack(role, grants, None) for role, grants in conn.execute(statement("adopt/cutover/producers/workers"), params)
     ]
 
 
@@ -52,14 +52,16 @@ def lacks(
         on_native: the privileges that a role must already have on all columns of the native table.
     """
     schema, table = library.table
-    asked = {"schema": schema, "table": table, "objects": list(objects), "on_native": list(on_native)}
-    found = []
-    for role, grants, limited, missing in conn.execute(statement("adopt/cutover/producers/missing_grants"), asked):
+    params = {"schema": schema, "table": table, "objects": list(objects), "on_native": list(on_native)}
+    lacking_roles = []
+    for role, grants, limited_role, missing_privileges in conn.execute(
+        statement("adopt/cutover/producers/missing_grants"), params
+    ):
         obstacle = None
-        if limited is not None:
-            whose = "its inserts" if limited == role else f'the inserts of its member "{limited}"'
-            obstacle = f"row security limits {whose}"
-        elif missing:
-            obstacle = f"it lacks {', '.join(missing)} on the whole table {schema}.{table}"
-        found.append(Lack(role, [] if obstacle else grants, obstacle))
-    return found
+        if limited_role is not None:
+            inserts = "its inserts" if limited_role == role else f'the inserts of its member "{limited_role}"'
+            obstacle = f"row security limits {inserts}"
+        elif missing_privileges:
+            obstacle = f"it lacks {', '.join(missing_privileges)} on the whole table {schema}.{table}"
+        lacking_roles.append(Lack(role, [] if obstacle else grants, obstacle))
+    return lacking_roles

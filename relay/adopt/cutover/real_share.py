@@ -28,7 +28,7 @@ FEW_KEYS: Final = 20
 """The number of distinct keys up to which the hash of the keys cannot be expected to give the share."""
 
 
-class Measured(NamedTuple):
+class MeasuredShare(NamedTuple):
     """Of the `jobs` that left the native table in some period, the percentage that relays took."""
 
     share: int
@@ -36,8 +36,8 @@ class Measured(NamedTuple):
 
     def is_far_from(self, share: int) -> bool:
         """Return whether the difference is large, and more than three times what chance explains."""
-        by_chance = math.sqrt(share * (100 - share) / self.jobs)
-        return abs(self.share - share) > max(share / 5, 3 * by_chance, 3)
+        standard_error = math.sqrt(share * (100 - share) / self.jobs)
+        return abs(self.share - share) > max(share / 5, 3 * standard_error, 3)
 
 
 class ShareGap(NamedTuple):
@@ -47,7 +47,7 @@ class ShareGap(NamedTuple):
     jobs: int
     """The number of jobs that `measured` is based on."""
     code: str
-    """The likely reason as a word: a fault's code, or one of those in `_reasons`."""
+    """The likely reason as a word: a fault's code, or one of those in `_low_share_reasons`."""
     reason: str
 
     def text(self, share: int) -> str:
@@ -59,7 +59,9 @@ def inserts_per_move(adoption: AdoptionSettings) -> int:
     return int(bool(adoption.head_start and adoption.adapter.time_column() and adoption.adapter.has("undelay")))
 
 
-def measure(database: Database, adoption: AdoptionSettings, waiting: int) -> tuple[Measured | None, Measured | None]:
+def measure(
+    database: Database, adoption: AdoptionSettings, waiting: int
+) -> tuple[MeasuredShare | None, MeasuredShare | None]:
     """Estimate the share since it was set, and in the shortest recent period with enough jobs, or else the same again.
 
     There is no estimate if too few jobs have left, or if the adoption filters by queue or kind: PostgreSQL counts
@@ -72,18 +74,27 @@ def measure(database: Database, adoption: AdoptionSettings, waiting: int) -> tup
         return None, None
     reinserts = inserts_per_move(adoption)
 
-    def since(name: str, seconds: float | None = None) -> Measured | None:
-        asked = {"adoption": adoption.name, "seconds": seconds, "reinserts": reinserts}
-        found = database.query(statement(f"adopt/cutover/status/{name}"), asked)
-        if not found or None in found[0]:
+    def measure_since(name: str, seconds: float | None = None) -> MeasuredShare | None:
+        params = {"adoption": adoption.name, "seconds": seconds, "reinserts": reinserts}
+        rows = database.query(statement(f"adopt/cutover/status/{name}"), params)
+        if not rows or None in rows[0]:
             return None
-        ((moved, inserts, waited),) = found
-        left = max(inserts - reinserts * moved + waited - waiting, moved)
+        ((moved, inserts, waiting_before),) = rows
+        departed_jobs = max(inserts - reinserts * moved + waiting_before - waiting, moved)
         # The count of inserts starts again with a new table, or after a reset of the statistics.
-        return Measured(round(100 * moved / left), left) if inserts >= 0 and left >= MIN_MEASURED_JOBS else None
+        return (
+            MeasuredShare(round(100 * moved / departed_jobs), departed_jobs)
+            if inserts >= 0 and departed_jobs >= MIN_MEASURED_JOBS
+            else None
+        )
 
-    whole, recent = since("measured_share"), (since("recent_share", seconds) for seconds in RECENT_PERIODS_S)
-    return whole, next((one for one in recent if one and one.jobs >= RECENT_JOBS), whole)
+    overall_estimate, recent_estimates = (
+        measure_since("measured_share"),
+        (measure_since("recent_share", seconds) for seconds in RECENT_PERIODS_S),
+    )
+    return overall_estimate, next(
+        (estimate for estimate in recent_estimates if estimate and estimate.jobs >= RECENT_JOBS), overall_estimate
+    )
 
 
 def inserts_per_second(database: Database, adoption: AdoptionSettings) -> float | None:
@@ -94,8 +105,8 @@ def inserts_per_second(database: Database, adoption: AdoptionSettings) -> float 
     if adoption.queues is not None or adoption.kinds is not None:
         return None
     query = statement("adopt/cutover/status/insert_rate").format(counts=statement("adopt/cutover/throttle/counts"))
-    found = database.query(query, {**head_start.names(adoption), "reinserts": inserts_per_move(adoption)})
-    return next((float(rate) for (rate,) in found if rate is not None and rate >= 0), None)
+    rows = database.query(query, {**head_start.names(adoption), "reinserts": inserts_per_move(adoption)})
+    return next((float(rate) for (rate,) in rows if rate is not None and rate >= 0), None)
 
 
 def reported_obstacles(
@@ -106,11 +117,11 @@ def reported_obstacles(
     Args:
         listed: the skipped jobs that reading the table has shown, and that need no second line.
     """
-    asked, known = {"adoption": adoption.name}, {one.reason for one in listed}
+    params, known_reasons = {"adoption": adoption.name}, {group.reason for group in listed}
     obstacles = [
         ("refused", f"relays have lately left {counted(jobs, 'job')} in the table, each because {reason}")
-        for reason, jobs in database.query(statement("adopt/cutover/status/lately_skipped"), asked)
-        if reason not in known
+        for reason, jobs in database.query(statement("adopt/cutover/status/lately_skipped"), params)
+        if reason not in known_reasons
     ]
     return obstacles + [
         (
@@ -118,23 +129,25 @@ def reported_obstacles(
             f"relays use no head start, because polling the table takes {seconds:g} s. Index the waiting jobs, or "
             f"set head_start to more than {math.ceil(4 * seconds)}s",
         )
-        for (seconds,) in database.query(statement("adopt/cutover/status/slow_poll"), asked)
+        for (seconds,) in database.query(statement("adopt/cutover/status/slow_poll"), params)
     ]
 
 
 def find_gap(
-    database: Database, adoption: AdoptionSettings, share: int, measured: Measured | None, signs: Signs
+    database: Database, adoption: AdoptionSettings, share: int, measured: MeasuredShare | None, evidence: GapEvidence
 ) -> ShareGap | None:
     """Return the gap between the `share` that is set and the `measured` one; None if they are close."""
     if measured is None or not measured.is_far_from(share):
         return None
     reasons = (
-        _reasons(database, adoption, share, signs) if measured.share < share else _excess(database, adoption, signs)
+        _low_share_reasons(database, adoption, share, evidence)
+        if measured.share < share
+        else _high_share_reasons(database, adoption, evidence)
     )
     return ShareGap(*measured, *next(reasons))
 
 
-class Signs(NamedTuple):
+class GapEvidence(NamedTuple):
     """What the status of a cut-over has found already, and what may explain a gap."""
 
     faults: Sequence[Fault]
@@ -149,13 +162,15 @@ class Signs(NamedTuple):
     """The result of `reported_obstacles`."""
 
 
-def _reasons(database: Database, adoption: AdoptionSettings, share: int, signs: Signs) -> Iterator[tuple[str, str]]:
+def _low_share_reasons(
+    database: Database, adoption: AdoptionSettings, share: int, evidence: GapEvidence
+) -> Iterator[tuple[str, str]]:
     """Yield the code and the text of each reason for a share that is too low, the most likely first."""
-    yield from ((one.code, one.text()) for one in signs.faults if one.code != "reserved_jobs_stranded")
-    yield from (("stopped", line) for line in signs.stops)
-    if signs.is_full:
+    yield from ((fault.code, fault.text()) for fault in evidence.faults if fault.code != "reserved_jobs_stranded")
+    yield from (("stopped", line) for line in evidence.stops)
+    if evidence.is_full:
         yield "sink_full", f"the sink is slower than the new jobs, so {adoption.ahead:,} of them wait (ahead)"
-    yield from signs.reported
+    yield from evidence.reported
     if not head_start.is_possible(adoption):
         yield "no_head_start", head_start.why_none(adoption)
     yield from (("no_trigger", line) for line in head_start.missing(database, adoption))
@@ -164,7 +179,7 @@ def _reasons(database: Database, adoption: AdoptionSettings, share: int, signs: 
     with database.transaction() as conn:
         lacks = head_start.missing_grants(conn, adoption)
     yield from (("no_grants", lack.warning("head start")) for lack in lacks)
-    if signs.skipped:
+    if evidence.skipped:
         yield "skipped", "some jobs cannot move, and are left to the existing workers"
     yield (
         "unknown",
@@ -173,11 +188,13 @@ def _reasons(database: Database, adoption: AdoptionSettings, share: int, signs: 
     )
 
 
-def _excess(database: Database, adoption: AdoptionSettings, signs: Signs) -> Iterator[tuple[str, str]]:
+def _high_share_reasons(
+    database: Database, adoption: AdoptionSettings, evidence: GapEvidence
+) -> Iterator[tuple[str, str]]:
     """Yield the code and the text of each reason for a share that is too high, the most likely first."""
     yield from _few_keys(database, adoption)
-    if signs.native_due:
-        yield "native_backlog", f"existing workers do not keep up with their jobs; due jobs: {signs.native_due:,}"
+    if evidence.native_due:
+        yield "native_backlog", f"existing workers do not keep up with their jobs; due jobs: {evidence.native_due:,}"
     yield "unknown", "some keys have most of the jobs, or PostgreSQL has not counted the latest inserts yet"
 
 

@@ -40,25 +40,25 @@ def recover(
     state = steps.read_state(database, adoption.name)
     if state is None:
         raise steps.not_started(adoption.name)
-    asked = {"adoption": adoption.name}
+    params = {"adoption": adoption.name}
     with database.transaction() as conn:
         table_checks.check(conn, adoption, thorough=False)
-        if unknown := set(renamed.values()) - {"", *adoption.adapter.installed[adoption.adapter.table]}:
+        if unknown_columns := set(renamed.values()) - {"", *adoption.adapter.installed[adoption.adapter.table]}:
             raise UsageError(
-                f'--renamed: expected a column of {".".join(adoption.adapter.table)}, got "{min(unknown)}"'
+                f'--renamed: expected a column of {".".join(adoption.adapter.table)}, got "{min(unknown_columns)}"'
             )
         for source in sources:
-            if not conn.execute(statement("adopt/cutover/stranded/take_over"), {**asked, "source": source}).rowcount:
+            if not conn.execute(statement("adopt/cutover/stranded/take_over"), {**params, "source": source}).rowcount:
                 raise UsageError(f'--from: expected a table as relay status --check names it, got "{source}"')
-        line = steps.log(conn, adoption.name, "recover", {"from": list(sources), "renamed": dict(renamed)})
+        log_id = steps.log(conn, adoption.name, "recover", {"from": list(sources), "renamed": dict(renamed)})
     reservations, mode = Reservations(adoption, renamed=renamed), MoveMode(0, may_return=state.finished_at is None)
-    gone, jobs = 0, 1
+    total_jobs, jobs = 0, 1
     while jobs:
         with steps.naming_missing_grants(database, adoption), database.transaction() as conn:
-            conn.execute(statement("adopt/polling/transfer/begin"), asked)
+            conn.execute(statement("adopt/polling/transfer/begin"), params)
             steps.refuse_missing_grants(conn, adoption)
             jobs = reservations.return_late(conn, mode)
-        gone += jobs
-    back = reservations.returned.back
-    steps.add_details(database, line, {"back": back, "sent": gone - back})
-    return Recovered(back, gone - back, dict(reservations.returned.refused))
+        total_jobs += jobs
+    restored_jobs = reservations.returned.back
+    steps.add_details(database, log_id, {"back": restored_jobs, "sent": total_jobs - restored_jobs})
+    return Recovered(restored_jobs, total_jobs - restored_jobs, dict(reservations.returned.refused))

@@ -23,7 +23,7 @@ from relay.runtime.timers import Interval
 
 RENEW_INTERVAL_S: Final = 0.25
 """Seconds between renewals of a head start. Also the usual pause between a mover's polls while it has one."""
-MAX_GIVEN_BACK: Final = 10_000
+MAX_RELEASED_JOBS: Final = 10_000
 """The maximum number of jobs that a stopping mover locks to end their delays. Other delays pass by themselves."""
 
 
@@ -52,16 +52,18 @@ class HeadStart:
         if not (method or may_inherit) or (method == "condition" and len(skipped) >= MAX_SKIPPED):
             self.on = False
         elif self._renewal.fire():
-            asked = {
+            params = {
                 "at_insert": method == "delay",
                 "at_commit": method in ("delay", "reservation") or may_inherit,
                 "checks": head_start.checks_of(adoption),
                 "condition": claim_condition.digest(adoption) if method == "condition" else None,
                 # An id that is not valid UTF-8 cannot be a parameter.
-                "skipped": [one.encode(errors="replace").decode() for one in skipped] if method == "condition" else [],
+                "skipped": [job_id.encode(errors="replace").decode() for job_id in skipped]
+                if method == "condition"
+                else [],
             }
             renew = statement("adopt/cutover/head_start/renew")
-            ((is_deferred,),) = self._database.query(renew, {**names(adoption), **asked})
+            ((is_deferred,),) = self._database.query(renew, {**names(adoption), **params})
             self.on = is_deferred is not None
             if is_deferred and isinstance(adoption.adapter, Table):
                 self._database.query(statement("adopt/cutover/reservations/hold_lock"), names(adoption))
@@ -83,7 +85,7 @@ class HeadStart:
             self._database.run(statement("adopt/cutover/head_start/withdraw"), names(self._adoption))
             self.on = False
 
-    def give_back(self, conn: psycopg.Connection[Any], ids: Sequence[str]) -> int:
+    def release(self, conn: psycopg.Connection[Any], ids: Sequence[str]) -> int:
         """Make those of the jobs with these `ids` due that have a published time, and return their number.
 
         The caller has locked them, in the open transaction of `conn`. If the table refuses, the delays pass by
@@ -101,15 +103,15 @@ class HeadStart:
             query = library.statement("give_back", **parts)
         else:
             query = SQL(statement("adopt/cutover/head_start/give_back")).format(**library.names(), **parts)
-        asked = {**library.values(), **names(self._adoption), "ids": list(ids), "zone": column.zone}
+        params = {**library.values(), **names(self._adoption), "ids": list(ids), "zone": column.zone}
         with suppress(*JOB_ERRORS, psycopg.errors.InsufficientPrivilege), conn.transaction():
             conn.execute(statement("adopt/polling/transfer/enter_schema"), {"schema": library.table[0]})
-            jobs = conn.execute(query, asked).rowcount
+            jobs = conn.execute(query, params).rowcount
             conn.execute(statement("adopt/polling/transfer/leave_schema"))
             return jobs
         return 0
 
-    def give_all_back(self, conn: psycopg.Connection[Any]) -> int:
+    def release_all(self, conn: psycopg.Connection[Any]) -> int:
         """Do the work of `give_back` for the jobs that the mover would take next."""
-        asked = {"limit": min(self._adoption.ahead, MAX_GIVEN_BACK), "spare": 0, "staying": [], "share": 100}
-        return self.give_back(conn, [job.id for job in take(conn, self._adoption, asked)])
+        params = {"limit": min(self._adoption.ahead, MAX_RELEASED_JOBS), "spare": 0, "staying": [], "share": 100}
+        return self.release(conn, [job.id for job in take(conn, self._adoption, params)])

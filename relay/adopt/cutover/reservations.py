@@ -35,7 +35,7 @@ from relay.database.bisection import bisect_batch
 from relay.database.failures import is_row_error
 from relay.errors import ActionRequired
 
-RETURNED_AT_ONCE: Final = 1000
+MAX_RETURNED_JOBS: Final = 1000
 """The most jobs that one transaction of a relay returns to their table."""
 
 
@@ -43,20 +43,20 @@ def trigger_source(conn: psycopg.Connection[Any], adoption: AdoptionSettings) ->
     """Return the body of the trigger function that reserves and returns jobs. Call `table_checks.problems` first."""
     table = Table.of(adoption.adapter).for_new_rows()
     names, columns = table.names(), saved_columns(conn, table)
-    own = {
+    fragments = {
         f"{alias}_is_new": AND.join(
-            _sql("is_new", alias=SQL(alias), column=identifier(one)) for one in table.identity()
+            _sql("is_new", alias=SQL(alias), column=identifier(column)) for column in table.identity()
         )
         for alias in ("t", "j")
     }
-    own["source"] = _sql("source", table=literal(Identifier(*table.table).as_string(conn)))
+    fragments["source"] = _sql("source", table=literal(Identifier(*table.table).as_string(conn)))
     wake = table.statement("wake", among_ids=table.sql.among_ids(_sql("returned_id")))
     body = _sql(
-        "body", **own, jobs=names["jobs"], waiting=names["waiting"], lock=_sql("lock_key"),
-        sample=table.statement("sample", jobs=_sql("new_row", jobs=names["jobs"], **own)),
-        finish=table.statement(table.finishing()[0], among_ids=own["t_is_new"]),
-        names=COMMA.join(one.label for one in columns), texts=COMMA.join(one.text() for one in columns),
-        restore=rollback.restore_statement(table, columns, _sql("own_gone", **own)),
+        "body", **fragments, jobs=names["jobs"], waiting=names["waiting"], lock=_sql("lock_key"),
+        sample=table.statement("sample", jobs=_sql("new_row", jobs=names["jobs"], **fragments)),
+        finish=table.statement(table.finishing()[0], among_ids=fragments["t_is_new"]),
+        names=COMMA.join(column.label for column in columns), texts=COMMA.join(column.text() for column in columns),
+        restore=rollback.restore_statement(table, columns, _sql("own_gone", **fragments)),
         wake=_sql("wake", wake=wake) if table.has("wake") else SQL(""),
     )  # fmt: skip
     # The table's own triggers name other tables without their schema.
@@ -71,21 +71,23 @@ class _ReservedRows(Table):
     """Some reserved jobs, in place of the table that they came from, so that `transfer.move` can move them."""
 
     def __init__(
-        self, conn: psycopg.Connection[Any], table: Table, places: Sequence[str], native: Composable, *, any_key: bool
+        self, conn: psycopg.Connection[Any], table: Table, ctids: Sequence[str], native: Composable, *, any_key: bool
     ) -> None:
         vars(self).update(vars(table))
-        self._places = literal_array(places)
+        self._ctids = literal_array(ctids)
         self._any_key = any_key
-        columns = (SQL("{} as {}").format(one.value(), identifier(one.name)) for one in saved_columns(conn, table))
+        columns = (
+            SQL("{} as {}").format(column.value(), identifier(column.name)) for column in saved_columns(conn, table)
+        )
         jobs = identifier(*table.table)
-        self._rows = _sql("rows", columns=COMMA.join(columns), jobs=jobs, places=self._places, native=native)
+        self._rows = _sql("rows", columns=COMMA.join(columns), jobs=jobs, places=self._ctids, native=native)
 
     def names(self) -> Mapping[str, Composable]:
         return {**super().names(), "jobs": self._rows, **({"has_keys": SQL("false")} if self._any_key else {})}
 
     def statement(self, name: str, **instead: Composable) -> Composed:
         if name == "forget":
-            return _sql(name, places=self._places)
+            return _sql(name, places=self._ctids)
         return super().statement("take_reserved" if name == "take" else name, **instead)
 
     def has(self, name: str) -> bool:
@@ -120,37 +122,42 @@ class Reservations:
 
         The result is None if no job is reserved.
         """
-        if not (places := self._lock(conn, limit, 0.0)):
+        if not (ctids := self._lock(conn, limit, 0.0)):
             return None
-        shapes = self._shapes(conn, places)
+        shapes = self._shapes(conn, ctids)
         # The table gives a new column its default. These jobs go first, so that no later one of their key passes them.
-        outdated = {place for one in shapes if not one.is_current for place in one.places}
-        self._return(conn, list(outdated), mode)
-        batch = self._move(conn, [one for one in shapes if one.is_current], mode, any_key=False)
-        self._return(conn, [place for place in places if place not in outdated], mode)
+        outdated_ctids = {ctid for shape in shapes if not shape.is_current for ctid in shape.ctids}
+        self._return_to_table(conn, list(outdated_ctids), mode)
+        batch = self._move(conn, [shape for shape in shapes if shape.is_current], mode, any_key=False)
+        self._return_to_table(conn, [ctid for ctid in ctids if ctid not in outdated_ctids], mode)
         return batch
 
     def return_late(self, conn: psycopg.Connection[Any], mode: MoveMode) -> int:
         """Return the jobs whose head start is over, or any jobs at a share of 0. The result is how many have left."""
-        places = self._lock(conn, RETURNED_AT_ONCE, self._adoption.head_start if mode.share else 0.0)
+        ctids = self._lock(conn, MAX_RETURNED_JOBS, self._adoption.head_start if mode.share else 0.0)
         self.returned.refused.clear()
-        return len(places) - self._return(conn, places, mode)
+        return len(ctids) - self._return_to_table(conn, ctids, mode)
 
     def _lock(self, conn: psycopg.Connection[Any], limit: int, age_s: float) -> list[str]:
         if not isinstance(self._adoption.adapter, Table):
             return []
         schema, table = self._adoption.adapter.table
-        asked = {"adoption": self._adoption.name, "schema": schema, "table": table, "bytes": self._adoption.batch_bytes}
-        return [place for (place,) in conn.execute(_sql("lock"), {**asked, "limit": limit, "seconds": age_s})]
+        params = {
+            "adoption": self._adoption.name,
+            "schema": schema,
+            "table": table,
+            "bytes": self._adoption.batch_bytes,
+        }
+        return [ctid for (ctid,) in conn.execute(_sql("lock"), {**params, "limit": limit, "seconds": age_s})]
 
-    def _shapes(self, conn: psycopg.Connection[Any], places: list[str]) -> list[Shape]:
+    def _shapes(self, conn: psycopg.Connection[Any], ctids: list[str]) -> list[Shape]:
         """Group the jobs at `places` by their columns. Rows that are no JSON object are left out."""
 
         def read(part: list[str]) -> list[Shape]:
             with conn.transaction():
                 return read_shapes(conn, self._adoption.adapter, part, rollback.RESERVED)
 
-        return [shape for part in bisect_batch(places, read, is_row_error).results for shape in part]
+        return [shape for part in bisect_batch(ctids, read, is_row_error).results for shape in part]
 
     def _move(self, conn: psycopg.Connection[Any], shapes: list[Shape], mode: MoveMode, *, any_key: bool) -> Batch:
         def work(shape: Shape, part: list[str]) -> Batch:
@@ -160,39 +167,41 @@ class Reservations:
                 conn.execute(statement("adopt/polling/transfer/leave_schema"))
             return batch
 
-        parts = [
-            batch for one in shapes for batch in bisect_batch(one.places, partial(work, one), _is_about_a_job).results
+        batches = [
+            batch
+            for shape in shapes
+            for batch in bisect_batch(shape.ctids, partial(work, shape), _is_caused_by_job).results
         ]
-        moved = sum(one.moved for one in parts)
-        skipped = [job for one in parts for job in one.skipped]
+        moved = sum(batch.moved for batch in batches)
+        skipped = [job for batch in batches for job in batch.skipped]
         return Batch(moved, reserved=moved, skipped=skipped, is_partial=True)
 
-    def _return(self, conn: psycopg.Connection[Any], places: list[str], mode: MoveMode) -> int:
+    def _return_to_table(self, conn: psycopg.Connection[Any], ctids: list[str], mode: MoveMode) -> int:
         """Return the jobs at `places` that are still reserved. The result is how many stay reserved nevertheless."""
-        if not (left := self._left(conn, places)):
+        if not (reserved_ctids := self._still_reserved(conn, ctids)):
             return 0
         conn.execute(statement("adopt/cutover/rollback/begin"), prepare=False)
-        shapes = self._shapes(conn, left)
-        if self._renamed and (unclear := [place for one in shapes if one.unclear for place in one.places]):
-            renamed = conn.execute(_sql("rename"), {"places": unclear, "names": Jsonb(dict(self._renamed))})
-            left = self._left(conn, [*left, *(place for (place,) in renamed)])
-            shapes = self._shapes(conn, left)
-        clear = [place for one in shapes if not one.unclear for place in one.places]
-        done = rollback.restore_accepted(conn, self._adoption.adapter, clear, rollback.RESERVED)
-        reasons = Counter(one.unclear for one in shapes if one.unclear for _ in one.places)
-        self.returned = rollback.RolledBack(self.returned.back + done.back, done.refused + reasons)
+        shapes = self._shapes(conn, reserved_ctids)
+        if self._renamed and (unclear_ctids := [ctid for shape in shapes if shape.unclear for ctid in shape.ctids]):
+            renamed_rows = conn.execute(_sql("rename"), {"places": unclear_ctids, "names": Jsonb(dict(self._renamed))})
+            reserved_ctids = self._still_reserved(conn, [*reserved_ctids, *(ctid for (ctid,) in renamed_rows)])
+            shapes = self._shapes(conn, reserved_ctids)
+        clear_ctids = [ctid for shape in shapes if not shape.unclear for ctid in shape.ctids]
+        result = rollback.restore_accepted(conn, self._adoption.adapter, clear_ctids, rollback.RESERVED)
+        reasons = Counter(shape.unclear for shape in shapes if shape.unclear for _ in shape.ctids)
+        self.returned = rollback.RolledBack(self.returned.back + result.back, result.refused + reasons)
         # As after a rollback, a job that its table refuses is sent.
-        shapes = self._shapes(conn, self._left(conn, clear))
+        shapes = self._shapes(conn, self._still_reserved(conn, clear_ctids))
         self._move(conn, shapes, mode._replace(share=100, shadow=False), any_key=True)
-        if refused := self._left(conn, left):
-            conn.execute(_sql("mark_refused"), {"places": refused})
-        return len(refused)
+        if refused_ctids := self._still_reserved(conn, reserved_ctids):
+            conn.execute(_sql("mark_refused"), {"places": refused_ctids})
+        return len(refused_ctids)
 
-    def _left(self, conn: psycopg.Connection[Any], places: list[str]) -> list[str]:
-        return [place for (place,) in conn.execute(_sql("left"), {"places": places})] if places else []
+    def _still_reserved(self, conn: psycopg.Connection[Any], ctids: list[str]) -> list[str]:
+        return [ctid for (ctid,) in conn.execute(_sql("left"), {"places": ctids})] if ctids else []
 
 
-def _is_about_a_job(error: Exception) -> bool:
+def _is_caused_by_job(error: Exception) -> bool:
     # Writers can store rows that are no job, and none of those may stop the others.
     return is_row_error(error) or isinstance(error, FinishRefused | ActionRequired)
 

@@ -68,22 +68,22 @@ def restore_waiting(
         ActionRequired: a trigger or a lock on the native table prevents the rollback, or another command changed the
             sink.
     """
-    asked = {"sink": sink, "adoption": adoption.name, "force": force}
-    done = RolledBack()
+    params = {"sink": sink, "adoption": adoption.name, "force": force}
+    result = RolledBack()
     with _halted(database, sink, on_notice) as version:
-        before = -1
+        previous_count = -1
         # An update, or a rewrite of the table, can move a message to a page that was already scanned.
-        while done.back > before:
-            before = done.back
-            done.refused.clear()
-            for first in range(0, reshard.pages(database), reshard.PAGES):
-                pages = {**asked, "first": f"({first},0)", "past": f"({first + reshard.PAGES},0)"}
+        while result.back > previous_count:
+            previous_count = result.back
+            result.refused.clear()
+            for first_page in range(0, reshard.pages(database), reshard.PAGES):
+                pages = {**params, "first": f"({first_page},0)", "past": f"({first_page + reshard.PAGES},0)"}
                 work = partial(_restore_pages, database, adoption, pages, version)
-                back, refused = retry_for_locks(work, database, on_notice, schema=adoption.adapter.table[0])
-                done.refused += refused
-                done.back += back
-                advance(back)
-    return done
+                restored_count, refused = retry_for_locks(work, database, on_notice, schema=adoption.adapter.table[0])
+                result.refused += refused
+                result.back += restored_count
+                advance(restored_count)
+    return result
 
 
 @contextmanager
@@ -95,10 +95,10 @@ def _halted(database: Database, sink: str, on_notice: NoticeCallback) -> Iterato
     Raises:
         ActionRequired: the sink is not in the database, or another command changed it meanwhile.
     """
-    there = reshard.shards_and_messages(database, sink)
-    if there is None:
+    sink_counts = reshard.shards_and_messages(database, sink)
+    if sink_counts is None:
         raise ActionRequired(f'sink "{sink}" is not in the database; run: relay apply')
-    shards, _ = there
+    shards, _ = sink_counts
     # Open transactions of writers matter only to a reshard, which may be what has halted the sink before.
     was_halted = bool(database.query(statement("adopt/cutover/rollback/halted"), {"sink": sink}))
     reshard.begin(database, sink, shards, on_notice=on_notice, audited=False)
@@ -110,7 +110,7 @@ def _halted(database: Database, sink: str, on_notice: NoticeCallback) -> Iterato
         yield version
         resumed = _resume(database, sink, shards, version)
         if not resumed:
-            raise _changed(sink)
+            raise _sink_changed_error(sink)
     finally:
         with suppress(RelayError):
             resumed = resumed or _resume(database, sink, shards, version)
@@ -133,7 +133,7 @@ def _resume(database: Database, sink: str, shards: int, version: Version) -> boo
     return True
 
 
-def _changed(sink: str) -> ActionRequired:
+def _sink_changed_error(sink: str) -> ActionRequired:
     return ActionRequired(f'another command changed sink "{sink}" during the rollback; no job was lost: run it again')
 
 
@@ -149,35 +149,35 @@ def _restore_pages(
     with database.transaction() as conn:
         conn.execute(statement("adopt/cutover/rollback/begin"), prepare=False)
         if not version or conn.execute(statement("adopt/cutover/rollback/halted"), pages).fetchall() != version:
-            raise _changed(pages["sink"])
-        places = [place for (place,) in conn.execute(statement("adopt/cutover/rollback/returning"), pages)]
-        if places and adoption.adapter.has("lock"):
+            raise _sink_changed_error(pages["sink"])
+        ctids = [ctid for (ctid,) in conn.execute(statement("adopt/cutover/rollback/returning"), pages)]
+        if ctids and adoption.adapter.has("lock"):
             conn.execute(statement("adopt/cutover/rollback/brief_wait"))
             conn.execute(adoption.adapter.statement("lock"), {})
-        parts = [
-            restore_accepted(conn, adoption.adapter, places[at : at + JOBS_PER_RESTORE])
-            for at in range(0, len(places), JOBS_PER_RESTORE)
+        results = [
+            restore_accepted(conn, adoption.adapter, ctids[start : start + JOBS_PER_RESTORE])
+            for start in range(0, len(ctids), JOBS_PER_RESTORE)
         ]
-    return sum(one.back for one in parts), sum((one.refused for one in parts), Counter[str]())
+    return sum(result.back for result in results), sum((result.refused for result in results), Counter[str]())
 
 
 def restore_accepted(
-    conn: psycopg.Connection[Any], library: Library, places: Sequence[str], origin: Origin = MESSAGES
+    conn: psycopg.Connection[Any], library: Library, ctids: Sequence[str], origin: Origin = MESSAGES
 ) -> RolledBack:
     """Do the work of `restore` for the jobs that the native table accepts. The others stay where they are."""
 
-    def put_back(part: list[str]) -> int:
+    def restore_part(part: list[str]) -> int:
         with conn.transaction():
             return restore(conn, library, part, origin)
 
     # A rollback reports a missing grant, or a trigger that drops jobs. A relay must get past them, and sends the job.
-    others = (ActionRequired, psycopg.errors.InsufficientPrivilege) if origin == RESERVED else ()
-    refusals = (*JOB_ERRORS, *others)
-    done = bisect_batch(places, put_back, lambda error: isinstance(error, refusals) or is_row_error(error))
-    return RolledBack(sum(done.results), Counter(_reason(error) for _, error in done.refused))
+    extra_errors = (ActionRequired, psycopg.errors.InsufficientPrivilege) if origin == RESERVED else ()
+    refusals = (*JOB_ERRORS, *extra_errors)
+    result = bisect_batch(ctids, restore_part, lambda error: isinstance(error, refusals) or is_row_error(error))
+    return RolledBack(sum(result.results), Counter(_refusal_reason(error) for _, error in result.refused))
 
 
-def _reason(error: Exception) -> str:
+def _refusal_reason(error: Exception) -> str:
     """Return the constraint, the column or the name of an error. Its own text could quote a job."""
     if isinstance(error, UnclearColumns):
         return str(error)
@@ -186,7 +186,7 @@ def _reason(error: Exception) -> str:
     return (error.diag.constraint_name if isinstance(error, psycopg.Error) else None) or type(error).__name__
 
 
-def restore(conn: psycopg.Connection[Any], library: Library, places: Sequence[str], origin: Origin = MESSAGES) -> int:
+def restore(conn: psycopg.Connection[Any], library: Library, ctids: Sequence[str], origin: Origin = MESSAGES) -> int:
     """Turn messages back into jobs, and delete the messages, in the transaction that is open on `conn`.
 
     Args:
@@ -201,25 +201,25 @@ def restore(conn: psycopg.Connection[Any], library: Library, places: Sequence[st
         UnclearColumns: the table's columns have changed, and a value could end up in the wrong one, or in none.
         ActionRequired: a trigger, a rule or row security of the table dropped a job.
     """
-    columns, back = saved_columns(conn, library), 0
-    for shape in read_shapes(conn, library, places, origin):
+    columns, restored_count = saved_columns(conn, library), 0
+    for shape in read_shapes(conn, library, ctids, origin):
         if shape.unclear:
             raise UnclearColumns(shape.unclear)
         native = shape.native(kept_versions(conn, library, shape, columns))
         gone = SQL(statement(f"{origin.topic}/gone")).format(native=native)
-        back += _restore(conn, library, restore_statement(library, shape.columns(columns), gone), shape.places)
-    return back
+        restored_count += _restore(conn, library, restore_statement(library, shape.columns(columns), gone), shape.ctids)
+    return restored_count
 
 
-def _restore(conn: psycopg.Connection[Any], library: Library, query: Composed, places: list[str]) -> int:
+def _restore(conn: psycopg.Connection[Any], library: Library, query: Composed, ctids: list[str]) -> int:
     schema, table = library.table
     conn.execute(statement("adopt/polling/transfer/enter_schema"), {"schema": schema})
-    row = conn.execute(query, {"places": list(places)}).fetchone()
-    ids, kinds, queues, back = row or (None, None, None, 0)
-    if back != len(ids or ()):
+    row = conn.execute(query, {"places": list(ctids)}).fetchone()
+    ids, kinds, queues, restored_count = row or (None, None, None, 0)
+    if restored_count != len(ids or ()):
         raise ActionRequired(
-            f"expected to put {len(ids or ())} jobs back into {schema}.{table}, got {back}: a trigger, a rule or row "
-            "security of the table is in the way; nothing was changed"
+            f"expected to put {len(ids or ())} jobs back into {schema}.{table}, got {restored_count}: "
+            "a trigger, a rule or row security of the table is in the way; nothing was changed"
         )
     if ids and library.has("restored"):
         jobs = {"ids": ids, "their_kinds": kinds, "their_queues": queues}
@@ -229,23 +229,27 @@ def _restore(conn: psycopg.Connection[Any], library: Library, query: Composed, p
         # A job is better off in its table without a notification, whose key may name a column that is gone.
         with suppress(*JOB_ERRORS, psycopg.errors.UndefinedColumn), conn.transaction():
             conn.execute(library.statement("wake"), {**library.values(), "ids": ids})
-    return back
+    return restored_count
 
 
 def restore_statement(library: Library, saved: Sequence[Column], gone: Composable) -> Composed:
     """Return the statement that writes the `saved` columns of the rows of the CTE `gone` back to the native table."""
-    columns = [one for one in saved if one.is_written]
-    changing = [one for one in columns if one.can_change]
+    columns = [column for column in saved if column.is_written]
+    updated_columns = [column for column in columns if column.can_change]
     # An update needs some column. It leaves the id alone if it can, as that would lock more.
-    changing = [one for one in changing if one.name not in library.identity()] or changing
-    if not changing:
+    updated_columns = [column for column in updated_columns if column.name not in library.identity()] or updated_columns
+    if not updated_columns:
         raise psycopg.DataError("the saved row has no column to restore")
-    same = [SQL("j.{0} operator(pg_catalog.=) (r.job).{0}").format(identifier(name)) for name in library.identity()]
+    id_conditions = [
+        SQL("j.{0} operator(pg_catalog.=) (r.job).{0}").format(identifier(name)) for name in library.identity()
+    ]
     return SQL(statement("adopt/cutover/rollback/restore")).format(
         gone=gone,
         jobs=library.names()["jobs"],
-        columns=COMMA.join(identifier(one.name) for one in columns),
-        values=COMMA.join(one.value() for one in columns),
-        changes=COMMA.join(SQL("{} = {}").format(identifier(one.name), one.value()) for one in changing),
-        same=SQL(" and ").join(same),
+        columns=COMMA.join(identifier(column.name) for column in columns),
+        values=COMMA.join(column.value() for column in columns),
+        changes=COMMA.join(
+            SQL("{} = {}").format(identifier(column.name), column.value()) for column in updated_columns
+        ),
+        same=SQL(" and ").join(id_conditions),
     )

@@ -8,7 +8,7 @@ from typing import Any, Final
 import psycopg
 
 from relay.adopt.cutover import shadow
-from relay.adopt.cutover.delays import Delays, Ended
+from relay.adopt.cutover.delays import Delays, EndedDelays
 from relay.adopt.cutover.head_start import method_of
 from relay.adopt.cutover.renewal import RENEW_INTERVAL_S, HeadStart
 from relay.adopt.cutover.reservations import Reservations
@@ -66,8 +66,8 @@ class CutoverRollout:
         if not self._has_hidden_jobs(conn):
             batch = self._poll(conn, limit, None)
         else:
-            reserved = None if follows_reserved else self._reservations.move(conn, mode, limit)
-            batch = reserved or self._poll(conn, limit, self._delays.end_for_move(conn, limit))
+            reserved_batch = None if follows_reserved else self._reservations.move(conn, mode, limit)
+            batch = reserved_batch or self._poll(conn, limit, self._delays.end_for_move(conn, limit))
         self._last_batch = self._last_batch + batch if follows_reserved else batch
         return batch
 
@@ -80,8 +80,8 @@ class CutoverRollout:
         if result.outcome is Outcome.IDLE and self.has_delayed_jobs:
             return Round(Outcome.DELAYED, MIN_PAUSE_S, result.problem)
         if result.outcome is Outcome.IDLE and self._head_start.on:
-            if_slow_s = min(idle_poll_s / IDLE_POLL_FRACTION, self._head_start.longest_pause_s(idle_poll_s))
-            return result._replace(pause_s=min(result.pause_s, max(RENEW_INTERVAL_S, if_slow_s)))
+            slow_poll_pause_s = min(idle_poll_s / IDLE_POLL_FRACTION, self._head_start.longest_pause_s(idle_poll_s))
+            return result._replace(pause_s=min(result.pause_s, max(RENEW_INTERVAL_S, slow_poll_pause_s)))
         return result
 
     def leave(self) -> None:
@@ -93,27 +93,27 @@ class CutoverRollout:
             self._detect_workers(conn)
             while self._delays.end_late(conn, 0).notes:
                 pass
-            self._head_start.give_all_back(conn)
+            self._head_start.release_all(conn)
             self._reservations.return_late(conn, self._state.mode._replace(share=0))
             self._throttle.note_move(conn)
 
     def shown(self) -> Mapping[str, Any]:
         return {"shared_rate": self._throttle.rate, "slow_poll_seconds": self._slow_poll_s}
 
-    def _poll(self, conn: psycopg.Connection[Any], limit: int, ended: Ended | None) -> Batch:
+    def _poll(self, conn: psycopg.Connection[Any], limit: int, ended: EndedDelays | None) -> Batch:
         """Poll the table. `ended` has the delays that this transaction has ended; those jobs are not throttled."""
         mode, throttle = self._state.mode, self._throttle
         # Head starts and native workers can make any earlier row wait again.
         may_return = ended is not None or self._head_start.on or throttle.rate or mode.share < 100
         generation = None if may_return else self._state.rollout_version
-        ended = ended or Ended()
+        ended = ended or EndedDelays()
         self.has_delayed_jobs = ended.more
         limit = min(limit, ended.jobs + throttle.limit(limit, self._last_batch))
         batch = self._poller.poll(conn, limit, mode, is_alone=throttle.is_alone, generation=generation)
-        hidden = batch.moved if method_of(self._adoption) == "condition" else batch.reserved + ended.jobs
-        batch.reserved = min(batch.moved, hidden)
-        released = self._head_start.give_back(conn, [job.id for job in batch.skipped]) if mode.may_return else 0
-        if batch.moved or ended.jobs or released:
+        hidden_jobs = batch.moved if method_of(self._adoption) == "condition" else batch.reserved + ended.jobs
+        batch.reserved = min(batch.moved, hidden_jobs)
+        released_jobs = self._head_start.release(conn, [job.id for job in batch.skipped]) if mode.may_return else 0
+        if batch.moved or ended.jobs or released_jobs:
             throttle.note_move(conn)
         return batch
 

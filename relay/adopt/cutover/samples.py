@@ -33,15 +33,20 @@ class Sides(NamedTuple):
 
 def add_sample(database: Database, adoption: AdoptionSettings) -> None:
     """Store a sample, unless no cut-over is running or another relay just did. Raises as `count_jobs` does."""
-    asked = {"adoption": adoption.name, "sink": adoption.sink, "seconds": 0.9 * SAMPLE_INTERVAL_S}
-    if not database.query(statement("adopt/cutover/samples/is_due"), asked):
+    params = {"adoption": adoption.name, "sink": adoption.sink, "seconds": 0.9 * SAMPLE_INTERVAL_S}
+    if not database.query(statement("adopt/cutover/samples/is_due"), params):
         return
     note_table(database, adoption)
     counts, (schema, table) = count_jobs(database, adoption), adoption.adapter.table
     ((_, _, inserts),) = database.query(statement("adopt/cutover/throttle/counts"), {"schema": schema, "table": table})
-    due, scheduled = sum(one.due for one in counts), sum(one.scheduled for one in counts)
-    native = {"inserts": inserts, "reinserts": inserts_per_move(adoption), "due": due, "waiting": due + scheduled}
-    database.run(statement("adopt/cutover/samples/add"), asked | native)
+    due, scheduled = sum(count.due for count in counts), sum(count.scheduled for count in counts)
+    native_counts = {
+        "inserts": inserts,
+        "reinserts": inserts_per_move(adoption),
+        "due": due,
+        "waiting": due + scheduled,
+    }
+    database.run(statement("adopt/cutover/samples/add"), params | native_counts)
 
 
 def read_sides(database: Database, adoption: str) -> list[Sides]:
@@ -49,9 +54,21 @@ def read_sides(database: Database, adoption: str) -> list[Sides]:
     points = []
     samples = database.query(statement("adopt/cutover/samples/read"), {"adoption": adoption, "most": MAX_POINTS})
     for before, after in pairwise(samples):
-        seconds, _, written, moved, grown, _, _ = (new - old for old, new in zip(before, after, strict=True))
-        at, share, *_, native_due, relay_due = after
-        left = max(written - grown, moved)
-        measured = round(100 * moved / left) if left >= MIN_MEASURED_JOBS and written >= 0 else None
-        points.append(Sides(at, share, measured, moved / seconds, (left - moved) / seconds, relay_due, native_due))
+        seconds, _, written, moved, backlog_growth, _, _ = (new - old for old, new in zip(before, after, strict=True))
+        sampled_at, share, *_, native_due, relay_due = after
+        departed_jobs = max(written - backlog_growth, moved)
+        measured_share = (
+            round(100 * moved / departed_jobs) if departed_jobs >= MIN_MEASURED_JOBS and written >= 0 else None
+        )
+        points.append(
+            Sides(
+                sampled_at,
+                share,
+                measured_share,
+                moved / seconds,
+                (departed_jobs - moved) / seconds,
+                relay_due,
+                native_due,
+            )
+        )
     return points

@@ -54,7 +54,7 @@ class Shape:
     """The saved rows at `places`, which all have the same columns, and how these map to the table."""
 
     origin: Origin
-    places: list[str]
+    ctids: list[str]
     names: Sequence[str]
     """The saved columns, by their present names."""
     renamed: Mapping[str, str] = field(default_factory=dict)
@@ -72,8 +72,8 @@ class Shape:
     def columns(self, columns: Sequence[Column]) -> list[Column]:
         """Return those of the table's `columns` that the rows have a value for. Any other gets its default."""
         # A row that has stayed in the table has a value of its own in an added column.
-        added = [one._replace(can_change=False) for one in columns if self.added.get(one.name) is not None]
-        return [*(one for one in columns if one.name in self.names), *added]
+        added = [column._replace(can_change=False) for column in columns if self.added.get(column.name) is not None]
+        return [*(column for column in columns if column.name in self.names), *added]
 
     def native(self, versions: Mapping[str, str] | None = None) -> Composable:
         """Return SQL for the saved row of `s`, fitted to the table. `versions` is the result of `kept_versions`."""
@@ -91,22 +91,28 @@ class Shape:
         )
 
 
-def read_shapes(conn: psycopg.Connection[Any], library: Library, places: Sequence[str], origin: Origin) -> list[Shape]:
+def read_shapes(conn: psycopg.Connection[Any], library: Library, ctids: Sequence[str], origin: Origin) -> list[Shape]:
     """Group the saved rows at `places` by their columns, the oldest first."""
     schema, table = library.table
-    found = conn.execute(statement("adopt/cutover/saved_rows/columns"), {"schema": schema, "table": table}).fetchall()
-    table_id, slots = found[0][0] if found else None, [Slot(*row[1:]) for row in found]
+    rows = conn.execute(statement("adopt/cutover/saved_rows/columns"), {"schema": schema, "table": table}).fetchall()
+    table_id, slots = rows[0][0] if rows else None, [Slot(*row[1:]) for row in rows]
     shapes = []
-    for keys, layout, part in conn.execute(statement(f"{origin.topic}/shapes"), {"places": list(places)}).fetchall():
+    for keys, layout, shape_ctids in conn.execute(
+        statement(f"{origin.topic}/shapes"), {"places": list(ctids)}
+    ).fetchall():
         saved = [key for key in keys if key not in ("", LAYOUT_KEY)]
         try:
             renamed = find_renames(saved, layout, table_id, slots)
         except UnclearColumns as error:
-            shapes.append(Shape(origin, part, saved, unclear=str(error)))
+            shapes.append(Shape(origin, shape_ctids, saved, unclear=str(error)))
             continue
         names = [renamed.get(name, name) for name in saved]
-        added = {one.name: one.first_value for one in slots if one.name not in (None, *names) and not one.is_generated}
-        shapes.append(Shape(origin, part, names, renamed, {name: value for name, value in added.items() if name}))
+        added = {
+            slot.name: slot.first_value for slot in slots if slot.name not in (None, *names) and not slot.is_generated
+        }
+        shapes.append(
+            Shape(origin, shape_ctids, names, renamed, {name: value for name, value in added.items() if name})
+        )
     return shapes
 
 
@@ -122,52 +128,59 @@ def find_renames(
     """
     saved_id, _, numbers = (layout or "").partition(":")
     if saved_id != table_id:
-        return _by_name(saved, slots, is_other_table=bool(saved_id))
+        return _match_by_name(saved, slots, is_other_table=bool(saved_id))
     if numbers:
-        now = {str(one.number): one.name for one in slots}
-        pairs = zip(saved, map(now.get, numbers.split(",")), strict=False)
+        names_by_number = {str(slot.number): slot.name for slot in slots}
+        pairs = zip(saved, map(names_by_number.get, numbers.split(",")), strict=False)
         renamed = {old: new for old, new in pairs if new not in (None, old) and new}
         # Whether a value belongs to the name or to the column depends on what the migration has copied.
-        if passed := {*renamed} & {*now.values()} | {*renamed.values()} & {*saved}:
-            raise UnclearColumns(f"the name {', '.join(sorted(passed))} has passed to another column")
+        if reused_names := {*renamed} & {*names_by_number.values()} | {*renamed.values()} & {*saved}:
+            raise UnclearColumns(f"the name {', '.join(sorted(reused_names))} has passed to another column")
         return renamed
-    readings = _readings(saved, slots)
-    return dict(readings.pop()) if len(readings) == 1 else _by_name(saved, slots, is_other_table=False)
+    candidates = _possible_renames(saved, slots)
+    return dict(candidates.pop()) if len(candidates) == 1 else _match_by_name(saved, slots, is_other_table=False)
 
 
-def _readings(saved: Sequence[str], slots: Sequence[Slot]) -> set[tuple[tuple[str, str], ...]]:
+def _possible_renames(saved: Sequence[str], slots: Sequence[Slot]) -> set[tuple[tuple[str, str], ...]]:
     """Return up to two sets of renames that could have led from the columns `saved` to `slots`, in the same table.
 
     New columns come last. So the saved ones fill the first slots, except for those that were dropped before the save.
     """
-    present = {one.name for one in slots}
-    found: dict[int, set[tuple[tuple[str, str], ...]]] = {0: {()}}
+    current_names = {slot.name for slot in slots}
+    renames_by_count: dict[int, set[tuple[tuple[str, str], ...]]] = {0: {()}}
     for slot in slots:
-        before, found = found, {}
-        for used, readings in before.items():
-            steps: list[tuple[int, tuple[tuple[str, str], ...]]] = []
-            if used == len(saved) or slot.name is None:
-                steps.append((used, ()))
-            if used < len(saved):
-                if slot.name in (None, saved[used]):
-                    steps.append((used + 1, ()))
-                elif slot.name and slot.name not in saved and saved[used] not in present:
-                    steps.append((used + 1, ((saved[used], slot.name),)))
-            for after, rename in steps:
-                found[after] = set(sorted({*found.get(after, ()), *(one + rename for one in readings)})[:2])
-    return found.get(len(saved), set())
+        previous_renames, renames_by_count = renames_by_count, {}
+        for matched, candidates in previous_renames.items():
+            transitions: list[tuple[int, tuple[tuple[str, str], ...]]] = []
+            if matched == len(saved) or slot.name is None:
+                transitions.append((matched, ()))
+            if matched < len(saved):
+                if slot.name in (None, saved[matched]):
+                    transitions.append((matched + 1, ()))
+                elif slot.name and slot.name not in saved and saved[matched] not in current_names:
+                    transitions.append((matched + 1, ((saved[matched], slot.name),)))
+            for next_matched, rename in transitions:
+                renames_by_count[next_matched] = set(
+                    sorted({*renames_by_count.get(next_matched, ()), *(renames + rename for renames in candidates)})[:2]
+                )
+    return renames_by_count.get(len(saved), set())
 
 
-def _by_name(saved: Sequence[str], slots: Sequence[Slot], *, is_other_table: bool) -> dict[str, str]:
+def _match_by_name(saved: Sequence[str], slots: Sequence[Slot], *, is_other_table: bool) -> dict[str, str]:
     """Return no renames if the names alone show that there were none. Raises `UnclearColumns` otherwise."""
-    present = [one.name for one in slots if one.name and (one.name in saved or not one.is_generated)]
-    gone, new = [name for name in saved if name not in present], [name for name in present if name not in saved]
-    if gone and new:
-        raise UnclearColumns(f"{', '.join(gone)} was dropped, or renamed to {' or '.join(new)}")
+    current_names = [slot.name for slot in slots if slot.name and (slot.name in saved or not slot.is_generated)]
+    missing_names, new_names = (
+        [name for name in saved if name not in current_names],
+        [name for name in current_names if name not in saved],
+    )
+    if missing_names and new_names:
+        raise UnclearColumns(f"{', '.join(missing_names)} was dropped, or renamed to {' or '.join(new_names)}")
     # A table that was built anew may have any order.
-    kept = [name for name in saved if name in present]
-    if not is_other_table and (moved := [old for old, now in zip(kept, present, strict=False) if old != now]):
-        raise UnclearColumns(f"the name {moved[0]} may have passed to another column")
+    kept_names = [name for name in saved if name in current_names]
+    if not is_other_table and (
+        moved_names := [old for old, current in zip(kept_names, current_names, strict=False) if old != current]
+    ):
+        raise UnclearColumns(f"the name {moved_names[0]} may have passed to another column")
     return {}
 
 
@@ -175,25 +188,31 @@ def kept_versions(
     conn: psycopg.Connection[Any], library: Library, shape: Shape, columns: Sequence[Column]
 ) -> dict[str, str]:
     """Return, by place, the `xmin` of each job's finished row, if only a migration has changed it since the move."""
-    finishing = set[str]().union(*(names_in(library.statement(name).as_string(conn)) for name in library.finishing()))
-    if "update" not in finishing:
+    finishing_words = set[str]().union(
+        *(names_in(library.statement(name).as_string(conn)) for name in library.finishing())
+    )
+    if "update" not in finishing_words:
         return {}
-    compared = [one for one in columns if one.name in shape.names and one.is_written and one.name not in finishing]
+    compared_columns = [
+        column
+        for column in columns
+        if column.name in shape.names and column.is_written and column.name not in finishing_words
+    ]
     query = _sql(
         "versions",
         jobs=library.names()["jobs"],
         saved=identifier("relay", shape.origin.table),
         native=shape.native(),
         same=AND.join(_sql("same_id", column=identifier(name)) for name in library.identity()),
-        now=COMMA.join(identifier("kept", one.name) for one in compared),
-        before=COMMA.join(one.value() for one in compared),
+        now=COMMA.join(identifier("kept", column.name) for column in compared_columns),
+        before=COMMA.join(column.value() for column in compared_columns),
         is_done=_is_done(library),
         inventory=library.statement("inventory", jobs=_sql("kept")),
     )
     # The keys may name a column that is gone. The table then refuses these jobs, as it does any other changed row.
     with suppress(psycopg.ProgrammingError), conn.transaction():
-        asked = {**library.values(), "queues": None, "kinds": None, "places": shape.places}
-        return dict(conn.execute(query, asked).fetchall())
+        params = {**library.values(), "queues": None, "kinds": None, "places": shape.ctids}
+        return dict(conn.execute(query, params).fetchall())
     return {}
 
 
@@ -201,11 +220,13 @@ def _is_done(library: Library) -> Composable:
     """Return the condition that the row `t` has the constants that `done` sets, so that nobody has cancelled it."""
     if not isinstance(library, Table):
         return TRUE
-    constant = [
+    constant_columns = [
         name for name, value in library.options.changes.items() if not isinstance(value, Expression) and value != NOW
     ]
-    tests = [_sql("has_value", column=identifier(name), value=library.sql.new_value(name)) for name in constant]
-    return AND.join(tests) if tests else TRUE
+    conditions = [
+        _sql("has_value", column=identifier(name), value=library.sql.new_value(name)) for name in constant_columns
+    ]
+    return AND.join(conditions) if conditions else TRUE
 
 
 def _sql(name: str, /, **parts: Composable) -> Composed:

@@ -46,25 +46,29 @@ def copy(conn: psycopg.Connection[Any], adoption: AdoptionSettings, limit: int, 
     Raises:
         psycopg.Error: the caller must roll the transaction back.
     """
-    asked = {"adoption": adoption.name, "limit": limit, "bytes": adoption.batch_bytes}
-    rows = [number for (number,) in conn.execute(statement("adopt/cutover/shadow/lock"), asked)]
-    if not rows:
+    params = {"adoption": adoption.name, "limit": limit, "bytes": adoption.batch_bytes}
+    row_ids = [row_id for (row_id,) in conn.execute(statement("adopt/cutover/shadow/lock"), params)]
+    if not row_ids:
         return Batch()
-    mark = {SHADOW: (adoption.cutover or CutoverSettings()).shadow}
+    shadow_header = {SHADOW: (adoption.cutover or CutoverSettings()).shadow}
     copies = []
-    for job in _jobs(conn, adoption, rows):
+    for job in _read_saved_jobs(conn, adoption, row_ids):
         content = content_of(adoption, job)
         if not isinstance(content, SkippedJob):
             # An id of its own: a broker must not take the real job for a duplicate of its copy.
             copies.append(
-                Move(job._replace(run_at=None), content._replace(headers={**content.headers, **mark}), uuid4().hex)
+                Move(
+                    job._replace(run_at=None),
+                    content._replace(headers={**content.headers, **shadow_header}),
+                    uuid4().hex,
+                )
             )
     Transfer(adoption).write(conn, copies, mode)
-    conn.execute(statement("adopt/cutover/shadow/delete"), {**asked, "copies": rows})
-    return Batch(copied=len(rows))
+    conn.execute(statement("adopt/cutover/shadow/delete"), {**params, "copies": row_ids})
+    return Batch(copied=len(row_ids))
 
 
-def _jobs(conn: psycopg.Connection[Any], adoption: AdoptionSettings, rows: list[int]) -> list[Job]:
+def _read_saved_jobs(conn: psycopg.Connection[Any], adoption: AdoptionSettings, rows: list[int]) -> list[Job]:
     """Read the rows of `relay.shadow_jobs` with the ids `rows` as jobs.
 
     Rows that are no valid job are left out, such as forged ones, or those saved before the table got a new column.
@@ -73,9 +77,9 @@ def _jobs(conn: psycopg.Connection[Any], adoption: AdoptionSettings, rows: list[
     sample = library.statement("sample", jobs=SQL(statement("adopt/cutover/shadow/rows")).format(**library.names()))
 
     def read(part: list[int]) -> list[Job]:
-        asked = {"adoption": adoption.name, "copies": part, "copying": True, "limit": len(part), "bytes": sys.maxsize}
+        params = {"adoption": adoption.name, "copies": part, "copying": True, "limit": len(part), "bytes": sys.maxsize}
         with conn.transaction():
-            return [job for job in read_jobs(conn, adoption, sample, asked) if isinstance(job, Job) and job.id]
+            return [job for job in read_jobs(conn, adoption, sample, params) if isinstance(job, Job) and job.id]
 
     parts = bisect_batch(rows, read, lambda error: isinstance(error, (*JOB_ERRORS, psycopg.errors.SyntaxError))).results
     return [job for part in parts for job in part]
@@ -87,7 +91,7 @@ def turn_on(database: Database, adoption: AdoptionSettings, on_notice: NoticeCal
     Raises:
         ActionRequired: the share is above 0, or this role may not create the trigger.
     """
-    asked = _names(adoption)
+    params = _params(adoption)
 
     def work() -> None:
         with steps.running(database, adoption.name) as (conn, state):
@@ -97,8 +101,8 @@ def turn_on(database: Database, adoption: AdoptionSettings, on_notice: NoticeCal
                     f"run: relay cutover pause {adoption.name}"
                 )
             if not has_trigger(database, adoption):
-                _alter(database, adoption, "create")
-            conn.execute(statement("adopt/cutover/shadow/set"), {**asked, "shadow": True})
+                _alter_trigger(database, adoption, "create")
+            conn.execute(statement("adopt/cutover/shadow/set"), {**params, "shadow": True})
             steps.log(conn, adoption.name, "shadow", {})
 
     retry_for_locks(work, database, on_notice)
@@ -117,23 +121,23 @@ def turn_off(database: Database, adoption: AdoptionSettings, on_notice: NoticeCa
     Raises:
         ActionRequired: this role may not drop the trigger. Copying has stopped nevertheless.
     """
-    asked = _names(adoption)
+    params = _params(adoption)
     with steps.running(database, adoption.name) as (conn, _):
-        conn.execute(statement("adopt/cutover/shadow/set"), {**asked, "shadow": False})
-        discarded = sum(count for (count,) in conn.execute(statement("adopt/cutover/shadow/discard"), asked))
+        conn.execute(statement("adopt/cutover/shadow/set"), {**params, "shadow": False})
+        discarded = sum(count for (count,) in conn.execute(statement("adopt/cutover/shadow/discard"), params))
         steps.log(conn, adoption.name, "shadow off", {"discarded": discarded})
-    database.run(statement("adopt/cutover/rollback/release_keys"), asked)
+    database.run(statement("adopt/cutover/rollback/release_keys"), params)
     if has_trigger(database, adoption):
-        retry_for_locks(lambda: _alter(database, adoption, "drop"), database, on_notice)
+        retry_for_locks(lambda: _alter_trigger(database, adoption, "drop"), database, on_notice)
     return discarded
 
 
 def has_trigger(database: Database, adoption: AdoptionSettings) -> bool:
     """Return whether the native table has the adoption's shadow trigger."""
-    return bool(database.query(statement("adopt/cutover/shadow/exists"), _names(adoption))[0][0])
+    return bool(database.query(statement("adopt/cutover/shadow/exists"), _params(adoption))[0][0])
 
 
-def _alter(database: Database, adoption: AdoptionSettings, verb: str) -> None:
+def _alter_trigger(database: Database, adoption: AdoptionSettings, verb: str) -> None:
     change = trigger_statement(adoption, verb)
     with database.transaction() as conn:
         conn.execute(statement("admin/apply/begin"))
@@ -146,7 +150,7 @@ def _alter(database: Database, adoption: AdoptionSettings, verb: str) -> None:
             ) from None
 
 
-def _names(adoption: AdoptionSettings) -> dict[str, str]:
+def _params(adoption: AdoptionSettings) -> dict[str, str]:
     schema, table = adoption.adapter.table
-    ours = {"adoption": adoption.name, "sink": adoption.sink or "", "trigger": trigger_name(adoption)}
-    return {"schema": schema, "table": table, **ours}
+    shadow_params = {"adoption": adoption.name, "sink": adoption.sink or "", "trigger": trigger_name(adoption)}
+    return {"schema": schema, "table": table, **shadow_params}

@@ -16,7 +16,7 @@ from relay.errors import RelayError
 def after_share_change(
     database: Database,
     adoption: AdoptionSettings,
-    line: int,
+    log_id: int,
     on_notice: NoticeCallback,
     *,
     with_head_start: bool,
@@ -25,7 +25,7 @@ def after_share_change(
     """Give the relays a head start if asked, and add the job counts to the log row with the id `line`."""
     if with_head_start:
         give_head_start(database, adoption, on_notice, keep_reserving=keep_reserving)
-    log_counts(database, adoption, line, on_notice)
+    log_counts(database, adoption, log_id, on_notice)
 
 
 def give_head_start(

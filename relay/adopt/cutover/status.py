@@ -10,7 +10,14 @@ from typing import Any, Final, NamedTuple
 from relay.adopt.cutover import faults, head_start, stranded
 from relay.adopt.cutover.gates import Gate, check_gates
 from relay.adopt.cutover.ramp.state import Ramp, read_ramp
-from relay.adopt.cutover.real_share import ShareGap, Signs, find_gap, inserts_per_second, measure, reported_obstacles
+from relay.adopt.cutover.real_share import (
+    GapEvidence,
+    ShareGap,
+    find_gap,
+    inserts_per_second,
+    measure,
+    reported_obstacles,
+)
 from relay.adopt.cutover.shadow import missing_grants
 from relay.adopt.cutover.steps import CutoverState, add_details, not_started, read_state, running_state
 from relay.adopt.cutover.stranded import Fault
@@ -88,7 +95,7 @@ class NativeSession(NamedTuple):
 
 
 class Leaks(NamedTuple):
-    """Signs that clients other than relays still use the native table."""
+    """GapEvidence that clients other than relays still use the native table."""
 
     sessions: list[NativeSession]
     """The clients seen. Relays only sample `pg_stat_activity`, so a client that connects briefly may be missed."""
@@ -139,10 +146,10 @@ class CutoverStatus:
             "relay": self.relay._asdict(),
             "gates": [gate._asdict() for gate in self.gates],
             "warnings": self.warnings,
-            "skipped": [asdict(one) for one in self.skipped],
+            "skipped": [asdict(group) for group in self.skipped],
             "measured_share": self.measured_share,
             "share_gap": self.share_gap and self.share_gap._asdict(),
-            "problems": [one._asdict() for one in self.problems],
+            "problems": [fault._asdict() for fault in self.problems],
             "ramp": self.ramp and self.ramp.document(),
             "log": [step._asdict() for step in self.log],
         }
@@ -165,40 +172,48 @@ def read_status(
         raise not_started(adoption.name)
     problems = stranded.find(database, adoption.name, adoption)
     try:
-        counts, skipped, unknown = read_overview(database, adoption, sink, sample)
+        counts, skipped, kind_warnings = read_overview(database, adoption, sink, sample)
     except ActionRequired as error:
         if not problems:
             raise
-        raise ActionRequired("; ".join([str(error), *(one.text() for one in problems)])) from error
-    asked = {"adoption": adoption.name, "sink": adoption.sink, "steps": STEPS}
+        raise ActionRequired("; ".join([str(error), *(fault.text() for fault in problems)])) from error
+    params = {"adoption": adoption.name, "sink": adoption.sink, "steps": STEPS}
     log = [
-        LogEntry(time_of(at), step, share, role, person, json.loads(details[1:]))
-        for at, step, share, role, person, details in database.query(statement("adopt/cutover/status/read_log"), asked)
+        LogEntry(time_of(logged_at), step, share, role, person, json.loads(details[1:]))
+        for logged_at, step, share, role, person, details in database.query(
+            statement("adopt/cutover/status/read_log"), params
+        )
     ]
     gates = list(check_gates(database, adoption, state, counts, skipped)) if state.finished_at is None else []
     is_running = state.finished_at is None
-    broken = faults.of_table(database, adoption, state.share, has_shadow=state.shadow) if is_running else []
-    problems += broken
-    stops = [line for (line,) in database.query(statement("adopt/cutover/status/warnings"), asked)]
-    warnings = [*stops, *(missing_grants(database, adoption) if state.shadow else [])]
-    warnings += head_start.missing(database, adoption) if state.share and is_running and not broken else []
+    table_faults = faults.of_table(database, adoption, state.share, has_shadow=state.shadow) if is_running else []
+    problems += table_faults
+    stop_reasons = [line for (line,) in database.query(statement("adopt/cutover/status/warnings"), params)]
+    warnings = [*stop_reasons, *(missing_grants(database, adoption) if state.shadow else [])]
+    warnings += head_start.missing(database, adoption) if state.share and is_running and not table_faults else []
     warnings += head_start.delay_warnings(adoption) if is_running else []
-    reported = reported_obstacles(database, adoption, skipped)
-    warnings += [*(text for _, text in reported), *(one.text() for one in problems), *unknown]
-    native, ours, ramp = _sum(counts), count_messages(database, adoption), read_ramp(database, adoption.name)
+    obstacles = reported_obstacles(database, adoption, skipped)
+    warnings += [*(text for _, text in obstacles), *(fault.text() for fault in problems), *kind_warnings]
+    native, relay_counts, ramp = (
+        _sum_counts(counts),
+        count_messages(database, adoption),
+        read_ramp(database, adoption.name),
+    )
     if is_running and (per_second := inserts_per_second(database, adoption)) is not None:
         native = native._replace(per_second=per_second)
     measured = gap = None
     if state.share and is_running:
         measured, recent = measure(database, adoption, native.due + native.scheduled)
-        is_full = ours.waiting >= adoption.ahead
-        signs = Signs(broken, stops, is_full, native.due, sum(one.jobs for one in skipped), reported)
-        gap = find_gap(database, adoption, state.share, recent, signs)
+        is_full = relay_counts.waiting >= adoption.ahead
+        evidence = GapEvidence(
+            table_faults, stop_reasons, is_full, native.due, sum(group.jobs for group in skipped), obstacles
+        )
+        gap = find_gap(database, adoption, state.share, recent, evidence)
     share = None if measured is None else measured.share
-    return CutoverStatus(state, native, ours, gates, log, warnings, skipped, share, ramp, problems, gap)
+    return CutoverStatus(state, native, relay_counts, gates, log, warnings, skipped, share, ramp, problems, gap)
 
 
-def baseline(database: Database, current: CutoverStatus, adoption: AdoptionSettings) -> dict[str, Any]:
+def baseline(database: Database, status: CutoverStatus, adoption: AdoptionSettings) -> dict[str, Any]:
     """Return the native table's counts of `inserts` and `waiting` jobs, to be logged just after a change of share.
 
     `CutoverStatus.measured_share` is later computed from them. `waiting` is the due and scheduled jobs of `current`,
@@ -207,7 +222,7 @@ def baseline(database: Database, current: CutoverStatus, adoption: AdoptionSetti
     schema, table = adoption.adapter.table
     ((_, _, inserts),) = database.query(statement("adopt/cutover/throttle/counts"), {"schema": schema, "table": table})
     ((moved, _, _),) = database.query(statement("adopt/cutover/status/measured_share"), {"adoption": adoption.name})
-    return {"inserts": inserts, "waiting": current.native.due + current.native.scheduled + moved}
+    return {"inserts": inserts, "waiting": status.native.due + status.native.scheduled + moved}
 
 
 def count_messages(database: Database, adoption: AdoptionSettings) -> RelayCounts:
@@ -219,15 +234,15 @@ def count_messages(database: Database, adoption: AdoptionSettings) -> RelayCount
     )
 
 
-def log_details(current: CutoverStatus) -> dict[str, Any]:
+def log_details(status: CutoverStatus) -> dict[str, Any]:
     """Return the job and message counts that are stored with a step in `relay.cutover_log`."""
-    return {"native": current.native._asdict(), "relay": current.relay._asdict()}
+    return {"native": status.native._asdict(), "relay": status.relay._asdict()}
 
 
 def log_counts(
     database: Database,
     adoption: AdoptionSettings,
-    line: int,
+    log_id: int,
     on_notice: NoticeCallback,
     sink: SinkSettings | None = None,
 ) -> None:
@@ -240,9 +255,9 @@ def log_counts(
         faults.recompile_trigger(database, adoption)
         faults.note_table(database, adoption)
         # The smallest sample: only the counts are needed, and examining jobs would delay the command.
-        current = read_status(database, adoption, sink, sample=1)
-        add_details(database, line, {**log_details(current), "before": baseline(database, current, adoption)})
-        for warning in current.warnings:
+        status = read_status(database, adoption, sink, sample=1)
+        add_details(database, log_id, {**log_details(status), "before": baseline(database, status, adoption)})
+        for warning in status.warnings:
             on_notice(one_line(f"warning: {warning}"))
     except RelayError as error:
         on_notice(one_line(f"the step is done, but its job counts could not be logged: {error}"))
@@ -253,21 +268,21 @@ def find_leaks(database: Database, adoption: AdoptionSettings) -> Leaks:
     running_state(database, adoption.name)
     record_native_use(database, adoption)
     library = adoption.adapter
-    asked = {"adoption": adoption.name}
+    params = {"adoption": adoption.name}
     sessions = [
-        NativeSession(role, application, address, writes, time_of(first), time_of(last))
-        for role, application, address, writes, first, last in database.query(
-            statement("adopt/cutover/status/sessions"), asked
+        NativeSession(role, application, address, writes, time_of(first_seen), time_of(last_seen))
+        for role, application, address, writes, first_seen, last_seen in database.query(
+            statement("adopt/cutover/status/sessions"), params
         )
     ]
     with database.transaction() as conn:
-        alive = conn.execute(library.statement("workers"), library.values()) if library.has("workers") else ()
-        workers = [name for name, _ in alive]
-    ((inserted_at,),) = database.query(statement("adopt/cutover/status/inserted"), asked) or [(None,)]
+        worker_rows = conn.execute(library.statement("workers"), library.values()) if library.has("workers") else ()
+        workers = [name for name, _ in worker_rows]
+    ((inserted_at,),) = database.query(statement("adopt/cutover/status/inserted"), params) or [(None,)]
     return Leaks(sessions, workers, None if inserted_at is None else time_of(inserted_at))
 
 
-def _sum(counts: list[KindCount]) -> NativeCounts:
+def _sum_counts(counts: list[KindCount]) -> NativeCounts:
     due, scheduled, retrying, failed, running = (
         sum(getattr(count, name) for count in counts) for name in NativeCounts._fields[:5]
     )

@@ -46,12 +46,12 @@ class CutoverState(NamedTuple):
 
 def read_state(database: Database, adoption: str) -> CutoverState | None:
     """Return the state of the adoption's cut-over, or None if it was never started."""
-    found = database.query(statement("adopt/cutover/steps/state"), {"adoption": adoption})
-    if not found:
+    rows = database.query(statement("adopt/cutover/steps/state"), {"adoption": adoption})
+    if not rows:
         return None
-    ((share, shadow, started, changed, finished),) = found
+    ((share, shadow, started_at, changed_at, finished_at),) = rows
     return CutoverState(
-        share, shadow, time_of(started), time_of(changed), None if finished is None else time_of(finished)
+        share, shadow, time_of(started_at), time_of(changed_at), None if finished_at is None else time_of(finished_at)
     )
 
 
@@ -70,7 +70,7 @@ def start(database: Database, adoption: AdoptionSettings, on_notice: NoticeCallb
         ActionRequired: the cut-over is running already, this role could not move jobs and restore them, or the table
             refuses to finish them.
     """
-    _rehearse(database, adoption, lambda doubt: on_notice(one_line(f"warning: {doubt}")))
+    _rehearse(database, adoption, lambda warning: on_notice(one_line(f"warning: {warning}")))
     with _locked(database, adoption.name) as conn:
         conn.execute(statement("adopt/cutover/steps/lock_starts"))
         if not conn.execute(statement("adopt/cutover/steps/start"), {"adoption": adoption.name}).rowcount:
@@ -81,54 +81,54 @@ def start(database: Database, adoption: AdoptionSettings, on_notice: NoticeCallb
         return log(conn, adoption.name, "start", {})
 
 
-def _rehearse(database: Database, adoption: AdoptionSettings, on_doubt: NoticeCallback) -> None:
+def _rehearse(database: Database, adoption: AdoptionSettings, on_warning: NoticeCallback) -> None:
     """Move a few jobs and restore them, in a transaction that is rolled back.
 
     Raises `ActionRequired` if a grant is missing, the tables do not match the library, or they let no job move.
     """
-    asked = {"adoption": adoption.name, "sink": adoption.sink}
+    params = {"adoption": adoption.name, "sink": adoption.sink}
     with naming_missing_grants(database, adoption), database.transaction() as conn:
-        conn.execute(statement("adopt/polling/transfer/begin"), asked)
+        conn.execute(statement("adopt/polling/transfer/begin"), params)
         obstacles.refuse_no_table(conn, adoption.adapter)
         table_checks.check(conn, adoption)
         refuse_missing_grants(conn, adoption)
         if conn.info.server_version >= FIRST_VERSION_WITH_STATS_FLUSH:
             conn.execute(statement("adopt/cutover/steps/flush_statistics"))
-        _rehearse_moves(conn, adoption, on_doubt)
+        _rehearse_moves(conn, adoption, on_warning)
         try:
             conn.execute(statement("adopt/cutover/rollback/begin"), prepare=False)
-            places = [place for (place,) in conn.execute(statement("adopt/cutover/steps/rehearsed"), asked)]
-            restore(conn, adoption.adapter, places)
+            ctids = [ctid for (ctid,) in conn.execute(statement("adopt/cutover/steps/rehearsed"), params)]
+            restore(conn, adoption.adapter, ctids)
         except JOB_ERRORS as error:
-            on_doubt(f"a rollback may not return all jobs, as the table refused one: {error_summary(error)}")
+            on_warning(f"a rollback may not return all jobs, as the table refused one: {error_summary(error)}")
         raise psycopg.Rollback
 
 
-def _rehearse_moves(conn: psycopg.Connection[Any], adoption: AdoptionSettings, on_doubt: NoticeCallback) -> None:
+def _rehearse_moves(conn: psycopg.Connection[Any], adoption: AdoptionSettings, on_warning: NoticeCallback) -> None:
     # Beside idle native workers, the only jobs that wait are scheduled ones.
-    any_job = adoption.model_copy(update={"scheduled": "now"})
+    trial_adoption = adoption.model_copy(update={"scheduled": "now"})
     try:
-        batch = move(conn, any_job, REHEARSED_JOBS, (), MoveMode(may_return=True), rehearse=True)
+        batch = move(conn, trial_adoption, REHEARSED_JOBS, (), MoveMode(may_return=True), rehearse=True)
     except FinishRefused as error:
         raise ActionRequired(f"the database refuses to finish a batch: {error}") from error
-    refused = [one for one in batch.skipped if one.reason.startswith(UNFINISHABLE)]
-    if refused and not batch.moved:
+    refused_jobs = [job for job in batch.skipped if job.reason.startswith(UNFINISHABLE)]
+    if refused_jobs and not batch.moved:
         raise ActionRequired(
-            f"the cut-over was not started: job {refused[0].id} cannot move, as {refused[0].reason}. Change the table, "
-            f"or [adopt.{adoption.name}]: how a moved job is marked as done, or which jobs move"
+            f"the cut-over was not started: job {refused_jobs[0].id} cannot move, as {refused_jobs[0].reason}. "
+            f"Change the table, or [adopt.{adoption.name}]: how a moved job is marked as done, or which jobs move"
         )
-    if refused:
-        on_doubt(f"some jobs cannot move, such as {refused[0].id}, as {refused[0].reason}")
+    if refused_jobs:
+        on_warning(f"some jobs cannot move, such as {refused_jobs[0].id}, as {refused_jobs[0].reason}")
     elif not batch.moved:
-        on_doubt("no job is ready to move, so no move was rehearsed; after the first set, check the status")
+        on_warning("no job is ready to move, so no move was rehearsed; after the first set, check the status")
 
 
 def refuse_missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> None:
     """Raise `ActionRequired`, with the GRANT statements, if this role lacks a privilege for a move or a rollback."""
-    if missing := [text for text, is_missing in table_checks.grants(conn, adoption.adapter) if is_missing]:
+    if missing_grants := [text for text, is_missing in table_checks.grants(conn, adoption.adapter) if is_missing]:
         raise ActionRequired(
             "this role lacks privileges that moving jobs and rolling back need; as the owner of "
-            f"these tables, run: {' '.join(missing)}"
+            f"these tables, run: {' '.join(missing_grants)}"
         )
 
 
@@ -196,25 +196,25 @@ def roll_back(
         ActionRequired: the cut-over is not running, its table or that table's id is gone, or a trigger or a lock on the
             table prevents the rollback.
     """
-    line = set_share(database, adoption.name, 0, step="rollback")
+    log_id = set_share(database, adoption.name, 0, step="rollback")
 
     def read_tables() -> None:
         with database.transaction() as conn:
             conn.execute(statement("adopt/inventory/report/begin"))
-            wrong = table_checks.problems(conn, adoption.adapter)
+            problems = table_checks.problems(conn, adoption.adapter)
         # A job can return without the other keys, and a rollback should work if it can.
         columns = adoption.adapter.installed.get(adoption.adapter.table, {})
-        if wrong and not (adoption.adapter.identity() and adoption.adapter.identity().keys() <= columns.keys()):
+        if problems and not (adoption.adapter.identity() and adoption.adapter.identity().keys() <= columns.keys()):
             raise ActionRequired(
-                f"the rollout percentage is 0, but no job went back: {'; '.join(wrong)}. "
+                f"the rollout percentage is 0, but no job went back: {'; '.join(problems)}. "
                 f"Correct [adopt.{adoption.name}], and run this again"
             )
 
     retry_for_locks(read_tables, database, on_notice, schema=adoption.adapter.table[0])
     with naming_missing_grants(database, adoption):
-        done = restore_waiting(database, adoption, sink, on_notice=on_notice, advance=advance, force=force)
-    add_details(database, line, {"back": done.back, "refused": done.refused.total(), "force": force})
-    return done
+        result = restore_waiting(database, adoption, sink, on_notice=on_notice, advance=advance, force=force)
+    add_details(database, log_id, {"back": result.back, "refused": result.refused.total(), "force": force})
+    return result
 
 
 def finish(database: Database, adoption: str, checked: CutoverState, details: Mapping[str, Any]) -> None:
@@ -244,8 +244,8 @@ def running_state(database: Database, adoption: str) -> CutoverState:
 
 def not_started(adoption: str, *, finished: bool = False) -> ActionRequired:
     """Return the error for a cut-over that has not been started, or is `finished`."""
-    stands = "is finished; to begin another one at 0 %," if finished else "has not been started;"
-    return ActionRequired(f'the cut-over "{adoption}" {stands} run: relay cutover start {adoption}')
+    state_text = "is finished; to begin another one at 0 %," if finished else "has not been started;"
+    return ActionRequired(f'the cut-over "{adoption}" {state_text} run: relay cutover start {adoption}')
 
 
 @contextmanager
@@ -280,11 +280,11 @@ def log(conn: psycopg.Connection[Any], adoption: str, step: str, details: Mappin
     """Record the cut-over step named `step` in `relay.cutover_log` and the audit log. Returns the id of its log row."""
     audit.record(conn, 1)
     person = f"{audit.acting_user()}@{socket.gethostname()}"
-    asked = {"adoption": adoption, "step": step, "person": person, "details": Jsonb(dict(details))}
-    ((line,),) = conn.execute(statement("adopt/cutover/steps/write_log"), asked)
-    return int(line)
+    params = {"adoption": adoption, "step": step, "person": person, "details": Jsonb(dict(details))}
+    ((log_id,),) = conn.execute(statement("adopt/cutover/steps/write_log"), params)
+    return int(log_id)
 
 
-def add_details(database: Database, line: int, details: Mapping[str, Any]) -> None:
+def add_details(database: Database, log_id: int, details: Mapping[str, Any]) -> None:
     """Add `details` to the log row with the id `line`. Counts are added after a step, so that they do not delay it."""
-    database.run(statement("adopt/cutover/steps/add_details"), {"id": line, "details": Jsonb(dict(details))})
+    database.run(statement("adopt/cutover/steps/add_details"), {"id": log_id, "details": Jsonb(dict(details))})

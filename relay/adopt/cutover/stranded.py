@@ -45,23 +45,23 @@ def find(database: Database, name: str, adoption: AdoptionSettings | None) -> li
     """Return a fault for each table with stranded jobs of the adoption `name`. `adoption` is None if unconfigured."""
     schema, table = adoption.adapter.table if adoption else (None, None)
     seconds = (adoption.head_start if adoption else UNKNOWN_HEAD_START_S) + GRACE_S
-    asked = {"adoption": name, "schema": schema, "table": table, "seconds": seconds}
-    found = []
-    for source, jobs, is_own, is_refused in database.query(statement("adopt/cutover/stranded/jobs"), asked):
+    params = {"adoption": name, "schema": schema, "table": table, "seconds": seconds}
+    faults = []
+    for source, jobs, is_adopted_table, is_refused in database.query(statement("adopt/cutover/stranded/jobs"), params):
         origin = "a dropped table" if source.isdigit() else source
         command = f"relay cutover recover {name}"
         if adoption is None:
-            why = f"this configuration has no valid [adopt.{name}]; start a relay that has it, or add it and run"
-        elif not is_own:
-            why = f"relays do not know that this was {schema}.{table}; if it was, run"
+            advice = f"this configuration has no valid [adopt.{name}]; start a relay that has it, or add it and run"
+        elif not is_adopted_table:
+            advice = f"relays do not know that this was {schema}.{table}; if it was, run"
             command += f" --from {shlex.quote(source)}"
         elif is_refused:
-            why = "they can neither move nor return; to see why, run"
+            advice = "they can neither move nor return; to see why, run"
         else:
-            why = "no relay has taken them; start one, or return them to the table"
-        cause = f"jobs of {origin} that have not run, and are stranded in relay.reserved_jobs: {jobs:,}; {why}"
-        found.append(Fault("reserved_jobs_stranded", cause, command))
-    return found
+            advice = "no relay has taken them; start one, or return them to the table"
+        cause = f"jobs of {origin} that have not run, and are stranded in relay.reserved_jobs: {jobs:,}; {advice}"
+        faults.append(Fault("reserved_jobs_stranded", cause, command))
+    return faults
 
 
 def count_left(database: Database, name: str) -> int:
@@ -69,11 +69,11 @@ def count_left(database: Database, name: str) -> int:
 
     Later jobs do not count, as some are always reserved while the application writes jobs.
     """
-    deadline, at = time.monotonic() + MAX_WAIT_S, None
+    deadline, cutoff = time.monotonic() + MAX_WAIT_S, None
     while True:
-        asked = {"adoption": name, "at": None if at is None else time_of(at)}
-        ((jobs, at, is_attended),) = database.query(statement("adopt/cutover/stranded/older"), asked)
-        if not jobs or not is_attended or time.monotonic() > deadline:
+        params = {"adoption": name, "at": None if cutoff is None else time_of(cutoff)}
+        ((jobs, cutoff, has_ready_relay),) = database.query(statement("adopt/cutover/stranded/older"), params)
+        if not jobs or not has_ready_relay or time.monotonic() > deadline:
             return int(jobs)
         time.sleep(0.1)
 

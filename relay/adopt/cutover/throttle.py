@@ -48,7 +48,7 @@ class Throttle:
         self._relations: list[int] = []
         self._unreported = 0
         self._changes = math.inf
-        self._theirs = 0
+        self._worker_changes = 0
         self._quiet_at = 0.0
         self._poll = Interval(POLL_INTERVAL_S)
 
@@ -67,9 +67,9 @@ class Throttle:
             ((self._unreported,),) = conn.execute(
                 statement("adopt/cutover/throttle/unreported"), {"relations": self._relations}
             )
-        they_run = time.monotonic() < self._quiet_at if share == 100 else share > 0
-        self.is_alone = share == 100 and not they_run and (bool(self._relations) or not self._has_workers)
-        self._set_rate(self._shared_rate if they_run else None)
+        workers_run = time.monotonic() < self._quiet_at if share == 100 else share > 0
+        self.is_alone = share == 100 and not workers_run and (bool(self._relations) or not self._has_workers)
+        self._set_rate(self._shared_rate if workers_run else None)
 
     def note_move(self, conn: psycopg.Connection[Any]) -> None:
         """Count this transaction's changes of the native table in `relay.own_changes`, if statistics are in use.
@@ -106,12 +106,12 @@ class Throttle:
     def _read_counts(self, conn: psycopg.Connection[Any]) -> None:
         # In this order, a relay's commit between the two reads can only make the difference too small.
         ((self._relations, changes, _),) = conn.execute(statement("adopt/cutover/throttle/counts"), self._names)
-        ((own,),) = conn.execute(statement("adopt/cutover/throttle/own_changes"), self._names)
-        theirs = changes - own
+        ((relay_changes,),) = conn.execute(statement("adopt/cutover/throttle/own_changes"), self._names)
+        worker_changes = changes - relay_changes
         if changes < self._changes:  # The first read, or the statistics were reset.
-            self._theirs = min(theirs, 0)
-        if theirs > self._theirs:
-            self._theirs, self._quiet_at = theirs, time.monotonic() + QUIET_S
+            self._worker_changes = min(worker_changes, 0)
+        if worker_changes > self._worker_changes:
+            self._worker_changes, self._quiet_at = worker_changes, time.monotonic() + QUIET_S
         self._changes = changes
         self._poll.restart()
 

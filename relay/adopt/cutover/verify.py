@@ -72,8 +72,8 @@ class VerifyReport:
 
     def summary(self) -> str:
         """Return the counts as two lines of text: totals, and problems."""
-        shown = {name: "not checked" if count is None else f"{count:,}" for name, count in self.counts.items()}
-        lines = (", ".join(f"{name}: {shown[name]}" for name in names) for names in (TOTALS, PROBLEMS))
+        count_texts = {name: "not checked" if count is None else f"{count:,}" for name, count in self.counts.items()}
+        lines = (", ".join(f"{name}: {count_texts[name]}" for name in names) for names in (TOTALS, PROBLEMS))
         return "\n".join(lines).replace("_", " ") + f", still reserved: {self.reserved:,}" * bool(self.reserved)
 
     def document(self) -> dict[str, Any]:
@@ -105,18 +105,18 @@ def verify(
         RelayError: no cut-over runs, the broker cannot be read, or the temporary file cannot be written.
     """
     steps.running_state(database, adoption)
-    asked = {"adoption": adoption, "sink": sink.name, "since": since, "until": until, "max_age": max_age}
-    ((first, last, _, ledger),) = database.query(statement("adopt/cutover/verify/window"), asked)
-    if first >= last:
-        times = f"from {time_of(first):%FT%TZ} to {time_of(last):%FT%TZ}"
+    params = {"adoption": adoption, "sink": sink.name, "since": since, "until": until, "max_age": max_age}
+    ((start_us, end_us, _, ledger),) = database.query(statement("adopt/cutover/verify/window"), params)
+    if start_us >= end_us:
+        times = f"from {time_of(start_us):%FT%TZ} to {time_of(end_us):%FT%TZ}"
         raise UsageError(f"expected --from before --to, and both within the cut-over, got {times}")
     try:
         with closing(sqlite3.connect("")) as scratch:
             scratch.executescript(statement("adopt/cutover/verify/scratch_tables"))
-            _read_database(database, scratch, asked, first, last)
-            method, checked = _ask_broker(scratch, sink, ledger)
+            _read_database(database, scratch, params, start_us, end_us)
+            method, checked_problems = _compare_with_broker(scratch, sink, ledger)
             scratch.execute(statement("adopt/cutover/verify/scratch_unsent"))
-            found = dict(scratch.execute(statement("adopt/cutover/verify/scratch_counts")))
+            raw_counts = dict(scratch.execute(statement("adopt/cutover/verify/scratch_counts")))
             findings = [
                 Discrepancy(*row)
                 for problem in PROBLEMS
@@ -128,12 +128,12 @@ def verify(
         raise RelayError(f'nothing was verified, as sink "{sink.name}" cannot be read: {error.reason}') from error
     except sqlite3.OperationalError as error:
         raise RelayError(f"nothing was verified: {error}; set TMPDIR to a folder with free space") from error
-    known = {*TOTALS, *checked, "never_sent"}
-    if not (moves_in_order or found.get("out_of_order")):
-        known.discard("out_of_order")
-    counts = {name: found.get(name, 0) if name in known else None for name in (*TOTALS, *PROBLEMS)}
+    measured_names = {*TOTALS, *checked_problems, "never_sent"}
+    if not (moves_in_order or raw_counts.get("out_of_order")):
+        measured_names.discard("out_of_order")
+    counts = {name: raw_counts.get(name, 0) if name in measured_names else None for name in (*TOTALS, *PROBLEMS)}
     report = VerifyReport(
-        time_of(first), time_of(last), method, counts, findings, stranded.count_left(database, adoption)
+        time_of(start_us), time_of(end_us), method, counts, findings, stranded.count_left(database, adoption)
     )
     with database.transaction() as conn:
         steps.log(conn, adoption, "verify", report.document())
@@ -141,9 +141,9 @@ def verify(
 
 
 def _read_database(
-    database: Database, scratch: sqlite3.Connection, asked: dict[str, Any], first: int, last: int
+    database: Database, scratch: sqlite3.Connection, params: dict[str, Any], start_us: int, end_us: int
 ) -> None:
-    for page in _pages(database, "moves", {**asked, "back": False}, first, last):
+    for page in _pages(database, "moves", {**params, "back": False}, start_us, end_us):
         _insert(
             scratch, "moved", (pair for _, _, ids, native_ids in page for pair in zip(ids, native_ids, strict=True))
         )
@@ -151,33 +151,33 @@ def _read_database(
         _insert(
             scratch,
             "undelivered",
-            conn.cursor().stream(statement("adopt/cutover/verify/undelivered"), {**asked, "until": time_of(last)}),
+            conn.cursor().stream(statement("adopt/cutover/verify/undelivered"), {**params, "until": time_of(end_us)}),
         )
-    ((_, _, now, _),) = database.query(statement("adopt/cutover/verify/window"), asked)
-    for page in _pages(database, "moves", {**asked, "back": True}, first, now):
-        _insert(scratch, "taken_back", ((number,) for _, _, ids, _ in page for number in ids))
-    for page in _pages(database, "ledger", asked, first, now):
-        _insert(scratch, "delivered", (row[1:-1] for row in page if row[0] <= last and row[-1]))
-        _insert(scratch, "delivered_otherwise", (row[1:2] for row in page if row[0] > last or not row[-1]))
+    ((_, _, now, _),) = database.query(statement("adopt/cutover/verify/window"), params)
+    for page in _pages(database, "moves", {**params, "back": True}, start_us, now):
+        _insert(scratch, "taken_back", ((outbox_id,) for _, _, ids, _ in page for outbox_id in ids))
+    for page in _pages(database, "ledger", params, start_us, now):
+        _insert(scratch, "delivered", (row[1:-1] for row in page if row[0] <= end_us and row[-1]))
+        _insert(scratch, "delivered_otherwise", (row[1:2] for row in page if row[0] > end_us or not row[-1]))
 
 
 def _pages(
-    database: Database, name: str, asked: dict[str, Any], first: int, last: int
+    database: Database, name: str, params: dict[str, Any], start_us: int, end_us: int
 ) -> Iterator[list[tuple[Any, ...]]]:
     """Yield pages of the rows that the statement `name` of `verify.sql` returns for the time from `first` to `last`.
 
     Both are µs since 1970. Each row must begin with its time and id, from which the next page continues.
     """
-    at, after = first, 0
-    asked = {**asked, "until": time_of(last)}
+    after_us, after_id = start_us, 0
+    params = {**params, "until": time_of(end_us)}
     while page := database.query(
-        statement(f"adopt/cutover/verify/{name}"), {**asked, "at": time_of(at), "after": after}
+        statement(f"adopt/cutover/verify/{name}"), {**params, "at": time_of(after_us), "after": after_id}
     ):
         yield page
-        at, after = page[-1][:2]
+        after_us, after_id = page[-1][:2]
 
 
-def _ask_broker(scratch: sqlite3.Connection, settings: SinkSettings, ledger: str) -> tuple[Method, list[str]]:
+def _compare_with_broker(scratch: sqlite3.Connection, settings: SinkSettings, ledger: str) -> tuple[Method, list[str]]:
     """Compare the deliveries in the SQLite database `scratch` with the broker, and add discrepancies to `scratch`.
 
     Returns the method that the sink supports, and the problems that it can detect. `ledger` is the name under which the
@@ -190,26 +190,26 @@ def _ask_broker(scratch: sqlite3.Connection, settings: SinkSettings, ledger: str
                 scratch.execute(statement("adopt/cutover/verify/scratch_order"))
             return "read back", ["missing", "duplicated", "altered", *["out_of_order"] * settings.ordered]
         if isinstance(sink, Counting):
-            _insert(scratch, "findings", _miscounted(scratch, sink, ledger))
+            _insert(scratch, "findings", _push_count_findings(scratch, sink, ledger))
             return "counters", ["missing", "duplicated"]
     return "acknowledgements", []
 
 
 def _read_back(scratch: sqlite3.Connection, sink: Readable) -> None:
-    for destination, created in scratch.execute(statement("adopt/cutover/verify/scratch_destinations")).fetchall():
-        copies = sink.read_back(destination, us_since_1970(created) // 1000 - SKEW_MS)
+    for destination, created_at in scratch.execute(statement("adopt/cutover/verify/scratch_destinations")).fetchall():
+        copies = sink.read_back(destination, us_since_1970(created_at) // 1000 - SKEW_MS)
         _insert(scratch, "stored", ((destination, *copy) for copy in copies))
     scratch.executescript(statement("adopt/cutover/verify/scratch_compare"))
 
 
-def _miscounted(scratch: sqlite3.Connection, sink: Counting, ledger: str) -> Iterator[tuple[Any, ...]]:
+def _push_count_findings(scratch: sqlite3.Connection, sink: Counting, ledger: str) -> Iterator[tuple[Any, ...]]:
     delivered = scratch.execute(statement("adopt/cutover/verify/scratch_delivered"))
     while page := delivered.fetchmany(COUNTERS_PER_READ):
         counts = sink.pushes(ledger, [row[0] for row in page])
-        for (number, message_id, destination, position), pushes in zip(page, counts, strict=True):
+        for (outbox_id, message_id, destination, position), pushes in zip(page, counts, strict=True):
             if pushes != 1:
                 detail = f"{destination}, job {position}: the broker counts {pushes} pushes"
-                yield "duplicated" if pushes else "missing", number, message_id, detail
+                yield "duplicated" if pushes else "missing", outbox_id, message_id, detail
 
 
 def _insert(scratch: sqlite3.Connection, table: str, rows: Iterable[tuple[Any, ...]]) -> None:

@@ -76,13 +76,13 @@ def plan_move(
     if isinstance(content, SkippedJob):
         if not mode.is_outbox:
             return content._replace(key=job.key)
-        job, content = job._replace(run_at=None), _refused(adoption, job, content.reason)
+        job, content = job._replace(run_at=None), _refused_content(adoption, job, content.reason)
     elif limits and not mode.is_outbox and (reason := limits.refusal(content, message_headers(adoption, job, content))):
         return skip(job, reason)
     return Move(job, content, ids.hex_of(job, metadata), metadata.created_at)
 
 
-def _refused(adoption: AdoptionSettings, job: Job, reason: str) -> Content:
+def _refused_content(adoption: AdoptionSettings, job: Job, reason: str) -> Content:
     """Return a message that keeps the job's body unchanged, and that no sink gets."""
     content = raw(job)
     if isinstance(content, Untranslatable):

@@ -22,7 +22,7 @@ DEFAULT_MAX_BYTES: Final = {
 }
 """The broker's size limit for a message in bytes, by sink type. It applies if the sink's `largest` is not set."""
 DESTINATION_PATTERNS: Final = {"kafka": re.compile(r"[a-zA-Z0-9._-]{1,249}")}
-_ANY_ID: Final = uuid4()
+_PLACEHOLDER_ID: Final = uuid4()
 _UNCHANGED_BY_JSON: Final = frozenset({str, int})
 
 
@@ -61,4 +61,4 @@ def message_of(content: Content, headers: Mapping[str, Any]) -> Message:
     payload = None if content.payload is None else content.payload.encode("utf-8", "replace")
     if not _UNCHANGED_BY_JSON.issuperset(map(type, headers.values())):
         headers = read_headers(json.dumps(headers))
-    return Message(0, content.kind, content.key, payload, content.body, headers, _ANY_ID, 1, 0)
+    return Message(0, content.kind, content.key, payload, content.body, headers, _PLACEHOLDER_ID, 1, 0)

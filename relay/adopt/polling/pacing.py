@@ -40,25 +40,25 @@ class BatchSize:
         self.rows_per_batch_bytes = adoption.ahead
         """The number of rows that fit into `batch_bytes`, estimated from the last batch."""
         self._batch_bytes = adoption.batch_bytes
-        self._jobs = self._usual = self._largest = adoption.batch_messages
+        self._size = self._default_size = self._max_size = adoption.batch_messages
         if may_grow and "batch_messages" not in adoption.model_fields_set:
             # With room for two batches, the sink sends one while the next is moved.
-            self._largest = max(self._usual, min(LARGE_BATCH, adoption.ahead // 2))
+            self._max_size = max(self._default_size, min(LARGE_BATCH, adoption.ahead // 2))
 
     def limit(self, *, is_alone: bool) -> int:
         """Return the size of the next batch. `is_alone` is true if no native workers run."""
-        return self._jobs if is_alone else min(self._jobs, self._usual)
+        return self._size if is_alone else min(self._size, self._default_size)
 
     def shrink(self) -> None:
         """Start again with single jobs."""
-        self._jobs = 1
+        self._size = 1
 
     def note(self, batch: Batch) -> None:
         if batch.body_bytes:
             self.rows_per_batch_bytes = max(1, self._batch_bytes * batch.moved // batch.body_bytes)
         # Rows beyond `batch_bytes` would be locked and measured in vain.
-        largest = min(self._largest, self.rows_per_batch_bytes) if self.was_full else batch.moved
-        self._jobs = min(2 * self._jobs, max(largest, self._usual))
+        max_size = min(self._max_size, self.rows_per_batch_bytes) if self.was_full else batch.moved
+        self._size = min(2 * self._size, max(max_size, self._default_size))
 
 
 class Pauses:
@@ -127,12 +127,12 @@ class Sleep:
     def until_rows(self, seconds: float, poll_s: float) -> bool:
         """Sleep for up to `seconds`, after a poll that took `poll_s`. Return True if the process is stopping."""
         # Any role can notify, so a notification in vain makes the next one wait.
-        least = MIN_PAUSE_S if self._was_notified else 0.0
+        min_sleep_s = MIN_PAUSE_S if self._was_notified else 0.0
         if self.must_poll:
-            least = max(BUSY_PERIOD_S - (time.monotonic() - self._round_began_at), poll_s)
+            min_sleep_s = max(BUSY_PERIOD_S - (time.monotonic() - self._round_began_at), poll_s)
             seconds = min(seconds, (time.monotonic() - self._moved_at) / 4)
-        if self.wait(least):
+        if self.wait(min_sleep_s):
             return True
         expect_progress_within(seconds)
-        self._was_notified = self._notified.wait(max(seconds - least, 0.0))
+        self._was_notified = self._notified.wait(max(seconds - min_sleep_s, 0.0))
         return self.wait(0.0)

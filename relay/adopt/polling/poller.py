@@ -39,15 +39,15 @@ class Poller:
     """
 
     def __init__(self, transfer: Transfer, sinks: Collection[SinkSettings], sleep: Sleep) -> None:
-        ordered = [sink for sink in sinks if sink.ordered and transfer.has_keys]
+        ordered_sinks = [sink for sink in sinks if sink.ordered and transfer.has_keys]
         # A strict sink takes an advisory lock for each job, and the server can hold only so many.
         may_grow = transfer.has_only_row_locks and not any(sink.strict for sink in sinks)
         self.transfer = transfer
-        self.keeps_order = bool(ordered)
+        self.keeps_order = bool(ordered_sinks)
         self.size = BatchSize(transfer.adoption, may_grow=may_grow)
         self.skip_list = SkipList(transfer.adoption.name)
         self._adapter = transfer.adoption.adapter
-        self._blocks_keys = any(sink.after_dead == "block" for sink in ordered)
+        self._blocks_keys = any(sink.after_dead == "block" for sink in ordered_sinks)
         self._sleep = sleep
         self._rehearse = False
         self._checked_version: Hashable = None

@@ -77,21 +77,27 @@ def read_rows(
     cursor = conn.cursor(row_factory=tuple_row)
     if conn.info.parameter_status("server_encoding") == "SQL_ASCII":
         cursor.adapters.register_loader("text", LenientText)
-    own_params = {"adoption": adoption.name, "head_start": adoption.head_start, "message_bytes": adoption.message_bytes}
-    return cursor.execute(query, {**adoption.adapter.values(), **adoption.filters, **own_params, **params}).fetchall()
+    adoption_params = {
+        "adoption": adoption.name,
+        "head_start": adoption.head_start,
+        "message_bytes": adoption.message_bytes,
+    }
+    return cursor.execute(
+        query, {**adoption.adapter.values(), **adoption.filters, **adoption_params, **params}
+    ).fetchall()
 
 
 def jobs_of(adoption: AdoptionSettings, rows: Sequence[tuple[Any, ...]]) -> Iterator[Job | SkippedJob]:
     """Yield the jobs of `with_byte_limit`, whose rows start with the fields of `Job` and the body's size."""
-    fields, body_at = len(Job._fields), Job._fields.index("body")
+    field_count, body_index = len(Job._fields), Job._fields.index("body")
     for row in rows:
-        if row[body_at] is not None:
-            yield _job(row[:fields])
-        elif problem := size_problem(adoption, size := row[fields]):
-            read = Job._make(row[:fields])
-            empty = _job(read._replace(body=b"")) if size is None else None
-            remains = empty.remains if isinstance(empty, SkippedJob) else empty
-            yield SkippedJob(read.id, read.kind or "", problem, read.key, remains)
+        if row[body_index] is not None:
+            yield _build_job(row[:field_count])
+        elif problem := size_problem(adoption, size := row[field_count]):
+            raw_job = Job._make(row[:field_count])
+            empty_job = _build_job(raw_job._replace(body=b"")) if size is None else None
+            remains = empty_job.remains if isinstance(empty_job, SkippedJob) else empty_job
+            yield SkippedJob(raw_job.id, raw_job.kind or "", problem, raw_job.key, remains)
 
 
 def size_problem(adoption: AdoptionSettings, size: int | None) -> str | None:
@@ -103,19 +109,19 @@ def size_problem(adoption: AdoptionSettings, size: int | None) -> str | None:
 
 def job_of(row: Mapping[str, Any], body: bytes | str) -> Job | SkippedJob:
     """Build a `Job` from a row's columns and its `body`, or skip it if its headers are not a JSON object."""
-    return _job(Job(**{**row, "body": body}))
+    return _build_job(Job(**{**row, "body": body}))
 
 
-def _job(read: Sequence[Any]) -> Job | SkippedJob:
+def _build_job(values: Sequence[Any]) -> Job | SkippedJob:
     """Do the work of `job_of` for the values of the fields of `Job`, as the database has returned them."""
-    job_id, queue, kind, body, key, run_at, attempts, max_attempts, priority, text, reserved = read
+    job_id, queue, kind, body, key, run_at, attempts, max_attempts, priority, headers_json, reserved = values
     data = body.encode("utf-8", "surrogateescape") if isinstance(body, str) else bytes(body)
     try:
-        headers: Any = {} if text in (None, "", "null") else json.loads(text)
+        headers: Any = {} if headers_json in (None, "", "null") else json.loads(headers_json)
     except (ValueError, RecursionError):
         headers = None
     job = Job(job_id, queue, kind or "", data, key, run_at, attempts or 0, max_attempts, priority, headers, reserved)
     if isinstance(headers, dict):
         return job
-    remains = job._replace(headers={"native_headers": text})
+    remains = job._replace(headers={"native_headers": headers_json})
     return SkippedJob(job.id, job.kind, "its headers are not a JSON object", job.key, remains)

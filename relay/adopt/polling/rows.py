@@ -59,7 +59,7 @@ def read_metadata(
     Call `table_checks.problems` first, which reads the table's columns.
     """
     # An id that is not valid UTF-8 cannot be a parameter. The insert of its message is refused for the same reason.
-    ids = [one for one in ids if one.encode(errors="replace").decode() == one]
+    ids = [job_id for job_id in ids if job_id.encode(errors="replace").decode() == job_id]
     if not ids:
         return {}
     library = adoption.adapter
@@ -71,11 +71,11 @@ def read_metadata(
             return {}
         return dict(conn.execute(library.statement(name), {**library.values(), "ids": ids}).fetchall())
 
-    own, written = by_id("message_ids"), by_id("created_at") if with_created_at else {}
+    message_ids, creation_times = by_id("message_ids"), by_id("created_at") if with_created_at else {}
     return {
-        job_id: metadata_of(adoption, found[0], found[1], own.get(job_id), written.get(job_id))
-        for job_id, found in rows
-        if found is not None
+        job_id: metadata_of(adoption, values[0], values[1], message_ids.get(job_id), creation_times.get(job_id))
+        for job_id, values in rows
+        if values is not None
     }
 
 
@@ -86,7 +86,7 @@ def metadata_values(adoption: AdoptionSettings, alias: str) -> dict[str, Composa
 
     def texts(names: Sequence[str]) -> Composable:
         return COMMA.join(
-            SQL(statement("adopt/polling/rows/row_text")).format(column=identifier(alias, one)) for one in names
+            SQL(statement("adopt/polling/rows/row_text")).format(column=identifier(alias, name)) for name in names
         )
 
     only_commas = Literal("," * (len(times) - 1))
@@ -97,10 +97,10 @@ def metadata_values(adoption: AdoptionSettings, alias: str) -> dict[str, Composa
 
 
 def metadata_of(
-    adoption: AdoptionSettings, times: str, stays_by: str | None, own_id: str | None, created_at: str | None
+    adoption: AdoptionSettings, times: str, stays_by: str | None, message_id: str | None, created_at: str | None
 ) -> RowMetadata:
     """Build `RowMetadata` from a statement's values, in which `stays_by` is a position in `stay_if`."""
-    return RowMetadata(times, stays_by and adoption.stay_if[int(stays_by) - 1], own_id, created_at)
+    return RowMetadata(times, stays_by and adoption.stay_if[int(stays_by) - 1], message_id, created_at)
 
 
 class MessageIds:
@@ -115,7 +115,7 @@ class MessageIds:
     """
 
     def __init__(self, database: str, library: Library) -> None:
-        self._own_start, self._derived_start = (
+        self._explicit_prefix, self._derived_prefix = (
             hashlib.sha1(NAMESPACE.bytes + json.dumps(start).removesuffix("]").encode(), usedforsecurity=False)
             for start in ([database, *library.table], [database, library.name, *library.table])
         )
@@ -126,13 +126,13 @@ class MessageIds:
             try:
                 return UUID(metadata.message_id).hex
             except ValueError:
-                name, rest = self._own_start.copy(), f", {_as_json(metadata.message_id)}]"
+                hasher, suffix = self._explicit_prefix.copy(), f", {_as_json(metadata.message_id)}]"
         else:
-            body = hashlib.blake2b(job.body, digest_size=16).hexdigest()
-            name = self._derived_start.copy()
-            rest = f', {_as_json(job.id)}, {_as_json(job.kind)}, "{body}", {_as_json(metadata.times)}]'
-        name.update(rest.encode())
-        digits = name.hexdigest()
+            body_digest = hashlib.blake2b(job.body, digest_size=16).hexdigest()
+            hasher = self._derived_prefix.copy()
+            suffix = f', {_as_json(job.id)}, {_as_json(job.kind)}, "{body_digest}", {_as_json(metadata.times)}]'
+        hasher.update(suffix.encode())
+        digits = hasher.hexdigest()
         return f"{digits[:12]}5{digits[13:16]}{_WITH_VARIANT[digits[16]]}{digits[17:32]}"
 
 
@@ -176,14 +176,14 @@ def save_statement(library: Library, columns: Sequence[Column]) -> Composed:
 
     Without columns, the statement selects null in place of the row.
     """
-    saved: Composable = SQL("null::json")
-    if columns := [one for one in columns if one.is_written]:
-        names, texts = COMMA.join(one.label for one in columns), COMMA.join(one.text() for one in columns)
-        layout = f"{columns[0].table_id}:{','.join(str(one.number) for one in columns)}"
-        saved = SQL(statement("adopt/polling/rows/row")).format(
+    saved_row: Composable = SQL("null::json")
+    if columns := [column for column in columns if column.is_written]:
+        names, texts = COMMA.join(column.label for column in columns), COMMA.join(column.text() for column in columns)
+        layout = f"{columns[0].table_id}:{','.join(str(column.number) for column in columns)}"
+        saved_row = SQL(statement("adopt/polling/rows/row")).format(
             names=names, texts=texts, finished_by=library.finishing_transaction(), layout=Literal(layout)
         )
-    return read_statement(library, saved)
+    return read_statement(library, saved_row)
 
 
 def read_statement(library: Library, value: Composable) -> Composed:

@@ -65,11 +65,11 @@ class ScanFloor:
             self.forget()
             self._valid_for, is_busy = (column, generation), True
         if (is_busy or not self._is_cheap) and self._raise_timer.is_due():
-            self._raise(conn, table, column)
+            self._raise_floor(conn, table, column)
         return None if self._is_cheap or self._has_nulls else self._floor
 
-    def _raise(self, conn: psycopg.Connection[Any], table: Table, column: str) -> None:
-        is_full = self._floor is None or self._full_scan.is_due()
+    def _raise_floor(self, conn: psycopg.Connection[Any], table: Table, column: str) -> None:
+        is_full_scan = self._floor is None or self._full_scan.is_due()
         sql, definition = table.sql, table.definition
         latest: Composable = SQL("null")
         is_past: Composable = TRUE
@@ -78,19 +78,19 @@ class ScanFloor:
             latest = SQL(statement("adopt/polling/scan_floor/latest")).format(now=now)
             is_past = SQL(statement("adopt/polling/scan_floor/is_past")).format(column=raw(column), now=now)
         query = SQL(statement("adopt/polling/scan_floor/raise")).format(
-            **{**table.names(), "above_floor": TRUE if is_full else table.above_floor()},
+            **{**table.names(), "above_floor": TRUE if is_full_scan else table.above_floor()},
             column=raw(column), type=SQL(sql.id_type(column)), latest=latest, is_past=is_past,
             is_nullable=literal(not (definition and definition.columns[column].not_null)),
         )  # fmt: skip
-        asked = {"floor": self._floor, "horizon": self._horizon, "table": Identifier(*table.table).as_string(conn)}
+        params = {"floor": self._floor, "horizon": self._horizon, "table": Identifier(*table.table).as_string(conn)}
         limit = 1 if next(iter(sql.given.sorting)) == column else MAX_ROWS
-        ((first, self._floor, rows, self._has_nulls, seconds, writing),) = conn.execute(
-            query, {**table.values(), **self._adoption.filters, **asked, "limit": limit}
+        ((lowest_value, self._floor, rows, self._has_nulls, seconds, writers),) = conn.execute(
+            query, {**table.values(), **self._adoption.filters, **params, "limit": limit}
         )
         if rows == MAX_ROWS:
-            first = self._floor = None
-        self._horizon = self._commits.saw(first or self._commits.next, writing) or self._horizon
+            lowest_value = self._floor = None
+        self._horizon = self._commits.saw(lowest_value or self._commits.next, writers) or self._horizon
         self._raise_timer.restart(period_s(seconds, 10 * FULL_SCAN_SHARE, shortest_s=RAISE_INTERVAL_S))
-        if is_full:
+        if is_full_scan:
             self._is_cheap = seconds < CHEAP_S
             self._full_scan.restart(period_s(seconds, FULL_SCAN_SHARE, longest_s=LONGEST_PAUSE_S))

@@ -56,7 +56,7 @@ class Skipped:
 
 
 def sampled(
-    conn: psycopg.Connection[Any], adoption: AdoptionSettings, limit: int | None, **instead: Composable
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, limit: int | None, **overrides: Composable
 ) -> Iterator[list[dict[str, Any]]]:
     """Yield up to `limit` of the adoption's waiting jobs, oldest first, in pages of rows. Nothing is locked.
 
@@ -65,7 +65,7 @@ def sampled(
     """
     library = adoption.adapter
     bounds = {"limit": limit, "bytes": SAMPLE_BYTES if limit else sys.maxsize, "copying": False}
-    query = SQL(statement("adopt/inventory/report/sample")).format(sample=library.statement("sample", **instead))
+    query = SQL(statement("adopt/inventory/report/sample")).format(sample=library.statement("sample", **overrides))
     with conn.cursor("sample", row_factory=dict_row) as cursor:
         cursor.adapters.register_loader("text", LenientText)
         cursor.execute(query, {**library.values(), **adoption.filters, **bounds})
@@ -89,10 +89,10 @@ def list_skipped(
         pages: the result of `sampled`.
     """
     library = adoption.adapter
-    found: dict[tuple[str, str], Skipped] = {}
+    groups: dict[tuple[str, str], Skipped] = {}
 
     def count(kind: str | None, reason: str, jobs: int, example: str, due: int) -> None:
-        entry = found.setdefault((kind or "", reason), Skipped(kind or "", reason, 0, example))
+        entry = groups.setdefault((kind or "", reason), Skipped(kind or "", reason, 0, example))
         entry.jobs += jobs
         entry.due += due
 
@@ -105,12 +105,12 @@ def list_skipped(
     for page in pages:
         metadata = read_metadata(conn, adoption, [row["id"] for row in page] if adoption.stay_if else [])
         for row in page:
-            if reason := _reason(adoption, limits, row, metadata.get(row["id"])):
+            if reason := _skip_reason(adoption, limits, row, metadata.get(row["id"])):
                 count(row["kind"], reason, 1, row["id"], row["run_at"] is None)
-    return sorted(found.values(), key=lambda one: -one.jobs)
+    return sorted(groups.values(), key=lambda group: -group.jobs)
 
 
-def _reason(
+def _skip_reason(
     adoption: AdoptionSettings, limits: SinkLimits, row: dict[str, Any], metadata: RowMetadata | None
 ) -> str | None:
     size, body = row["size"], row["body"]
@@ -163,30 +163,30 @@ class SkipList:
 
     def keys(self) -> list[str]:
         """Return the keys of the jobs that `ids` has last returned."""
-        return [one.key for one, _ in self._jobs.values() if one.key is not None]
+        return [job.key for job, _ in self._jobs.values() if job.key is not None]
 
-    def add(self, left: Sequence[SkippedJob], *, is_outbox: bool = False) -> int:
+    def add(self, jobs: Sequence[SkippedJob], *, is_outbox: bool = False) -> int:
         """Add and `report` the skipped jobs `left` while the list has room, and return how many were added."""
-        before, retry_after_s = len(self._jobs), OUTBOX_RETRY_AFTER_S if is_outbox else RETRY_AFTER_S
-        for one in left:
-            if one.id in self._jobs or len(self._jobs) >= MAX_SKIPPED:
+        previous_size, retry_after_s = len(self._jobs), OUTBOX_RETRY_AFTER_S if is_outbox else RETRY_AFTER_S
+        for job in jobs:
+            if job.id in self._jobs or len(self._jobs) >= MAX_SKIPPED:
                 continue
-            self._jobs[one.id] = one._replace(remains=None), time.monotonic() + retry_after_s
-            self.report([one])
-        return len(self._jobs) - before
+            self._jobs[job.id] = job._replace(remains=None), time.monotonic() + retry_after_s
+            self.report([job])
+        return len(self._jobs) - previous_size
 
-    def report(self, left: Sequence[SkippedJob]) -> None:
+    def report(self, jobs: Sequence[SkippedJob]) -> None:
         """Log a warning for the first job with each pair of kind and reason."""
-        for one in left:
-            if (one.kind, one.reason) not in self._logged and len(self._logged) < MAX_SKIPPED:
-                self._logged.add((one.kind, one.reason))
+        for job in jobs:
+            if (job.kind, job.reason) not in self._logged and len(self._logged) < MAX_SKIPPED:
+                self._logged.add((job.kind, job.reason))
                 log.warning(
                     "jobs are skipped and stay in their table",
                     code="jobs_stay",
                     adoption=self._adoption,
-                    kind=one.kind,
-                    job=one.id,
-                    reason=one.reason,
+                    kind=job.kind,
+                    job=job.id,
+                    reason=job.reason,
                 )
 
     def counts(self) -> list[dict[str, Any]]:
@@ -194,8 +194,8 @@ class SkipList:
 
         Each is the count in this list or the one in `counted`, whichever is larger.
         """
-        met = Counter((one.kind, one.reason) for one, _ in list(self._jobs.values()))
-        counts = met | Counter({(one.kind, one.reason): one.jobs for one in self.counted})
+        listed_counts = Counter((job.kind, job.reason) for job, _ in list(self._jobs.values()))
+        counts = listed_counts | Counter({(group.kind, group.reason): group.jobs for group in self.counted})
         return [
             {"kind": kind, "reason": reason, "jobs": jobs} for (kind, reason), jobs in counts.most_common(MAX_REPORTED)
         ]

@@ -96,10 +96,10 @@ class TableTransfer(Transfer):
     def _write_and_finish(self, conn: psycopg.Connection[Any], moves: list[Move], mode: MoveMode) -> list[SkippedJob]:
         if self._table.has_side_effects or not (self._may_combine and self._stepwise.is_due()):
             return super()._write_and_finish(conn, moves, mode)
-        ending = self._cached(conn, "ending", self._ending)
+        final_clause = self._cached(conn, "ending", self._finish_clause)
         payload = self._cached(conn, "payload", self._stored_payload) if self._table.has_stored_payload else None
         try:
-            ((finished, still_waiting),) = self._insert(conn, moves, mode, ending, payload)
+            ((finished, still_waiting),) = self._insert(conn, moves, mode, final_clause, payload)
         except (*JOB_ERRORS, psycopg.ProgrammingError, psycopg.NotSupportedError):
             finished = still_waiting = 0
         if still_waiting or not finished == len(moves) == len({move.job.id for move in moves}):
@@ -107,7 +107,7 @@ class TableTransfer(Transfer):
             raise BatchRefused
         return []
 
-    def _ending(self) -> Composed:
+    def _finish_clause(self) -> Composed:
         """Return the last part of the insert, which finishes the jobs."""
         table = self._table
         finish = table.statement(table.finishing()[0], among_ids=table.sql.among_ids(transfer_sql("ids_if_routed")))

@@ -142,7 +142,7 @@ class Transfer:
             """Write the messages that a route matches, and return the others."""
             try:
                 with conn.transaction():
-                    if message_ids := {message_id for (message_id,) in self._insert(conn, part, mode, ending)}:
+                    if message_ids := {message_id for (message_id,) in self._insert(conn, part, mode, final_clause)}:
                         raise _Unrouted(message_ids)
             except _Unrouted as error:
                 routed = [move for move in part if move.message_id not in error.message_ids]
@@ -150,7 +150,7 @@ class Transfer:
                 return unrouted + (insert(routed) if routed else [])
             return []
 
-        ending = SQL(statement("adopt/polling/transfer/unrouted"))
+        final_clause = SQL(statement("adopt/polling/transfer/unrouted"))
         written = bisect_batch(moves, insert, is_job_error)
         return [skip(move.job, "no route matches its kind") for part in written.results for move in part] + [
             skip(move.job, f"the database refuses its message: {error_summary(error)}")
@@ -174,8 +174,8 @@ class Transfer:
         """Lock and read the selected jobs. Return them, and the metadata of their rows by job id."""
         query = self._cached(conn, "take", lambda: with_byte_limit(self.adoption.adapter.statement("take")))
         jobs = list(jobs_of(self.adoption, read_rows(conn, self.adoption, query, self._take_params(selection, mode))))
-        readable = [job.id for job in jobs if isinstance(job, Job) or job.remains]
-        return jobs, read_metadata(conn, self.adoption, readable, with_created_at=mode.keeps_created_at)
+        readable_ids = [job.id for job in jobs if isinstance(job, Job) or job.remains]
+        return jobs, read_metadata(conn, self.adoption, readable_ids, with_created_at=mode.keeps_created_at)
 
     def _take_params(self, selection: Selection, mode: MoveMode) -> dict[str, Any]:
         return {
@@ -200,7 +200,7 @@ class Transfer:
         conn: psycopg.Connection[Any],
         moves: Sequence[Move],
         mode: MoveMode,
-        ending: SQL,
+        final_clause: SQL,
         stored_payload: Composable | None = None,
     ) -> psycopg.Cursor[Any]:
         """Insert the messages with a statement whose last part is `ending`.
@@ -231,11 +231,11 @@ class Transfer:
         columns = saved_columns(conn, adapter) if saves_rows else []
         query = self._cached(
             conn,
-            (ending.as_string(conn), stored_payload is None, *columns),
+            (final_clause.as_string(conn), stored_payload is None, *columns),
             lambda: transfer_sql(
                 "insert",
                 save=save_statement(adapter, columns),
-                result=ending,
+                result=final_clause,
                 payload=stored_payload or transfer_sql("sent_payload"),
             ),
         )
@@ -251,7 +251,7 @@ class Transfer:
 
     def _finish(self, conn: psycopg.Connection[Any], jobs: list[Job]) -> None:
         adapter = self.adoption.adapter
-        ids, delayed = [job.id for job in jobs], [job.id for job in jobs if job.reserved]
+        ids, delayed_ids = [job.id for job in jobs], [job.id for job in jobs if job.reserved]
 
         def run(name: str, job_ids: list[str]) -> psycopg.Cursor[Any]:
             query = self._cached(conn, ("adapter", name), lambda: adapter.statement(name))
@@ -260,8 +260,8 @@ class Transfer:
         conn.execute(statement("adopt/polling/transfer/enter_schema"), {"schema": adapter.table[0]})
         finished = 0
         try:
-            if delayed and adapter.has("undelay"):
-                run("undelay", delayed)
+            if delayed_ids and adapter.has("undelay"):
+                run("undelay", delayed_ids)
             for name in adapter.finishing():
                 finished = run(name, ids).rowcount
             conn.execute(statement("adopt/polling/transfer/check_now"), prepare=False)

@@ -37,68 +37,71 @@ class LibraryContract(CutoverContract):
             self.move_all(mover)
             assert mover.moved == 30
         moved = self.moved(conn)
-        assert [one.native_id for one in moved] == ids
-        assert len({one.message_id for one in moved}) == 30
-        assert {one.kind for one in moved} == {self.kinds[0]}
+        assert [message.native_id for message in moved] == ids
+        assert len({message.message_id for message in moved}) == 30
+        assert {message.kind for message in moved} == {self.kinds[0]}
         assert self.claim(conn) is None
 
     def test_job_is_left_as_the_library_leaves_it_after_a_success(self, url: str, conn: Conn) -> None:
-        (native,) = self.add(conn)
-        assert self.claim(conn) == native
-        self.complete(conn, native)
-        (ours,) = self.add(conn)
+        (completed_id,) = self.add(conn)
+        assert self.claim(conn) == completed_id
+        self.complete(conn, completed_id)
+        (moved_id,) = self.add(conn)
         with self.mover(url) as mover:
             self.move_all(mover)
-        assert self.ids(conn) == [ours]
-        assert self._compared(conn, ours) == self._compared(conn, native)
+        assert self.ids(conn) == [moved_id]
+        assert self._comparable_rows(conn, moved_id) == self._comparable_rows(conn, completed_id)
 
-    def _compared(self, conn: Conn, native_id: str) -> list[dict[str, Any]]:
+    def _comparable_rows(self, conn: Conn, native_id: str) -> list[dict[str, Any]]:
         rows = self.rows(conn, native_id)
         return [{name: value for name, value in row.items() if name not in self.volatile} for row in rows]
 
     def test_job_stays_where_the_transaction_ends_without_commit(self, url: str, conn: Conn) -> None:
         ids = self.add(conn, 5)
         before = [self.rows(conn, native_id) for native_id in ids]
-        with closing(psycopg.connect(url)) as lost:
+        with closing(psycopg.connect(url)) as relay_conn:
             adoption = self.adoption()
-            assert problems(lost, adoption.adapter) == []
-            assert move(lost, adoption, 10, ()).moved == 5
+            assert problems(relay_conn, adoption.adapter) == []
+            assert move(relay_conn, adoption, 10, ()).moved == 5
             assert self.claim(conn) is None, "whoever claims now takes nothing that is being moved"
-            lost.rollback()  # at the end of its session, the server does the same, some time later
+            relay_conn.rollback()  # at the end of its session, the server does the same, some time later
         assert self.moved(conn) == []
         assert [self.rows(conn, native_id) for native_id in ids] == before
         assert self.claim(conn) == ids[0]
 
     def test_job_that_a_native_worker_holds_is_not_taken(self, url: str, conn: Conn) -> None:
         ids = self.add(conn, 3)
-        held = self.claim(conn)
-        assert held == ids[0]
+        claimed_id = self.claim(conn)
+        assert claimed_id == ids[0]
         with self.mover(url) as mover:
             self.move_all(mover)
             assert self.ids(conn) == ids[1:]
-            self.complete(conn, held)
+            self.complete(conn, claimed_id)
             self.move_all(mover)
         assert self.ids(conn) == ids[1:]
 
     def test_jobs_behind_those_that_a_frozen_relay_holds_are_taken(self, url: str, conn: Conn) -> None:
         ids = self.add(conn, 12)
-        with self.mover(url, batch_messages=1) as mover, closing(psycopg.connect(url)) as frozen:
+        with self.mover(url, batch_messages=1) as mover, closing(psycopg.connect(url)) as frozen_conn:
             mover.round()
-            assert len(list(take(frozen, mover.adoption, {"limit": 10, "spare": 0, "staying": [], "share": 100}))) == 10
+            assert (
+                len(list(take(frozen_conn, mover.adoption, {"limit": 10, "spare": 0, "staying": [], "share": 100})))
+                == 10
+            )
             mover.round()
         assert self.ids(conn) == [ids[0], ids[-1]]
 
     def test_native_workers_and_relays_share_the_jobs_and_run_none_twice(self, url: str, conn: Conn) -> None:
         ids = set(self.add(conn, 120))
-        done: list[str] = []
+        completed_ids: list[str] = []
         failures: list[BaseException] = []
 
         def work() -> None:
             try:
-                with psycopg.connect(url, autocommit=True) as own:
-                    while (native_id := self.claim(own)) is not None:
-                        done.append(native_id)
-                        self.complete(own, native_id)
+                with psycopg.connect(url, autocommit=True) as worker_conn:
+                    while (native_id := self.claim(worker_conn)) is not None:
+                        completed_ids.append(native_id)
+                        self.complete(worker_conn, native_id)
             except BaseException as error:  # noqa: BLE001 - reported in the test's own thread
                 failures.append(error)
 
@@ -117,7 +120,7 @@ class LibraryContract(CutoverContract):
         assert failures == []
         with self.mover(url) as mover:
             self.move_all(mover)
-        assert sorted([*done, *self.ids(conn)]) == sorted(ids)
+        assert sorted([*completed_ids, *self.ids(conn)]) == sorted(ids)
 
     def test_relay_notices_a_native_worker(self, url: str, conn: Conn) -> None:
         """The relay detects the worker by its updates or deletes in the main table."""
@@ -131,24 +134,24 @@ class LibraryContract(CutoverContract):
                 time.sleep(min(mover.round(), POLL_INTERVAL_S))
 
     def test_scheduled_job_stays_until_it_is_due(self, url: str, conn: Conn) -> None:
-        (later,) = self.add(conn, due_in=LATER_S)
-        (now,) = self.add(conn)
+        (scheduled_id,) = self.add(conn, due_in=LATER_S)
+        (due_id,) = self.add(conn)
         with self.mover(url) as mover:
             self.move_all(mover)
-        assert self.ids(conn) == [now]
+        assert self.ids(conn) == [due_id]
         with self.mover(url, scheduled="now") as mover:
             self.move_all(mover)
         first, second = self.moved(conn)
-        assert (first.native_id, first.due_in) == (now, None)
-        assert second.native_id == later
+        assert (first.native_id, first.due_in) == (due_id, None)
+        assert second.native_id == scheduled_id
         assert LATER_S - 60 < (second.due_in or 0) <= LATER_S
 
     def test_attempts_are_carried_over(self, url: str, conn: Conn) -> None:
-        (tried,) = self.add(conn, attempts=2)
+        (retried_id,) = self.add(conn, attempts=2)
         with self.mover(url) as mover:
             self.move_all(mover)
         (message,) = self.moved(conn)
-        assert (message.native_id, message.attempts) == (tried, 2)
+        assert (message.native_id, message.attempts) == (retried_id, 2)
         assert message.max_attempts is not None
         assert message.max_attempts > 2
 
@@ -156,29 +159,29 @@ class LibraryContract(CutoverContract):
         before = self.add(conn, 2)
         poison = self.poison(conn)
         after = self.add(conn, 2)
-        kept = [] if poison is None else self.rows(conn, poison)
+        poison_rows = [] if poison is None else self.rows(conn, poison)
         with self.mover(url) as mover:
             self.move_all(mover)
         assert sorted(self.ids(conn)) == sorted([*before, *after])
         if poison is not None:
-            assert self.rows(conn, poison) == kept
-            assert sum(one["jobs"] for one in mover.shown()["staying"]) == 1
+            assert self.rows(conn, poison) == poison_rows
+            assert sum(group["jobs"] for group in mover.shown()["staying"]) == 1
 
     def test_only_the_kinds_and_queues_that_are_asked_for_are_taken(self, url: str, conn: Conn) -> None:
         first, second = self.kinds
-        (wanted,) = self.add(conn, kind=first)
-        (other,) = self.add(conn, kind=second)
+        (matching_id,) = self.add(conn, kind=first)
+        (other_kind_id,) = self.add(conn, kind=second)
         with self.mover(url, kinds=[f"{first[:-1]}?"]) as mover:
             self.move_all(mover)
-        assert self.ids(conn) == [wanted]
+        assert self.ids(conn) == [matching_id]
         if self.has_queues:
-            (elsewhere,) = self.add(conn, queue="elsewhere")
+            (other_queue_id,) = self.add(conn, queue="elsewhere")
             with self.mover(url, queues=["elsewhere"]) as mover:
                 self.move_all(mover)
-            assert self.ids(conn) == [wanted, elsewhere]
+            assert self.ids(conn) == [matching_id, other_queue_id]
         with self.mover(url, kinds=[second[:2] + "*"]) as mover:
             self.move_all(mover)
-        assert self.ids(conn)[-1] == other
+        assert self.ids(conn)[-1] == other_kind_id
 
     def test_no_more_is_taken_than_may_wait(self, url: str, conn: Conn) -> None:
         ids = self.add(conn, 12)
@@ -195,8 +198,8 @@ class LibraryContract(CutoverContract):
         self.add(conn, 3)
         self.add(conn, 2, due_in=LATER_S)
         self.add(conn, 1, kind=self.kinds[1], attempts=1)
-        held = self.claim(conn)
-        assert held is not None
+        claimed_id = self.claim(conn)
+        assert claimed_id is not None
         counts = self._statement(conn, "inventory")
         totals = [sum(row[name] for row in counts) for name in ("due", "scheduled", "retrying", "failed", "running")]
         assert totals == [3, 2, 1, 0, int(self.shows_running)]
@@ -205,8 +208,8 @@ class LibraryContract(CutoverContract):
         assert len(self._statement(conn, "sample")) == 5
 
     def _statement(self, conn: Conn, name: str) -> Sequence[dict[str, Any]]:
-        at = self.adoption().adapter
-        assert problems(conn, at) == []
-        asked = {**at.values(), "queues": None, "kinds": None, "limit": 100, "copying": False}
+        adapter = self.adoption().adapter
+        assert problems(conn, adapter) == []
+        params = {**adapter.values(), "queues": None, "kinds": None, "limit": 100, "copying": False}
         with conn.cursor(row_factory=psycopg.rows.dict_row) as cursor:
-            return cursor.execute(at.statement(name), asked).fetchall()
+            return cursor.execute(adapter.statement(name), params).fetchall()

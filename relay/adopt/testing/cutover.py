@@ -27,9 +27,9 @@ class CutoverContract(NativeSide):
         ids = self.add(conn, 60)
         with self.mover(url, share=40) as mover:
             self.move_all(mover)
-            some = self.ids(conn)
-            assert 5 <= len(some) <= 45
-            assert some == [native_id for native_id in ids if native_id in some]
+            moved_ids = self.ids(conn)
+            assert 5 <= len(moved_ids) <= 45
+            assert moved_ids == [native_id for native_id in ids if native_id in moved_ids]
         with self.mover(url, share=100) as mover:
             self.move_all(mover)
         assert sorted(self.ids(conn)) == sorted(ids)
@@ -65,17 +65,17 @@ class CutoverContract(NativeSide):
         """Check that `fewest` to `most` of `jobs` new jobs move, although a native worker first claims all it can."""
         if (keys := self.give_head_start(url, conn, share)) is None:
             return
-        ids, others = self.add(conn, jobs), self.add(conn, 8, kind=self.kinds[1])
+        ids, other_ids = self.add(conn, jobs), self.add(conn, 8, kind=self.kinds[1])
         self.add(conn, 8, due_in=LATER_S)
-        native = []
-        while (held := self.claim(conn)) is not None:
-            native.append(held)
-            self.complete(conn, held)
+        completed_ids = []
+        while (claimed_id := self.claim(conn)) is not None:
+            completed_ids.append(claimed_id)
+            self.complete(conn, claimed_id)
         with self.mover(url, **keys) as mover:
             self.move_all(mover)
         assert fewest <= len(self.ids(conn)) <= most, len(self.ids(conn))
-        assert sorted([*native, *self.ids(conn)]) == sorted([*ids, *others])
-        assert {one.due_in for one in self.moved(conn)} == {None}
+        assert sorted([*completed_ids, *self.ids(conn)]) == sorted([*ids, *other_ids])
+        assert {message.due_in for message in self.moved(conn)} == {None}
 
     def test_a_relay_that_stops_gives_its_jobs_back(self, url: str, conn: Conn) -> None:
         if (keys := self.give_head_start(url, conn, 100)) is None:
@@ -91,7 +91,7 @@ class CutoverContract(NativeSide):
         # Some libraries need their scheduler to make such a job ready, so a relay shows that the jobs are due.
         with self.mover(url, share=100) as mover:
             self.move_all(mover)
-        assert [one.due_in for one in self.moved(conn)] == [None] * 5
+        assert [message.due_in for message in self.moved(conn)] == [None] * 5
 
     def test_jobs_go_back_as_they_were(self, url: str, conn: Conn) -> None:
         ids = [*self.add(conn, 5), *self.add(conn, 2, attempts=2), *self.add(conn, due_in=LATER_S)]
@@ -101,19 +101,19 @@ class CutoverContract(NativeSide):
             assert problems(relay, adoption.adapter) == []
             assert move(relay, adoption, 100, (), MoveMode(may_return=True)).moved == len(ids)
             relay.commit()
-            places = [place for (place,) in conn.execute(statement("adopt/testing/places"))]
-            assert len(places) == len(ids)
-            assert restore(relay, adoption.adapter, places) == len(ids)
+            ctids = [ctid for (ctid,) in conn.execute(statement("adopt/testing/places"))]
+            assert len(ctids) == len(ids)
+            assert restore(relay, adoption.adapter, ctids) == len(ids)
             relay.commit()
         assert self.moved(conn) == []
         for native_id, rows in zip(ids, before, strict=True):
             after = self.rows(conn, native_id)
             assert [row for row in rows if row not in after] == [], "a log may know more than before"
-        claimed = []
-        while (held := self.claim(conn)) is not None:
-            claimed.append(held)
-            self.complete(conn, held)
-        assert sorted(claimed) == sorted(ids[:-1])
+        claimed_ids = []
+        while (claimed_id := self.claim(conn)) is not None:
+            claimed_ids.append(claimed_id)
+            self.complete(conn, claimed_id)
+        assert sorted(claimed_ids) == sorted(ids[:-1])
 
     def test_jobs_get_shadow_copies_even_if_they_have_run_already(self, url: str, conn: Conn) -> None:
         adoption = self.adoption()
@@ -127,5 +127,8 @@ class CutoverContract(NativeSide):
             copy(relay, adoption, 100, MoveMode(0, shadow=True))
             assert copy(relay, adoption, 100, MoveMode(0, shadow=True)).copied == 0
         assert sorted(self.ids(conn)) == sorted(ids)
-        assert all('"relay.shadow": "apart"' in one.headers and one.kind == self.kinds[0] for one in self.moved(conn))
+        assert all(
+            '"relay.shadow": "apart"' in message.headers and message.kind == self.kinds[0]
+            for message in self.moved(conn)
+        )
         assert [self.rows(conn, native_id) for native_id in ids] == before

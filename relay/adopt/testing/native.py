@@ -105,9 +105,9 @@ class NativeSide:
 
     def adoption(self, **keys: Any) -> AdoptionSettings:
         options = self.library.Options.model_validate(self.options)
-        given: dict[str, Any] = {"library": self.library.name, "sink": SINK, "schema": self.schema, **keys}
-        at = self.library.at(given["schema"], self.table, None, options)
-        return AdoptionSettings(**given, name="jobs", options=options, at=at)
+        settings: dict[str, Any] = {"library": self.library.name, "sink": SINK, "schema": self.schema, **keys}
+        adapter = self.library.at(settings["schema"], self.table, None, options)
+        return AdoptionSettings(**settings, name="jobs", options=options, at=adapter)
 
     @contextmanager
     def mover(self, url: str, share: int = 100, **keys: Any) -> Iterator[SteppedMover]:
@@ -128,4 +128,4 @@ class NativeSide:
         return [Moved(*row) for row in conn.execute(statement("adopt/testing/messages"))]
 
     def ids(self, conn: Conn) -> list[str]:
-        return [one.native_id for one in self.moved(conn)]
+        return [message.native_id for message in self.moved(conn)]

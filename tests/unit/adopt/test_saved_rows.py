@@ -2,7 +2,7 @@
 
 import pytest
 
-from relay.adopt.cutover.real_share import Measured
+from relay.adopt.cutover.real_share import MeasuredShare
 from relay.adopt.cutover.saved_rows import Slot, UnclearColumns, find_renames
 
 UNCLEAR = None
@@ -51,4 +51,4 @@ def test_a_rename_is_followed_only_if_it_is_certain(saved, layout, now, renamed)
     [(50, 2, 200, True), (50, 46, 10**6, False), (50, 30, 20, False), (10, 0, 200, True), (100, 90, 500, False)],
 )
 def test_chance_makes_no_gap(share, measured, jobs, is_far):
-    assert Measured(measured, jobs).is_far_from(share) is is_far
+    assert MeasuredShare(measured, jobs).is_far_from(share) is is_far

@@ -63,14 +63,14 @@ class Driver:
             CheckFailed: a check fails, or cannot be measured.
             ActionRequired: the cut-over is not running, sends shadow copies, or was changed meanwhile.
         """
-        before, last = steps.running_state(self._database, self._name), self._last_change()
-        ahead = [index for index, step in enumerate(self._plan.steps) if step.share >= before.share]
-        if not ahead:
-            raise UsageError(f"expected a step of at least the current {before.share} %, got {self._plan.text()}")
+        state, last_change_id = steps.running_state(self._database, self._name), self._last_change_id()
+        remaining_steps = [index for index, step in enumerate(self._plan.steps) if step.share >= state.share]
+        if not remaining_steps:
+            raise UsageError(f"expected a step of at least the current {state.share} %, got {self._plan.text()}")
         now = database_now(self._database)
         times = dict.fromkeys(("started_at", "step_at", "checked_at", "verified_at", "caught_up_at"), now)
-        place = {"step": ahead[0], "first_step": ahead[0], "good_share": before.share}
-        progress = Progress.model_validate({"plan": self._plan, **place, **times})
+        position = {"step": remaining_steps[0], "first_step": remaining_steps[0], "good_share": state.share}
+        progress = Progress.model_validate({"plan": self._plan, **position, **times})
         progress.tallies = [Tally(share=progress.share, since=now)]
         progress.checks = self._health.check(progress, now)
         if problems := progress.findings("fails", "unknown"):
@@ -80,7 +80,7 @@ class Driver:
                 f'warning: sink "{self._adoption.sink}" keeps no history, so a job that its consumers lose cannot be '
                 'sent again. Add a setting such as history = "7d", and run relay apply'
             )
-        if not self._change(last, progress):
+        if not self._change_share(last_change_id, progress):
             raise ActionRequired(f"somebody changed the cut-over meanwhile; see: relay cutover status {self._name}")
 
     def follow(self) -> Ramp:
@@ -99,36 +99,38 @@ class Driver:
 
     def round(self) -> Ramp:
         """Check the new side, and stay, go on or step back. Returns the ramp as it is then. Raises as `follow` does."""
-        if not (ramp := self._read()).is_active:
+        if not (ramp := self._read_ramp()).is_active:
             return ramp
-        progress = self._checked(ramp.progress)
+        progress = self._run_checks(ramp.progress)
         unknown_s = progress.checked_at - (progress.unknown_since or progress.checked_at)
         reason = progress.findings("fails", *["unknown"] * (unknown_s > self._plan.max_age))
         if reason := reason or _recheck_timeout(progress):
-            self._change(ramp.line, _back(progress, reason))
+            self._change_share(ramp.line, _step_back(progress, reason))
         elif not _is_proven(progress):
-            self._stay(ramp, progress)
+            self._save_progress(ramp, progress)
         elif progress.recheck:
             progress.recheck.state = "passed"
-            self._stay(ramp, progress)
+            self._save_progress(ramp, progress)
         else:
-            self._change(ramp.line, _next(progress))
-        return self._read()
+            self._change_share(ramp.line, _next_step(progress))
+        return self._read_ramp()
 
-    def _checked(self, before: Progress) -> Progress:
+    def _run_checks(self, previous: Progress) -> Progress:
         """Return the progress after one more check."""
-        progress, now = before.model_copy(deep=True), database_now(self._database)
+        progress, now = previous.model_copy(deep=True), database_now(self._database)
         if not progress.tallies:  # An earlier release began this ramp.
             progress.tallies, progress.complete_at = [Tally(share=progress.share, since=now)], None
-        was_watched = now - before.checked_at <= max(WATCHED_S, WATCHED_INTERVALS * self._plan.interval) + self._check_s
+        was_watched = (
+            now - previous.checked_at <= max(WATCHED_S, WATCHED_INTERVALS * self._plan.interval) + self._check_s
+        )
         if not was_watched:
             progress.depth = progress.unknown_since = progress.complete_at = progress.sent_at = progress.relay_at = None
-        began = time.monotonic()
+        started_at = time.monotonic()
         (progress.recheck or progress).checks, progress.checked_at = self._health.check(progress, now), now
-        self._check_s = time.monotonic() - began
+        self._check_s = time.monotonic() - started_at
         progress.unknown_since = (progress.unknown_since or now) if progress.findings("unknown") else None
-        if was_watched and not (before.unknown_since or progress.unknown_since):
-            progress.healthy_seconds += now - before.checked_at
+        if was_watched and not (previous.unknown_since or progress.unknown_since):
+            progress.healthy_seconds += now - previous.checked_at
         seconds = min(progress.current.seconds, self._plan.max_age) if progress.recheck else progress.current.seconds
         # With the settling jobs, or the step would wait for the broker's evidence twice.
         if progress.healthy_seconds >= seconds and progress.proven_jobs + progress.settling >= self._plan.min_jobs:
@@ -137,7 +139,7 @@ class Driver:
                 progress.sent_at = progress.sent_at or now
         return progress
 
-    def _stay(self, ramp: Ramp, progress: Progress) -> None:
+    def _save_progress(self, ramp: Ramp, progress: Progress) -> None:
         steps.add_details(self._database, ramp.line, {"ramp": progress.model_dump()})
         if progress.unknown_since == progress.checked_at:
             reason = progress.findings("unknown")
@@ -146,47 +148,53 @@ class Driver:
             state = ramp._replace(state=progress.state, progress=progress).summary()
             log.info("the ramp stays at its step", code="ramp_waiting", adoption=self._name, state=state)
 
-    def _change(self, last: int, progress: Progress) -> bool:
+    def _change_share(self, last_change_id: int, progress: Progress) -> bool:
         """Set the share of `progress`, and log it. Does nothing and returns False if `last` is no longer the log row of
         the newest change of share: an operator has taken a step, or another process has taken this one."""
-        failed = progress.state == "stepped_back"
+        has_failed = progress.state == "stepped_back"
         share, reason = progress.share, (progress.recheck and progress.recheck.reason) or progress.reason
         step = {"running": "ramp", "done": "ramp done", "stepped_back": "step back"}[progress.state]
-        chosen = {"name": self._name, "from": progress.tallies[-2 if failed and share else -1].share, "share": share}
+        audit_params = {
+            "name": self._name,
+            "from": progress.tallies[-2 if has_failed and share else -1].share,
+            "share": share,
+        }
         with (
-            audit.acting("relay cutover ramp", chosen, f"stepped back: {reason}") if failed else nullcontext(),
+            audit.acting("relay cutover ramp", audit_params, f"stepped back: {reason}")
+            if has_failed
+            else nullcontext(),
             steps.running(self._database, self._name) as (conn, state),
         ):
-            if self._last_change() != last:
+            if self._last_change_id() != last_change_id:
                 return False
-            line = steps.write_share(conn, self._name, state, share, step, {"ramp": progress.model_dump()})
+            log_id = steps.write_share(conn, self._name, state, share, step, {"ramp": progress.model_dump()})
         fields: dict[str, Any] = {
             "adoption": self._name,
             "share": share,
             "not_checked": progress.findings("off") or None,
         }
         fields["steps"] = [tally.document() for tally in progress.tallies if tally.moved]
-        if failed:
+        if has_failed:
             log.error("the ramp stepped back", code="ramp_stepped_back", reason=reason, **fields)
         elif progress.state == "done":
             log.info("the ramp is done", code="ramp_done", **fields)
         else:
             log.info("the ramp took a step", code="ramp_step", seconds=progress.current.seconds, **fields)
             self._progress_log.restart()
-        after_share_change(self._database, self._adoption, line, self._on_notice, with_head_start=step == "ramp")
+        after_share_change(self._database, self._adoption, log_id, self._on_notice, with_head_start=step == "ramp")
         return True
 
     def give_head_start(self) -> None:
         give_head_start(self._database, self._adoption, self._on_notice)
 
-    def _read(self) -> Ramp:
+    def _read_ramp(self) -> Ramp:
         steps.running_state(self._database, self._name)
         ramp = read_ramp(self._database, self._name)
         if ramp is None or ramp.progress.plan != self._plan:
             raise ActionRequired(f"another plan has replaced this one; see: relay cutover status {self._name}")
         return ramp
 
-    def _last_change(self) -> int:
+    def _last_change_id(self) -> int:
         return int(self._database.query(statement("adopt/cutover/ramp/last_change"), {"adoption": self._name})[0][0])
 
 
@@ -208,26 +216,36 @@ def _recheck_timeout(progress: Progress) -> str:
     return ""
 
 
-def _next(progress: Progress) -> Progress:
+def _next_step(progress: Progress) -> Progress:
     """Return the progress at the beginning of the next step, or at the end of the ramp."""
-    proven = progress.model_copy(update={"good_share": progress.current.share})
+    completed_step = progress.model_copy(update={"good_share": progress.current.share})
     if progress.step + 1 == len(progress.plan.steps):
-        return proven.model_copy(update={"state": "done"})
-    return _fresh(proven.model_copy(update={"step": progress.step + 1}))
+        return completed_step.model_copy(update={"state": "done"})
+    return _reset_step_progress(completed_step.model_copy(update={"step": progress.step + 1}))
 
 
-def _back(progress: Progress, reason: str) -> Progress:
+def _step_back(progress: Progress, reason: str) -> Progress:
     """Return the progress after a step back: to the last good share, or to 0 if that share is the one that failed."""
     if progress.recheck:
-        failed = progress.recheck.model_copy(update={"state": "failed", "reason": reason})
-        return progress.model_copy(update={"good_share": 0, "recheck": failed})
+        failed_recheck = progress.recheck.model_copy(update={"state": "failed", "reason": reason})
+        return progress.model_copy(update={"good_share": 0, "recheck": failed_recheck})
     share = progress.good_share if progress.good_share < progress.current.share else 0
-    back = progress.model_copy(update={"state": "stepped_back", "reason": reason, "good_share": share})
-    return _fresh(back.model_copy(update={"recheck": Recheck(share=share)})) if share else back
+    new_progress = progress.model_copy(update={"state": "stepped_back", "reason": reason, "good_share": share})
+    return (
+        _reset_step_progress(new_progress.model_copy(update={"recheck": Recheck(share=share)}))
+        if share
+        else new_progress
+    )
 
 
-def _fresh(progress: Progress) -> Progress:
+def _reset_step_progress(progress: Progress) -> Progress:
     """Return the progress with nothing proven yet for its share."""
     tallies = [*progress.tallies, Tally(share=progress.share, since=progress.checked_at)]
-    fresh = {"step_at": progress.checked_at, "healthy_seconds": 0.0, "jobs": 0, "complete_at": None, "sent_at": None}
-    return progress.model_copy(update={**fresh, "tallies": tallies})
+    initial_values = {
+        "step_at": progress.checked_at,
+        "healthy_seconds": 0.0,
+        "jobs": 0,
+        "complete_at": None,
+        "sent_at": None,
+    }
+    return progress.model_copy(update={**initial_values, "tallies": tallies})

@@ -45,7 +45,7 @@ class Health:
     ) -> None:
         self._database, self._adoption, self._sink, self._plan = database, adoption, sink, plan
         self._commands, self._ledger = commands, ledger_name(database, adoption.name)
-        self._asked = {"adoption": adoption.name, "sink": sink.name}
+        self._params = {"adoption": adoption.name, "sink": sink.name}
         self._broker = sink.sink_class(sink.config)
         self._queues = Queues(self._broker, sink, plan)
         self._is_local = runs_jobs(sink) and "consumers" not in plan.without
@@ -84,63 +84,72 @@ class Health:
     def lacks_history(self) -> bool:
         """Return whether consumers could lose a job, which only the sink's missing history could bring back."""
         tracker = self._tracker({})
-        kept = self._database.query(statement("history/replay/sink"), self._asked)
-        return not runs_jobs(self._sink) and (tracker is None or tracker.loses_jobs) and kept != [(True,)]
+        history_rows = self._database.query(statement("history/replay/sink"), self._params)
+        return not runs_jobs(self._sink) and (tracker is None or tracker.loses_jobs) and history_rows != [(True,)]
 
     def check(self, progress: Progress, now: float) -> list[Check]:
         """Run the checks, and note in `progress` what the next ones compare with. Raises as `Database.query` does."""
         # Before the ledger: a delivery that is not committed yet still has its message in the outbox.
-        steps = [tally.since for tally in progress.tallies]
+        step_starts = [tally.since for tally in progress.tallies]
         names = self._adoption.name, self._sink.name
-        local = unfinished_jobs(self._database, *names, now, steps) if self._is_local else []
-        waiting, due, error = self._backlog(local, now)
-        progress.sent_upto, age = due, now - max(due, progress.judged_since)
+        local_jobs = unfinished_jobs(self._database, *names, now, step_starts) if self._is_local else []
+        due_count, oldest_due_at, error = self._backlog(local_jobs, now)
+        progress.sent_upto, age = oldest_due_at, now - max(oldest_due_at, progress.judged_since)
         backlog = f"the oldest due message has waited in the outbox for {self._plan.age_text(age)}"
         jobs = self._jobs_of(progress)
         if self._is_local:
-            jobs.read(None, now, due, steps)
-            jobs.finished, consumers = jobs.delivered, _by_results(local, progress, now)
+            jobs.read(None, now, oldest_due_at, step_starts)
+            jobs.finished, consumers = jobs.delivered, _result_checks(local_jobs, progress, now)
         else:
-            consumers = self._consumers(jobs, progress, now)
-        dead = Counter(dict(self._query("dead", steps=steps)))
-        _count(progress, jobs, dead + Counter(job.step for job in local if job.result.state == "failed"), waiting)
+            consumers = self._consumer_checks(jobs, progress, now)
+        dead_by_step = Counter(dict(self._query("dead", steps=step_starts)))
+        _update_tallies(
+            progress,
+            jobs,
+            dead_by_step + Counter(job.step for job in local_jobs if job.result.state == "failed"),
+            due_count,
+        )
         gates = {gate.name: Check.of(*gate) for gate in sink_gates(self._database, self._adoption)}
-        if progress.recheck and not dead[len(progress.tallies) - 1]:
+        if progress.recheck and not dead_by_step[len(progress.tallies) - 1]:
             del gates["dead"]
         checks = [
             *gates.values(),
-            self._relays(jobs, progress, now),
+            self._check_relays(jobs, progress, now),
             Check.of("backlog", age <= self._plan.max_age, backlog + (f": {error}" if error else "")),
-            *(self._ask(name, check) for name, check in consumers.items()),
-            self._ask("verified", lambda: self._verified(progress, now)),
+            *(self._run_check(name, check) for name, check in consumers.items()),
+            self._run_check("verified", lambda: self._check_verified(progress, now)),
         ]
         if not self._plan.needs_results:
-            checks.append(_off("finished"))
+            checks.append(_disabled_check("finished"))
         if self._plan.commands:
-            own = (self._commands, self._adoption.name, progress.share, self._plan.max_age)
-            checks.append(self._ask("command", lambda: run_commands(*own)))
+            arguments = (self._commands, self._adoption.name, progress.share, self._plan.max_age)
+            checks.append(self._run_check("command", lambda: run_commands(*arguments)))
         return checks
 
-    def _query(self, name: str, **more: Any) -> list[Any]:
-        return self._database.query(statement(f"adopt/cutover/ramp/{name}"), self._asked | more)
+    def _query(self, name: str, **extra_params: Any) -> list[Any]:
+        return self._database.query(statement(f"adopt/cutover/ramp/{name}"), self._params | extra_params)
 
-    def _backlog(self, local: Sequence[MovedJob], now: float) -> tuple[int, float, str | None]:
+    def _backlog(self, local_jobs: Sequence[MovedJob], now: float) -> tuple[int, float, str | None]:
         """Return the number of due messages in the outbox, and the oldest one's due time and last error."""
         if not self._is_local:
             return next(iter(self._query("oldest", now=now)), (0, now, None))
         # The check `failures` judges the others, and may allow some.
-        waiting = [job for job in local if job.result.state == "unknown"]
-        return (len(waiting), waiting[0].at, waiting[0].result.detail) if waiting else (0, now, None)
+        waiting_jobs = [job for job in local_jobs if job.result.state == "unknown"]
+        return (
+            (len(waiting_jobs), waiting_jobs[0].at, waiting_jobs[0].result.detail) if waiting_jobs else (0, now, None)
+        )
 
     def _jobs_of(self, progress: Progress) -> MovedJobs:
         if progress.started_at not in self._jobs:
             # A resumed ramp does not ask again about steps whose jobs have all finished.
-            first = next((one for one in progress.tallies if one.finished < one.moved), progress.tallies[-1])
-            jobs = MovedJobs(self._database, self._adoption.name, self._sink.name, first.since)
+            first_tally = next(
+                (tally for tally in progress.tallies if tally.finished < tally.moved), progress.tallies[-1]
+            )
+            jobs = MovedJobs(self._database, self._adoption.name, self._sink.name, first_tally.since)
             self._jobs = {progress.started_at: jobs}
         return self._jobs[progress.started_at]
 
-    def _consumers(self, jobs: MovedJobs, progress: Progress, now: float) -> dict[str, Callable[[], Check]]:
+    def _consumer_checks(self, jobs: MovedJobs, progress: Progress, now: float) -> dict[str, Callable[[], Check]]:
         """Bring `jobs` up to date, and return the checks of the consumers by their names."""
         tracker = self._tracker(progress.notes)
         try:
@@ -154,42 +163,42 @@ class Health:
             raise
         except Exception as error:  # noqa: BLE001 - a sink may raise anything
             self.close()
-            found = describe_error(error)
-            found += "" if "--without" in found else f". {WAIVER}"
-            unknown = Check(name="consumers", result="unknown", found=found)
-            return {"consumers": lambda: unknown}
+            finding = describe_error(error)
+            finding += "" if "--without" in finding else f". {WAIVER}"
+            unknown_check = Check(name="consumers", result="unknown", found=finding)
+            return {"consumers": lambda: unknown_check}
         if tracker is None:
-            stored = self._query("failed_since", kinds=list(jobs.kinds), since=progress.step_at)
+            stored_failures = self._query("failed_since", kinds=list(jobs.kinds), since=progress.step_at)
             return {
                 "consumers": lambda: self._queues.consumers(progress, now),
-                "failures": lambda: self._queues.failures(progress, jobs.kinds, stored),
+                "failures": lambda: self._queues.failures(progress, jobs.kinds, stored_failures),
             }
-        return _by_results(jobs.unfinished.values(), progress, now)
+        return _result_checks(jobs.unfinished.values(), progress, now)
 
-    def _ask(self, name: str, check: Callable[[], Check]) -> Check:
+    def _run_check(self, name: str, check: Callable[[], Check]) -> Check:
         if name in self._plan.without:
-            return _off(name)
+            return _disabled_check(name)
         try:
             return check()
         except Exception as error:  # noqa: BLE001 - a sink may raise anything
             self.close()
-            found = str(error) if isinstance(error, RelayError) else describe_error(error)
-            return Check(name=name, result="unknown", found=found)
+            finding = str(error) if isinstance(error, RelayError) else describe_error(error)
+            return Check(name=name, result="unknown", found=finding)
 
-    def _relays(self, jobs: MovedJobs, progress: Progress, now: float) -> Check:
+    def _check_relays(self, jobs: MovedJobs, progress: Progress, now: float) -> Check:
         """Check that jobs can still move. Without a relay they stay in their table, where no other check looks."""
         ((is_running,),) = self._query("relays")
         progress.relay_at = now if is_running else max(progress.relay_at or now, jobs.last_at)
         age = now - progress.relay_at
-        found = "a relay moves the jobs" if is_running else f"no relay has moved jobs for {self._plan.age_text(age)}"
-        return Check.of("relays", age <= self._plan.max_age, found)
+        finding = "a relay moves the jobs" if is_running else f"no relay has moved jobs for {self._plan.age_text(age)}"
+        return Check.of("relays", age <= self._plan.max_age, finding)
 
-    def _verified(self, progress: Progress, now: float) -> Check:
+    def _check_verified(self, progress: Progress, now: float) -> Check:
         """Run `verify` once the step is complete, and every few minutes before. In between, repeat its last result."""
-        last = next((check for check in progress.last_checks if check.name == "verified"), None)
+        last_check = next((check for check in progress.last_checks if check.name == "verified"), None)
         is_due = now - progress.verified_at >= VERIFY_INTERVAL_S or (progress.complete_at or 0) > progress.verified_at
-        if last and last.result == "passes" and not is_due:
-            return last
+        if last_check and last_check.result == "passes" and not is_due:
+            return last_check
         start = max(progress.verified_at - VERIFY_OVERLAP_S, progress.started_at, progress.judged_since)
         name, since = self._adoption.name, datetime.fromtimestamp(start, UTC).isoformat()
         # A local job that waits for a retry is no unsent message.
@@ -197,35 +206,37 @@ class Health:
         report = verify(self._database, name, self._sink, since=since, max_age=max_age, limit=0)
         progress.verified_at = report.until.timestamp()
         # Jobs that were never sent count whatever their age, so they say nothing about a lower share.
-        judged = [one for one in PROBLEMS if not (progress.recheck and one == "never_sent")]
-        problems = ", ".join(f"{report.counts[one]:,} {one}" for one in judged if report.counts[one])
-        unchecked = ", ".join(one for one in PROBLEMS if report.counts[one] is None)
-        found = f"{problems}; see: relay verify {name}" if problems else f"clean, by {report.method}"
-        found += f"; this sink cannot show: {unchecked}" if unchecked and not problems else ""
-        return Check.of("verified", not problems, found)
+        relevant_problems = [problem for problem in PROBLEMS if not (progress.recheck and problem == "never_sent")]
+        problems = ", ".join(
+            f"{report.counts[problem]:,} {problem}" for problem in relevant_problems if report.counts[problem]
+        )
+        unchecked = ", ".join(problem for problem in PROBLEMS if report.counts[problem] is None)
+        finding = f"{problems}; see: relay verify {name}" if problems else f"clean, by {report.method}"
+        finding += f"; this sink cannot show: {unchecked}" if unchecked and not problems else ""
+        return Check.of("verified", not problems, finding)
 
 
-def _by_results(unfinished: Collection[MovedJob], progress: Progress, now: float) -> dict[str, Callable[[], Check]]:
-    judged = [job for job in unfinished if job.at > progress.judged_since]
+def _result_checks(unfinished: Collection[MovedJob], progress: Progress, now: float) -> dict[str, Callable[[], Check]]:
+    relevant_jobs = [job for job in unfinished if job.at > progress.judged_since]
     return {
-        "consumers": lambda: overdue_jobs(judged, progress, now),
-        "failures": lambda: failed_jobs(judged, progress),
+        "consumers": lambda: overdue_jobs(relevant_jobs, progress, now),
+        "failures": lambda: failed_jobs(relevant_jobs, progress),
     }
 
 
-def _off(name: str) -> Check:
+def _disabled_check(name: str) -> Check:
     return Check(name=name, result="off", found="left out by --without")
 
 
-def _count(progress: Progress, jobs: MovedJobs, undelivered: Counter[int], waiting: int) -> None:
+def _update_tallies(progress: Progress, jobs: MovedJobs, undelivered: Counter[int], waiting: int) -> None:
     """Update the tallies. `undelivered` has the failed jobs of each that the ledger lacks, such as dead messages.
 
     `waiting` counts the other due messages in the outbox.
     """
-    failed = undelivered + Counter(job.step for job in jobs.unfinished.values() if job.result.state == "failed")
-    last = len(progress.tallies) - 1
+    failed_by_step = undelivered + Counter(job.step for job in jobs.unfinished.values() if job.result.state == "failed")
+    last_step = len(progress.tallies) - 1
     for step, tally in enumerate(progress.tallies):
         if tally.since >= jobs.since:
-            tally.moved = jobs.delivered[step] + undelivered[step] + waiting * (step == last)
-            tally.finished, tally.failed = jobs.finished[step], failed[step]
-    progress.jobs = jobs.delivered[last]
+            tally.moved = jobs.delivered[step] + undelivered[step] + waiting * (step == last_step)
+            tally.finished, tally.failed = jobs.finished[step], failed_by_step[step]
+    progress.jobs = jobs.delivered[last_step]

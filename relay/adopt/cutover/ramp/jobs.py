@@ -46,7 +46,7 @@ class MovedJobs:
     """
 
     def __init__(self, database: Database, adoption: str, sink: str, since: float) -> None:
-        self._database, self._asked = database, {"adoption": adoption, "sink": sink, "jobs": PAGE_JOBS}
+        self._database, self._params = database, {"adoption": adoption, "sink": sink, "jobs": PAGE_JOBS}
         self.since = self._read_upto = since
         self._seen: set[tuple[float, int]] = set()
         self.unfinished: dict[UUID, MovedJob] = {}
@@ -68,17 +68,17 @@ class MovedJobs:
         """
         if tracker:
             tracker.observe(now)
-        at, after, is_last = self._read_upto, 0, False
-        while not is_last:
-            asked = {**self._asked, "at": at, "after": after, "until": now}
-            page = self._database.query(statement("adopt/cutover/ramp/delivered"), asked)
-            for at, after, message_id, kind, destination, position in page:
-                if (at, after) not in self._seen:
-                    self._seen.add((at, after))
-                    step, result = max(bisect_left(steps, at) - 1, 0), NOT_ASKED if position else NO_RECEIPT
-                    self._add(MovedJob(at, after, message_id, kind, destination, position, step, result))
-            is_last = len(page) < PAGE_JOBS
-            self._read_upto = max(self._read_upto, min(settled, at))
+        delivered_at, outbox_id, is_last_page = self._read_upto, 0, False
+        while not is_last_page:
+            params = {**self._params, "at": delivered_at, "after": outbox_id, "until": now}
+            page = self._database.query(statement("adopt/cutover/ramp/delivered"), params)
+            for delivered_at, outbox_id, message_id, kind, destination, position in page:
+                if (delivered_at, outbox_id) not in self._seen:
+                    self._seen.add((delivered_at, outbox_id))
+                    step, result = max(bisect_left(steps, delivered_at) - 1, 0), NOT_ASKED if position else NO_RECEIPT
+                    self._add(MovedJob(delivered_at, outbox_id, message_id, kind, destination, position, step, result))
+            is_last_page = len(page) < PAGE_JOBS
+            self._read_upto = max(self._read_upto, min(settled, delivered_at))
             self._seen = {row for row in self._seen if row[0] >= self._read_upto}
             if tracker:
                 self.ask(tracker, now)
@@ -87,8 +87,8 @@ class MovedJobs:
 
     def _add(self, job: MovedJob) -> None:
         # A copy that was sent again takes the place of the job.
-        if earlier := self.unfinished.pop(job.message_id, None):
-            job.step = earlier.step
+        if earlier_job := self.unfinished.pop(job.message_id, None):
+            job.step = earlier_job.step
         else:
             self.delivered[job.step] += 1
         self.unfinished[job.message_id] = job
@@ -97,14 +97,14 @@ class MovedJobs:
 
     def ask(self, tracker: Tracker, now: float) -> None:
         """Update the results of the unfinished jobs."""
-        for destination, jobs, sent in by_destination(self.unfinished.values(), now):
-            for job, result in zip(jobs, tracker.results(destination, sent), strict=True):
+        for destination, jobs, sent_jobs in by_destination(self.unfinished.values(), now):
+            for job, result in zip(jobs, tracker.results(destination, sent_jobs), strict=True):
                 job.result, job.has_left_broker = result, result.state == "finished"
         # After the broker, because a consumer stores a failure before it acknowledges the job.
-        stored = self._stored_failures() if self.unfinished else {}
+        failures = self._stored_failures() if self.unfinished else {}
         for job in list(self.unfinished.values()):
-            if job.message_id in stored:
-                job.result = stored[job.message_id]
+            if job.message_id in failures:
+                job.result = failures[job.message_id]
             elif job.has_left_broker:
                 self.finished[job.step] += 1
                 del self.unfinished[job.message_id]
@@ -115,7 +115,7 @@ class MovedJobs:
         """Return the results of the jobs that consumers have put back into this database's outbox."""
         results: dict[UUID, JobResult] = {}
         rows = self._database.query(
-            statement("admin/messages/stored_failures"), {**self._asked, "kinds": list(self.kinds)}
+            statement("admin/messages/stored_failures"), {**self._params, "kinds": list(self.kinds)}
         )
         for message_id, _, sink, error in rows:
             if error is None:
@@ -127,7 +127,7 @@ class MovedJobs:
     def gone(self, tracker: Tracker, now: float) -> set[int]:
         """Return the ids of the unfinished jobs that the broker will not give to a consumer again."""
         groups = by_destination(self.unfinished.values(), now)
-        return {job.id for name, _, sent in groups for job in tracker.gone(name, sent)}
+        return {job.id for name, _, sent_jobs in groups for job in tracker.gone(name, sent_jobs)}
 
 
 def by_destination(jobs: Iterable[MovedJob], now: float) -> Iterator[tuple[str, list[MovedJob], list[SentJob]]]:

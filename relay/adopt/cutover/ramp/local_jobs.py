@@ -25,13 +25,13 @@ def unfinished_jobs(
     Args:
         steps: the times at which the periods begin by which jobs are counted, in seconds since 1970 like `now`.
     """
-    asked = {"adoption": adoption, "sink": sink, "now": now, "with_dead": with_dead}
+    params = {"adoption": adoption, "sink": sink, "now": now, "with_dead": with_dead}
     return [
         MovedJob(
-            at, number, message_id, kind, None, None, max(bisect_left(steps, at) - 1, 0),
+            due_at, outbox_id, message_id, kind, None, None, max(bisect_left(steps, due_at) - 1, 0),
             JobResult(state, error or "it waits or runs"),
         )
-        for at, number, message_id, kind, state, error in database.query(
-            statement("adopt/cutover/ramp/local_jobs"), asked
+        for due_at, outbox_id, message_id, kind, state, error in database.query(
+            statement("adopt/cutover/ramp/local_jobs"), params
         )
     ]  # fmt: skip

@@ -26,8 +26,8 @@ def run_commands(commands: Sequence[str], adoption: str, share: int, timeout_s: 
                 if code := process.wait(timeout_s):
                     return Check(name="command", result="fails", found=f"{name} exited with {code}")
             except subprocess.TimeoutExpired:
-                found = f"{name} did not end within {format_duration(timeout_s)}"
-                return Check(name="command", result="unknown", found=found)
+                finding = f"{name} did not end within {format_duration(timeout_s)}"
+                return Check(name="command", result="unknown", found=finding)
             finally:
                 if process.returncode is None:
                     os.killpg(process.pid, signal.SIGKILL)

@@ -189,13 +189,14 @@ class Ramp(NamedTuple):
         if self.state == "done":
             return f"the ramp has reached {step.share} %"
         if self.state == "stepped_back" and (recheck := progress.recheck):
-            then = {
+            recheck_text = {
                 "running": "It is now checking that percentage",
                 "passed": "That percentage has passed the checks",
                 "failed": f"It then went to 0 %, because of {recheck.reason}",
             }[recheck.state]
             return (
-                f"the ramp rolled back from {step.share} % to {recheck.share} %, because of {progress.reason}. {then}"
+                f"the ramp rolled back from {step.share} % to {recheck.share} %, "
+                f"because of {progress.reason}. {recheck_text}"
             )
         if self.state == "stepped_back":
             return f"the ramp rolled back from {step.share} % to {progress.good_share} %, because of {progress.reason}"
@@ -208,15 +209,15 @@ class Ramp(NamedTuple):
         ) + ("; its command no longer runs" if self.state == "unattended" else "")
 
     def document(self) -> dict[str, Any]:
-        shown = {"plan", "step", "good_share", "healthy_seconds", "jobs", "checks", "reason", "recheck"}
+        fields = {"plan", "step", "good_share", "healthy_seconds", "jobs", "checks", "reason", "recheck"}
         steps = [tally.document() for tally in self.progress.tallies]
-        return {"state": self.state, **self.progress.model_dump(include=shown), "steps": steps}
+        return {"state": self.state, **self.progress.model_dump(include=fields), "steps": steps}
 
 
 def read_ramps(database: Database, adoption: str | None = None) -> list[Ramp]:
     """Return the newest ramp of each running cut-over that has had one, or only that of `adoption`."""
-    found = database.query(statement("adopt/cutover/ramp/ramps"), {"adoption": adoption})
-    return [Ramp(name, line, state, Progress.model_validate_json(text)) for name, line, state, text, _ in found]
+    rows = database.query(statement("adopt/cutover/ramp/ramps"), {"adoption": adoption})
+    return [Ramp(name, log_id, state, Progress.model_validate_json(text)) for name, log_id, state, text, _ in rows]
 
 
 def read_ramp(database: Database, adoption: str) -> Ramp | None:

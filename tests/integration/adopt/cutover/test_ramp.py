@@ -234,7 +234,7 @@ def test_an_operator_wins_even_in_the_middle_of_a_round(ramping, monkeypatch):
     ramp = ramping()
     ramp.deliver()
     ramp.rounds(1)
-    checked = Driver._checked
+    checked = Driver._run_checks
 
     def overtaken(*arguments):
         progress = checked(*arguments)
@@ -242,7 +242,7 @@ def test_an_operator_wins_even_in_the_middle_of_a_round(ramping, monkeypatch):
         return progress
 
     with monkeypatch.context() as patch:
-        patch.setattr(Driver, "_checked", overtaken)
+        patch.setattr(Driver, "_run_checks", overtaken)
         assert ramp.rounds(1) == ("overridden", 50), "the same share, and the ramp was about to go on"
     assert "--restart" in ramp.cutover("ramp", code=1)
     assert "--restart" in ramp.cutover("ramp", "5,100", code=2)

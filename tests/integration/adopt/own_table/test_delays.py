@@ -228,7 +228,7 @@ with_and_without = pytest.mark.parametrize("share", [50, pytest.param(0, marks=p
 
 @with_and_without
 def test_a_job_that_django_creates_and_saves_runs_once(shop, share, monkeypatch):
-    monkeypatch.setattr(delays, "SETTLING_S", 600)  # However slow this machine is, `save` comes within that time.
+    monkeypatch.setattr(delays, "MOVE_GRACE_S", 600)  # However slow this machine is, `save` comes within that time.
     mover = begin(shop, EPOCH + KEPT, share=share)
     with subprocess.Popen([sys.executable, Path(__file__).with_name("save_twice.py"), shop.url_of("app")]) as django:
         while django.poll() is None:
@@ -244,7 +244,7 @@ def test_a_relay_leaves_a_new_job_alone_for_a_moment(shop):
     ((inserted,),) = shop.app.execute("insert into jobs default values returning now()")
     drain(mover)
     (created,) = shop.messages("created_at")
-    assert (created - inserted).total_seconds() >= delays.SETTLING_S > 0
+    assert (created - inserted).total_seconds() >= delays.MOVE_GRACE_S > 0
 
 
 @with_and_without
