@@ -55,7 +55,7 @@ with t as ({adopt/bridge/table}), wanted as (
 select sql, is_required, is_allowed from steps where is_useful or is_required order by nth
 
 -- name: index
--- Whether this role owns the table, and whether the index is valid. That is null if it does not exist.
+-- Returns whether this role owns the table, and whether the index is valid (null if the index does not exist).
 select t.is_owner,
        (select i.indisvalid from pg_index i join pg_class c on c.oid = i.indexrelid
          where i.indrelid = t.oid and c.relname = %(index)s::name)

@@ -1,4 +1,4 @@
--- The kinds whose names are checked against what a sink's consumers can run.
+-- Finds the kinds for which a sink's consumers must have a job of the same name.
 
 -- name: delivered
 -- The kinds of the latest jobs that a cut-over has delivered.

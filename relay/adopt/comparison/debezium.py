@@ -20,7 +20,7 @@ from relay.errors import ActionRequired, UsageError
 
 
 class Step(NamedTuple):
-    """One step for the user, whose parts apply in this order. The field names are JSON keys."""
+    """One step for the user, who applies its fields in this order. The field names are JSON keys."""
 
     code: str
     text: str
@@ -59,7 +59,7 @@ class Setup:
 
 
 def inspect(database: Database, table: tuple[str, str], slot: str | None, publication: str | None) -> Setup:
-    """Find the connector's slot and publication. It needs no schema `relay`.
+    """Find the connector's slot and publication. This works before the schema `relay` exists.
 
     Raises:
         UsageError: the user must name the slot or the publication.
@@ -121,7 +121,7 @@ def _choose(option: str, requested_name: str | None, choices: Sequence[str]) -> 
 
 
 def checks(setup: Setup, sink: str) -> Iterator[str]:
-    """Yield what the steps assume, and the database cannot confirm."""
+    """Yield the assumptions of the steps that the user must check, because the database cannot confirm them."""
     publication = setup.publication.name
     yield f"The outbox connector has slot.name={setup.slot} and publication.name={publication}."
     yield f"Nothing reads {publication} from a standby server, whose slots are not visible here."

@@ -1,4 +1,4 @@
-"""The rows for `relay compare`, as the messages that they would become. Nothing is committed."""
+"""Samples a table's rows for `relay compare`, and converts them to messages. Nothing is committed."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ from sinks.base import Message, read_headers
 from sinks.contract.takeover import Position, SampleRow
 
 MAX_BYTES: Final = 256 * 2**20
-"""The most bytes of an adoption's bodies that are compared."""
+"""The maximum total size of the bodies in an adoption's sample."""
 SEARCHED_ROWS: Final = 500_000
 """The number of newest rows that are searched for rare event types."""
 TYPE_COLUMN: Final = re.compile(r"(?i).*(type|topic|kind|destination|channel)(_?name)?|event|(event_?)?name")
@@ -46,7 +46,10 @@ TYPE_COLUMN: Final = re.compile(r"(?i).*(type|topic|kind|destination|channel)(_?
 COMMIT_ORDER: Final = "whether a key's writers always commit in insert order: see relay docs guides/compare.md#order"
 WATCH_S: Final = 10.0
 WATCH_INTERVAL_S: Final = 0.05
-"""A table whose rows are deleted is read at this interval, for `WATCH_S` or until it has had a row."""
+"""Seconds between reads of a table whose sent rows are deleted.
+
+The reads end after `WATCH_S`, unless the table has not had any row by then.
+"""
 
 
 class PickedRow(NamedTuple):
@@ -138,7 +141,7 @@ def of_adoption(database: Database, adoption: AdoptionSettings, sink: str, rows:
                     with conn.transaction():
                         newer_rows = read(is_narrow=False)
                 except psycopg.DataError:
-                    # The configuration's SQL need not work for rows that the relay will never read.
+                    # The configured SQL may fail for rows that the relay never reads, so retry without those rows.
                     sample.not_checked["rare_types"] = "rare types and rows outside where, for which your SQL fails"
                     newer_rows = read(is_narrow=True)
             rows_by_id = newer_rows | {row_id: row for row_id, row in rows_by_id.items() if row_id not in newer_rows}
@@ -176,7 +179,7 @@ def _read_adopted_rows(
     *,
     is_narrow: bool,
 ) -> dict[str, SampleRow | SkippedJob]:
-    """Return the sample of the `nth` snapshot by id. A narrow one has only the newest rows inside `where`."""
+    """Return the sampled rows of one snapshot by id. With `is_narrow`, read only the newest rows that match `where`."""
     options, names = table.options, dict(table.names())
     where = Expression(sql=options.where) if isinstance(options.where, str) else options.where
     # A `where` can select the adoption's rows, tell unsent rows from sent ones, or do both.
@@ -188,7 +191,7 @@ def _read_adopted_rows(
     names["event_type"] = TRUE if is_narrow else COMMA.join([names["kind"], names["queue"], *_type_columns(definition)])
     params = {**table.values(), **adoption.filters, "rows": rows, "searched": SEARCHED_ROWS}
     picked_rows = [PickedRow(*row) for row in conn.execute(_sql("pick", names), params, prepare=False)]
-    # The limit of bytes must not cut off the rare rows.
+    # Rows of rare event types go first, so that the byte limit does not cut them off.
     locations = _location_params(
         sorted(picked_rows, key=lambda picked_row: (not picked_row.is_included, picked_row.is_recent))
     )
@@ -227,7 +230,7 @@ def of_table(database: Database, name: str, columns: Sequence[str], rows: int) -
     """Return a sample of a table's rows as the trigger `relay.accept_debezium` and the routes would write them.
 
     Args:
-        columns: the trigger's arguments. Without any, those of the table's own trigger count, if it has one.
+        columns: the trigger's arguments. If empty, the arguments of the table's installed trigger are used, if any.
 
     Raises:
         UsageError: no table has this name, or several have.
@@ -290,7 +293,7 @@ def of_table(database: Database, name: str, columns: Sequence[str], rows: int) -
 
 def _is_append_only(conn: psycopg.Connection[Any], table: tuple[str, str], definition: Definition) -> bool:
     """Return whether rows seem to stay where they were inserted. An update moves a row, and a delete frees its slot."""
-    # The statistics lag by some seconds, so a column that a poller would update also counts.
+    # The statistics lag by some seconds. So a column that a poller would update also counts as a sign of updates.
     has_mark = any(meaning_of_mark(name) or STATE.search(plain(name)) for name in definition.columns)
     ((has_changes,),) = conn.execute(
         statement("adopt/comparison/samples/has_changed_rows"), {"schema": table[0], "table": table[1]}
@@ -299,7 +302,11 @@ def _is_append_only(conn: psycopg.Connection[Any], table: tuple[str, str], defin
 
 
 def _insert_position(row: PickedRow, *, has_counter: bool) -> Position:
-    """Without a counter, a row counts as inserted later if both its transaction and its place in the page say so."""
+    """Return a row's position in the insert order.
+
+    Without a counter column, only rows on the same page are comparable. A row then counts as later if both its
+    transaction and its offset in the page are later.
+    """
     page, offset = map(int, row.ctid.strip("()").split(","))
     return Position((), (row.rank,)) if has_counter else Position((row.relid, page), (row.rank, offset))
 

@@ -1,7 +1,8 @@
 """The head start without a trigger: a team adds one condition to its own workers' claim.
 
-The condition hides the jobs that a ready relay is about to take. It must never hide a job that no relay will take. So
-relays publish which jobs they skip, and a digest by which a condition for another configuration hides nothing.
+The condition hides the jobs that a ready relay is about to take. It must never hide a job that no relay will take, so
+relays publish the jobs that they skip. They also publish a digest of their configuration. A condition that was
+generated for another configuration has another digest, and hides nothing.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ SELECTING_KEYS: Final = (
     *("id", "key", "kind", "kind_is", "queue", "run_at", "state", "waiting", "where", "empty", "locked_until"),
     "time_zone",
 )
-"""The keys that the condition is made of. A change of this list would turn off the conditions that are deployed."""
+"""The settings that determine the condition. Changing this list would disable all deployed conditions."""
 _ALIAS: Final = re.compile(r"""(?<![\w."'])t\.(?=")""")
 
 
@@ -35,7 +36,7 @@ def digest(adoption: AdoptionSettings) -> str:
 
 
 def text_of(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> str:
-    """Return the SQL condition that a worker may claim a job. Call `table_checks.problems` first."""
+    """Return the SQL condition under which a worker may claim a job. Call `table_checks.problems` first."""
     table = Table.of(adoption.adapter).for_new_rows()
     names, options = table.names(), table.options
     types = [table.sql.types.get(column, "") for column in (*options.id_parts, options.key) if column]

@@ -1,8 +1,8 @@
-"""The head start of a table of your own: a trigger delays a new job, and notes that in `relay.delayed_jobs`.
+"""The head start of a custom table: a trigger delays a new job, and writes a note to `relay.delayed_jobs`.
 
-A time in whole seconds cannot tell a delayed job from one that was scheduled for that second, but the note can. A relay
-gives a noted job its own time back, and moves it like any due job, in one transaction. If no relay does, the delay
-passes, and a native worker runs the job.
+The note is needed because a time in whole seconds cannot distinguish a delayed job from a job that was scheduled for
+that second. A relay restores the job's original time and moves the job in one transaction. If no relay does so, the
+delay expires, and a native worker runs the job.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ MOVE_GRACE_S: Final = 0.25
 Many applications save a new job once more, right after its insert. If the job had moved in between, it would run twice.
 """
 MAX_ENDED_DELAYS: Final = 1000
-"""The most delays that one transaction ends without moving their jobs."""
+"""The maximum number of delays that one transaction ends without moving their jobs."""
 
 
 class EndedDelays(NamedTuple):
     """The result of ending some delays."""
 
     notes: int = 0
-    """The number of deleted notes, including void ones."""
+    """The number of deleted notes, including those whose job was no longer delayed."""
     jobs: int = 0
-    """The number of jobs that got their own time back."""
+    """The number of jobs whose original time was restored."""
     more: bool = False
-    """True if further notes were too young, or beyond the limit."""
+    """True if notes remain, because they were too recent or exceeded the limit."""
 
 
 class _Note(NamedTuple):
@@ -75,7 +75,7 @@ class Delays:
         return self._end(conn, limit, min(MOVE_GRACE_S, self._adoption.head_start / 4))
 
     def end_late(self, conn: psycopg.Connection[Any], share: int) -> EndedDelays:
-        """Leave the jobs whose head start is over to native workers, or any delayed jobs at a `share` of 0."""
+        """Release the jobs whose head start is over to native workers. At a `share` of 0, release any delayed job."""
         return self._end(conn, MAX_ENDED_DELAYS, self._adoption.head_start if share else None)
 
     def _end(self, conn: psycopg.Connection[Any], limit: int, age_s: float | None) -> EndedDelays:
@@ -87,7 +87,7 @@ class Delays:
         ready_notes = [(_Note(*note), is_for_table) for *note, is_for_table, is_ready in rows[:limit] if is_ready]
         if not ready_notes:
             return EndedDelays(more=bool(rows))
-        # A job whose own time cannot be restored keeps its delay, which passes by itself.
+        # If a job's original time cannot be restored, the job keeps its delay until that expires.
         table_notes = [note for note, is_for_table in ready_notes if is_for_table]
         results = (
             bisect_batch(table_notes, lambda part: _restore(conn, table, part), _is_caused_by_job).results
@@ -101,9 +101,9 @@ class Delays:
 
 
 def _restore(conn: psycopg.Connection[Any], table: Table, notes: list[_Note]) -> tuple[int, list[str]]:
-    """Give the noted jobs their own time back. Returns their number, and the places of the notes that must wait.
+    """Restore the jobs' original times. Return the number of restored jobs, and the ctids of the notes to keep.
 
-    A note waits while somebody has locked its job, or an earlier job of its key.
+    A note is kept while another session has locked its job, or an earlier job with the same key.
     """
     if (column := table.delay_column) is None:
         return 0, []

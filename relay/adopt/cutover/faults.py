@@ -1,4 +1,4 @@
-"""Finds what a migration of the application has broken in a cut-over: its keys, its triggers, or its reserved jobs.
+"""Detects that an application's migration has broken a cut-over's settings, triggers or reserved jobs.
 
 The head start's trigger hides its own errors, so that no insert fails. Without these checks, a trigger that does not
 fit its table would only show as a low share.
@@ -38,7 +38,7 @@ class InstalledTrigger(NamedTuple):
 
 
 def note_table(database: Database, adoption: AdoptionSettings) -> None:
-    """Record in the cut-over's log which table has the configured name, and the column types that its trigger knows."""
+    """Record the native table's oid and column types in the cut-over's log, so that later changes can be detected."""
     for name in ("stranded/note_table", "faults/note_trigger"):
         database.run(statement(f"adopt/cutover/{name}"), head_start.names(adoption))
 
@@ -47,7 +47,7 @@ def recompile_trigger(database: Database, adoption: AdoptionSettings) -> None:
     """Make open sessions forget the trigger's plans, if a column's type has changed and this role owns the trigger."""
     trigger = _read_trigger(database, head_start.names(adoption))
     if trigger and trigger.retyped:
-        # `of_table` goes on reporting it.
+        # A failure can be ignored here, because `of_table` keeps reporting the changed type.
         with suppress(ActionRequired), database.transaction() as conn:
             expected_trigger = (
                 None if table_checks.problems(conn, adoption.adapter) else head_start.trigger_of(conn, adoption)
@@ -63,7 +63,7 @@ def problem_lines(database: Database, settings: BaseSettings, sinks: Collection[
     """
     adoptions = {}
     for name in settings.sources.at("adopt") or ():
-        # Relays report an adoption that is invalid.
+        # An invalid adoption is ignored here, because the relays report it.
         with suppress(ConfigError):
             adoptions[name] = usable_adoption(settings.sources, name)
     try:
@@ -79,7 +79,7 @@ def problem_lines(database: Database, settings: BaseSettings, sinks: Collection[
 
 
 def find_all(database: Database, adoptions: Mapping[str, AdoptionSettings]) -> Iterator[tuple[str, Fault]]:
-    """Yield the faults of all cut-overs, each with the adoption's name. `adoptions` are those that are configured."""
+    """Yield each fault of any cut-over, with its adoption's name. `adoptions` holds the configured adoptions."""
     for name in stranded.adoptions_with_jobs(database):
         yield from ((name, fault) for fault in stranded.find(database, name, adoptions.get(name)))
     for name, share, has_shadow in database.query(statement("adopt/cutover/faults/running")):
@@ -120,7 +120,7 @@ def of_table(database: Database, adoption: AdoptionSettings, share: int, *, has_
         cause = f"{subject} is disabled, so existing workers take the relays' jobs; run"
         return [Fault("cutover_trigger_lost", cause, f"{_ddl(database, 'enable', adoption)};")]
     if reason := _mismatch_reason(adoption.adapter, trigger, expected_trigger.source if expected_trigger else ""):
-        cause = f"{subject} does not fit it, so existing workers can take the relays' jobs: {reason}; as its owner, run"
+        cause = f"{subject} is outdated, so existing workers can take the relays' jobs: {reason}; as its owner, run"
         return [Fault("cutover_trigger_unfit", cause, command)]
     return []
 
@@ -131,7 +131,7 @@ def _read_trigger(database: Database, params: dict[str, Any]) -> InstalledTrigge
 
 
 def _reported_table_faults(database: Database, name: str, share: int) -> list[Fault]:
-    """Return the faults that are found without the adoption's configuration, from the table that relays report."""
+    """Return the faults of an adoption that is not configured here. Running relays report the name of its table."""
     params = {"adoption": name, "trigger": f"relay_head_start_{name}"}
     for schema, table in database.query(statement("adopt/cutover/faults/reported_table"), params):
         params |= {"schema": schema, "table": table}
@@ -142,7 +142,7 @@ def _reported_table_faults(database: Database, name: str, share: int) -> list[Fa
 
 def _lost_trigger_faults(database: Database, params: dict[str, Any], share: int) -> list[Fault]:
     ((had_trigger, other_table),) = database.query(statement("adopt/cutover/faults/had_trigger"), params)
-    if not had_trigger:  # `set` has warned of the low share.
+    if not had_trigger:  # `relay cutover set` has already warned that it could not create the trigger.
         return []
     trigger_fate = f"stayed on {other_table}" if other_table else "was dropped"
     cause = (
@@ -155,7 +155,7 @@ def _lost_trigger_faults(database: Database, params: dict[str, Any], share: int)
 def _mismatch_reason(library: Library, trigger: InstalledTrigger, expected_source: str) -> str | None:
     """Return why the trigger does not fit the table; None if it fits.
 
-    Another source than `wanted` is no reason by itself, as the trigger of an older release goes on working.
+    A source that differs from `expected_source` may still fit, because the triggers of older releases keep working.
     """
     columns, known_names = set(library.installed[library.table]), _quoted_names(trigger.source)
     if missing_columns := known_names - _quoted_names(expected_source) - columns - set(library.table):
@@ -163,7 +163,8 @@ def _mismatch_reason(library: Library, trigger: InstalledTrigger, expected_sourc
     # A trigger that reserves jobs saves every column.
     if new_columns := (columns if trigger.reserves_jobs else columns & _quoted_names(expected_source)) - known_names:
         return f"it does not know the column {', '.join(sorted(new_columns))}"
-    # Unless a trigger names its table, a session keeps its plans, and they fail for another type.
+    # Open sessions cache the trigger's plans, which fail once a column's type has changed. PostgreSQL replans them only
+    # if the trigger refers to its table as a regclass constant.
     is_replanned = "regclass" in names_in(expected_source) and code_tokens(trigger.source) == code_tokens(
         expected_source
     )
@@ -173,9 +174,9 @@ def _mismatch_reason(library: Library, trigger: InstalledTrigger, expected_sourc
 
 
 def _quoted_names(source: str) -> set[str]:
-    """Return the quoted names of a trigger's source, also those of a table that is given as a constant.
+    """Return the quoted identifiers in a trigger's source, including table names inside string constants.
 
-    All names that come from the catalog or from keys are quoted.
+    The source quotes every name that comes from the catalog or from the settings.
     """
     tables = [text for text in strings_in(source) if text.startswith('"') and '"."' in text]
     tokens = [token for text in (source, *tables) for token in code_tokens(text)]

@@ -20,7 +20,7 @@ from relay.runtime.terminal import counted
 from sinks.quantities import format_duration
 
 OUTBOX_LAG_S: Final = 60.0
-"""The gate `lag` of a table without native workers, unless it is set. Such a table always has new rows."""
+"""The default of the gate setting `lag` for a table without native workers, which always has some new rows."""
 
 
 class Gate(NamedTuple):
@@ -35,7 +35,7 @@ class Gate(NamedTuple):
 def check_gates(
     database: Database, adoption: AdoptionSettings, state: CutoverState, native: list[KindCount], skipped: list[Skipped]
 ) -> Iterator[Gate]:
-    """Yield the results of the conditions for finishing the cut-over. Also records who uses the native table now.
+    """Yield the result of each gate, and record the sessions that use the native table now.
 
     The gates `share`, `native` and `dead` are always yielded; `skipped`, `reserved`, `sink` and `shadow` only if they
     fail; the others if the configuration turns them on.
@@ -102,7 +102,7 @@ def horizon_gates(database: Database, adoption: AdoptionSettings) -> Iterator[Ga
 
 
 def recorded_gates(database: Database, adoption: AdoptionSettings) -> Iterator[Gate]:
-    """Yield those of `verified`, `quiet` and `deployed` that are turned on, from what has been recorded so far."""
+    """Yield the gates `verified`, `quiet` and `deployed` if they are enabled. They read only recorded data."""
     params, stays_in_use = {"adoption": adoption.name}, adoption.native_workers != "stop"
     gates = (adoption.cutover or CutoverSettings()).gates
     for name, required_s, label in (

@@ -5,8 +5,8 @@ the native table gives each new job of the share a time a few seconds ahead; to 
 Relays publish these times (see `renewal`), and take a job with such a time at once. If no relay renews the time,
 it passes: native workers run the jobs, and the trigger changes no more of them.
 
-A table of your own may have any kind of time, so its trigger is that of `delays`. Its key `head_start_by` can choose a
-`claim_condition` or `reservations` instead.
+The time column of a custom table may be too coarse for this, so such a table uses the trigger in `delays`. Its setting
+`head_start_by` can choose a `claim_condition` or `reservations` instead.
 
 A cut-over works without the trigger, so a failure to create or drop it is a warning, and fails no step.
 """
@@ -36,7 +36,7 @@ from relay.runtime.terminal import one_line
 
 LOCK_WAIT_S: Final = 10.0
 JOBS_PER_TRANSACTION: Final = 5000
-"""The most new jobs of one transaction that a trigger with a gate looks at. Relays could take no more in time."""
+"""The maximum number of new jobs per transaction that a gated trigger examines. Relays could not take more in time."""
 APPEND_ONLY: Final = (
     "a reserved job reads as done from its commit on. So your application must only append to the table: it must not "
     "save, cancel or poll a job after inserting it, and no unique index may keep out duplicates of a waiting job"
@@ -53,9 +53,9 @@ class Trigger(NamedTuple):
     source: str
     """The body of the trigger function."""
     create: list[str]
-    """The statements that install it. The first drops the function: a replaced one would keep its old owner."""
+    """The statements that install the trigger. They drop the function first, as replacing it would keep its owner."""
     released: Sequence[str] = ()
-    """The bodies that earlier releases made for the same configuration. Relays still work with those."""
+    """The bodies that earlier releases generated for the same configuration. Relays still accept them."""
 
 
 class _InstalledTrigger(NamedTuple):
@@ -76,9 +76,10 @@ def names(adoption: AdoptionSettings) -> dict[str, Any]:
 
 
 def trigger_of(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> Trigger | None:
-    """Return the SQL of the adoption's head-start trigger, without installing it; None if it allows or needs none.
+    """Return the SQL of the adoption's head-start trigger, or None if it gets no trigger. Nothing is installed.
 
-    While a reservation of an earlier release is at work, that is the trigger. Call `table_checks.problems` first.
+    If a reserving trigger from an earlier release is still installed, the result is a reserving trigger too. Call
+    `table_checks.problems` first.
     """
     row = conn.execute(statement("adopt/cutover/head_start/installed"), names(adoption)).fetchone()
     is_inherited = may_inherit(adoption) and row is not None and _InstalledTrigger(*row).is_deferred
@@ -86,7 +87,7 @@ def trigger_of(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> Tri
 
 
 def may_inherit(adoption: AdoptionSettings) -> bool:
-    """Return whether a reserving trigger may work without being chosen: earlier releases installed it by default."""
+    """Return whether the adoption may keep a reserving trigger that an earlier release installed by default."""
     return bool(adoption.head_start) and isinstance(adoption.adapter, Table) and adoption.adapter.options.allows_delay
 
 
@@ -106,7 +107,8 @@ def _build_trigger(
     elif method == "delay" and column:
         source = _delay_trigger_source(conn, adoption, column, only_movable=True)
         older_sources = [_delay_trigger_source(conn, adoption, column)]
-        # A gate would let the last jobs of a bulk insert overtake the first, and some libraries promise an order.
+        # A gate stops the delays partway through a bulk insert, so the last jobs would overtake the first. Some
+        # libraries promise an order, so only a trigger that runs at the commit gets a gate.
         parts = (*gate, "function", "deferred_trigger") if library.delays_at_commit else ("function", "trigger")
     else:
         return None
@@ -168,7 +170,10 @@ def why_none(adoption: AdoptionSettings) -> str:
 
 
 def questions(adoption: AdoptionSettings) -> list[str]:
-    """Return what only the user can know about a delay of their own table. Call `table_checks.problems` first."""
+    """Return the questions that the user must answer about delaying a custom table's jobs.
+
+    Call `table_checks.problems` first.
+    """
     table = adoption.adapter
     if not (isinstance(table, Table) and table.options.head_start_by == "auto"):
         return []
@@ -184,7 +189,7 @@ def questions(adoption: AdoptionSettings) -> list[str]:
 
 
 def delay_warnings(adoption: AdoptionSettings) -> list[str]:
-    """Return a list with one warning if a trigger delays jobs that would get no delay by default today, else []."""
+    """Return a list with a warning if the adoption delays jobs despite a known risk, or else an empty list."""
     table = adoption.adapter
     if not (isinstance(table, Table) and method_of(adoption) == "delay" and (risk := table.delay_risk())):
         return []
@@ -208,7 +213,8 @@ def missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) ->
     note_lacks = producers.lacks(conn, library, ["head_starts", "own_delayed_jobs"], ["select", "update"])
     if not library.is_delay_precise():
         return note_lacks
-    # A time with microseconds needs no note, so only a role that lacks more than that gets no head start.
+    # With a time in microseconds, the trigger also works without notes. So report only the roles that lack the basic
+    # privileges, but offer them the grants for notes too where that is safe.
     grantable_lacks = {lack.role: lack for lack in note_lacks if not lack.obstacle}
     return [grantable_lacks.get(lack.role, lack) for lack in basic_lacks]
 
@@ -222,7 +228,7 @@ def turn_on(
     match the library, this silently does nothing.
 
     Args:
-        keep_reserving: a trigger that reserves jobs stays, although the configuration does not choose it.
+        keep_reserving: keep an installed trigger that reserves jobs, even if the configuration does not choose it.
     """
     with database.transaction() as conn:
         conn.execute(statement("adopt/inventory/report/begin"))
@@ -237,7 +243,7 @@ def turn_on(
         return
     if statements:
         not_created_warning = f"{LOW_SHARE_WARNING}. The trigger for a head start was not created"
-        not_replaced_warning = "the earlier trigger for a head start is still at work"
+        not_replaced_warning = "the earlier trigger for a head start is still active"
         _run_ddl_or_warn(
             database,
             statements,
@@ -314,7 +320,7 @@ def missing(database: Database, adoption: AdoptionSettings) -> list[str]:
         and not installed.is_deferred
         and any(check not in installed.source for check in checks_of(adoption))
     ):
-        reason = "the head start is off, because its trigger does not know a new check constraint"
+        reason = "the head start is off, because its trigger was created before a new check constraint"
     else:
         return []
     return [f"{LOW_SHARE_WARNING}: {reason}; relay cutover set creates it, or prints its SQL"]
@@ -326,7 +332,7 @@ def _read_trigger(database: Database, adoption: AdoptionSettings) -> _InstalledT
 
 
 def checks_of(adoption: AdoptionSettings) -> list[str]:
-    """Return the SQL of the check constraints that the trigger of a table of your own must try."""
+    """Return the check constraints, as SQL, that a custom table's trigger must evaluate before it delays a job."""
     column = adoption.adapter.delay_column if isinstance(adoption.adapter, Table) else None
     return list(column.checks) if column else []
 

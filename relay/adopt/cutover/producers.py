@@ -1,7 +1,7 @@
 """The grants for the roles that insert jobs. A cut-over's triggers run as those roles.
 
-A role is offered only what a trigger needs, and only if that lets it do nothing that the native table refuses it. Any
-other role goes on inserting, and the trigger leaves its jobs alone.
+The suggested grants cover only the privileges that a trigger needs. None are suggested if they would let a role bypass
+its restrictions on the native table. Such a role can still insert jobs, but the trigger ignores them.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from relay.basics.statements import statement
 
 
 class Lack(NamedTuple):
-    """A role for whose jobs a trigger cannot work yet."""
+    """A role that lacks privileges, so that a trigger cannot process the role's jobs."""
 
     role: str
     grants: list[str]
@@ -25,12 +25,12 @@ class Lack(NamedTuple):
     """The reason why no grant is offered."""
 
     def warning(self, missed: str) -> str:
-        """Return the text that says that the role's jobs get no `missed`, such as "copy", and why."""
+        """Return a warning that the role's jobs do not get the feature `missed`, such as "copy", with the reason."""
         explanation = f", because {self.obstacle}" if self.obstacle else f" until you run: {' '.join(self.grants)}"
         return f'jobs of role "{self.role}" get no {missed}{explanation}'
 
     def worker_warning(self) -> str:
-        """Return the text that says that the role cannot evaluate the claim condition."""
+        """Return a warning that the role cannot evaluate the claim condition."""
         return f'a claim with the condition fails for role "{self.role}" until you run: {" ".join(self.grants)}'
 
 

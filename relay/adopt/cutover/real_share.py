@@ -22,20 +22,20 @@ from relay.runtime.terminal import counted
 MIN_MEASURED_JOBS: Final = 20
 """The minimum number of jobs that must have left the table before a measured share is reported."""
 RECENT_JOBS: Final = 200
-"""The number of jobs that a recent period must have, to be judged in place of the whole time at this share."""
+"""The minimum number of jobs for which a recent period is used instead of the whole time at this share."""
 RECENT_PERIODS_S: Final = (600.0, 3600.0, 6 * 3600.0)
 FEW_KEYS: Final = 20
-"""The number of distinct keys up to which the hash of the keys cannot be expected to give the share."""
+"""With at most this many distinct keys, hashing the keys is unlikely to yield the configured share."""
 
 
 class MeasuredShare(NamedTuple):
-    """Of the `jobs` that left the native table in some period, the percentage that relays took."""
+    """The percentage that relays took of the `jobs` that left the native table in some period."""
 
     share: int
     jobs: int
 
     def is_far_from(self, share: int) -> bool:
-        """Return whether the difference is large, and more than three times what chance explains."""
+        """Return whether the difference from `share` is large, and exceeds three standard errors."""
         standard_error = math.sqrt(share * (100 - share) / self.jobs)
         return abs(self.share - share) > max(share / 5, 3 * standard_error, 3)
 
@@ -47,7 +47,7 @@ class ShareGap(NamedTuple):
     jobs: int
     """The number of jobs that `measured` is based on."""
     code: str
-    """The likely reason as a word: a fault's code, or one of those in `_low_share_reasons`."""
+    """The code of the likely reason, from `_low_share_reasons` or `_high_share_reasons`."""
     reason: str
 
     def text(self, share: int) -> str:
@@ -62,7 +62,9 @@ def inserts_per_move(adoption: AdoptionSettings) -> int:
 def measure(
     database: Database, adoption: AdoptionSettings, waiting: int
 ) -> tuple[MeasuredShare | None, MeasuredShare | None]:
-    """Estimate the share since it was set, and in the shortest recent period with enough jobs, or else the same again.
+    """Return two estimates of the real share: since the share was set, and for a recent period.
+
+    The second uses the shortest period that has enough jobs. If no period does, it equals the first.
 
     There is no estimate if too few jobs have left, or if the adoption filters by queue or kind: PostgreSQL counts
     inserts only for the whole table, and some seconds late.
@@ -115,7 +117,7 @@ def reported_obstacles(
     """Return the code and the text of each reason for a low share that only the running relays can know.
 
     Args:
-        listed: the skipped jobs that reading the table has shown, and that need no second line.
+        listed: the skipped jobs that the status already lists. Their reasons are not repeated.
     """
     params, known_reasons = {"adoption": adoption.name}, {group.reason for group in listed}
     obstacles = [
@@ -148,7 +150,7 @@ def find_gap(
 
 
 class GapEvidence(NamedTuple):
-    """What the status of a cut-over has found already, and what may explain a gap."""
+    """The findings of a cut-over's status that may explain a `ShareGap`."""
 
     faults: Sequence[Fault]
     stops: Sequence[str]
@@ -199,7 +201,7 @@ def _high_share_reasons(
 
 
 def _few_keys(database: Database, adoption: AdoptionSettings) -> Iterator[tuple[str, str]]:
-    # The table may delete its finished jobs, and the ledger has only those of the relays' share.
+    # Neither source of keys is complete: the table may delete finished jobs, and the ledger has only moved jobs.
     counts = database.query(statement("adopt/cutover/status/delivered_keys"), {"adoption": adoption.name})
     if isinstance(adoption.adapter, Table) and adoption.adapter.options.key:
         query = SQL(statement("adopt/cutover/status/native_keys")).format(**adoption.adapter.names())

@@ -16,7 +16,7 @@ from relay.errors import UsageError
 
 
 class Recovered(NamedTuple):
-    """The numbers of jobs that `recover` has returned, and has made messages of. The field names are JSON keys."""
+    """The numbers of jobs that `recover` has restored (`back`) or moved (`sent`). The field names are JSON keys."""
 
     back: int
     sent: int
@@ -30,12 +30,12 @@ def recover(
     """Return the adoption's reserved jobs to its table. Those that the table refuses become messages.
 
     Args:
-        sources: further tables whose jobs are the adoption's, as `stranded.find` names them.
-        renamed: the new name of each column whose fate is unclear, or "" if it was dropped.
+        sources: other tables whose reserved jobs belong to this adoption, named as in `stranded.find`.
+        renamed: the new name of each saved column that cannot be matched automatically, or "" if it was dropped.
 
     Raises:
-        ActionRequired: the cut-over was never started, or the keys do not fit the table.
-        UsageError: a source has no reserved jobs, or a new name is no column.
+        ActionRequired: the cut-over was never started, or the settings do not match the table.
+        UsageError: a source has no reserved jobs, or a new name is not a column of the table.
     """
     state = steps.read_state(database, adoption.name)
     if state is None:

@@ -1,4 +1,4 @@
-"""A mover's side of the head start: it keeps new jobs from native workers only while it is about to take them."""
+"""Renews the head start, so that new jobs are hidden from native workers only while a mover is ready to take them."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class HeadStart:
         """
         adoption, method = self._adoption, method_of(self._adoption)
         may_inherit = head_start.may_inherit(adoption)
-        # With more skipped jobs than a mover can list, a condition would hide the others for good.
+        # If the skip list is full, further skipped jobs cannot be published, and a condition would hide them forever.
         if not (method or may_inherit) or (method == "condition" and len(skipped) >= MAX_SKIPPED):
             self.on = False
         elif self._renewal.fire():
@@ -86,10 +86,10 @@ class HeadStart:
             self.on = False
 
     def release(self, conn: psycopg.Connection[Any], ids: Sequence[str]) -> int:
-        """Make those of the jobs with these `ids` due that have a published time, and return their number.
+        """End the head-start delay of the jobs with these `ids`, and return the number of jobs that were delayed.
 
-        The caller has locked them, in the open transaction of `conn`. If the table refuses, the delays pass by
-        themselves.
+        The caller must have locked the jobs in the open transaction of `conn`. If the update fails, the delays simply
+        expire.
         """
         library = self._adoption.adapter
         column = library.time_column()
@@ -112,6 +112,6 @@ class HeadStart:
         return 0
 
     def release_all(self, conn: psycopg.Connection[Any]) -> int:
-        """Do the work of `give_back` for the jobs that the mover would take next."""
+        """Call `release` for the jobs that the mover would take next."""
         params = {"limit": min(self._adoption.ahead, MAX_RELEASED_JOBS), "spare": 0, "staying": [], "share": 100}
         return self.release(conn, [job.id for job in take(conn, self._adoption, params)])

@@ -5,7 +5,8 @@ So no native worker ever sees the job, and the application's transaction sees no
 message from the saved row.
 
 A reserved job that does not move returns to its table, as in a rollback. Relays return the jobs that they skip, or have
-no room for. While no relay is ready, the trigger reserves nothing, and returns jobs at the table's next change.
+no capacity for. While no relay is ready, the trigger reserves nothing, and returns the reserved jobs at the next write
+to the table.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from relay.database.failures import is_row_error
 from relay.errors import ActionRequired
 
 MAX_RETURNED_JOBS: Final = 1000
-"""The most jobs that one transaction of a relay returns to their table."""
+"""The maximum number of jobs that one transaction of a relay returns to their table."""
 
 
 def trigger_source(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> str:
@@ -68,7 +69,7 @@ def trigger_source(conn: psycopg.Connection[Any], adoption: AdoptionSettings) ->
 
 
 class _ReservedRows(Table):
-    """Some reserved jobs, in place of the table that they came from, so that `transfer.move` can move them."""
+    """An adapter that reads reserved jobs instead of their table, so that `table_transfer.move` can move them."""
 
     def __init__(
         self, conn: psycopg.Connection[Any], table: Table, ctids: Sequence[str], native: Composable, *, any_key: bool
@@ -104,28 +105,29 @@ class Reservations:
     """Moves or returns the reserved jobs of one adoption. Each method works in the open transaction of `conn`.
 
     Args:
-        limits: the sink's limits; a job that exceeds them returns. None: no such check.
-        renamed: an operator's word on columns whose fate is unclear: the new name of each, or "" if it was dropped.
+        limits: the sink's limits, or None for no check. A job that exceeds them returns to its table.
+        renamed: the new name of each saved column that cannot be matched automatically, or "" if it was dropped.
     """
 
     def __init__(
         self, adoption: AdoptionSettings, limits: SinkLimits | None = None, renamed: Mapping[str, str] | None = None
     ) -> None:
         self.returned = rollback.RolledBack()
-        """The number of jobs that have returned so far, and the reasons of those that the last try refused."""
+        """The number of jobs restored so far, and the reasons for the refusals in the last attempt."""
         self._renamed = renamed
         self._adoption = adoption
         self._limits = limits
 
     def move(self, conn: psycopg.Connection[Any], mode: MoveMode, limit: int) -> Batch | None:
-        """Move up to `limit` of the oldest reserved jobs. Those that cannot move, or are not in the share, return.
+        """Move up to `limit` of the oldest reserved jobs, and restore any that cannot move or are outside the share.
 
         The result is None if no job is reserved.
         """
         if not (ctids := self._lock(conn, limit, 0.0)):
             return None
         shapes = self._shapes(conn, ctids)
-        # The table gives a new column its default. These jobs go first, so that no later one of their key passes them.
+        # Jobs that were saved with outdated columns return to the table, which fills in the defaults of new columns.
+        # They return first, so that no later job with the same key overtakes them.
         outdated_ctids = {ctid for shape in shapes if not shape.is_current for ctid in shape.ctids}
         self._return_to_table(conn, list(outdated_ctids), mode)
         batch = self._move(conn, [shape for shape in shapes if shape.is_current], mode, any_key=False)
@@ -133,7 +135,10 @@ class Reservations:
         return batch
 
     def return_late(self, conn: psycopg.Connection[Any], mode: MoveMode) -> int:
-        """Return the jobs whose head start is over, or any jobs at a share of 0. The result is how many have left."""
+        """Restore the jobs whose head start is over, or any jobs at a share of 0.
+
+        Returns the number of jobs that are no longer reserved.
+        """
         ctids = self._lock(conn, MAX_RETURNED_JOBS, self._adoption.head_start if mode.share else 0.0)
         self.returned.refused.clear()
         return len(ctids) - self._return_to_table(conn, ctids, mode)
@@ -151,7 +156,7 @@ class Reservations:
         return [ctid for (ctid,) in conn.execute(_sql("lock"), {**params, "limit": limit, "seconds": age_s})]
 
     def _shapes(self, conn: psycopg.Connection[Any], ctids: list[str]) -> list[Shape]:
-        """Group the jobs at `places` by their columns. Rows that are no JSON object are left out."""
+        """Group the jobs at `ctids` by their columns. Rows that are not JSON objects are left out."""
 
         def read(part: list[str]) -> list[Shape]:
             with conn.transaction():
@@ -177,7 +182,7 @@ class Reservations:
         return Batch(moved, reserved=moved, skipped=skipped, is_partial=True)
 
     def _return_to_table(self, conn: psycopg.Connection[Any], ctids: list[str], mode: MoveMode) -> int:
-        """Return the jobs at `places` that are still reserved. The result is how many stay reserved nevertheless."""
+        """Restore the jobs at `ctids` that are still reserved. Return how many could be neither restored nor moved."""
         if not (reserved_ctids := self._still_reserved(conn, ctids)):
             return 0
         conn.execute(statement("adopt/cutover/rollback/begin"), prepare=False)
@@ -202,7 +207,7 @@ class Reservations:
 
 
 def _is_caused_by_job(error: Exception) -> bool:
-    # Writers can store rows that are no job, and none of those may stop the others.
+    # Writers can store invalid rows in relay.reserved_jobs, and such a row must not block the other jobs.
     return is_row_error(error) or isinstance(error, FinishRefused | ActionRequired)
 
 

@@ -72,7 +72,8 @@ def restore_waiting(
     result = RolledBack()
     with _halted(database, sink, on_notice) as version:
         previous_count = -1
-        # An update, or a rewrite of the table, can move a message to a page that was already scanned.
+        # An update or a table rewrite can move a message to a page that was already scanned. So repeat the scan until
+        # it restores nothing.
         while result.back > previous_count:
             previous_count = result.back
             result.refused.clear()
@@ -99,7 +100,8 @@ def _halted(database: Database, sink: str, on_notice: NoticeCallback) -> Iterato
     if sink_counts is None:
         raise ActionRequired(f'sink "{sink}" is not in the database; run: relay apply')
     shards, _ = sink_counts
-    # Open transactions of writers matter only to a reshard, which may be what has halted the sink before.
+    # Only a reshard must wait for the open transactions of writers. If the sink is already halted, a reshard may be in
+    # progress, so the rollback waits for them too.
     was_halted = bool(database.query(statement("adopt/cutover/rollback/halted"), {"sink": sink}))
     reshard.begin(database, sink, shards, on_notice=on_notice, audited=False)
     version: Version = []
@@ -145,7 +147,7 @@ def _restore_pages(
     Returns the number of restored jobs, and the numbers of refused ones by constraint or error name. Raises
     `ActionRequired` if the sink is no longer halted at `version`.
     """
-    # One transaction, so that nobody can rewrite the table and the ctids stay valid.
+    # Within one transaction, no other session can rewrite the table, so the ctids stay valid.
     with database.transaction() as conn:
         conn.execute(statement("adopt/cutover/rollback/begin"), prepare=False)
         if not version or conn.execute(statement("adopt/cutover/rollback/halted"), pages).fetchall() != version:
@@ -170,7 +172,8 @@ def restore_accepted(
         with conn.transaction():
             return restore(conn, library, part, origin)
 
-    # A rollback reports a missing grant, or a trigger that drops jobs. A relay must get past them, and sends the job.
+    # A missing privilege, or a trigger that drops jobs, fails a rollback. For reserved jobs, these errors count as
+    # refusals instead, so that the relay can continue and send the job.
     extra_errors = (ActionRequired, psycopg.errors.InsufficientPrivilege) if origin == RESERVED else ()
     refusals = (*JOB_ERRORS, *extra_errors)
     result = bisect_batch(ctids, restore_part, lambda error: isinstance(error, refusals) or is_row_error(error))
@@ -178,7 +181,7 @@ def restore_accepted(
 
 
 def _refusal_reason(error: Exception) -> str:
-    """Return the constraint, the column or the name of an error. Its own text could quote a job."""
+    """Describe an error by its constraint, column or class. The database's message could reveal a job's data."""
     if isinstance(error, UnclearColumns):
         return str(error)
     if isinstance(error, psycopg.errors.NotNullViolation) and error.diag.column_name:
@@ -190,8 +193,8 @@ def restore(conn: psycopg.Connection[Any], library: Library, ctids: Sequence[str
     """Turn messages back into jobs, and delete the messages, in the transaction that is open on `conn`.
 
     Args:
-        places: the `ctid` of each message. Messages that are gone are ignored.
-        origin: `MESSAGES`, or `RESERVED` if the places are those of reserved jobs.
+        ctids: the `ctid` of each message. Messages that are gone are ignored.
+        origin: `MESSAGES`, or `RESERVED` if `ctids` refers to reserved jobs.
 
     Returns:
         The number of restored jobs.
@@ -226,7 +229,7 @@ def _restore(conn: psycopg.Connection[Any], library: Library, query: Composed, c
         conn.execute(library.statement("restored"), {**library.values(), **jobs})
     conn.execute(statement("adopt/polling/transfer/leave_schema"))
     if ids and library.has("wake"):
-        # A job is better off in its table without a notification, whose key may name a column that is gone.
+        # The configured notification may name a dropped column. Its failure must not undo the restore.
         with suppress(*JOB_ERRORS, psycopg.errors.UndefinedColumn), conn.transaction():
             conn.execute(library.statement("wake"), {**library.values(), "ids": ids})
     return restored_count
@@ -236,7 +239,7 @@ def restore_statement(library: Library, saved: Sequence[Column], gone: Composabl
     """Return the statement that writes the `saved` columns of the rows of the CTE `gone` back to the native table."""
     columns = [column for column in saved if column.is_written]
     updated_columns = [column for column in columns if column.can_change]
-    # An update needs some column. It leaves the id alone if it can, as that would lock more.
+    # Updating the id can take a stronger lock, so the id is set only if there is no other column to set.
     updated_columns = [column for column in updated_columns if column.name not in library.identity()] or updated_columns
     if not updated_columns:
         raise psycopg.DataError("the saved row has no column to restore")

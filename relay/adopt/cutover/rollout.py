@@ -32,7 +32,7 @@ class CutoverRollout:
 
     def __init__(self, database: Database, poller: Poller) -> None:
         self.has_delayed_jobs = False
-        """True if the last batch left jobs with a head start for one of the next."""
+        """True if jobs with a head start remain for a later batch."""
         self._adoption = adoption = poller.transfer.adoption
         self._database = database
         self._poller = poller
@@ -43,12 +43,13 @@ class CutoverRollout:
         self._state = State(MOVE_ALL)
         self._last_batch = Batch()
         self._slow_poll_s: float | None = None
-        """The duration of a poll, if it is so long that jobs would wait out their head start in vain."""
+        """The duration of a poll if polls are too slow to take jobs within their head start, or else None."""
         self._session_scan = Interval(SESSION_SCAN_INTERVAL_S)
 
     def run_batch(self, conn: psycopg.Connection[Any], state: State, capacity: int) -> Batch | None:
         self._state, mode = state, state.mode
-        # The table follows the reserved jobs in a separate transaction, so that its failure does not undo their move.
+        # After a batch of reserved jobs, the table is polled in a separate transaction, so that a failed poll does not
+        # roll back their move.
         follows_reserved, self._last_batch.is_partial = self._last_batch.is_partial, False
         self._detect_workers(conn)
         if not (capacity and mode.share):
@@ -103,7 +104,7 @@ class CutoverRollout:
     def _poll(self, conn: psycopg.Connection[Any], limit: int, ended: EndedDelays | None) -> Batch:
         """Poll the table. `ended` has the delays that this transaction has ended; those jobs are not throttled."""
         mode, throttle = self._state.mode, self._throttle
-        # Head starts and native workers can make any earlier row wait again.
+        # Head starts and native workers can make any earlier row due again, so a scan floor could miss rows.
         may_return = ended is not None or self._head_start.on or throttle.rate or mode.share < 100
         generation = None if may_return else self._state.rollout_version
         ended = ended or EndedDelays()
@@ -129,7 +130,7 @@ class CutoverRollout:
 
     def _detect_workers(self, conn: psycopg.Connection[Any]) -> None:
         if self._throttle_connection != self._database.connections:
-            # Another server, or one that crashed, has other statistics.
+            # A reconnect may follow a failover or a crash, after which the table's statistics are not comparable.
             self._throttle, self._throttle_connection = Throttle(self._adoption), self._database.connections
         self._throttle.detect(conn, self._state.mode.share)
 
@@ -141,7 +142,7 @@ class CutoverRollout:
             raise WorkersRunning(f"existing workers still run ({', '.join(workers[:3])}): {adapter.drain_first}")
 
     def _has_hidden_jobs(self, conn: psycopg.Connection[Any]) -> bool:
-        """Return whether a trigger has reserved or delayed jobs. A bridge that never had a cut-over need not ask."""
+        """Return whether a trigger has reserved or delayed jobs. Without any cut-over, no query is needed."""
         if not ((self._state.rollout_version or self._adoption.cutover) and isinstance(self._adoption.adapter, Table)):
             return False
         ((has_jobs,),) = conn.execute(statement("adopt/cutover/head_start/has_jobs"), {"adoption": self._adoption.name})

@@ -1,4 +1,4 @@
-"""Both sides of a cut-over over time: relays store samples of its counts, and the dashboard plots them."""
+"""Relays store periodic samples of a cut-over's job and message counts, and the dashboard plots them."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Sides(NamedTuple):
     """None if too few jobs have left the native table."""
     relay_rate: float
     native_rate: float
-    """An estimate: the jobs that left the native table, and that no relay moved."""
+    """The estimated rate of jobs that left the native table without being moved by a relay."""
     relay_due: int
     native_due: int
 

@@ -1,7 +1,8 @@
 """Fits the rows that were saved for a rollback to their table, which the application may have migrated since.
 
-A saved row has its values by the names of that time. PostgreSQL keeps a column's number through a rename, so within one
-table the numbers tell a rename from a drop. Where nothing tells, the row is refused: a guess could lose a value.
+A saved row stores its values under the column names at the time of the move. PostgreSQL keeps a column's number through
+a rename, so within one table the numbers distinguish a rename from a drop. If the mapping is ambiguous, the row is
+refused, because a guess could lose a value.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from relay.basics.statements import statement
 
 
 class Origin(NamedTuple):
-    """A place from which jobs return."""
+    """A table of the relay that holds saved rows, from which jobs can be restored."""
 
     topic: str
     """The SQL file that has its statements `shapes` and `gone`."""
@@ -35,7 +36,7 @@ class Origin(NamedTuple):
 
 
 class UnclearColumns(psycopg.DataError):
-    """Nothing tells which of the table's columns a saved value belongs to. The text names only columns."""
+    """A saved value cannot be matched to one column of the table. The message names columns, but never values."""
 
 
 class Slot(NamedTuple):
@@ -43,22 +44,22 @@ class Slot(NamedTuple):
 
     number: int
     name: str | None
-    """None if it was dropped."""
+    """The column's name, or None if the column was dropped."""
     is_generated: bool
     first_value: str | None
-    """The value that the existing rows got when it was added; None if that is null or unknown."""
+    """The value that existing rows got when the column was added; None if that is null or unknown."""
 
 
 @dataclass(frozen=True)
 class Shape:
-    """The saved rows at `places`, which all have the same columns, and how these map to the table."""
+    """A group of saved rows with the same columns, and the mapping of those columns to the current table."""
 
     origin: Origin
     ctids: list[str]
     names: Sequence[str]
     """The saved columns, by their present names."""
     renamed: Mapping[str, str] = field(default_factory=dict)
-    """The present name of each renamed column, by its saved one."""
+    """The current name of each renamed column, keyed by its saved name."""
     added: Mapping[str, str | None] = field(default_factory=dict)
     """The `Slot.first_value` of each column that the rows lack."""
     unclear: str | None = None
@@ -70,8 +71,8 @@ class Shape:
         return not (self.renamed or self.added or self.unclear)
 
     def columns(self, columns: Sequence[Column]) -> list[Column]:
-        """Return those of the table's `columns` that the rows have a value for. Any other gets its default."""
-        # A row that has stayed in the table has a value of its own in an added column.
+        """Return the `columns` for which the rows have a value. The other columns get their defaults."""
+        # A row that stayed in the table already has a value in each added column, which an update must not overwrite.
         added = [column._replace(can_change=False) for column in columns if self.added.get(column.name) is not None]
         return [*(column for column in columns if column.name in self.names), *added]
 
@@ -123,7 +124,7 @@ def find_renames(
 
     Args:
         saved: the saved names, in the order of the table at that time.
-        layout: that table's oid, then a colon and the columns' numbers if they were saved. None: nothing was saved.
+        layout: that table's oid, optionally followed by a colon and the column numbers; None if no layout was saved.
         table_id: the oid of the table that has `slots`.
     """
     saved_id, _, numbers = (layout or "").partition(":")
@@ -133,7 +134,8 @@ def find_renames(
         names_by_number = {str(slot.number): slot.name for slot in slots}
         pairs = zip(saved, map(names_by_number.get, numbers.split(",")), strict=False)
         renamed = {old: new for old, new in pairs if new not in (None, old) and new}
-        # Whether a value belongs to the name or to the column depends on what the migration has copied.
+        # If another column has taken over a saved name, the value could belong to either column. That depends on the
+        # data that the migration has copied.
         if reused_names := {*renamed} & {*names_by_number.values()} | {*renamed.values()} & {*saved}:
             raise UnclearColumns(f"the name {', '.join(sorted(reused_names))} has passed to another column")
         return renamed
@@ -144,7 +146,8 @@ def find_renames(
 def _possible_renames(saved: Sequence[str], slots: Sequence[Slot]) -> set[tuple[tuple[str, str], ...]]:
     """Return up to two sets of renames that could have led from the columns `saved` to `slots`, in the same table.
 
-    New columns come last. So the saved ones fill the first slots, except for those that were dropped before the save.
+    PostgreSQL appends new columns. So the saved columns match the first slots, apart from slots that were dropped
+    before the row was saved. Two results are enough to show that the mapping is ambiguous.
     """
     current_names = {slot.name for slot in slots}
     renames_by_count: dict[int, set[tuple[tuple[str, str], ...]]] = {0: {()}}
@@ -167,7 +170,7 @@ def _possible_renames(saved: Sequence[str], slots: Sequence[Slot]) -> set[tuple[
 
 
 def _match_by_name(saved: Sequence[str], slots: Sequence[Slot], *, is_other_table: bool) -> dict[str, str]:
-    """Return no renames if the names alone show that there were none. Raises `UnclearColumns` otherwise."""
+    """Return an empty mapping if the names prove that no column was renamed. Raises `UnclearColumns` otherwise."""
     current_names = [slot.name for slot in slots if slot.name and (slot.name in saved or not slot.is_generated)]
     missing_names, new_names = (
         [name for name in saved if name not in current_names],
@@ -175,7 +178,7 @@ def _match_by_name(saved: Sequence[str], slots: Sequence[Slot], *, is_other_tabl
     )
     if missing_names and new_names:
         raise UnclearColumns(f"{', '.join(missing_names)} was dropped, or renamed to {' or '.join(new_names)}")
-    # A table that was built anew may have any order.
+    # A rebuilt table may order its columns differently, so the order is compared only within the same table.
     kept_names = [name for name in saved if name in current_names]
     if not is_other_table and (
         moved_names := [old for old, current in zip(kept_names, current_names, strict=False) if old != current]
@@ -187,7 +190,7 @@ def _match_by_name(saved: Sequence[str], slots: Sequence[Slot], *, is_other_tabl
 def kept_versions(
     conn: psycopg.Connection[Any], library: Library, shape: Shape, columns: Sequence[Column]
 ) -> dict[str, str]:
-    """Return, by place, the `xmin` of each job's finished row, if only a migration has changed it since the move."""
+    """Return the `xmin` of each finished row that only a migration has changed, keyed by the ctid of its saved row."""
     finishing_words = set[str]().union(
         *(names_in(library.statement(name).as_string(conn)) for name in library.finishing())
     )
@@ -209,7 +212,7 @@ def kept_versions(
         is_done=_is_done(library),
         inventory=library.statement("inventory", jobs=_sql("kept")),
     )
-    # The keys may name a column that is gone. The table then refuses these jobs, as it does any other changed row.
+    # The query fails if the settings name a dropped column. The jobs are then refused, like any whose row has changed.
     with suppress(psycopg.ProgrammingError), conn.transaction():
         params = {**library.values(), "queues": None, "kinds": None, "places": shape.ctids}
         return dict(conn.execute(query, params).fetchall())
@@ -217,7 +220,7 @@ def kept_versions(
 
 
 def _is_done(library: Library) -> Composable:
-    """Return the condition that the row `t` has the constants that `done` sets, so that nobody has cancelled it."""
+    """Return the condition that row `t` still has the constants from `done`. A cancelled job has other values."""
     if not isinstance(library, Table):
         return TRUE
     constant_columns = [

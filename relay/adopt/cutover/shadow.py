@@ -1,6 +1,6 @@
 """Shadow copies: a trigger saves each new native job, and a relay sends a marked copy. The job stays in its table.
 
-It takes a trigger, because native workers finish and delete most jobs before a polling relay could see them.
+A trigger is needed because native workers finish and delete most jobs before a polling relay could see them.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def copy(conn: psycopg.Connection[Any], adoption: AdoptionSettings, limit: int, 
     for job in _read_saved_jobs(conn, adoption, row_ids):
         content = content_of(adoption, job)
         if not isinstance(content, SkippedJob):
-            # An id of its own: a broker must not take the real job for a duplicate of its copy.
+            # The copy gets a random message id, so that a broker does not drop the real job as its duplicate.
             copies.append(
                 Move(
                     job._replace(run_at=None),
@@ -71,7 +71,7 @@ def copy(conn: psycopg.Connection[Any], adoption: AdoptionSettings, limit: int, 
 def _read_saved_jobs(conn: psycopg.Connection[Any], adoption: AdoptionSettings, rows: list[int]) -> list[Job]:
     """Read the rows of `relay.shadow_jobs` with the ids `rows` as jobs.
 
-    Rows that are no valid job are left out, such as forged ones, or those saved before the table got a new column.
+    Invalid rows are left out, such as forged rows, or rows that were saved before the table got a new column.
     """
     library = adoption.adapter
     sample = library.statement("sample", jobs=SQL(statement("adopt/cutover/shadow/rows")).format(**library.names()))
@@ -110,7 +110,7 @@ def turn_on(database: Database, adoption: AdoptionSettings, on_notice: NoticeCal
 
 def missing_grants(database: Database, adoption: AdoptionSettings) -> list[str]:
     """Return a warning for each role whose jobs get no shadow copy."""
-    # A role that may save copies can make one up, with any value in any column.
+    # A role that may save copies could forge one with any values, so it must already have INSERT on all columns.
     with database.transaction() as conn:
         return [lack.warning("copy") for lack in producers.lacks(conn, adoption.adapter, ["shadow_jobs"], ["insert"])]
 

@@ -1,6 +1,6 @@
 """The work that follows a change of share, whether a command, the dashboard or a ramp has made it.
 
-The new share is committed by then, and holds without this work. So a failure here is only a warning.
+The new share is already committed, and takes effect without this work. So a failure here is only a warning.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ def give_head_start(
     """Create the trigger for a head start if it is missing. A cut-over works without it, but fewer jobs move.
 
     Args:
-        keep_reserving: as for `head_start.turn_on`. Ending a reservation can lower the share, so that is left to a
-            command whose warnings an operator reads.
+        keep_reserving: see `head_start.turn_on`. Removing a reserving trigger can lower the real share, so only a
+            command whose warnings an operator reads should pass False.
     """
     try:
         head_start.turn_on(database, adoption, on_notice, keep_reserving=keep_reserving)

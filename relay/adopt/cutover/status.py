@@ -120,11 +120,11 @@ class CutoverStatus:
     """Of the jobs that left the native table since the share changed, the percentage relays took; None: unknown."""
     ramp: Ramp | None = None
     problems: list[Fault] = field(default_factory=list)
-    """What `relay status --check` fails for. `warnings` has their texts too."""
+    """The faults that make `relay status --check` fail. `warnings` contains their texts too."""
     share_gap: ShareGap | None = None
 
     def next_step(self, name: str) -> str | None:
-        """Return the command that usually comes next for the cut-over `name`, or None if it is finished or ramps."""
+        """Return the usual next command for the cut-over `name`, or None if it is finished or a ramp is running."""
         if self.state.finished_at is not None:
             return None
         if self.problems:
@@ -162,7 +162,7 @@ def read_status(
 
     Args:
         sink: the sink whose limits the jobs are checked against, to find skipped ones; None: no such check.
-        sample: the maximum number of jobs to examine for that; None: all.
+        sample: the maximum number of jobs to examine when looking for skipped jobs, or None for all.
 
     Raises:
         ActionRequired: the cut-over was never started, or the native tables do not match the library.
@@ -246,15 +246,15 @@ def log_counts(
     on_notice: NoticeCallback,
     sink: SinkSettings | None = None,
 ) -> None:
-    """Add the counts of both sides to the log row `line` of a change of share. `on_notice` gets warnings and errors.
+    """Add the job and message counts to the log row of a change of share. `on_notice` gets warnings and errors.
 
-    The table and its trigger are recorded too, for `faults`. With `sink`, it also warns of kinds that the sink's
-    consumers cannot run.
+    The table and its trigger are recorded too, for the checks in `faults`. With `sink`, this function also warns of
+    kinds that the sink's consumers cannot run.
     """
     try:
         faults.recompile_trigger(database, adoption)
         faults.note_table(database, adoption)
-        # The smallest sample: only the counts are needed, and examining jobs would delay the command.
+        # Sample only one job, because only the counts are needed, and examining jobs would delay the command.
         status = read_status(database, adoption, sink, sample=1)
         add_details(database, log_id, {**log_details(status), "before": baseline(database, status, adoption)})
         for warning in status.warnings:

@@ -56,7 +56,7 @@ def read_state(database: Database, adoption: str) -> CutoverState | None:
 
 
 def started(database: Database) -> dict[str, bool]:
-    """Return the cut-overs that were ever started: whether each is finished, by the name of its adoption."""
+    """Map the adoption name of every cut-over that was ever started to whether that cut-over is finished."""
     return dict(database.query(statement("adopt/cutover/steps/started")))
 
 
@@ -64,7 +64,7 @@ def start(database: Database, adoption: AdoptionSettings, on_notice: NoticeCallb
     """Start a cut-over at a share of 0, so that native workers run all jobs. Returns the id of its log row.
 
     Args:
-        on_notice: called with a warning if the rehearsal has left a doubt.
+        on_notice: called with a warning if the rehearsal could not confirm that all jobs can move and be restored.
 
     Raises:
         ActionRequired: the cut-over is running already, this role could not move jobs and restore them, or the table
@@ -105,7 +105,7 @@ def _rehearse(database: Database, adoption: AdoptionSettings, on_warning: Notice
 
 
 def _rehearse_moves(conn: psycopg.Connection[Any], adoption: AdoptionSettings, on_warning: NoticeCallback) -> None:
-    # Beside idle native workers, the only jobs that wait are scheduled ones.
+    # Idle native workers take due jobs at once, so the rehearsal also uses scheduled jobs.
     trial_adoption = adoption.model_copy(update={"scheduled": "now"})
     try:
         batch = move(conn, trial_adoption, REHEARSED_JOBS, (), MoveMode(may_return=True), rehearse=True)
@@ -120,7 +120,7 @@ def _rehearse_moves(conn: psycopg.Connection[Any], adoption: AdoptionSettings, o
     if refused_jobs:
         on_warning(f"some jobs cannot move, such as {refused_jobs[0].id}, as {refused_jobs[0].reason}")
     elif not batch.moved:
-        on_warning("no job is ready to move, so no move was rehearsed; after the first set, check the status")
+        on_warning("no job is ready to move, so no move was rehearsed; check the status after relay cutover set")
 
 
 def refuse_missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> None:
@@ -136,12 +136,12 @@ def refuse_missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSetti
 def naming_missing_grants(database: Database, adoption: AdoptionSettings) -> Iterator[None]:
     """Turn a permission error inside the block into an `ActionRequired` with the GRANTs that the role lacks.
 
-    If it lacks none on the library's tables, the error points to `relay adopt plan` instead.
+    If the role has all privileges on the library's tables, the error points to `relay adopt plan` instead.
     """
     try:
         yield
     except ActionRequired as error:
-        # A cut-over may have started on a view while no job waited.
+        # The table may be a view, which has no system columns. A rehearsal without jobs would not have failed on that.
         if isinstance(error.__cause__, psycopg.errors.UndefinedColumn):
             with database.transaction() as conn:
                 obstacles.refuse_no_table(conn, adoption.adapter)
@@ -202,7 +202,7 @@ def roll_back(
         with database.transaction() as conn:
             conn.execute(statement("adopt/inventory/report/begin"))
             problems = table_checks.problems(conn, adoption.adapter)
-        # A job can return without the other keys, and a rollback should work if it can.
+        # Restoring a job needs only the id columns, so other mismatched settings must not prevent a rollback.
         columns = adoption.adapter.installed.get(adoption.adapter.table, {})
         if problems and not (adoption.adapter.identity() and adoption.adapter.identity().keys() <= columns.keys()):
             raise ActionRequired(
@@ -252,7 +252,7 @@ def not_started(adoption: str, *, finished: bool = False) -> ActionRequired:
 def running(database: Database, adoption: str) -> Iterator[tuple[psycopg.Connection[Any], CutoverState]]:
     """Open a transaction that holds the cut-over's lock, and yield its connection and the cut-over's state.
 
-    It waits for batches under way, and no job moves until it ends.
+    Taking the lock waits for the batches in progress, and no job moves until the transaction ends.
 
     Raises:
         ActionRequired: the cut-over has not been started, is finished, or stays locked by another session.
@@ -286,5 +286,5 @@ def log(conn: psycopg.Connection[Any], adoption: str, step: str, details: Mappin
 
 
 def add_details(database: Database, log_id: int, details: Mapping[str, Any]) -> None:
-    """Add `details` to the log row with the id `line`. Counts are added after a step, so that they do not delay it."""
+    """Add `details` to a log row. Job counts are added this way after a step, so that counting does not delay it."""
     database.run(statement("adopt/cutover/steps/add_details"), {"id": log_id, "details": Jsonb(dict(details))})

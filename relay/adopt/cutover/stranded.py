@@ -1,7 +1,10 @@
-"""Finds stranded jobs: reserved jobs that neither move nor return. In their table they look done, or are absent.
+"""Finds stranded jobs: reserved jobs that are neither moved nor restored.
 
-A role may reserve jobs in the name of any table that it can change. So relays take only the jobs of the adoption's own
-table, and of those that had its name before, which the cut-over's log records. An operator names any other table.
+A stranded job has not run, although its row in the native table is marked as done or deleted.
+
+A role can reserve jobs from any table that it may change, so the source table must be checked. Relays take only jobs
+from the adopted table, or from a table that had the same name earlier, according to the cut-over's log. An operator
+must confirm any other table with `relay cutover recover --from`.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from relay.database.connection import Database
 from relay.database.decoding import time_of
 
 GRACE_S: Final = 10.0
-"""Seconds beyond the head start after which a reserved job is stranded, although a relay is ready."""
+"""Seconds beyond the head start after which a reserved job counts as stranded, even if a relay is ready."""
 UNKNOWN_HEAD_START_S: Final = 60.0
 """The head start that is assumed for an adoption which this configuration lacks."""
 MAX_WAIT_S: Final = 5.0
@@ -24,13 +27,13 @@ MAX_WAIT_S: Final = 5.0
 
 
 class Fault(NamedTuple):
-    """Something that keeps a cut-over from working as it is set, and needs an operator. The fields are JSON keys."""
+    """A problem that keeps a cut-over from working as configured, and needs an operator. The fields are JSON keys."""
 
     code: str
-    """The doctor's code."""
+    """The code under which `relay doctor` reports the fault."""
     cause: str
     command: str
-    """The command that mends it, after whatever `cause` asks for."""
+    """The command that fixes the fault, once the operator has followed any instructions in `cause`."""
 
     def text(self) -> str:
         return f"{self.cause}: {self.command}"
@@ -53,10 +56,10 @@ def find(database: Database, name: str, adoption: AdoptionSettings | None) -> li
         if adoption is None:
             advice = f"this configuration has no valid [adopt.{name}]; start a relay that has it, or add it and run"
         elif not is_adopted_table:
-            advice = f"relays do not know that this was {schema}.{table}; if it was, run"
+            advice = f"relays do not recognize that table; if it used to be {schema}.{table}, run"
             command += f" --from {shlex.quote(source)}"
         elif is_refused:
-            advice = "they can neither move nor return; to see why, run"
+            advice = "they can be neither moved nor restored; to see why, run"
         else:
             advice = "no relay has taken them; start one, or return them to the table"
         cause = f"jobs of {origin} that have not run, and are stranded in relay.reserved_jobs: {jobs:,}; {advice}"
@@ -79,7 +82,7 @@ def count_left(database: Database, name: str) -> int:
 
 
 def left_text(name: str, jobs: int) -> str:
-    """Return the error for the result `jobs` of `count_left`."""
+    """Return the error message for `jobs` jobs that are still reserved according to `count_left`."""
     return (
         f'jobs of "{name}" that have not run, and are left in relay.reserved_jobs: {jobs:,}; start a relay, or run: '
         f"relay cutover recover {name}"

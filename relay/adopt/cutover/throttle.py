@@ -1,9 +1,9 @@
 """Slows a mover down while the library's own workers run, and records the sessions that use the native table.
 
 Native workers must skip the rows that a batch has locked, or wait for them. So while they run, a relay takes small
-batches, and pauses. At a share below 100 they are assumed to run. At 100 the table's statistics decide, as few
-libraries register their workers: a worker updates or deletes rows, and relays subtract their own changes, which they
-count in `relay.own_changes`.
+batches, and pauses between them. At a share below 100, workers are assumed to run. At 100, they are detected from the
+table's statistics, because few libraries register their workers. Relays count their own updates and deletes in
+`relay.own_changes`, and attribute all other changes to workers.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ class Throttle:
     def note_move(self, conn: psycopg.Connection[Any]) -> None:
         """Count this transaction's changes of the native table in `relay.own_changes`, if statistics are in use.
 
-        Otherwise `detect` would take them for those of native workers. Call this after the last change.
+        Otherwise `detect` would attribute the changes to native workers. Call this after the last change.
         """
         if self._relations:
             count = SQL(statement("adopt/cutover/throttle/count")).format(
@@ -85,8 +85,9 @@ class Throttle:
     def limit(self, jobs: int, last: Batch) -> int:
         """Return the number of jobs for the next batch, never more than `jobs`.
 
-        Without a `rate`, that is `jobs`. Otherwise it is the largest of the library's `small_batch`, `rate //
-        MAX_BATCHES_PER_S`, and twice the jobs with a head start in `last`: those are in no native worker's way.
+        Without a `rate`, the result is `jobs`. Otherwise it is the largest of the library's `small_batch`, `rate //
+        MAX_BATCHES_PER_S`, and twice the number of jobs with a head start in the `last` batch. Native workers do not
+        see such jobs, so locking them causes no contention.
         """
         if self.rate is None:
             return jobs
@@ -104,7 +105,7 @@ class Throttle:
         self.rate = rate
 
     def _read_counts(self, conn: psycopg.Connection[Any]) -> None:
-        # In this order, a relay's commit between the two reads can only make the difference too small.
+        # Read the total first. A relay's commit between the two reads then cannot be mistaken for a worker's changes.
         ((self._relations, changes, _),) = conn.execute(statement("adopt/cutover/throttle/counts"), self._names)
         ((relay_changes,),) = conn.execute(statement("adopt/cutover/throttle/own_changes"), self._names)
         worker_changes = changes - relay_changes

@@ -1,7 +1,7 @@
 """Compares three things: the jobs that left the native table, the ledger of deliveries, and what the broker holds.
 
-Relays keep running meanwhile, so the places are read in the order in which a message passes them: moves, outbox,
-ledger, broker. A message that has left one place is then found in the next.
+Relays keep running meanwhile, so the stages are read in the order in which a message passes them: moves, outbox,
+ledger, broker. A message that has left one stage is then found in the next.
 
 The data is joined in SQLite, in a temporary file. Joining millions of rows in PostgreSQL would put load on the
 primary, and would hold a snapshot for a long time.
@@ -29,7 +29,7 @@ from sinks.receipts import Counting, Readable
 PROBLEMS: Final = ("missing", "duplicated", "altered", "out_of_order", "never_sent")
 TOTALS: Final = ("moved", "delivered", "waiting", "taken_back")
 SKEW_MS: Final = 3_600_000
-"""Milliseconds before the first message's creation from which a broker is read, to allow for clock skew."""
+"""Reading a broker starts this many milliseconds before the first message was created, to allow for clock skew."""
 COUNTERS_PER_READ: Final = 1000
 """The number of messages whose push counters are read from the broker at once."""
 ROWS_PER_INSERT: Final = 128
@@ -98,8 +98,8 @@ def verify(
         since, until: the period, as times that PostgreSQL can parse; default: the whole cut-over.
         max_age: seconds that a due message may wait in the outbox before it counts as never sent.
         limit: the maximum number of messages to list for each problem.
-        moves_in_order: False if jobs may leave their table in another order than they were written in. The ledger
-            begins after that move, so it can then show a wrong order, but cannot confirm the right one.
+        moves_in_order: False if jobs may leave their table out of insert order. The ledger only knows the order after
+            the move, so `out_of_order` is then reported as not checked, unless a violation is found.
 
     Raises:
         RelayError: no cut-over runs, the broker cannot be read, or the temporary file cannot be written.
@@ -164,7 +164,7 @@ def _read_database(
 def _pages(
     database: Database, name: str, params: dict[str, Any], start_us: int, end_us: int
 ) -> Iterator[list[tuple[Any, ...]]]:
-    """Yield pages of the rows that the statement `name` of `verify.sql` returns for the time from `first` to `last`.
+    """Yield, in pages, the rows of the statement `name` in `verify.sql` from `start_us` to `end_us`.
 
     Both are µs since 1970. Each row must begin with its time and id, from which the next page continues.
     """

@@ -1,7 +1,8 @@
-"""Converts a job to its message. It writes nothing, so previews and `relay compare` use the same code as a relay.
+"""Converts a job to its message without writing anything, so previews and `relay compare` can share this code.
 
-A job that cannot become a message is skipped, and does not hold up the others. An outbox has no native workers that
-could run the job, so there it becomes a dead message instead. Only a row that cannot be copied whole is skipped.
+A job that cannot become a message is skipped, and does not hold up the others. An adopted outbox table has no native
+workers that could run such a job, so the job becomes a dead message instead. A row of such a table is skipped only if
+it cannot be copied in full.
 """
 
 from __future__ import annotations
@@ -34,7 +35,10 @@ class MoveMode(NamedTuple):
 
     @property
     def keeps_created_at(self) -> bool:
-        """False during a cut-over of jobs, whose gates and ramp measure the time since the move."""
+        """Whether messages keep their job's creation time.
+
+        They do not during a cut-over of jobs, because its gates and ramp measure the time since the move.
+        """
         return self.is_outbox or not self.may_return
 
 
@@ -64,7 +68,7 @@ def plan_move(
     mode: MoveMode,
     limits: SinkLimits | None,
 ) -> Move | SkippedJob:
-    """Return the message that a job becomes, or the reason why the job stays. Nothing is written."""
+    """Return the message that a job becomes, or the reason why the job is skipped. Nothing is written."""
     if isinstance(row, Job):
         job, content = row, content_of(adoption, row)
     elif mode.is_outbox and row.remains:
@@ -83,7 +87,7 @@ def plan_move(
 
 
 def _refused_content(adoption: AdoptionSettings, job: Job, reason: str) -> Content:
-    """Return a message that keeps the job's body unchanged, and that no sink gets."""
+    """Return content with the job's unchanged body, marked so that the message becomes dead without being sent."""
     content = raw(job)
     if isinstance(content, Untranslatable):
         content = Content(job.kind, None, body=job.body, key=job.key)
@@ -121,10 +125,10 @@ def content_of(adoption: AdoptionSettings, job: Job) -> Content | SkippedJob:
 
 
 def message_headers(adoption: AdoptionSettings, job: Job, content: Content) -> dict[str, Any]:
-    """Return a message's headers: the job's own, `queue`, the translator's, `adopted_from`, `native_id`, and
-    the job's attempts.
+    """Return the headers of a job's message.
 
-    Later ones override earlier ones. The job's own headers that begin with "relay." are dropped.
+    The sources are the job's headers, `queue`, the translator's headers, `adopted_from`, `native_id`, and the job's
+    attempts. Later sources override earlier ones.
     """
     # Headers that begin with "relay." are instructions to sinks, which a job may not give.
     headers = {name: value for name, value in job.headers.items() if not name.startswith("relay.")}

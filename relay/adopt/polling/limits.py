@@ -27,7 +27,7 @@ _UNCHANGED_BY_JSON: Final = frozenset({str, int})
 
 
 class SinkLimits:
-    """Checks a message's size and destination name for `sink`, without contacting the broker. None: all pass."""
+    """Checks a message's size and destination name without contacting the broker. Without a `sink`, all pass."""
 
     def __init__(self, sink: SinkSettings | None) -> None:
         self._sink = sink

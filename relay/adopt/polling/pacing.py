@@ -19,7 +19,7 @@ LARGE_BATCH: Final = 2000
 """The default number of jobs per batch while no native workers run, so that nobody waits for their locks."""
 MIN_PAUSE_S: Final = 0.05
 BUSY_PERIOD_S: Final = 0.008
-"""Minimum seconds from poll to poll while rows arrive so quickly that their writers leave notifications out."""
+"""Minimum seconds between polls while rows arrive so quickly that their writers omit notifications."""
 BUSY_FOR_S: Final = 1.0
 """Seconds for which a table counts as busy after a batch, or after its writers have asked for polls."""
 MAX_IDLE_PAUSE_S: Final = 2.0
@@ -42,7 +42,7 @@ class BatchSize:
         self._batch_bytes = adoption.batch_bytes
         self._size = self._default_size = self._max_size = adoption.batch_messages
         if may_grow and "batch_messages" not in adoption.model_fields_set:
-            # With room for two batches, the sink sends one while the next is moved.
+            # Two batches must fit into `ahead`, so that the sink can send one while the next is moved.
             self._max_size = max(self._default_size, min(LARGE_BATCH, adoption.ahead // 2))
 
     def limit(self, *, is_alone: bool) -> int:
@@ -56,7 +56,7 @@ class BatchSize:
     def note(self, batch: Batch) -> None:
         if batch.body_bytes:
             self.rows_per_batch_bytes = max(1, self._batch_bytes * batch.moved // batch.body_bytes)
-        # Rows beyond `batch_bytes` would be locked and measured in vain.
+        # Rows beyond `batch_bytes` would be locked and measured, but not moved.
         max_size = min(self._max_size, self.rows_per_batch_bytes) if self.was_full else batch.moved
         self._size = min(2 * self._size, max(max_size, self._default_size))
 
@@ -71,7 +71,7 @@ class Pauses:
 
     @property
     def idle_poll_s(self) -> float:
-        """The duration of a poll that finds nothing. The faster of two counts, because any single one may be slow."""
+        """The duration of a poll that finds nothing. This is the shorter of the last two polls, to ignore outliers."""
         return min(self._polls_s)
 
     def reset(self) -> None:
@@ -126,7 +126,8 @@ class Sleep:
 
     def until_rows(self, seconds: float, poll_s: float) -> bool:
         """Sleep for up to `seconds`, after a poll that took `poll_s`. Return True if the process is stopping."""
-        # Any role can notify, so a notification in vain makes the next one wait.
+        # Any role can send notifications. If the last one led to no move, sleep briefly, so that a flood of
+        # notifications cannot cause a busy loop.
         min_sleep_s = MIN_PAUSE_S if self._was_notified else 0.0
         if self.must_poll:
             min_sleep_s = max(BUSY_PERIOD_S - (time.monotonic() - self._round_began_at), poll_s)

@@ -19,13 +19,13 @@ from relay.database.connection import Database
 from relay.runtime.timers import Interval
 
 LOCK_SEARCH_INTERVAL_S: Final = 3.0
-"""Seconds between checks whether a poll finds nothing only because its first rows all wait for a locked one."""
+"""Seconds between searches for locked rows, whose keys may block all the rows that a poll examines."""
 TABLE_CHECK_INTERVAL_S: Final = 5.0
-"""Seconds between checks of the adapter's tables. A new column, such as `cron`, would not make a statement fail."""
+"""Seconds between checks of the adapter's tables, which detect changes that cause no error, such as a new column."""
 
 
 class Overtaking(Exception):
-    """A batch has skipped jobs whose keys must wait for them, so its other jobs must not move."""
+    """The batch must be rolled back, because its jobs could overtake a skipped job with the same key."""
 
     def __init__(self, skipped: list[SkippedJob]) -> None:
         self.skipped = skipped
@@ -73,7 +73,8 @@ class Poller:
                 any time.
         """
         blocks_keys = self._blocks_keys and mode.is_outbox
-        # An update can release any row below a floor, and the later rows of its key would then overtake it.
+        # Ordered tables get no scan floor. An update can make a row below the floor due, and the later rows of its key
+        # would then overtake it.
         generation = None if generation is None or self.keeps_order else (generation, self._checked_version)
         selection = Selection(
             limit,
@@ -86,7 +87,8 @@ class Poller:
             # During a backlog, reading the spare rows is most of the statement's cost, so first try with fewer.
             batch = self.transfer.move(conn, selection._replace(spare=3 * limit), mode, rehearse=self._rehearse)
         if not (batch.moved or batch.skipped):
-            # Native workers lock rows all the time, and take the jobs behind those rows too.
+            # Search past locked keys only without native workers. Workers lock rows all the time, and take the jobs
+            # behind those rows themselves.
             if self.transfer.has_keys and is_alone and (self.size.was_full or self._lock_search.fire()):
                 selection = selection._replace(pass_locked_keys=True)
             batch = self.transfer.move(conn, selection, mode, rehearse=self._rehearse)
@@ -96,8 +98,9 @@ class Poller:
         return batch
 
     def isolate_refused_job(self, error: FinishRefused) -> str | None:
-        """Make the next poll search for the job that could not be finished. If a search has already failed, move
-        single jobs, and return the problem.
+        """Make the next poll search for the job that could not be finished.
+
+        If a search has already failed, also shrink the batches to one job, and return the problem.
         """
         has_searched, self._rehearse = self._rehearse, True
         if not has_searched:

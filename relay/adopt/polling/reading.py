@@ -24,7 +24,7 @@ class SkippedJob(NamedTuple):
     reason: str
     key: str | None = None
     remains: Job | None = None
-    """If only a missing body or invalid headers keep the row from being a `Job`, all that it has."""
+    """The readable part of the job, if it was skipped only because of a missing body or invalid headers."""
 
 
 class LenientText(Loader):
@@ -55,7 +55,7 @@ def take(
 
 
 def take_params(adoption: AdoptionSettings) -> dict[str, Any]:
-    # Statements of released plug-ins may name `lead`: the number of first jobs to leave out.
+    # The statements of released plug-ins may use the parameter `lead`, the number of leading jobs to skip.
     return {"scheduled": adoption.scheduled == "now", "bytes": adoption.batch_bytes, "lead": 0}
 
 
@@ -113,7 +113,7 @@ def job_of(row: Mapping[str, Any], body: bytes | str) -> Job | SkippedJob:
 
 
 def _build_job(values: Sequence[Any]) -> Job | SkippedJob:
-    """Do the work of `job_of` for the values of the fields of `Job`, as the database has returned them."""
+    """Build a job as `job_of` does, from database values in the order of the fields of `Job`."""
     job_id, queue, kind, body, key, run_at, attempts, max_attempts, priority, headers_json, reserved = values
     data = body.encode("utf-8", "surrogateescape") if isinstance(body, str) else bytes(body)
     try:

@@ -1,4 +1,4 @@
-"""Tells operators about a mover: it logs problems without repeating them, and registers the table."""
+"""Logs a mover's problems with few repetitions, and registers its table as a source table."""
 
 from __future__ import annotations
 
@@ -41,7 +41,8 @@ class Reporter:
         adoption = self._adoption
         row = {"table": ".".join(adoption.adapter.table), "adoption": adoption.name, "sink": adoption.sink}
         is_permanent = adoption.native_workers == "none"
-        # Grants that were made by hand may lack this table. The statistics report that, and rows must move anyway.
+        # Manually granted privileges may not cover relay.source_tables. The statistics report that problem, and rows
+        # must move regardless.
         with suppress(ActionRequired):
             self._database.run(statement("admin/source_tables/note_adoption"), {**row, "is_permanent": is_permanent})
         self._is_registered = True

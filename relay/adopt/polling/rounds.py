@@ -35,7 +35,7 @@ class Outcome(Enum):
     ROLLED_BACK = auto()
     """One row made the batch fail. The next round skips it."""
     UNAVAILABLE = auto()
-    """An error occurred that may pass by itself."""
+    """An error occurred that may be transient."""
     FAILED = auto()
     """An error occurred that needs an operator."""
 

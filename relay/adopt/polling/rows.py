@@ -30,11 +30,11 @@ class RowMetadata(NamedTuple):
     """The values of a job's row that the library's `take` statement does not return."""
 
     times: str
-    """The row's timestamps as one text, which goes into the message id. If it has none: PostgreSQL's start time."""
+    """The row's timestamps as one string for the message id. A row without any uses PostgreSQL's start time."""
     stays_by: str | None
     """The first of the adoption's `stay_if` columns that has a value in this row, so that the job is skipped.
 
-    None if there is no such column. Null, false, "", `{}` and `[]` are no values.
+    None if there is no such column. Null, false, "", `{}` and `[]` count as empty.
     """
     message_id: str | None = None
     """The job's own message id, if its library has the statement `message_ids`."""
@@ -104,7 +104,7 @@ def metadata_of(
 
 
 class MessageIds:
-    """Gives each job its own message id, or else derives one from its table, id, content and timestamps.
+    """Uses a job's explicit message id, or else derives an id from the job's table, id, content and timestamps.
 
     A job that moves twice gets the same message id. A new job that reuses a lost job's id, after a failover or a
     restore, gets another one. A derived id is the version 5 UUID of a JSON array of those values. This class hashes the

@@ -1,8 +1,9 @@
 """The floor of a custom table: the value of its order column below which a mover does not look for rows.
 
 While a session holds an old snapshot, vacuum cannot remove sent rows from the table's index, and every poll would read
-them all. The floor skips them. It never passes an unfinished row or the commit horizon, so a row that commits late lies
-above it. A row that is reset or backdated can lie below it, and is found by the next periodic full scan.
+them all. The floor skips those rows. It never rises above an unfinished row or the commit horizon, so a row that
+commits late is still found. A row that is reset or backdated can lie below the floor, and is found by the next periodic
+full scan.
 
 No floor is used while a full scan is cheap, or if the rows of a key must move in order.
 """
@@ -30,7 +31,10 @@ FULL_SCAN_SHARE: Final = 0.01
 """The largest fraction of the time that full scans may take, unless they would be over `LONGEST_PAUSE_S` apart."""
 LONGEST_PAUSE_S: Final = 30.0
 MAX_ROWS: Final = 10_000
-"""If a priority comes first in the order, any waiting row may be the lowest. With this many, no floor is used."""
+"""The number of waiting rows at which no floor is used, if the table is sorted by priority first.
+
+In such a table, any waiting row may have the lowest value, so raising the floor must read them all.
+"""
 
 
 class ScanFloor:
@@ -54,7 +58,8 @@ class ScanFloor:
         """Return the floor as text, or None to scan the whole table. Call this before a batch, in its transaction.
 
         Args:
-            generation: if it has changed, rows may have returned below the floor. None: they can do so at any time.
+            generation: a value that changes whenever rows may have returned below the floor. None if that can happen at
+                any time.
             is_busy: rows have moved lately. An idle table whose scans are cheap is not measured again.
         """
         table = Table.of(self._adoption.adapter)

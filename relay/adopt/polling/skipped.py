@@ -38,7 +38,10 @@ MAX_SKIPPED: Final = 10_000
 RETRY_AFTER_S: Final = 600.0
 """Seconds until a skipped job is tried again. The job, or the routes, may have changed by then."""
 OUTBOX_RETRY_AFTER_S: Final = 30.0
-"""The same for a row of an outbox. Its key may wait for it, and must go on soon after an operator has mended it."""
+"""Seconds until a skipped row of an outbox table is tried again.
+
+The row may block its key, which should resume soon after an operator has fixed the row.
+"""
 MAX_REPORTED: Final = 20
 
 
@@ -119,7 +122,7 @@ def _skip_reason(
     if problem := size_problem(adoption, size):
         return problem
     if body is None:
-        return None  # The bodies before it have used up `SAMPLE_BYTES`.
+        return None  # Earlier bodies have used up `SAMPLE_BYTES`.
     job = job_of({name: value for name, value in row.items() if name not in ("size", "age", "body")}, body)
     if not isinstance(job, Job):
         return job.reason
@@ -137,7 +140,7 @@ class SkipList:
     def __init__(self, adoption: str) -> None:
         self._adoption = adoption
         self._jobs: dict[str, tuple[SkippedJob, float]] = {}
-        """By id, the oldest first: each job with the monotonic time at which it is tried again."""
+        """Maps each job's id to the job and the monotonic time of its next attempt. The oldest entry comes first."""
         self._logged: set[tuple[str, str]] = set()
         self.counted: Sequence[Skipped] = ()
         """The latest result of `list_skipped`. It lacks jobs that only fail when they are actually moved."""
@@ -166,7 +169,7 @@ class SkipList:
         return [job.key for job, _ in self._jobs.values() if job.key is not None]
 
     def add(self, jobs: Sequence[SkippedJob], *, is_outbox: bool = False) -> int:
-        """Add and `report` the skipped jobs `left` while the list has room, and return how many were added."""
+        """Add and report skipped jobs until the list is full. Return the number of added jobs."""
         previous_size, retry_after_s = len(self._jobs), OUTBOX_RETRY_AFTER_S if is_outbox else RETRY_AFTER_S
         for job in jobs:
             if job.id in self._jobs or len(self._jobs) >= MAX_SKIPPED:

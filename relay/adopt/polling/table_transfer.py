@@ -1,4 +1,4 @@
-"""The transfer for custom tables. The relay writes their statements itself, so it can combine and bound them."""
+"""The transfer for custom tables. Their SQL is generated, so it can combine statements and use a scan floor."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class TableTransfer(Transfer):
         return list(jobs_of(self.adoption, rows)), metadata
 
     def _take_rows(self, conn: psycopg.Connection[Any], selection: Selection, mode: MoveMode) -> list[tuple[Any, ...]]:
-        """Lock and read rows. With `pass_locked_keys`, leave out more keys with a locked row until some are found."""
+        """Lock and read rows. With `pass_locked_keys`, retry an empty read without the keys that have a locked row."""
         has_floor, locked_keys = selection.floor is not None, list[str]()
         params = {**self._take_params(selection, mode), "locked_keys": locked_keys}
         above_floor = self._table.above_floor() if has_floor else TRUE
@@ -120,7 +120,8 @@ class TableTransfer(Transfer):
         return transfer_sql("stored_payload", column=raw(table.options.body), **row)
 
     def _cached(self, conn: psycopg.Connection[Any], key: Hashable, compose: Callable[[], Composable]) -> SQL:
-        # The thread that counts skipped jobs shares the adapter, and can change the rows that it leaves out.
+        # The thread that counts skipped jobs shares the adapter. It can change the adapter's list of failing rows,
+        # which is part of the cached statements.
         if (revision := (self._table.failing, self._table.floor_column)) != self._revision:
             self._revision = revision
             self.forget_statements()

@@ -27,9 +27,9 @@ MAX_ATTEMPTS: Final = 2**31 - 2
 COMPRESSED_FROM_BYTES: Final = 2000
 """The approximate size from which PostgreSQL compresses a payload."""
 LZ4_FROM_BYTES: Final = 2**17
-"""The total size of such payloads from which faster compression is worth a round trip."""
+"""The total size of compressed payloads in a batch above which switching to lz4 is worth a round trip."""
 UNFINISHABLE: Final = "the database refuses to finish it"
-"""The beginning of the reason for which a job is skipped if its table does not let it be marked as done."""
+"""The prefix of the skip reason for a job that cannot be marked as done in its table."""
 
 JOB_ERRORS: Final = (
     psycopg.DataError,
@@ -53,7 +53,7 @@ class Selection(NamedTuple):
     floor: str | None = None
     """The lower bound of the scan, from `Transfer.floor`."""
     pass_locked_keys: bool = False
-    """If no job is found, look behind the keys that wait for a locked row, however many rows they have."""
+    """If True and no job is found, search past the keys that wait for a locked row, however many rows they have."""
 
 
 @dataclass
@@ -69,7 +69,7 @@ class Batch:
     body_bytes: int = 0
     """The total size of the moved jobs' bodies."""
     is_partial: bool = False
-    """True if the jobs did not come from the table, which the round must still poll in a second transaction."""
+    """True if the batch moved reserved jobs, so the round must still poll the table in a second transaction."""
 
     def __add__(self, other: Batch) -> Batch:
         return Batch(self.moved + other.moved, self.reserved + other.reserved, skipped=self.skipped + other.skipped)
@@ -162,10 +162,10 @@ class Transfer:
         return None
 
     def log_risks(self, sinks: Collection[SinkSettings]) -> None:
-        """Warn of settings with which these sinks would get other messages than the user probably expects."""
+        """Warn about settings that could reorder messages, repeat their ids or drop their headers in these sinks."""
 
     def forget_statements(self) -> None:
-        """Compose all statements again. Call this after the adapter's tables were checked."""
+        """Clear the cache of composed statements. Call this after the adapter's tables were checked."""
         self._statements.clear()
 
     def _take(
@@ -191,7 +191,8 @@ class Transfer:
     def _write_and_finish(self, conn: psycopg.Connection[Any], moves: list[Move], mode: MoveMode) -> list[SkippedJob]:
         refused = self.write(conn, moves, mode)
         if written := _without(moves, refused):
-            # Not in a savepoint: a rollback recognizes the finished rows by the id of this transaction.
+            # A savepoint would get its own transaction id, but a cut-over's rollback recognizes the finished rows by
+            # the id of this transaction. So no savepoint is used.
             self._finish(conn, [move.job for move in written])
         return refused
 

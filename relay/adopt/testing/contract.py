@@ -64,7 +64,7 @@ class LibraryContract(CutoverContract):
             assert problems(relay_conn, adoption.adapter) == []
             assert move(relay_conn, adoption, 10, ()).moved == 5
             assert self.claim(conn) is None, "whoever claims now takes nothing that is being moved"
-            relay_conn.rollback()  # at the end of its session, the server does the same, some time later
+            relay_conn.rollback()  # Closing the connection would roll back too, but only after a delay.
         assert self.moved(conn) == []
         assert [self.rows(conn, native_id) for native_id in ids] == before
         assert self.claim(conn) == ids[0]

@@ -88,7 +88,8 @@ class CutoverContract(NativeSide):
             mover.leave()
         self.add(conn, 2)
         conn.execute(statement("adopt/testing/forget_head_starts"))
-        # Some libraries need their scheduler to make such a job ready, so a relay shows that the jobs are due.
+        # In some libraries, workers see a released job only after the scheduler has run. So the test uses a mover to
+        # show that the jobs are due.
         with self.mover(url, share=100) as mover:
             self.move_all(mover)
         assert [message.due_in for message in self.moved(conn)] == [None] * 5

@@ -12,7 +12,7 @@ from relay.database.connection import Database
 
 
 class SteppedMover(Mover):
-    """The relay's mover, with the released names through which the tests of adapters read the last round."""
+    """The relay's mover, with the public attributes through which adapter tests inspect the last round."""
 
     rollout: CutoverRollout
 

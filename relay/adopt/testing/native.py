@@ -93,7 +93,7 @@ class NativeSide:
     def rows(self, conn: Conn, native_id: str) -> list[dict[str, Any]]:
         """Return the job's rows in the library's tables, whatever its state."""
 
-    # What the tests use.
+    # Fixtures and helpers for the suite's tests.
 
     @pytest.fixture
     def conn(self, url: str) -> Iterator[Conn]:
@@ -113,7 +113,7 @@ class NativeSide:
     def mover(self, url: str, share: int = 100, **keys: Any) -> Iterator[SteppedMover]:
         """Yield a mover that takes `share` percent of the jobs, with `keys` as its `[adopt.NAME]` configuration.
 
-        It is not throttled, unless `keys` include `shared_rate`.
+        The mover is not throttled, unless `keys` include `shared_rate`.
         """
         with closing(Database(url, brief=True)) as database:
             yield SteppedMover(self.adoption(**{"shared_rate": 0, **keys}), database, wait=lambda _: True, share=share)

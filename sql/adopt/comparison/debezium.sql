@@ -1,7 +1,8 @@
 -- `relay compare --switch-steps`. It runs only the first four statements, which read the catalog. It prints the others.
 
 -- name: table
--- The table's name, its oid with those of its partitions, and what rules the steps out.
+-- Returns the table's name, the oids of the table and its partitions, any obstacle to the switch, whether a replication slot is
+-- free, and the inserting roles that lack relay_writer.
 select format('%%I.%%I', n.nspname, c.relname),
        array(select c.oid union select p.relid::oid from pg_partition_tree(c.oid) p),
        case when c.relispartition then format('it is a partition; name the whole table, %%s', pg_partition_root(c.oid))
@@ -21,7 +22,8 @@ select format('%%I.%%I', n.nspname, c.relname),
  where n.nspname = %(schema)s and c.relname = %(table)s
 
 -- name: slots
--- The catalog does not link slots to publications. Only the command of a connected reader does, and seeing it needs pg_read_all_stats.
+-- The catalog does not link slots to publications, so the names are parsed from the command of the connected reader. Seeing that
+-- command needs pg_read_all_stats.
 select s.slot_name::text, s.plugin::text, substring(a.query from 'publication_names"? ''([a-z0-9_", ]+)''[,)]')
   from pg_replication_slots s left join pg_stat_activity a on a.pid = s.active_pid
  where s.database = current_database() and s.slot_type = 'logical'
@@ -42,7 +44,8 @@ select p.pubname::text,
  order by 1
 
 -- name: members
--- A publication's tables, without ours. A partitioned table stands for its partitions, unless they are listed one by one.
+-- A publication's tables outside the schema relay. A partitioned table stands for its partitions, unless the publication lists
+-- them individually.
 with listed as (
   select r.prrelid as relid, coalesce(to_jsonb(r) ->> 'prqual', to_jsonb(r) ->> 'prattrs') is not null as is_filtered
     from pg_publication_rel r join pg_publication p on p.oid = r.prpubid

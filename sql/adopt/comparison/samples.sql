@@ -5,7 +5,7 @@
 set transaction isolation level repeatable read; set local lock_timeout = '200ms'; set local enable_seqscan = on; set local enable_sort = on
 
 -- name: find_table
--- The last column is true if a domain, or a type inside an array or a row, could bring code of its owner.
+-- The last column is true if a column has a custom type, such as a domain or an array, that could run its owner's code.
 select n.nspname::text, c.relname::text,
        exists (select from pg_attribute a join pg_type t on t.oid = a.atttypid
                 where a.attrelid = c.oid and t.typnamespace <> 'pg_catalog'::regnamespace
@@ -16,12 +16,16 @@ select n.nspname::text, c.relname::text,
  order by 2
 
 -- name: age
--- The table need not have a time, or ids that grow. The age of a frozen row can be negative.
+-- Rows are dated by their transaction, because the table may have neither a timestamp nor increasing ids. The age of a frozen row
+-- can be negative, so it is read as unsigned.
 (age(t.xmin)::bigint & 4294967295)
 
 -- name: pick
--- The sample, newest first: the newest `rows` inside and outside the adoption's `where`; up to three rows of each other event
--- type among the newest `searched`; and the 100 oldest rows that still wait. The user's SQL must not see names of ours.
+-- Picks the sample, newest first. It has three parts:
+-- - the newest `rows` rows that match the adoption's `where`, and as many that do not;
+-- - up to three rows of each other event type among the newest `searched` rows;
+-- - the 100 oldest rows that still wait.
+-- The prefix relay_ keeps the helper columns from clashing with names in the user's SQL.
 with searched as materialized (
   select s.*, row_number() over (partition by s.is_included order by s.age, s.place desc) as nth
     from (select t.tableoid as relid, t.ctid as place, {adopt/comparison/samples/age} as age, ({included}) is true as is_included,
@@ -54,7 +58,7 @@ select t.tableoid, t.ctid::text, {id}, relay_is_recent, ({waiting}) is true, ({i
  order by {adopt/comparison/samples/age}, t.ctid desc
 
 -- name: eligible
--- Neither the producer nor the relay has sent a row that has failed, or is not yet due.
+-- Rows that have failed or are not yet due are left out, because neither the producer nor the relay would have sent them.
 (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
 and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
 and ({failed}) is not true and (({waiting}) and not ({due})) is not true
@@ -103,12 +107,13 @@ select g.tgargs from pg_trigger g
    and g.tgfoid in ('relay.accept_debezium()'::regprocedure, to_regprocedure('relay.capture()'))
 
 -- name: scratch_table
--- The real trigger converts the rows, so the result cannot differ from what it will do. The added column becomes a header.
+-- The real trigger function converts the rows, so the result matches production. The added column becomes a header that links
+-- each message to its row.
 create temporary table relay_compare (like {table}, relay_nth bigint);
 create trigger relay before insert on pg_temp.relay_compare for each row execute function relay.accept_debezium({arguments})
 
 -- name: wrong_columns
--- An empty table gives the trigger no row to refuse.
+-- Checks the trigger's arguments directly, because the trigger cannot report wrong columns if the table is empty.
 select w.problem from ({admin/source_tables/wrong_columns}) w where w.relid = 'pg_temp.relay_compare'::regclass
 
 -- name: last_id
@@ -118,7 +123,7 @@ select coalesce(pg_sequence_last_value('relay.outbox_id_seq'), 0)
 insert into pg_temp.relay_compare select t.*, relay_nth from {adopt/comparison/samples/picked_rows}
 
 -- name: converted
--- Only this transaction's messages, as its snapshot is older than `after`.
+-- Returns only this transaction's messages, because its snapshot was taken before `after` was read.
 select o.sink, o.kind, o.key, o.payload::text, o.body, coalesce(o.headers, '{}')::text, o.message_id, 0::bigint
   from relay.outbox o
  where o.id > %(after)s

@@ -1,4 +1,4 @@
--- Head starts for a table of your own. relay/adopt/cutover/delays.py explains them.
+-- Head starts for a custom table. relay/adopt/cutover/delays.py explains them.
 
 -- name: body
 -- Gives relays a head start: a new due job of their share is delayed by a few seconds, and noted in relay.delayed_jobs. This runs
@@ -46,7 +46,8 @@ begin
   return v_job;
 exception
   when others then
-    -- This role may write no notes. Relays also know a job by a time that they have published, if it has microseconds.
+    -- The role may lack the privilege to write notes. If the column has microseconds, relays can recognize the job by a published
+    -- end time instead.
     if v_needs_no_note then
       new.{column} := {published_end};
     end if;
@@ -54,7 +55,7 @@ exception
 end
 
 -- name: job
--- Naming the table makes a session plan the statement again when a column has got another type.
+-- The reference to the table makes each session replan the statement after a column's type has changed.
 (select v_job.* where {table}::regclass is not null)
 
 -- name: past
@@ -67,8 +68,8 @@ v_end + interval '1 microsecond'
 v_end
 
 -- name: lock_notes
--- The oldest notes, each with whether it is about this table or one that it has replaced,
--- and whether its job has been due for `seconds` (null: any job).
+-- Locks the oldest notes. The last two columns say whether the note belongs to the adopted table or a predecessor, and whether
+-- its job has been due for `seconds`. If `seconds` is null, every job qualifies.
 select d.ctid::text, d.job_id, d.original, d.delayed,
        d.source = to_regclass(format('%%I.%%I', %(schema)s::text, %(table)s::text))
          or d.source::oid = any ({adopt/cutover/stranded/former_tables}),
@@ -80,8 +81,8 @@ select d.ctid::text, d.job_id, d.original, d.delayed,
    for update skip locked
 
 -- name: lock_jobs
--- For each note whose job still has its delay, and would wait without it: the note's number, the job's key, and the place of its
--- row. The place is null if somebody else has locked the row, or has just changed it.
+-- Locks the noted jobs that are still delayed, and that would be waiting without the delay. Returns the note's number, the job's
+-- key, and the row's tableoid and ctid. The ctid is null if another session has locked the row, or has just changed it.
 with noted as materialized (
   select distinct on (j.id) n.nth, j.key, j.relation, j.place
     from (select {id} as id, {key} as key, t.tableoid as relation, t.ctid as place, t.{column} as value, t.*::{jobs} as job

@@ -1,4 +1,4 @@
--- What a migration of the application can break in a running cut-over.
+-- Detects damage that an application's migration has done to a running cut-over.
 
 -- name: running
 select c.adoption, c.share, c.shadow from relay.cutovers c where c.finished_at is null order by c.adoption
@@ -29,7 +29,7 @@ update relay.cutover_log l
  where l.id = {adopt/cutover/stranded/start_row} and l.details -> 'trigger' ->> 'version' is distinct from i.version
 
 -- name: trigger
--- The fields of `Installed`.
+-- The fields of `InstalledTrigger`.
 select i.source, i.is_enabled,
        array(select e.key from relay.cutover_log l cross join jsonb_each(l.details -> 'trigger' -> 'types') e
               where l.id = {adopt/cutover/stranded/start_row} and l.details -> 'trigger' ->> 'version' = i.version
@@ -37,14 +37,15 @@ select i.source, i.is_enabled,
   from ({adopt/cutover/faults/installed}) i
 
 -- name: recompile
--- Any change of a function makes each session compile it anew. This one changes nothing else, and locks no table.
+-- Altering a function makes every session recompile it. Setting the default cost has no other effect, and locks no table.
 alter function {function}() cost 100
 
 -- name: enable
 alter table {jobs} enable trigger {trigger}
 
 -- name: had_trigger
--- Whether the head start had a trigger, whose function outlives the table; and another table that has that trigger.
+-- Returns whether the trigger's function exists, which shows that there was a trigger, because the function outlives its table.
+-- Also returns the name of another table that has the trigger, if any.
 select exists (select from pg_proc p where p.proname = %(trigger)s::name),
        (select min(t.tgrelid::regclass::text) from pg_trigger t where t.tgname = %(trigger)s::name and t.tgparentid = 0)
 

@@ -55,8 +55,8 @@ as {body}
 create trigger {trigger} before insert on {jobs} for each row execute function {function}()
 
 -- name: gate_body
--- Counts down how many more new jobs of this transaction the head start's trigger looks at. That is none while no relay is ready.
--- At 0, PostgreSQL calls neither trigger, so a bulk insert stays fast, and nothing waits for the commit.
+-- Counts down the number of new jobs that the head-start trigger may still examine in this transaction. The count starts at 0 if
+-- no relay is ready. At 0, PostgreSQL calls neither trigger, so a bulk insert stays fast, and no work is deferred to the commit.
 begin
   begin
     perform set_config(%(counter)s, coalesce(
@@ -115,9 +115,12 @@ set lock_timeout = '1s'
 reset lock_timeout
 
 -- name: renew
--- Extends the head start if there is a claim condition or a trigger. Returns null if there is neither, and else whether a trigger
--- runs at the commit. A job must not become due before an earlier one of its key, so end times only grow, and a lower share waits
--- until the last one has passed. Past end times are kept for a minute, as now() of a relay's transaction may be before them.
+-- Extends the head start if there is a claim condition or a trigger. Returns whether the trigger runs at the commit, or null if
+-- there is no head start.
+--
+-- A job must not become due before an earlier job with the same key. So end times only increase, and a lower share takes effect
+-- only after the last end time has passed. Past end times are kept for a minute, because now() in a relay's open transaction may
+-- still be earlier.
 with installed as (
   select t.tgdeferrable
     from pg_trigger t
@@ -126,7 +129,8 @@ with installed as (
     join pg_namespace n on n.oid = r.relnamespace
    where n.nspname = %(schema)s and r.relname = %(table)s and t.tgname = %(trigger)s::name
      and case when t.tgdeferrable then %(at_commit)s
-              -- A delay could break a check constraint that is newer than the trigger. Triggers without a gate try none.
+              -- A delay could violate a check constraint that is newer than the trigger, so the trigger's source must contain
+              -- every check. Triggers without a gate evaluate no checks, and are exempt.
               else %(at_insert)s and (t.tgqual is null or 0 < all (select strpos(p.prosrc, unnest(%(checks)s::text[])))) end
 ), wanted as (
   select c.adoption, c.share
@@ -149,12 +153,12 @@ with installed as (
 select (select exists (select from installed i where i.tgdeferrable) from wanted)
 
 -- name: withdraw
--- The end times stay, because relays know the jobs that are still delayed by them.
+-- The end times are kept, because relays use them to recognize the jobs that are still delayed.
 update relay.head_starts h set share = 0 where h.adoption = %(adoption)s
 
 -- name: give_back
--- The usual way to end the delay of jobs. Each gets the time at which its end was published, so that they keep their order. The
--- library's schema is in the search_path, for its triggers, so every operator is qualified.
+-- The default way to end the delay of jobs. Subtracting the head start from each job's time keeps the jobs in order. The
+-- library's schema is in the search_path for its triggers, so every operator is qualified.
 update {jobs} t set {column} = t.{column} operator(pg_catalog.-) pg_catalog.make_interval(secs => %(seconds)s)
  where t.{id} operator(pg_catalog.=) any (%(ids)s::text[]::{id_type}[]) and {is_delayed}
 

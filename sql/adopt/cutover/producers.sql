@@ -1,10 +1,12 @@
--- The roles that insert jobs, and the grants that a cut-over's triggers need, because they run as those roles. No grant may let a
--- role do what its rights on the native table forbid. So none is relay_writer, whose members can write any message to any sink.
+-- Finds the roles that insert jobs, and the grants that they need because a cut-over's triggers run as those roles. No grant may
+-- let a role bypass its restrictions on the native table. That rules out relay_writer, whose members can write any message to any
+-- sink.
 
 -- name: missing_grants
--- Each producer that lacks a privilege, with the statements that grant it those on the relay's `objects`, and with those of
--- `on_native` that it lacks on the whole native table. `limited` names the producer, or else a role that would inherit its grants,
--- whose new rows must pass a policy. The schema relay need not exist yet.
+-- Returns a row for each producer role that lacks a privilege. The schema relay need not exist yet.
+-- - grants: the GRANT statements for the missing privileges on the relay's `objects`.
+-- - limited: the producer, or a role that would inherit its grants, if row security restricts that role's inserts.
+-- - on_native: the privileges in the parameter `on_native` that the producer lacks on the whole native table.
 with native as (
   select c.oid, c.relnamespace, c.relowner, c.relacl, c.relrowsecurity, c.relforcerowsecurity
     from pg_class c join pg_namespace n on n.oid = c.relnamespace
@@ -33,7 +35,8 @@ with native as (
      and has_any_column_privilege(r.oid, c.oid, 'insert')
      and not exists (select from pg_auth_members m where m.member = r.oid and m.roleid = to_regrole('relay_worker'))
 ), producers as (
-  -- The roles that can insert a job, and can log in or have the privilege in their own name. Relays insert only in a rollback.
+  -- A producer can insert jobs, and either can log in or holds the privilege directly. Relays do not count, because they insert
+  -- only during a rollback.
   select r.oid, r.role, r.is_exempt, c.oid as native,
          (select heir.role from privileged heir
            where not heir.is_free and pg_has_role(heir.oid, r.oid, 'usage')
@@ -66,8 +69,9 @@ with native as (
 select role, grants, limited, on_native from lacking where grants <> '{}' or on_native <> '{}' order by role
 
 -- name: workers
--- Each role that can claim jobs and cannot read relay.head_starts, with the statements that let it. It can log in, or has a
--- privilege on the native table in its own name. Under row security, some policy must let it change a row.
+-- Returns each role that can claim jobs but cannot read relay.head_starts, with the GRANT statements that it needs. A role counts
+-- only if it can log in, or holds a privilege on the native table directly. Under row security, a policy must also let the role
+-- change rows.
 with workers as materialized (
   select r.oid, r.rolname::text as role
     from pg_class c

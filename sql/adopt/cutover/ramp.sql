@@ -8,8 +8,8 @@ select date_part('epoch', clock_timestamp())
 select coalesce(max(l.id), 0) from relay.cutover_log l where l.adoption = %(adoption)s and l.step <> 'verify'
 
 -- name: ramps
--- The newest ramp of each running cut-over, or of one: its adoption, its log row, its state, its progress as JSON, and the
--- names of the checks that made it step back.
+-- Returns the newest ramp of each running cut-over, or only of `adoption` if that is set. The columns are the adoption, the id of
+-- the log row, the state, the progress as JSON, and the names of the checks that caused a step back.
 select c.adoption, r.id,
        case when exists (select from relay.cutover_log l where l.adoption = c.adoption and l.id > r.id and l.step <> 'verify')
             then 'overridden'
@@ -41,7 +41,7 @@ select extract(epoch from l.at)::float8, l.id, l.message_id, l.kind, l.destinati
  limit %(jobs)s
 
 -- name: dead
--- The numbers of the adoption's dead messages, by the index of the step in which they died. `steps` has the steps' beginnings.
+-- Counts the adoption's dead messages by the index of the step in which they died. `steps` holds the steps' start times.
 select width_bucket(date_part('epoch', d.died_at), %(steps)s::float8[]) - 1, count(*)
   from relay.dead d
  where d.sink = %(sink)s and d.headers ->> 'adopted_from' = %(adoption)s
@@ -79,7 +79,8 @@ select tag[1]::bigint * 10000 + tag[2]::int
  where tag is not null
 
 -- name: in_history
--- The places of these messages in the sink's history. A settle writes the history after the ledger.
+-- Finds the history batch of each of these messages. A settle writes the history after the ledger, so a ledger time is a safe
+-- lower bound.
 select b.batch, m.id
   from relay.history_batches b
  cross join unnest(b.ids) as m (id)
@@ -87,8 +88,8 @@ select b.batch, m.id
  order by b.batch, m.id
 
 -- name: oldest
--- The number of the adoption's messages that were due at `now`, and the oldest one's due time and last error. As in `relay verify`,
--- one that has failed counts from its creation.
+-- Returns the number of the adoption's messages that were due at `now`, and the oldest message's due time and last error. As in
+-- `relay verify`, a message that has failed counts as due since its creation.
 select count(*) over (), date_part('epoch', d.due), left(o.last_error, 200)
   from relay.outbox o
  cross join lateral (select case when o.last_error is null then coalesce(nullif(o.run_at, 'infinity'), o.due_at, o.created_at)
@@ -98,8 +99,9 @@ select count(*) over (), date_part('epoch', d.due), left(o.last_error, 200)
  limit 1
 
 -- name: local_jobs
--- The adoption's messages that were due at `now`, or have failed an attempt since their move, and on request the dead ones. The
--- time is as in `oldest`. A job that snoozes or is deferred has an error too, but has used no attempt.
+-- Returns the adoption's messages that were due at `now` or have failed since their move, and the dead messages if `with_dead` is
+-- true. The due time is computed as in `oldest`. Failures are detected by the attempt count, because a snoozed or deferred job
+-- has an error too.
 select date_part('epoch', d.due), o.id, o.message_id, o.kind,
        case when o.attempts > coalesce(substring(o.headers ->> 'native_attempts' from '^[0-9]{1,18}$')::bigint, 0)
             then 'failed' else 'unknown' end,

@@ -12,14 +12,14 @@ declare
   v_version text;
   v_restored record;
 begin
-  -- In a serializable transaction, what this reads could make another transaction fail.
+  -- In a serializable transaction, this trigger's reads could make another transaction fail.
   if pg_trigger_depth() > 1 or current_setting('transaction_isolation') = 'serializable'
      or 'on' in (current_setting('relay.moving', true), current_setting('relay.rolling_back', true)) then
     return null;
   end if;
   select h.share into v_share from relay.head_starts h
    where h.adoption = %(adoption)s and h.ends[1] between clock_timestamp() and clock_timestamp() + %(seconds)s * interval '1 s';
-  -- A relay holds this lock, so it is free as soon as the last one has died.
+  -- A running relay holds this advisory lock, so a free lock shows at once that the last relay has died.
   if v_share is null or (case when pg_try_advisory_lock_shared({lock}) then pg_advisory_unlock_shared({lock}) end) then
     for v_id in select r.job_id from relay.own_reserved_jobs r
                  where r.adoption = %(adoption)s and r.source = {source}
@@ -35,7 +35,8 @@ begin
           null;
       end;
     end loop;
-  -- The limit of time keeps the commit of a bulk insert short. With another number of columns, a value would not be saved.
+  -- The time limit keeps the commit of a bulk insert short. If the number of columns has changed since this trigger was created,
+  -- the saved row could lack a value, so nothing is reserved.
   elsif tg_level = 'ROW' and clock_timestamp() < greatest(statement_timestamp(), now()) + %(seconds)s * interval '1 s'
         and (select count(*) from pg_attribute a where a.attrelid = {source} and a.attnum > 0 and not a.attisdropped) = %(columns)s then
     -- The transaction may have changed the row since it inserted it. A time in whole seconds may have been rounded up.
@@ -81,7 +82,7 @@ array[v_id]
 {wake} into v_restored;
 
 -- name: own_gone
--- A job that was saved with other columns than the table has now is left to a relay, which can follow a rename.
+-- If the table's columns have changed since a job was saved, the job is left to a relay, which can handle renamed columns.
 gone as materialized (
   delete from relay.own_reserved_jobs r
    where r.adoption operator(pg_catalog.=) %(adoption)s and r.job_id operator(pg_catalog.=) v_id
@@ -94,7 +95,8 @@ gone as materialized (
 )
 
 -- name: hold_lock
--- The session keeps the lock. One relay has it, and another takes it over within a renewal.
+-- Takes the session-level lock that tells the trigger that a relay is alive. If the holder dies, another relay takes the lock at
+-- its next renewal.
 select pg_try_advisory_lock(hashtext('relay cutover of ' || %(adoption)s), 2)
 
 -- name: lock

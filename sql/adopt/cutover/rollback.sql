@@ -1,13 +1,13 @@
 -- `relay cutover rollback`: waiting messages become jobs in the library's table again, from the rows that rows.sql saved.
 
 -- name: halted
--- The version of a halted sink's row, locked until this transaction ends. If it is the same as before the wait for claims, nobody
--- has resumed the sink in between.
+-- Returns the version of a halted sink's row, and locks the row. If the version is the same as before the wait for claims, the
+-- sink has not been resumed in between.
 select s.xmin::text from relay.sinks s where s.name = %(sink)s and s.resharding for share
 
 -- name: begin
--- A job that the table refuses must fail in its own savepoint, not at the commit. A frozen command loses its locks.
--- relay.rolling_back keeps the head-start trigger from delaying restored jobs.
+-- Constraints are checked immediately, so that a refused job fails in its own savepoint instead of at the commit. The timeout
+-- releases the locks of a frozen command. relay.rolling_back keeps the head-start trigger from delaying restored jobs.
 set constraints all immediate;
 select set_config('idle_in_transaction_session_timeout', '15s', true), set_config('relay.rolling_back', 'on', true)
 
@@ -21,7 +21,7 @@ select o.ctid::text
    for update
 
 -- name: brief_wait
--- Producers queue behind whoever waits for a table lock.
+-- The timeout is short, because producers queue behind any session that waits for a table lock.
 select set_config('lock_timeout', '200ms', true)
 
 -- name: shapes
@@ -44,11 +44,14 @@ gone as materialized (
 )
 
 -- name: restore
--- Restores the jobs of `gone` exactly: a row that the library keeps after a success is updated, and a deleted one is
--- inserted. Returns the jobs' ids, kinds and queues, and the number restored. The sink must be halted. The library's schema is in
--- the search_path, for its triggers, so every operator is qualified. Only the row version that the move wrote is updated: any
--- other row with that id may be another job, and the table's key then refuses the insert. Kept rows are locked first,
--- because the library's clean-up may delete one that this statement's snapshot still shows.
+-- Restores the jobs in `gone` from their saved rows. If the library kept the finished row, that row is updated. Otherwise the job
+-- is inserted again. Returns the jobs' ids, kinds and queues, and the number of restored jobs. The sink must be halted.
+--
+-- Only the row version that the move wrote is updated, because any other row with that id may be a different job. In that case,
+-- the table's unique key refuses the insert. Kept rows are locked first, because the library's clean-up may delete a row that
+-- this statement's snapshot still shows.
+--
+-- The library's schema is in the search_path for its triggers, so every operator is qualified.
 with {gone}, back as materialized (
   select g.id, g.native, pg_catalog.json_populate_record(null::{jobs}, g.native) as job from gone g order by g.id
 ), kept as materialized (
@@ -74,7 +77,7 @@ select pg_catalog.array_agg(g.native_id), pg_catalog.array_agg(g.kind), pg_catal
   from gone g
 
 -- name: release_keys
--- Lets the later messages of a stuck key proceed, as its first may have been removed. Blocked keys stay blocked.
+-- Retries stuck keys now, because their first message may have been removed. Blocked keys stay blocked.
 update relay.stuck_keys
    set retry_at = now()
  where ctid = any (array(select k.ctid from relay.stuck_keys k

@@ -1,4 +1,4 @@
--- Both sides of a cut-over over time: relay.cutover_samples.
+-- Periodic samples of a cut-over's job and message counts, in relay.cutover_samples.
 
 -- name: is_due
 -- Returns a row if the cut-over is running, and no relay has taken a sample in the last `seconds`.
@@ -8,7 +8,7 @@ select true from relay.cutovers c
                     where s.adoption = c.adoption and s.at > now() - make_interval(secs => %(seconds)s))
 
 -- name: add
--- `reinserts` of the table's `inserts` are caused by each move, and are no new jobs.
+-- Each moved job causes `reinserts` inserts into the native table. Those are not new jobs, so they are subtracted.
 with last as (
   select s.at, s.moved from relay.cutover_samples s where s.adoption = %(adoption)s order by s.at desc limit 1
 ), old as (
@@ -27,7 +27,8 @@ select c.adoption, now(), c.share, coalesce(%(inserts)s::bigint, 0) - %(reinsert
     on conflict do nothing
 
 -- name: read
--- At most about `most` samples of the last day, evenly spread, with the newest one. The oldest comes first.
+-- Returns evenly spaced samples of the last day, oldest first. The newest sample is always included, and `most` limits their
+-- number.
 select date_part('epoch', s.at), s.share, s.written, s.moved, s.native_waiting, s.native_due, s.relay_due
   from (select s.*, row_number() over (order by s.at desc) - 1 as nth, count(*) over () as samples
           from relay.cutover_samples s

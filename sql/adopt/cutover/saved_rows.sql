@@ -1,8 +1,9 @@
 -- Fits saved rows to the columns that their table has now.
 
 -- name: columns
--- All columns that the table has had, in their order. A dropped one has no name. The last value is what the rows that were there
--- got when the column was added; PostgreSQL keeps it until the table is rewritten, even if the default is dropped.
+-- Returns all columns that the table has ever had, in order. A dropped column has no name. The last field is the value that
+-- existing rows got when the column was added. PostgreSQL keeps that value until the table is rewritten, even if the default is
+-- dropped.
 select c.oid::text, a.attnum, case when not a.attisdropped then a.attname::text end, a.attgenerated <> '',
        case when a.atthasmissing then array_to_string(a.attmissingval, '') end
   from pg_attribute a
@@ -22,8 +23,8 @@ select c.oid::text, a.attnum, case when not a.attisdropped then a.attname::text 
 {row} operator(pg_catalog.->>) {name}
 
 -- name: versions
--- The present version of each kept row that a migration has copied, rewritten or filled in. Such a row is still finished, and
--- has the saved value in each column that finishing leaves alone. No row counts for two jobs.
+-- Returns the current xmin of each finished row that a migration has copied, rewritten or backfilled. Such a row is still
+-- finished, and matches the saved row in every column that finishing does not change. Each row is matched to at most one job.
 select m.place, m.version
   from (select distinct on (kept.tableoid, kept.ctid) r.place, kept.xmin::text as version,
                kept.xmin::text = r.native ->> '' as is_same_version

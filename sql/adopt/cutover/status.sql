@@ -56,7 +56,8 @@ select ((counts.inserts - e.inserts
   from earlier e cross join ({counts}) counts
 
 -- name: measured_share
--- Since the last change of share: the jobs that relays moved, the inserts into the native table, and the jobs that waited there then.
+-- Returns the numbers of moved jobs and of inserts into the native table since the last change of share, and the number of jobs
+-- that were waiting at that change.
 with changed as (
   select l.at, l.details from relay.cutover_log l
    where l.adoption = %(adoption)s and (l.step in ('start', 'set', 'pause', 'rollback') or l.details ? 'ramp')
@@ -79,12 +80,12 @@ select (select coalesce(sum(cardinality(m.native_ids)), 0)::bigint from relay.mo
  where c.adoption = %(adoption)s
 
 -- name: delivered_keys
--- The number of distinct keys among the latest deliveries, and the number of those deliveries. Each job without a key is its own.
+-- Counts the distinct keys among the latest deliveries, and those deliveries. Each job without a key counts as a distinct key.
 select count(distinct l.key_hash) + count(*) - count(l.key_hash), count(*)
   from (select l.key_hash from relay.ledger l where l.adoption = %(adoption)s order by l.at desc limit 1000) l
 
 -- name: native_keys
--- Like delivered_keys, for some rows of a table of your own.
+-- Like delivered_keys, for a sample of a custom table's rows.
 select count(distinct k.key) + count(*) - count(k.key), count(*) from (select {key} as key from {jobs} t limit 1000) k
 
 -- name: messages
@@ -97,7 +98,7 @@ select count(*), extract(epoch from clock_timestamp() - min(o.created_at))::floa
        (select count(*) from relay.dead d where d.sink = %(sink)s and d.headers ->> 'adopted_from' = %(adoption)s),
        (select count(*) / 60::float8 from relay.ledger l where l.adoption = %(adoption)s and l.at > now() - interval '1 minute'),
        (select count(*) from relay.shadow_jobs s where s.adoption = %(adoption)s),
-       -- A rollback runs this too: no value that a relay reports may make it fail.
+       -- The pattern guards the cast. A rollback runs this statement too, and must not fail on a value that a relay reports.
        (select max(substring(r.adoptions -> %(adoption)s ->> 'shared_rate' from '^[0-9]{1,18}$')::bigint) from relay.live_relays r)
   from relay.outbox o
  where o.sink = %(sink)s and o.headers ->> 'adopted_from' = %(adoption)s

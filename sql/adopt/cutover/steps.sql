@@ -23,8 +23,8 @@ select found.place::text
        offset 0) as found (place)
 
 -- name: lock
--- Waits for all batches under way, which hold this lock in shared mode (`begin` in transfer.sql). The server ends the transaction
--- of a frozen relay after [database] timeout, and that of a frozen command sooner.
+-- Waits for all batches in progress, which hold this lock in shared mode (`begin` in transfer.sql). A frozen relay loses the lock
+-- after [database] timeout, and a frozen command after the idle timeout that is set here.
 select set_config('lock_timeout', '60s', true), set_config('idle_in_transaction_session_timeout', '15s', true),
        pg_advisory_xact_lock(hashtext('relay cutover of ' || %(adoption)s), 0)::text
 

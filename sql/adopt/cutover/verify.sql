@@ -17,7 +17,7 @@ create table taken_back (id integer primary key on conflict ignore);
 create table undelivered (id integer primary key on conflict ignore, message_id, native_id, problem);
 -- Delivered after the verified period, or by another sink.
 create table delivered_otherwise (id integer primary key on conflict ignore);
--- In these two the rowid is the order: of delivery, and in the broker.
+-- In the next two tables, the rowid gives the order: the delivery order in `delivered`, and the broker's order in `stored`.
 create table delivered (id integer, message_id, key_hash, digest, destination, position, created_at);
 create table stored (destination, message_id, digest, part, position);
 create table findings (problem, id integer, message_id, detail);
@@ -50,7 +50,7 @@ select d.id, d.message_id::text, left(d.headers ->> 'native_id', 200), 'dead: ' 
  where d.sink = %(sink)s and d.created_at <= %(until)s and d.headers ->> 'adopted_from' = %(adoption)s
 
 -- name: ledger
--- A page of the ledger, in the order of delivery. Pages, as one long snapshot would hold vacuum back.
+-- A page of the ledger, in the order of delivery. Reading it all in one long snapshot would hold back vacuum.
 select l.at, l.id, convert_to(l.message_id::text, 'UTF8'), l.key_hash, l.digest, l.destination, l.position, l.created_at,
        l.sink = %(sink)s
   from relay.ledger l
@@ -100,8 +100,8 @@ select 'out_of_order', d.id, d.message_id, d.destination || ', found before mess
 select id, message_id, destination, position from delivered order by id
 
 -- name: scratch_unsent
--- Jobs that left their table, and neither reached the broker nor went back. One that the relay still has counts however
--- long ago it was moved.
+-- Finds the moved jobs that were neither delivered nor restored. An overdue or dead message is reported even if it was moved
+-- before the verified period.
 insert into findings
 select case when u.id is not null and u.problem is null then 'waiting' else 'never_sent' end, m.id, u.message_id,
        coalesce(u.problem, 'deleted or discarded in the relay')

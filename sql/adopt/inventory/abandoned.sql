@@ -5,7 +5,7 @@ select coalesce(sum(pg_relation_size(relid)), pg_relation_size(%(table)s::text::
   from pg_partition_tree(%(table)s::text::regclass)
 
 -- name: unlisted
--- The row would wait but for its state, which neither the configuration nor its name shows to be final.
+-- Whether only its state keeps the row from waiting, and that state is neither configured nor a known name of a final state.
 ({otherwise_waiting} and ({listed}) is not true
  and coalesce(lower(translate({state}::text, '_- ', '')), '') <> all (%(final_states)s::text[]))
 

@@ -1,7 +1,8 @@
--- What a later step of a cut-over would fail on. Any role may read this.
+-- Finds obstacles that would fail a later step of a cut-over. Any role may run these statements.
 
 -- name: no_table
--- The kind of a relation that is no table, or else the name and the kind of such a partition or child.
+-- Returns a row if the relation, or one of its partitions or children, is a view or a foreign table. The columns are the name of
+-- the partition or child, and the relkind.
 with recursive family (id, is_part) as (
   select c.oid, false
     from pg_class c join pg_namespace n on n.oid = c.relnamespace

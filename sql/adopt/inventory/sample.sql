@@ -1,11 +1,11 @@
--- Reads a little of a table of your own, for the draft of its section.
+-- Samples a custom table, so that its [adopt.NAME] section can be drafted.
 
 -- name: contents
--- Some values of a column with JSON, text or bytes. A long one is left out.
+-- Samples a column with JSON, text or bytes. Long values are left out.
 select s.value from (select {value} as value from {jobs} t where {column} is not null limit 200) s where octet_length(s.value) < 100000
 
 -- name: large_objects
--- Whether most of the first texts are numbers of large objects. In a database without any, this reads no row of the table.
+-- Whether most sampled values are oids of large objects. If the database has no large objects, the table is not read.
 select 2 * count((select m.oid from pg_largeobject_metadata m
                    where m.oid = case when s.value ~ '^[0-9]+$' then least(s.value::bigint, 4294967295)::oid end)) > count(*)
   from (select substr({column}, 1, 11) collate "C" as value from {jobs} t
@@ -21,21 +21,21 @@ select s.value from (select concat({column}) as value from {jobs} t where {colum
  group by s.value order by count(*) desc, s.value limit 30
 
 -- name: among
--- Those of some words that a column has in its first rows, in any case.
+-- Returns the sampled values of a column that are among `words`, ignoring case.
 select distinct s.value from (select concat({column}) as value from {jobs} t limit 100000) s where lower(s.value) = any (%(words)s) order by 1
 
 -- name: largest
 select max(s.value)::float8 from (select {column} as value from {jobs} t limit 1000) s
 
 -- name: spread
--- Among the first rows: their number, that of a column's values, and that of the rows with its most frequent value.
+-- Returns three counts for a sample: its rows, the column's distinct values, and the rows with the most frequent value.
 select array[coalesce(sum(g.rows), 0), count(g.value), coalesce(max(g.rows) filter (where g.value is not null), 0)]::bigint[]
   from (select s.value, count(*) as rows
           from (select case when num_nonnulls({column}) = 1 then concat({column}) end as value from {jobs} t limit 10000) s
          group by s.value) g
 
 -- name: numbers
--- The values of a column with numbers, each with its number of rows, among the first rows that meet a condition.
+-- Counts the rows for each value of a numeric column, in a sample of the rows that meet a condition.
 select array[s.value, count(*)]
   from (select {column}::bigint as value from {jobs} t where {column} is not null and {condition} limit 10000) s
  group by s.value order by count(*) desc, s.value
@@ -44,7 +44,8 @@ select array[s.value, count(*)]
 select true from (select * from {jobs} t limit 100000) t where {condition} limit 1
 
 -- name: overtakers
--- The numbers of jobs that ran before an earlier one with a lower priority number, and before one with a higher number.
+-- Shows the direction of a priority column. Counts the jobs that overtook an earlier job with a lower priority number, and the
+-- jobs that overtook an earlier job with a higher number.
 with runs as materialized (
   select row_number() over () as nth, {column} as priority, {since} as since, {ran_at} as ran_at
     from {jobs} t where {ran_at} is not null and {condition} limit 500
@@ -53,7 +54,7 @@ select array[count(distinct a.nth) filter (where a.priority > b.priority), count
   from runs a join runs b on a.since > b.since and a.ran_at < b.ran_at
 
 -- name: is_recent
--- Whether the latest of some times without a zone lies in the last ten minutes, if it is read in this zone.
+-- Whether the latest sampled timestamp is within the last ten minutes, when it is interpreted in the time zone `zone`.
 select max(s.value) at time zone %(zone)s between now() - interval '10 min' and now() + interval '1 min'
   from (select {column} as value from {jobs} t limit 100000) s
 
@@ -94,7 +95,7 @@ select n.nspname::text, c.relname::text, array_agg(a.attname::text), array_agg(f
  order by 1, 2
 
 -- name: other_relations
--- The views, foreign tables and partitions. The plan looks at one only if it is named or configured.
+-- Lists the views, foreign tables and partitions. The plan examines them only if they are named or configured.
 select n.nspname::text, c.relname::text
   from pg_class c join pg_namespace n on n.oid = c.relnamespace
  where (c.relkind in ('v', 'm', 'f') or c.relkind in ('r', 'p') and c.relispartition) and c.relpersistence <> 't'

@@ -1,8 +1,8 @@
 -- Statements of the library `bullmq`. relay/adopt/library.py specifies each of them.
 
 -- name: reason
--- The reason why unfinished job j is always skipped, or null. The end of a job of a flow, of a scheduler or with a deduplication id lets other
--- jobs begin, and only BullMQ's workers know when that is.
+-- The reason why unfinished job j is always skipped, or null. Jobs with a flow, a scheduler or a deduplication id control when
+-- other jobs can start, and only BullMQ's workers handle that.
 case when j.parent_id is not null or j.deferred_failure is not null or j.state = 'waiting-children'
           or exists (select from {dependencies} d where d.parent_queue = j.queue and d.parent_id = j.id offset 0)
      then 'it is a part of a flow'
@@ -17,9 +17,10 @@ end
 select 'migration ' || coalesce(max(m.version)::text, 'unknown') from {migrations} m
 
 -- name: take
--- Follows the rule of move_to_active (bullmq 6.9: src/postgres/migrations): waiting jobs, and delayed ones whose time has come, by
--- priority, then seq. A queue that is paused, or has a global concurrency or rate limit, is left to BullMQ. Its indexes have
--- an order for each queue and state: the first of each are merged, and only those that are taken are locked and read again.
+-- Follows the rule of move_to_active (bullmq 6.9: src/postgres/migrations): takes waiting jobs and due delayed jobs, by priority,
+-- then seq. A queue that is paused, or has a global concurrency or rate limit, is left to BullMQ.
+-- BullMQ's indexes are sorted only within a queue and state, so this merges the first jobs of each such group. Only the selected
+-- jobs are then locked and checked again.
 with recursive names(queue) as (
   select min(j.queue) from {jobs} j
   union all
@@ -34,12 +35,12 @@ with recursive names(queue) as (
          and j.queue || ':' || j.seq || ':' || j.id <> all (%(staying)s::text[])
          and (%(share)s = 100 or relay.bucket_of(null, j.queue || ':' || j.seq || ':' || j.id, null) < %(share)s)
        order by j.priority, j.seq
-       limit %(limit)s + %(spare)s)  -- others may hold the first ones
+       limit %(limit)s + %(spare)s)  -- other sessions may have locked the first rows
      union all
      (select j.queue, j.id, j.priority, j.seq
         from {jobs} j
        where j.queue = n.queue and j.state = 'delayed' and {free}
-         -- Up to the year 9999.
+         -- The constant is the start of the year 9999, in milliseconds.
          and j.process_at_ms <= case when %(scheduled)s then 253370764800000 else (extract(epoch from now()) * 1000)::bigint end
          and j.queue || ':' || j.seq || ':' || j.id <> all (%(staying)s::text[])
          and (%(share)s = 100 or relay.bucket_of(null, j.queue || ':' || j.seq || ':' || j.id, null) < %(share)s)
@@ -59,7 +60,8 @@ select j.queue || ':' || j.seq || ':' || j.id as id, j.queue, j.name as kind, j.
  cross join lateral (
    select j.* from {stored} j
     where j.ctid = (select s.ctid from {stored} s where s.queue = f.queue and s.id = f.id)
-      -- Unchanged since this statement began. If a worker has claimed it since, FOR UPDATE would drop it but keep the lock.
+      -- Skip rows that have changed since this statement began. If a worker has claimed a row, FOR UPDATE would filter it out
+      -- but keep its lock.
       -- currtid2 returns the newest version's ctid; PostgreSQL keeps it for its ODBC driver (src/backend/utils/adt/tid.c).
       and currtid2(j.tableoid::regclass::text, j.ctid) = j.ctid
       and (j.state = 'waiting'
@@ -76,7 +78,7 @@ select given.id,
  where %(save)s
 
 -- name: complete
--- Writes what move_to_active writes when a job begins, and move_to_completed when it has returned nothing.
+-- Sets the same columns as move_to_active, followed by move_to_completed for a job without a return value.
 update {jobs} j
    set state = 'completed', delay_ms = 0, return_value = 'null', processed_by = 'outbox-relay',
        attempts_started = j.attempts_started + 1, attempts_made = j.attempts_made + 1,
@@ -87,8 +89,9 @@ update {jobs} j
            from pg_catalog.unnest(%(ids)s::text[]) as given (id)))
 
 -- name: finish
--- The rest of move_to_completed, by BullMQ's own functions: the events that listeners wait for, and `removeOnComplete`, which
--- is true, a count, or an object with `count` and `age`. A count or an age is applied once for all jobs that share it.
+-- Does the rest of move_to_completed with BullMQ's own functions: publishes the events for listeners, and applies
+-- `removeOnComplete`. That option is true, a count, or an object with `count` and `age`. A count or an age is applied once for
+-- all jobs that share it.
 with done as materialized (
   select j.queue, j.id, j.finished_at_ms, coalesce(j.opts -> 'removeOnComplete', pg_catalog.to_jsonb(%(remove)s)) as rule
     from pg_catalog.unnest(%(ids)s::text[]) as given (id)

@@ -1,9 +1,9 @@
 -- Statements of the library `celery`. relay/adopt/library.py specifies each of them.
 
 -- name: task
--- Name, time and retries of the task in row j, for the other statements. They are cut out of the text as kombu
--- writes it, since a cast to json would fail for all rows where one is broken. For the same reason the day is added to the
--- first of its month. A time that cannot be read counts as now; it travels in the headers, so a worker still waits for it.
+-- Extracts the name, eta and retries of the task in row j. String functions are used, because one invalid payload would make a
+-- cast to json fail the whole statement. Likewise, the day is added to the first of its month, so that an invalid date raises no
+-- error. An unreadable eta counts as now. The eta is also sent in the headers, so a worker still waits for it.
 select coalesce(nullif(h.task, ''), 'unknown') as kind,
        case when h.eta ~ '^[1-9][0-9]{3}-(0[1-9]|1[0-2])-[0-3][0-9]T([01][0-9]|2[0-3])(:[0-5][0-9]){2}([.][0-9]{1,6})?[+-](0[0-9]|1[0-4]):[0-5][0-9]$'
             then overlay(h.eta placing '01' from 9)::timestamptz + (substr(h.eta, 9, 2)::integer - 1) * interval '24 h'
@@ -12,12 +12,12 @@ select coalesce(nullif(h.task, ''), 'unknown') as kind,
   from (select split_part(split_part(j.payload, '"task": "', 2), '"', 1) as task,
                btrim(split_part(split_part(j.payload, '"eta": ', 2), ',', 1), '"') as eta,
                split_part(split_part(j.payload, '"retries": ', 2), ',', 1) as retries
-        offset 0) h  -- each is cut out once
+        offset 0) h  -- extract each value only once
 offset 0
 
 -- name: waiting
--- The tasks that the mover may have. A row gets its timestamp when it is fetched, and is never deleted: "is null"
--- keeps the index scan away from all that ever ran.
+-- The tasks that the mover may take. kombu sets a row's timestamp when it fetches the row, and never deletes rows. So the test
+-- for a null timestamp keeps the index scan from reading every task that ever ran.
     from {jobs} j
     join {queues} q on q.id = j.queue_id
    cross join lateral ({task}) t
@@ -29,8 +29,8 @@ offset 0
      and (%(share)s = 100 or relay.bucket_of(null, j.id::text, null) < %(share)s)
 
 -- name: take
--- Follows the rule of Channel._get (kombu 5.7: kombu/transport/sqlalchemy/__init__.py): visible rows by timestamp, then id. It locks
--- the row that it fetches, but without "skip locked": its workers wait for a batch that has the first rows.
+-- Follows the rule of Channel._get (kombu 5.7: kombu/transport/sqlalchemy/__init__.py): takes visible rows by timestamp, then id.
+-- kombu locks rows without "skip locked", so its workers wait while a batch holds the first rows.
   select j.id::text as id, q.name::text as queue, t.kind, j.payload as body, null::text as key, t.run_at, t.attempts,
          null::integer as max_attempts, null::integer as priority, null::text as headers
 {waiting}
@@ -39,7 +39,7 @@ offset 0
      for update of j skip locked
 
 -- name: finish
--- Writes what Channel._get writes when a worker fetches a task; the end of the task changes nothing in the table.
+-- Marks the tasks as fetched, as Channel._get does. The table does not record the completion of a task.
 update {jobs} j set visible = false, "timestamp" = now() at time zone 'UTC', version = j.version operator(pg_catalog.+) 1
  where j.id operator(pg_catalog.=) any (%(ids)s::text[]::bigint[])
 
@@ -75,7 +75,7 @@ select t.kind, q.name::text as queue,
  group by t.kind, q.name
 
 -- name: skipped
--- kombu writes a timestamp when a worker fetches a task, so only a person makes such a row: see `waiting`.
+-- Counts visible rows with a timestamp, which `waiting` ignores. Only a manual update creates such a row.
 select t.kind, q.name::text as queue, 'it was made visible again, but its timestamp is not null'::text as reason,
        count(*) as jobs, min(j.id)::text as example
   from {jobs} j

@@ -1,11 +1,11 @@
 -- Statements of the library `django_tasks_db`. relay/adopt/library.py specifies each of them.
 
 -- name: is_immediate
--- Whether task j has no run_after of its own. The library then stores 1 January 9999, in the project's time zone without USE_TZ.
+-- Whether task j has no run_after. The library then stores 1 January 9999, which is in the project's time zone if USE_TZ is off.
 (j.run_after between '9998-12-31 00:00+00' and '9999-01-02 00:00+00')
 
 -- name: attempts
--- Each claim of task j has added a worker. A task runs again only if somebody has set it back to READY.
+-- Each claim of task j adds an entry to worker_ids. A task runs again only if it was reset to READY.
 case when jsonb_typeof(j.worker_ids) = 'array' then jsonb_array_length(j.worker_ids) else 0 end
 
 -- name: job

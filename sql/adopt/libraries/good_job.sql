@@ -9,9 +9,10 @@ coalesce({executions_count}, substring(j.serialized_params ->> 'executions' from
  || case when {labels} is null then '{{}}' else jsonb_build_object('good_job_labels', {labels}) end)::text
 
 -- name: held
--- Whether a process may be running job j, whatever the advisory locks say. Lock types 1 and 2 hold it by `locked_by_id`.
--- Otherwise the lock is lost when PostgreSQL restarts or fails over, while the process goes on with the job. Up to 4.1 that
--- process then takes itself for dead, and clears `locked_by_id` and its own row: any process may have a job that has begun.
+-- Whether a process may be running job j, even though no advisory lock is held. Lock types 1 and 2 claim a job through
+-- `locked_by_id`. With the other type, a restart or failover of PostgreSQL releases the advisory lock while the job keeps
+-- running. Up to GoodJob 4.1, the process then considers itself dead, clears `locked_by_id` and deletes its process row. So a
+-- started job without `locked_by_id` may belong to any process.
 (({locked_by_id} is not null or j.performed_at is not null)
  and ({locked_by_id} is not null and coalesce({lock_type}, 0) <> 0
       or {locked_by_id} is null and j.performed_at > now() {zone_performed_at} - interval '5 minutes'
@@ -32,10 +33,11 @@ exists (select from {settings} s
 select {version}::text
 
 -- name: take
--- Takes the jobs that GoodJob claims: app/models/good_job/job.rb and job/lockable.rb of good_job 4.19, `perform_with_advisory_lock`,
--- `with_skip_locked_claim`, `with_hybrid_lock_claim`, `exclude_paused`. Its advisory lock is the job's too, under both hash
--- functions of AdvisoryLockable that need no extension, until the end of the transaction. Version 3 locks `active_job_id`,
--- which may be another than the row's id.
+-- Takes the jobs that GoodJob would claim. See `perform_with_advisory_lock`, `with_skip_locked_claim`, `with_hybrid_lock_claim`
+-- and `exclude_paused` in app/models/good_job/job.rb and job/lockable.rb of good_job 4.19.
+-- This statement also takes GoodJob's advisory lock on each job until the transaction ends. The lock's hash function is
+-- configurable, so both functions that need no extension are used. GoodJob 3 locks `active_job_id`, which can differ from the
+-- row's id, so that is locked too.
 with locked as materialized (
   select c.id
     from (select j.id, coalesce(j.active_job_id, j.id) as active_job_id
@@ -46,7 +48,7 @@ with locked as materialized (
              and j.id <> all (%(staying)s::text[]::uuid[])
              and (%(share)s = 100 or relay.bucket_of(null, j.id::text, null) < %(share)s)
            order by j.priority {direction} nulls last, j.created_at
-           limit %(limit)s + %(spare)s) c  -- others may hold the first ones
+           limit %(limit)s + %(spare)s) c  -- other sessions may have locked the first rows
    where pg_try_advisory_xact_lock(('x' || left(md5(%(table)s::text || '-' || c.id::text), 16))::bit(64)::bigint)
      and pg_try_advisory_xact_lock(('x' || left(md5(%(table)s::text || '-' || c.active_job_id::text), 16))::bit(64)::bigint)
      and pg_try_advisory_xact_lock(hashtext(%(table)s::text || '-' || c.id::text)::bigint)
@@ -56,7 +58,7 @@ select j.id::text as id, j.queue_name as queue, {kind} as kind, {body} as body, 
        j.scheduled_at {zone_scheduled_at} as run_at, {attempts} as attempts, null::integer as max_attempts, j.priority,
        null::text as headers
   from locked l
- -- One by one: a join may read the whole backlog, for the sake of its order.
+ -- Look up each job separately. With a plain join, the planner might scan the whole backlog to avoid a sort.
  cross join lateral (select j.* from {jobs} j where j.id = l.id offset 0 for update skip locked) j
  where j.finished_at is null and (j.scheduled_at is null or {is_due}) and not {held}
  order by j.priority {direction} nulls last, j.created_at
@@ -66,8 +68,9 @@ select j.id::text as id, j.queue_name as queue, {kind} as kind, {body} as body, 
 update {jobs} set {success} where id = any (%(ids)s::text[]::uuid[])
 
 -- name: delete
--- Finishes like a job that succeeded without `preserve_job_records`: it goes, unless cron wrote it: then its row keeps cron from writing
--- it twice. In version 3 each earlier attempt may be a row of its own, which goes too.
+-- Deletes the jobs, as GoodJob does after a success without `preserve_job_records`. A cron job is marked as finished instead,
+-- because its row keeps cron from enqueueing it twice. GoodJob 3 may have a row for each earlier attempt, and those rows are
+-- deleted too.
 with earlier as (
   delete from {jobs} e using {jobs} j
    where j.id = any (%(ids)s::text[]::uuid[]) and j.cron_key is null
@@ -87,8 +90,8 @@ delete from {executions} e using {jobs} j
  where j.id = any (%(ids)s::text[]::uuid[]) and j.cron_key is null and e.active_job_id = j.id
 
 -- name: execution
--- The record of one execution, which its dashboard lists: `perform` in app/models/good_job/job.rb. A row of version 3 without
--- `job_class` is itself that record.
+-- Inserts the execution record that GoodJob's dashboard lists (`perform` in app/models/good_job/job.rb). In GoodJob 3, a job row
+-- without `job_class` serves as its own execution record.
 insert into {executions} (active_job_id, job_class, queue_name, serialized_params, scheduled_at, finished_at, created_at,
                           updated_at {duration_column})
 select j.id, {job_class}, j.queue_name, j.serialized_params, j.scheduled_at {zone_scheduled_at} {zone_executions_scheduled_at},
@@ -100,7 +103,7 @@ select j.id, {job_class}, j.queue_name, j.serialized_params, j.scheduled_at {zon
 finished_at = now() {zone_finished_at}, performed_at = now() {zone_performed_at}, updated_at = now() {zone_updated_at}, {changes}
 
 -- name: sample
--- No index has this order. The columns are computed after the limit, or they would be for every row that is sorted.
+-- No index has this order. The columns are computed after the limit, to avoid computing them for every sorted row.
 select j.id::text as id, j.queue_name as queue, {kind} as kind, {body} as body, null::text as key,
        j.scheduled_at {zone_scheduled_at} as run_at, {attempts} as attempts,
        null::integer as max_attempts, j.priority, null::text as headers,
@@ -114,7 +117,7 @@ select j.id::text as id, j.queue_name as queue, {kind} as kind, {body} as body, 
          limit %(limit)s) j
 
 -- name: inventory
--- As the scopes of app/models/good_job/job.rb name states; a job that runs has `performed_at` and no end.
+-- The states follow the scopes in app/models/good_job/job.rb. A running job has `performed_at` but no `finished_at`.
 select k.kind, j.queue_name as queue,
        count(*) filter (where k.waits and k.run_at <= now()) as due,
        count(*) filter (where k.waits and k.run_at > now()) as scheduled,

@@ -6,7 +6,8 @@ case when jsonb_typeof(j.flags) = 'object' and j.flags <> '{{}}'
 end
 
 -- name: reason
--- The reason why waiting job j is always skipped, or null. Which flags a worker refuses (forbiddenFlags) is known to its process alone.
+-- The reason why waiting job j is always skipped, or null. A flag must be allowed explicitly, because only a worker's process
+-- knows which flags it refuses (forbiddenFlags).
 case when jsonb_typeof(j.flags) is distinct from 'object' then null
      when j.flags - %(allowed_flags)s::text[] <> '{{}}' then 'it has a flag that the key allowed_flags does not name'
 end
@@ -15,8 +16,9 @@ end
 select 'migration ' || coalesce(max(m.id)::text, 'unknown') from {migrations} m
 
 -- name: take
--- Follows the rule of Graphile Worker (graphile-worker 0.18: dist/sql/getJobs.js): jobs that nobody holds and that have attempts left,
--- by priority, then time. Of a named queue only while no worker has a job of it; the lock of the queue's row keeps it so.
+-- Follows the rule of Graphile Worker (graphile-worker 0.18: dist/sql/getJobs.js): takes unlocked jobs with attempts left, by
+-- priority, then time. Jobs of a named queue are taken only while no worker runs a job of that queue. Locking the queue's row
+-- keeps workers from starting one.
   select j.id::text as id, q.queue_name as queue, t.identifier as kind, j.payload::text as body, q.queue_name as key,
          j.run_at, j.attempts::integer as attempts, j.max_attempts::integer as max_attempts, j.priority::integer as priority,
          {headers} as headers
@@ -41,10 +43,14 @@ select 'migration ' || coalesce(max(m.id)::text, 'unknown') from {migrations} m
 delete from {jobs} j where j.id = any (%(ids)s::text[]::bigint[])
 
 -- name: restored
--- The clean-up deletes tasks and queues that no job refers to, as is so while their jobs wait in the relay. One that is missing
--- is written again with its former id, which workers that run may still know. One that was written anew since has another id.
--- Workers order a named queue by priority and time alone, and a head start gives many jobs the same time. So each job up to the
--- last one that is back gets a time before that of the next in line: where they were equal, some microseconds earlier.
+-- Repairs the references and the order of restored jobs.
+--
+-- Graphile Worker's clean-up deletes unreferenced tasks and queues, which can happen while their jobs are in the outbox. A
+-- missing task or queue is inserted with its former id, which running workers may have cached. If it has been recreated under a
+-- new id, the job is linked to that id.
+--
+-- Workers sort a named queue only by priority and time, and a head start gives many jobs the same time. To break these ties, jobs
+-- up to the last restored job are moved earlier by a few microseconds.
 with back as materialized (
   select j.id, j.task_id, j.job_queue_id, m.task, m.queue
     from rows from (pg_catalog.unnest(%(ids)s::text[]::bigint[]), pg_catalog.unnest(%(their_kinds)s::text[]),
@@ -96,7 +102,7 @@ update {jobs} j
  where j.id = c.id and j.is_available and (c.task_id <> j.task_id or c.job_queue_id <> j.job_queue_id or c.run_at < j.run_at)
 
 -- name: lock
--- cleanup deletes the tasks and queues that had no job when its statement began.
+-- Blocks the clean-up, which would delete a restored job's task or queue if that had no job when the clean-up began.
 lock table {tasks}, {queues} in share row exclusive mode
 
 -- name: sample

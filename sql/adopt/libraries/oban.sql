@@ -8,7 +8,8 @@
   where h.value is not null)
 
 -- name: reason
--- The reason why unfinished job j is always skipped, or null. Oban Pro marks in `meta` the jobs that only its workers and its engine can run.
+-- The reason why unfinished job j is always skipped, or null. Oban Pro uses `meta` to mark the jobs that need its workers or its
+-- engine.
 case when j.state::text = 'suspended' or j.meta @> '{{"on_hold": true}}' then 'Oban holds it back until something releases it'
      when j.attempt >= j.max_attempts then 'it has no attempt left'
      when j.meta ?| array['workflow_id', 'sup_workflow_id', 'batch_id', 'chain', 'chunk', 'chunk_id']
@@ -26,11 +27,11 @@ select 'migration ' || coalesce(obj_description(t.typrelid, 'pg_class'), 'unknow
  where t.oid = pg_typeof(null::{stored})
 
 -- name: take
--- Follows the rule of fetch_jobs and stage_jobs (oban-bg/oban: lib/oban/engines/basic.ex): what is available, or was scheduled or
--- failed and is due, by priority, time, id. Times are UTC without saying so. A queue that is paused is known to its
--- processes alone.
--- Its index has an order for each state and queue, none for all: the first jobs of each are merged, so that no backlog is
--- sorted. Only those that are taken are locked, and then read again: a worker may have had them meanwhile.
+-- Follows the rule of fetch_jobs and stage_jobs (oban-bg/oban: lib/oban/engines/basic.ex): takes available jobs, and scheduled or
+-- retryable jobs that are due, by priority, time and id. Timestamps are stored in UTC without a zone. Paused queues cannot be
+-- detected, because only Oban's processes know them.
+-- Oban's index is sorted only within a state and queue. To avoid sorting the backlog, this merges the first jobs of each such
+-- group. The selected jobs are then locked and checked again, because a worker may have claimed them meanwhile.
 with recursive lanes(state, queue) as (
   (select j.state, j.queue from {jobs} j order by j.state, j.queue limit 1)
   union all
@@ -56,7 +57,7 @@ with recursive lanes(state, queue) as (
         and j.id <> all (%(staying)s::text[]::bigint[])
         and (%(share)s = 100 or relay.bucket_of(null, j.id::text, null) < %(share)s)
       order by j.priority, j.scheduled_at, j.id
-      limit %(limit)s + %(spare)s  -- others may hold the first ones
+      limit %(limit)s + %(spare)s  -- other sessions may have locked the first rows
    ) c
    where l.state in ('available', 'scheduled', 'retryable')
      and (%(queues)s::text[] is null or l.queue = any (%(queues)s::text[]))
@@ -73,29 +74,31 @@ select j.id::text as id, j.queue, j.worker as kind, j.args::text as body, null::
  limit %(limit)s
 
 -- name: delay
--- Workers fetch an available job whatever its time is. The stager makes a scheduled one available when its time has come.
+-- Workers fetch an available job regardless of its time, so the job becomes scheduled. Oban's stager makes it available once it
+-- is due.
 if new.state = 'available' then
   new.state := 'scheduled';
 end if;
 new.scheduled_at := v_end at time zone 'UTC';
 
 -- name: undelay
--- `finish` would delete a scheduled job, and Oban would then accept a duplicate of a unique one. The stager cannot follow a job
--- into a new row, so that one can be completed.
+-- Reinserts delayed jobs as available, so that `finish` completes them. It would delete scheduled jobs, and Oban would then
+-- accept a duplicate of a unique job. A concurrent stager cannot see the new row, so it cannot revive the completed job.
 with gone as (delete from {jobs} j where j.id = any (%(ids)s::text[]::bigint[]) returning j as job)
 insert into {jobs} ({written}) overriding system value
 select {written} from gone cross join pg_catalog.jsonb_populate_record(gone.job, '{{"state": "available"}}')
 
 -- name: complete
--- For a role that may not delete: every job is completed. Oban's stager can bring back one that was not available yet.
+-- Completes every job, for a role that may not delete. Oban's stager can then revive a job that was not yet available.
 update {jobs} j
    set state = 'completed', attempt = j.attempt + 1, attempted_at = now() at time zone 'UTC',
        attempted_by = array['outbox-relay'], completed_at = now() at time zone 'UTC'
  where j.id = any (%(ids)s::text[]::bigint[])
 
 -- name: finish
--- An available job gets what Oban writes when a job begins, and when it has succeeded. Any other is deleted: Oban's stager
--- reads the ids of due jobs without a lock, waits for ours, and then makes them available whatever their state is by then.
+-- Marks available jobs as completed, as Oban does after a success. Other jobs are deleted, because Oban's stager could revive
+-- them. The stager reads the ids of due jobs without a lock, waits for the relay's lock, and then makes the jobs available
+-- regardless of their state.
 with completed as (
   update {jobs} j
      set state = 'completed', attempt = j.attempt + 1, attempted_at = now() at time zone 'UTC',
@@ -110,13 +113,14 @@ with completed as (
 select id from completed union all select id from deleted
 
 -- name: restored
--- Oban's pruner reads the ids of completed jobs without a lock, waits for that of the rollback, and then deletes them whatever
--- their state is by then. It follows a row that was updated, but not one that was deleted and inserted.
+-- Reinserts the restored jobs, to protect them from Oban's pruner. The pruner reads the ids of completed jobs without a lock,
+-- waits for the rollback's lock, and then deletes the jobs regardless of their state. Its delete follows an updated row, but not
+-- a reinserted row.
 with gone as (delete from {jobs} j where j.id = any (%(ids)s::text[]::bigint[]) returning j.*)
 insert into {jobs} ({written}) overriding system value select {written} from gone
 
 -- name: sample
--- No index has this order. The columns are computed after the limit, or they would be for every row that is sorted.
+-- No index has this order. The columns are computed after the limit, to avoid computing them for every sorted row.
 select j.id::text as id, j.queue, j.worker as kind, j.args::text as body, null::text as key,
        j.scheduled_at at time zone 'UTC' as run_at, j.attempt as attempts, j.max_attempts, j.priority::integer as priority,
        {headers} as headers, extract(epoch from now() - (j.inserted_at at time zone 'UTC'))::float8 as age

@@ -10,15 +10,17 @@ heartbeat_on = now(),
 exists (select from {queues} q where q.name = n.name and q.paused_on is not null)
 
 -- name: reason
--- The reason why unfinished job j is always skipped, or null. pg-boss runs its schedules and its maintenance as jobs of queues of its own.
+-- The reason why unfinished job j is always skipped, or null. pg-boss runs its schedules and maintenance as jobs in internal
+-- queues.
 case when starts_with(j.name, '__pgboss__') then 'it is a job of pg-boss itself'
      when {blocked} or {blocking} then 'it waits for other jobs, or others wait for it'
      else {rules}
 end
 
 -- name: rules
--- The reasons of pg-boss 10 and later. The other policies' rules end with the job, which only pg-boss would know. A job may
--- name a dead-letter queue of its own; then only the copy that arrives there tells.
+-- The skip reasons for pg-boss 10 and later. Policies other than standard and short apply until a job ends, which pg-boss cannot
+-- see for a moved job. A job can also name its own dead-letter queue, which then shows only in the source name of the
+-- dead-lettered copy.
 case when coalesce(j.policy, 'standard') not in ('standard', 'short') then 'the policy of its queue lasts until the job has ended'
      when %(queues)s::text[] is null
           and ({source_name}::text is not null or j.name in (select q.dead_letter from {queues} q where q.dead_letter is not null))
@@ -26,7 +28,8 @@ case when coalesce(j.policy, 'standard') not in ('standard', 'short') then 'the 
 end
 
 -- name: rules_9
--- The reasons of pg-boss 9. A singleton key holds until the job has ended, unless it is for a time slot or for the queue alone.
+-- The skip reasons for pg-boss 9. A singleton key applies until the job ends, unless it covers only a time slot or only queued
+-- jobs.
 case when starts_with(j.name, '__state__') then 'it tells an onComplete handler of the end of another job'
      when j.on_complete then 'an onComplete handler waits for its end'
      when j.singletonon is null and not starts_with(j.singletonkey, '__pgboss__singleton_queue')
@@ -38,17 +41,17 @@ end
 (%(queues)s::text[] is null and n.name in (select q.dead_letter from {queues} q where q.dead_letter is not null))
 
 -- name: whole_9
--- Like `whole`: jobs for an onComplete handler pile up where there is none.
+-- Like `whole`, for pg-boss 9. Completion jobs pile up if no onComplete handler consumes them.
 starts_with(n.name, '__state__')
 
 -- name: version
 select 'schema ' || coalesce(max(v.version)::text, 'unknown') from {versions} v
 
 -- name: take
--- Follows the rule of pg-boss's fetch (pg-boss 12.40: dist/plans.js, fetchNextJob), for queues in which jobs do not wait for each other.
--- An id is unique in its queue, so the queue is a part of ours.
--- Its index has an order for each queue, none for all: the first jobs of each are merged. Only those that are taken are
--- locked, and then read again: a worker may have had them meanwhile.
+-- Follows the rule of pg-boss's fetch (pg-boss 12.40: dist/plans.js, fetchNextJob), for queues whose jobs are independent. A
+-- job's id is unique only within its queue, so the returned id includes the queue.
+-- pg-boss's index is sorted only within a queue, so this merges the first jobs of each queue. The selected jobs are then locked
+-- and checked again, because a worker may have claimed them meanwhile.
 with recursive names(name) as (
   (select j.name from {stored} j order by j.name using {below} limit 1)
   union all
@@ -66,7 +69,7 @@ with recursive names(name) as (
         and j.id || '/' || j.name <> all (%(staying)s::text[])
         and (%(share)s = 100 or relay.bucket_of({group_id}::text, j.id || '/' || j.name, null) < %(share)s)
       order by j.priority desc, j.{created_on}
-      limit %(limit)s + %(spare)s  -- others may hold the first ones
+      limit %(limit)s + %(spare)s  -- other sessions may have locked the first rows
    ) c
    where (%(queues)s::text[] is null or n.name = any (%(queues)s::text[]))
      and (%(kinds)s::text[] is null or n.name like any (%(kinds)s::text[]))
@@ -99,7 +102,7 @@ select j.id || '/' || j.name as id, {saved} as job
  where %(save)s
 
 -- name: finish
--- Writes what a fetch writes when a job begins, and a completion without an output.
+-- Sets the same columns as a fetch, followed by a completion without an output.
 update {jobs} j
    set state = 'completed', {started_on} = now(), {heartbeat} {completed_on} = now(), output = null,
        {retry_count} = j.{retry_count} + (j.{started_on} is not null)::integer
@@ -107,7 +110,7 @@ update {jobs} j
  where j.name = substr(given.id, 38) and j.id = left(given.id, 36)::uuid
 
 -- name: sample
--- No index has this order. The columns are computed after the limit, or they would be for every row that is sorted.
+-- No index has this order. The columns are computed after the limit, to avoid computing them for every sorted row.
 select j.id || '/' || j.name as id, j.name as queue, j.name as kind, coalesce(j.data, 'null')::text as body,
        {group_id}::text as key, j.{start_after} as run_at,
        case when j.{started_on} is null then 0 else least(j.{retry_count}, 2147483646) + 1 end as attempts,

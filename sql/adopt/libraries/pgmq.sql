@@ -10,10 +10,10 @@ end
 select coalesce((select e.extversion from pg_extension e where e.extname = 'pgmq'), 'installed without the extension')
 
 -- name: take
--- Follows the rule of pgmq.read (pgmq/pgmq: pgmq-extension/sql/pgmq.sql): what is visible, oldest first. What was never read and is
--- not visible yet is delayed; what was read and is not visible may be at work.
--- As with pgmq.read_grouped, no message passes an earlier one of its group that is not visible. `hidden` is read only once a
--- message has a group; it keeps groups that have to wait from filling the batch.
+-- Follows the rule of pgmq.read (pgmq/pgmq: pgmq-extension/sql/pgmq.sql): takes visible messages, oldest first. An invisible
+-- message is delayed if it was never read. Otherwise, a consumer may be processing it.
+-- As in pgmq.read_grouped, no message overtakes an earlier, invisible message of its group. `hidden` keeps such waiting groups
+-- from filling the batch, and is evaluated only if a message has a group.
 with hidden as materialized (
   select jsonb_object_agg(h.key, h.first) as firsts
     from (select j.headers ->> 'x-pgmq-group' as key, min(j.msg_id) as first
@@ -62,7 +62,7 @@ with gone as (delete from {jobs} j where j.msg_id = any (%(ids)s::text[]::bigint
 insert into {archive} ({archived}) select {archived} from gone
 
 -- name: restored
--- A message is in the queue or in the archive, and its id is unique in both.
+-- Removes restored messages from the archive, whose unique id would otherwise prevent archiving them again.
 delete from {archive} a where a.msg_id operator(pg_catalog.=) any (%(ids)s::pg_catalog.text[]::pg_catalog.int8[])
 
 -- name: sample

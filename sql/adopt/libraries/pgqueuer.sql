@@ -1,8 +1,8 @@
 -- Statements of the library `pgqueuer`. relay/adopt/library.py specifies each of them.
 
 -- name: take
--- Follows the rule of PgQueuer's dequeue (pgqueuer/adapters/persistence/qb.py, 1.6): queued jobs whose time has come, by priority,
--- then id. Limits of concurrency are the workers' own; jobs of workers that died are left to other workers.
+-- Follows the rule of PgQueuer's dequeue (pgqueuer/adapters/persistence/qb.py, 1.6): takes queued jobs that are due, by priority,
+-- then id. Concurrency limits apply only in the workers. The jobs of dead workers are left to other workers.
   select j.id::text as id, null::text as queue, j.entrypoint as kind, coalesce(j.payload, '') as body, null::text as key,
          j.execute_after as run_at, j.attempts, null::integer as max_attempts, j.priority, j.headers::text as headers
     from {jobs} j
@@ -21,7 +21,7 @@ insert into {log} (job_id, status, entrypoint, priority)
 select j.id, 'picked', j.entrypoint, j.priority from {jobs} j where j.id = any (%(ids)s::text[]::bigint[]) order by j.id
 
 -- name: finish
--- Does what a worker does with a job that succeeded: the log remembers it, the queue does not.
+-- Deletes the jobs from the queue and logs them as successful, as a worker does.
 with deleted as (
   delete from {jobs} j where j.id = any (%(ids)s::text[]::bigint[]) returning j.id, j.entrypoint, j.priority
 )

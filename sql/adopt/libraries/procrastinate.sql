@@ -1,16 +1,16 @@
 -- Statements of the library `procrastinate`. relay/adopt/library.py specifies each of them.
 
 -- name: reason
--- The reason why waiting job j is always skipped, or null. The built-in task that deletes old jobs has a name without a
--- namespace, and one that gets a further "builtin:" with each App that a process creates.
+-- The reason why waiting job j is always skipped, or null. The built-in task that deletes old jobs has two names. The first has
+-- no namespace, and the second gains a "builtin:" prefix for each App that a process creates.
 case when starts_with(j.task_name, 'procrastinate.builtin_tasks.')
        or (starts_with(j.task_name, 'builtin:') and j.task_name ~ '^(builtin:)+procrastinate[.]')
      then 'it is a task of Procrastinate itself'
 end
 
 -- name: take
--- Follows the rule of procrastinate_fetch_job_v2 (procrastinate/sql/schema.sql, 3.10): of each lock only the first job, and none
--- while one of it runs; priority, then id.
+-- Follows the rule of procrastinate_fetch_job_v2 (procrastinate/sql/schema.sql, 3.10): takes jobs by priority, then id. Among
+-- jobs with the same lock, only the first is taken, and only while none of them is running.
   select j.id::text as id, j.queue_name::text as queue, j.task_name::text as kind, j.args::text as body, j.lock as key,
          j.scheduled_at as run_at, j.attempts, null::integer as max_attempts, j.priority, null::text as headers
     from {jobs} j
@@ -32,7 +32,7 @@ end
      for update of j skip locked
 
 -- name: start
--- Its triggers write the history of a job from what they see: one that was never "doing" would count as cancelled.
+-- Procrastinate's triggers derive a job's history from its status changes. A job that was never "doing" would count as cancelled.
 update {jobs} set status = 'doing' where id = any (%(ids)s::text[]::bigint[]) and status operator(pg_catalog.=) 'todo'
 
 -- name: finish
@@ -45,8 +45,8 @@ update {jobs} set status = 'succeeded', abort_requested = false, attempts = atte
 delete from {jobs} where id = any (%(ids)s::text[]::bigint[]) and status operator(pg_catalog.=) 'doing'
 
 -- name: lock
--- remove_old_jobs deletes by id what it saw as succeeded, also if the job is back by then. It is one statement, so it is
--- enough to keep writers away.
+-- Blocks remove_old_jobs, which deletes the jobs that it read as succeeded, even if they have been restored since. It reads and
+-- deletes in one statement, so excluding writers is enough.
 lock table {jobs} in share row exclusive mode
 
 -- name: sample

@@ -16,9 +16,9 @@ select coalesce(substring(obj_description(c.oid, 'pg_class') from '^[0-9]+$'), '
  where n.nspname = {schema_name} and c.relname = {table_name}
 
 -- name: take
--- Takes the jobs that Que's lockers lock: lib/que/poller.rb of que 2.4, `poll_jobs`; of each queue by priority, run_at, id. The lock is the
--- advisory one of the job's id, here until the end of the transaction. A locker that ran a job to its end lets its lock go
--- after that: so what was read before it is read again, by "for update", and a job that is done or gone is left out.
+-- Takes the jobs that Que's lockers would lock (`poll_jobs` in lib/que/poller.rb of que 2.4), by priority, run_at and id. Like
+-- Que, this takes an advisory lock on the job's id, but only until the transaction ends. A locker may finish a job and release
+-- its lock after this statement's snapshot. So "for update" reads each row again, and finished or deleted jobs are left out.
 with recursive names(queue) as (
   (select j.queue from {jobs} j
     where {current} and j.finished_at is null and j.expired_at is null order by j.queue limit 1)
@@ -41,7 +41,7 @@ with recursive names(queue) as (
                 and j.id <> all (%(staying)s::text[]::bigint[])
                 and (%(share)s = 100 or relay.bucket_of(null, j.id::text, null) < %(share)s)
               order by j.priority, j.run_at, j.id
-              limit %(limit)s + %(spare)s  -- others may hold the first ones
+              limit %(limit)s + %(spare)s  -- other sessions may have locked the first rows
            ) d
            where %(queues)s::text[] is null or n.queue = any (%(queues)s::text[])
            order by d.priority, d.run_at, d.id
@@ -52,7 +52,7 @@ with recursive names(queue) as (
 select j.id::text as id, j.queue, k.kind, k.body, null::text as key, j.run_at, j.error_count as attempts,
        null::integer as max_attempts, j.priority::integer as priority, null::text as headers
   from locked l
- -- One by one: a join may read the whole backlog, for the sake of its order.
+ -- Look up each job separately. With a plain join, the planner might scan the whole backlog to avoid a sort.
  cross join lateral (select j.* from {jobs} j where j.id = l.id offset 0 for update skip locked) j
  cross join lateral (select {kind} as kind, {body} as body) k
  where j.finished_at is null and j.expired_at is null
@@ -60,12 +60,12 @@ select j.id::text as id, j.queue, k.kind, k.body, null::text as key, j.run_at, j
  order by j.priority, j.run_at, j.id
 
 -- name: finish
--- Finishes like a job that ran to its end without resolving itself: lib/que/job_methods.rb, `default_resolve_action`. A row that is kept
--- (`finish`) would be run again by a locker that read it before: its `check_job` asks only whether the row is there.
+-- Deletes the jobs, as `default_resolve_action` in lib/que/job_methods.rb does. If a row were only marked as finished, a locker
+-- that had already read it would run it again, because Que's `check_job` only tests that the row exists.
 delete from {jobs} where id = any (%(ids)s::text[]::bigint[])
 
 -- name: sample
--- A job that runs is known by its advisory lock only.
+-- Only its advisory lock shows that a job is running.
 with held as (
   select (l.classid::bigint << 32) | l.objid::bigint as id
     from pg_locks l
@@ -86,7 +86,7 @@ select j.id::text as id, j.queue, k.kind, k.body, null::text as key, j.run_at, j
  limit %(limit)s
 
 -- name: inventory
--- A job that runs is known by its advisory lock only. When a job was written is not in the table.
+-- Only its advisory lock shows that a job is running. The table does not record when a job was created.
 with held as (
   select (l.classid::bigint << 32) | l.objid::bigint as id
     from pg_locks l

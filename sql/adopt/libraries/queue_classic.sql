@@ -14,7 +14,8 @@ coalesce({data} ->> 'job_class', j.method)
 select {version}::text
 
 -- name: take
--- Takes the jobs that a worker locks: lib/queue_classic/queue.rb of queue_classic 4.0, `lock`. It has no order; this is that of its index.
+-- Takes the jobs that a worker would lock (`lock` in lib/queue_classic/queue.rb of queue_classic 4.0). The library specifies no
+-- order, so this uses the order of its index.
 select j.id::text as id, j.q_name as queue, {kind} as kind, {body} as body, null::text as key, j.scheduled_at as run_at,
        {attempts} as attempts, null::integer as max_attempts, null::integer as priority, null::text as headers
   from (select j.*

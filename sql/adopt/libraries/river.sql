@@ -9,8 +9,8 @@
   where h.value is not null)
 
 -- name: reason
--- The reason why unfinished job j is always skipped, or null. River reserves the keys of `metadata` that begin with "river:"; those named
--- here only take notes.
+-- The reason why unfinished job j is always skipped, or null. River reserves the `metadata` keys that begin with "river:". The
+-- keys that the last branch allows are purely informational.
 case when j.state = 'pending' then 'River holds it back until something releases it'
      when j.state <> 'available' and j.unique_key is not null
      then 'it is unique, and only River can make it available'
@@ -29,11 +29,11 @@ end
 select 'migration ' || coalesce(max(m.version)::text, 'unknown') from {migrations} m where m.line = 'main'
 
 -- name: take
--- Follows the rule of JobGetAvailable (riverqueue/river: riverdriver/riverpgxv5/internal/dbsqlc/river_job.sql), and of JobSchedule
--- for jobs whose time has come; a job that is unique becomes available by River alone, which knows its duplicates. Paused
--- queues wait (river_queue.sql).
--- Its index has an order for each state and queue, none for all: the first jobs of each are merged, so that no backlog is
--- sorted. Only those that are taken are locked, and then read again: a worker may have had them meanwhile.
+-- Follows the rule of JobGetAvailable (riverqueue/river: riverdriver/riverpgxv5/internal/dbsqlc/river_job.sql), and of
+-- JobSchedule for due jobs. Only River may make a unique job available, because River checks for duplicates. Paused queues are
+-- left out (river_queue.sql).
+-- River's index is sorted only within a state and queue. To avoid sorting the backlog, this merges the first jobs of each such
+-- group. The selected jobs are then locked and checked again, because a worker may have claimed them meanwhile.
 with recursive lanes(state, queue) as (
   (select j.state, j.queue from {jobs} j order by j.state, j.queue limit 1)
   union all
@@ -57,7 +57,7 @@ with recursive lanes(state, queue) as (
         and j.id <> all (%(staying)s::text[]::bigint[])
         and (%(share)s = 100 or relay.bucket_of(null, j.id::text, null) < %(share)s)
       order by j.priority, j.scheduled_at, j.id
-      limit %(limit)s + %(spare)s  -- others may hold the first ones
+      limit %(limit)s + %(spare)s  -- other sessions may have locked the first rows
    ) c
    where l.state in ('available', 'scheduled', 'retryable')
      and (%(queues)s::text[] is null or l.queue = any (%(queues)s::text[]))
@@ -75,22 +75,24 @@ select j.id::text as id, j.queue, j.kind, coalesce(j.args, '{{}}')::text as body
  limit %(limit)s
 
 -- name: finish
--- Writes what JobGetAvailable writes when a client begins a job, and JobSetStateIfRunningMany when it has succeeded.
+-- Sets the same columns as JobGetAvailable, followed by JobSetStateIfRunningMany after a success.
 update {jobs} j
    set state = 'completed', attempt = j.attempt + 1, attempted_at = now(),
        attempted_by = pg_catalog.array_append(j.attempted_by, 'outbox-relay'), finalized_at = now()
  where j.id = any (%(ids)s::text[]::bigint[])
 
 -- name: restored
--- River's cleaner reads the ids of completed jobs without a lock, waits for that of the rollback, and then deletes them whatever
--- their state is by then. It follows a row that was updated, but not one that was deleted and inserted. River Pro's
--- trigger on deletes writes to its tables of workflows, which the relay may not. It has a switch, and these jobs are in no workflow.
+-- Reinserts the restored jobs, to protect them from River's cleaner. The cleaner reads the ids of completed jobs without a lock,
+-- waits for the rollback's lock, and then deletes the jobs regardless of their state. Its delete follows an updated row, but not
+-- a reinserted row.
+-- River Pro's delete trigger writes to workflow tables on which the relay has no privileges. The setting disables that trigger,
+-- which is safe because these jobs belong to no workflow.
 with gone as (delete from {jobs} j where j.id = any (%(ids)s::text[]::bigint[]) returning j.*)
 insert into {jobs} ({written}) overriding system value select {written} from gone
  where pg_catalog.set_config('river.skip_workflow_delete_enqueue', 'on', true) is not null
 
 -- name: sample
--- No index has this order. The columns are computed after the limit, or they would be for every row that is sorted.
+-- No index has this order. The columns are computed after the limit, to avoid computing them for every sorted row.
 select j.id::text as id, j.queue, j.kind, coalesce(j.args, '{{}}')::text as body, null::text as key,
        j.scheduled_at as run_at, j.attempt::integer as attempts, j.max_attempts::integer as max_attempts,
        j.priority::integer as priority, {headers} as headers, extract(epoch from now() - j.created_at)::float8 as age

@@ -5,9 +5,9 @@
 select {version}::text
 
 -- name: take
--- What Solid Queue's workers claim and its dispatcher makes ready: app/models/solid_queue/ready_execution.rb of solid_queue
--- 1.5, `select_candidates`; queue_selector.rb, `paused_queues`; scheduled_execution.rb, `dispatch_next_batch`. Both lock the
--- execution's row, and skip one that is locked.
+-- Takes the jobs that Solid Queue's workers would claim, or its dispatcher would make ready. Both lock the execution's row with
+-- "skip locked". See app/models/solid_queue/ in solid_queue 1.5: `select_candidates` in ready_execution.rb, `paused_queues` in
+-- queue_selector.rb, and `dispatch_next_batch` in scheduled_execution.rb.
 with ready as materialized (
   select r.job_id
     from {ready} r
@@ -48,7 +48,7 @@ select j.id::text as id, j.queue_name::text as queue, j.class_name::text as kind
  order by j.priority, j.id
 
 -- name: give_back
--- The dispatcher then makes the job ready.
+-- Makes the scheduled execution due, so that the dispatcher makes the job ready.
 update {scheduled} t set {column} = t.{column} operator(pg_catalog.-) pg_catalog.make_interval(secs => %(seconds)s)
  where t.job_id operator(pg_catalog.=) any (%(ids)s::text[]::bigint[]) and {is_delayed}
 

@@ -2,8 +2,9 @@
 -- fills their placeholders.
 
 -- name: take
--- Safe beside workers that claim with "for update skip locked", or with an update that checks the state: both lock the row. The
--- configuration defines which rows wait, and their order. A job with a noted delay first gets its own time back.
+-- This is safe beside workers that claim with "for update skip locked", or with an update that checks the state, because both
+-- lock the row. The configuration defines which rows wait, and their order. A job in relay.delayed_jobs is not taken early,
+-- because its original time must be restored first.
   select {id} as id, {queue} as queue, {kind} as kind, {body} as body, {key} as key, {run_at} as run_at,
          {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, {headers} as headers {metadata}
     from {jobs} t
@@ -18,11 +19,13 @@
      for update of t skip locked
 
 -- name: take_keys
--- Like `take`, for a table with keys: no job passes one of its key that a worker has, as that may fail and wait again. Either
--- the table says that it runs, or its row could not be locked. A lease that is only a head start does not count. Nor does
--- a job pass a skipped one, if its key is among `blocked_keys`: of those keys, only the jobs in `ahead` move.
+-- Like `take`, for a table with keys. A job must not overtake a job of its key that a worker holds, because that job may fail and
+-- be retried. A job counts as held if it is marked as running, or if its row cannot be locked. A lease that is only a head start
+-- does not count.
+-- For the keys in `blocked_keys`, a job must not overtake a skipped job either. `ahead` lists the jobs before the first skipped
+-- job.
 {adopt/libraries/table/first_rows}, locked as materialized (
-  -- Evaluated lazily, so that only the rows that are examined get locked.
+  -- This CTE is evaluated lazily, so only the rows that are examined get locked.
   select f.key as of_key, j.*
     from first f
     left join lateral (
@@ -69,12 +72,12 @@ with ahead as materialized (
              and {key} <> all (array(select {key} from {stored} t
                                       where {running} and {above_floor} and {key} is not null and {is_noted} is not true)))
    order by {order}
-   limit %(limit)s + %(spare)s  -- others may hold the first ones
+   limit %(limit)s + %(spare)s  -- other sessions may have locked the first rows
 )
 
 -- name: take_reserved
--- Like `take`, for jobs that the trigger has reserved. A job is left out if the table has an unfinished job of its key, which it
--- must not pass. If the table has too many jobs to find that out quickly, all jobs with a key are left out.
+-- Like `take`, for jobs that the trigger has reserved. A job is left out if it would overtake an unfinished job of its key in the
+-- table. If the table has too many unfinished jobs to check quickly, all jobs with a key are left out.
 with unfinished as materialized (
   select * from (select {key} as key from {stored} t where {has_keys} and {waiting} and {due}
                   union all
@@ -103,11 +106,11 @@ select {id}, {message_id} from {jobs} t where {among_ids}
 select {id}, {adopt/libraries/table/written_at} from {jobs} t where {among_ids}
 
 -- name: written_at
--- A scheduled job counts from its due time, or it would look late by all the time for which it was scheduled.
+-- A scheduled job's age counts from its due time. Otherwise, the scheduled delay would look like latency.
 case when {created_at} between 'epoch' and now() then greatest({created_at}, case when {run_at} <= now() then {run_at} end)::text end
 
 -- name: metadata
--- Further columns of `take`, which save a mover three statements: the fields of `RowMetadata`.
+-- The fields of `RowMetadata` as extra columns of `take`, which saves a mover three statements.
 , {times} as times, {stays_by} as stays_by, {message_id} as message_id, {written_at} as written_at
 
 -- name: metadata_names

@@ -22,9 +22,9 @@ select n.nspname::text, c.relname::text, a.attname::text, format_type(a.atttypid
  where n.nspname = any (%(schemas)s::text[])
 
 -- name: hidden_rows
--- The tables in which row security may hide some rows from the connected role, each with a restrictive policy if that is the
--- cause. A permissive policy shows all rows if it is simply true. For another `role`, which may not exist yet, only restrictive
--- policies count.
+-- Returns the tables in which row security may hide rows from the connected role, with the name of any restrictive policy that
+-- causes this. A permissive policy shows all rows only if its condition is the constant true. If `role` is set, that role is
+-- checked instead. It may not exist yet, so only restrictive policies count.
 with policies as (
   select p.*, coalesce(pg_get_expr(p.polqual, p.polrelid), 'true') = 'true' as is_true
     from pg_policy p

@@ -1,8 +1,8 @@
--- How many rows a mover may add to the outbox. See relay/adopt/polling/backpressure.py.
+-- Measures how many rows a mover may add to the outbox. See relay/adopt/polling/backpressure.py.
 
 -- name: newest
--- The ready and claimed messages of the sink `s`. No index finds an adoption's messages, so this reads the newest of each shard,
--- which include those of the last batches.
+-- The ready and claimed messages of the sink `s`. No index covers an adoption's messages, so this reads the newest messages of
+-- each shard, which include the mover's latest batches.
 select newest.*
   from ({maintenance/floors/shards}) slice
  cross join lateral (select w.headers ->> 'adopted_from' = %(adoption)s as is_ours, w.kind, w.key from relay.outbox w
@@ -18,7 +18,7 @@ select s.name, counted.*, (select coalesce(sum(cardinality(c.ids)), 0) from ({ma
  where s.name = %(sink)s or %(sink)s::text is null and s.name in (select r.sink from relay.routes r)
 
 -- name: parked
--- The number of the adoption's messages that are parked or wait for a retry, and of all messages that were read.
+-- Counts the adoption's messages that are parked or wait for a retry. Also returns the total number of messages read.
 select count(*) filter (where o.headers ->> 'adopted_from' = %(adoption)s), count(*)
   from ((select w.headers from relay.outbox w
           where w.sink = any (array(select s.name from relay.sinks s where %(sink)s::text is null or s.name = %(sink)s))
@@ -38,8 +38,9 @@ select case when count(distinct o.key) <= %(few)s then array_agg(distinct coales
  where s.name = any (%(sinks)s::text[]) and o.is_ours
 
 -- name: rows_to_reach
--- The number of rows that must move, in the table's order, to reach up to `wanted` rows that could be sent now. Those have a key or
--- a kind that is not buffered, or go to one of the `open` sinks. A kind that matches no route may still do so after its translation.
+-- Returns how many rows must move, in the table's order, to reach up to `wanted` rows that could be sent now. A row could be sent
+-- if its key or kind is not buffered, or if it goes to one of the `open` sinks. A row whose kind matches no route counts too,
+-- because its translated kind may match one.
 select coalesce(max(sendable.nth), 0)
   from (select due.nth
           from (select s.kind, s.key, row_number() over () as nth

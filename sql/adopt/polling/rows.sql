@@ -13,7 +13,7 @@ coalesce(nullif(array_to_string(array[{columns}]::text[], ','), {only_commas}), 
   where c.value not in ('', 'f', '{{}}', '[]', 'null'))
 
 -- name: row_text
--- concat calls no cast, which the owner of a column's type could define.
+-- concat is used instead of a cast, because the owner of the column's type could define a cast that runs any code.
 concat({column})
 
 -- name: columns
@@ -30,8 +30,9 @@ select a.attname::text, a.attgenerated = '' as is_written, a.attidentity <> 'a' 
  order by a.attnum
 
 -- name: row
--- The row j as a JSON object of texts from each type's output function: row_to_json would run casts that a type's owner defines.
--- The empty key holds the id of the transaction that finishes the job. `layout` lets a rollback follow a column's rename.
+-- Row j as a JSON object of strings from each type's output function. row_to_json is avoided, because it would run casts that a
+-- type's owner defines. The empty key holds the id of the transaction that finishes the job. `layout` lets a rollback detect
+-- renamed columns.
 json_object(array['', {names}, 'tableoid']::text[], array[{finished_by}, {texts}, {layout}]::text[])
 
 -- name: this_transaction

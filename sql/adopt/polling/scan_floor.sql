@@ -4,7 +4,8 @@
 {column} >= %(floor)s::text::{type}
 
 -- name: latest
--- Scheduled rows lie in the future, and `now()` is older than its transaction's insert, so a time stays a little in the past.
+-- The upper limit for the floor of a time column. It is slightly in the past, because a new row can carry the start time of its
+-- transaction, which is earlier than the insert.
 ({now} - interval '2 seconds')
 
 -- name: is_past
@@ -12,8 +13,9 @@
 {column} <= {now}
 
 -- name: raise
--- Returns the lowest value of an unfinished row, the new floor, the number of waiting rows read, whether one has no value, the seconds
--- that the scan took, and the transactions that may still add a lower value. Those have locked the table, a partition or a sequence.
+-- Returns the lowest value of any unfinished row, the new floor, the number of waiting rows read, whether a waiting row has a
+-- null value, and the scan's duration in seconds. The last column lists the transactions that may still commit a lower value,
+-- because they hold a write lock on the table, a partition or a sequence.
 with recursive began as materialized (
   select clock_timestamp() as at
 ), waiting as materialized (

@@ -1,19 +1,19 @@
 -- One transaction of an adoption: jobs are taken from a library's table and written to the outbox.
 
 -- name: begin
--- Takes the cut-over's lock in shared mode; a change of share waits for it, so no batch uses the old share afterwards. The lock
--- timeout is short, because others would queue behind a waiting relay. Time formats are fixed, so that the library's triggers do
--- not depend on the settings of the role or the database. relay.moving keeps the trigger that reserves jobs out of the way.
+-- Takes the cut-over's lock in shared mode. A change of share waits for this lock, so no batch uses the old share afterwards. The
+-- lock timeout is short, because other sessions would queue behind a waiting relay. Time formats are fixed, so that the library's
+-- triggers do not depend on the settings of the role or the database. relay.moving disables the trigger that reserves jobs.
 select pg_try_advisory_xact_lock_shared(hashtext('relay cutover of ' || %(adoption)s), 0) as is_free,
        set_config('relay.moving', 'on', true),
        set_config('lock_timeout', '200ms', true), set_config('TimeZone', 'UTC', true), set_config('DateStyle', 'ISO', true),
        set_config('IntervalStyle', 'postgres', true), set_config('extra_float_digits', '1', true),
-       -- A batch of 4 MiB would spill to disk with the default, at each step of its statements.
+       -- With the default work_mem, a batch of 4 MiB would spill to disk at each step of its statements.
        set_config('work_mem', '16MB', true),
-       -- The jobs' locks need not outlast a write to disk. If a crash loses this commit, the jobs are in their table again and
-       -- none was sent: a claim comes later in the WAL, and waits for the disk.
+       -- An asynchronous commit releases the jobs' locks sooner. If a crash loses the commit, the jobs are back in their table.
+       -- None of them was sent, because a claim comes later in the WAL and waits for the flush.
        set_config('synchronous_commit', 'off', true),
-       -- Through a pooler the session has no such limit, and a frozen relay would keep its locks.
+       -- Behind a pooler, the session has no idle timeout, so a frozen relay would keep its locks.
        case when current_setting('idle_in_transaction_session_timeout') = '0'
             then set_config('idle_in_transaction_session_timeout', '30s', true) end
 
@@ -38,9 +38,9 @@ select case when exists (select from relay.sinks s where s.shards > 0 and (%(sin
             then pg_try_advisory_xact_lock(hashtext('relay cutover of ' || %(adoption)s), 1) else true end
 
 -- name: take
--- Wraps the library's `take`, and keeps its order. Bodies are returned up to `bytes` in total, but always the first; the other
--- jobs are unlocked when the transaction ends. A body above message_bytes is not read. run_at is returned as text, and is null if
--- the job is due or only has a head start.
+-- Wraps the library's `take`, and keeps its order. Bodies are returned until they total `bytes`, although the first body may
+-- exceed that. The remaining jobs are unlocked when the transaction ends. A body above message_bytes is never read. run_at is
+-- returned as text, and is null if the job is due or only has a head start.
 with taken as materialized (
 {take}
 ), numbered as (
@@ -58,9 +58,10 @@ select n.id, n.queue, n.kind,
  order by n.nth
 
 -- name: insert
--- Inserts the messages in order. `rows` has a JSON array for each, without its content. Attempts carry over; a job without a higher limit of
--- its own gets the sink's max_attempts on top. During a cut-over the batch is recorded in relay.moves, and each message keeps its
--- native row. The rows are looked up in a JSON object, so that no plan can be quadratic.
+-- Inserts the messages in order. `rows` holds a JSON array for each message, without its payload or body. A job keeps its attempt
+-- count. If its own limit is missing or used up, it gets the sink's max_attempts as additional attempts.
+-- During a cut-over, the batch is recorded in relay.moves, and each message stores its native row. The native rows are looked up
+-- in a JSON object, because a join could get a quadratic plan.
 with saved as materialized (
   select jsonb_object_agg(s.id, s.job::text) as jobs from (
 {save}
@@ -89,21 +90,22 @@ with saved as materialized (
 {result}
 
 -- name: prefer_lz4
--- The default method would take most of the time of a batch with large payloads. Not every server has lz4.
+-- The default compression would take most of the time of a batch with large payloads. Not every server has lz4.
 select set_config(s.name, 'lz4', true) from pg_settings s where s.name = 'default_toast_compression' and 'lz4' = any (s.enumvals)
 
 -- name: sent_payload
 given.payload::json
 
 -- name: stored_payload
--- The payload of a custom table's row, which is still locked and unchanged. It has the same text as the one that `take` returned.
+-- Reads the payload from the custom table's row. The row is still locked, so the text is the same as `take` returned.
 case when given.body is null then (select to_json({column}) from {jobs} t where {id} = m.native_id::{id_type}) end
 
 -- name: unrouted
 select i.message_id from inserted i where i.sink = 'unrouted'
 
 -- name: and_finish
--- The `result` of `insert` that also finishes the jobs. It returns the numbers of changed rows, and of those that still wait.
+-- A `result` clause for `insert` that also finishes the jobs. Returns the number of changed rows, and how many of them still
+-- wait.
 , finished as (
 {finish}
   returning {waits} as waits
@@ -111,7 +113,8 @@ select i.message_id from inserted i where i.sink = 'unrouted'
 select count(*), count(*) filter (where f.waits) from finished f
 
 -- name: ids_if_routed
--- The messages are inserted first, because the table's statistics count even a change that is rolled back. See throttle.py.
+-- The ids of the jobs to finish, or none if any message is unrouted. The table's statistics count even changes that are rolled
+-- back, and throttle.py would attribute those to native workers. So rows change only after the insert has succeeded.
 array(select i.native_id from inserted i where not exists ({adopt/polling/transfer/unrouted}))
 
 -- name: check_now

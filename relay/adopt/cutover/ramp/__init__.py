@@ -1,1 +1,1 @@
-"""A ramp: a cut-over that raises its share by a plan while the new side is healthy, and otherwise steps back."""
+"""A ramp raises a cut-over's share step by step while its health checks pass, and lowers the share if they fail."""

@@ -1,4 +1,4 @@
-"""The checks `consumers` and `failures`: by the results of the moved jobs, or else by the broker's queues."""
+"""The checks `consumers` and `failures`. They use the moved jobs' results if available, or else the broker's queues."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from sinks.base import BadOption, Sink
 from sinks.window import KeepsFailures, Load, Measured, Wanted
 
 MAX_DEPTH: Final = 1000
-"""The most messages that may wait in the broker, if neither the plan nor the sink's window has a limit."""
+"""The maximum number of messages waiting in the broker, unless the plan or the sink's window sets a limit."""
 WAIVER: Final = "To ramp without proof that jobs finish, pass --without finished"
 
 
 def overdue_jobs(jobs: Collection[MovedJob], progress: Progress, now: float) -> Check:
-    """Return the check `consumers` for the unfinished `jobs`, and note up to when all jobs have a result."""
+    """Return the check `consumers` for the unfinished `jobs`, and update `progress` accordingly."""
     plan = progress.plan
     awaited_jobs = [job for job in jobs if job.result.state == "unknown" and job.result.is_expected]
     progress.caught_up_at = min((job.at for job in awaited_jobs), default=now)
@@ -53,7 +53,7 @@ def _failures_check(failure_counts: Counter[tuple[str, str]], jobs: int, share: 
 
 
 class Queues:
-    """The checks of a ramp `--without finished`. They show signs of trouble in the broker, and prove no success."""
+    """The checks of a ramp `--without finished`. They detect problems in the broker, but cannot prove success."""
 
     def __init__(self, broker: Sink, sink: SinkSettings, plan: Plan) -> None:
         self._broker, self._plan = broker, plan
@@ -85,7 +85,7 @@ class Queues:
             return Check(name="consumers", result="unknown", found="the sink reports no depth")
         if self._load_request.age:
             progress.caught_up_at = oldest_at or now
-        # A broker without ages shows that its consumers work only by a depth that falls.
+        # If the broker reports no message ages, only an empty or shrinking queue shows that its consumers work.
         elif not depth or progress.depth is None or depth < progress.depth:
             progress.caught_up_at = now
         progress.depth, age = depth, now - max(progress.caught_up_at, progress.judged_since)

@@ -1,4 +1,4 @@
-"""Begins a ramp, and takes its steps. Each round starts from the stored state, so any process can go on with it."""
+"""Begins a ramp, and takes its steps. Each round starts from the stored state, so any process can resume the ramp."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from sinks.quantities import format_duration
 
 WATCHED_INTERVALS: Final = 3
 WATCHED_S: Final = 30.0
-"""The time between two checks counts as healthy only if it is at most this, or `WATCHED_INTERVALS` intervals."""
+"""A gap between checks does not count as healthy time if it exceeds both this and `WATCHED_INTERVALS` intervals."""
 PROGRESS_LOG_INTERVAL_S: Final = 60.0
 
 
@@ -33,7 +33,7 @@ class Driver:
 
     Args:
         on_notice: called with warnings about the history, the head start and the relays.
-        commands: the operator's own checks, as many as `plan.commands`.
+        commands: the operator's `--check` commands. `plan.commands` holds their number.
     """
 
     def __init__(
@@ -49,14 +49,14 @@ class Driver:
         self._name = adoption.name
         self._health = Health(database, adoption, sink, plan, commands)
         self._check_s = 0.0
-        """The seconds that the last check took. A slow check is no gap in the watch."""
+        """The duration of the last check. It is added to the allowed gap, so that slow checks still count."""
         self._progress_log = Interval(PROGRESS_LOG_INTERVAL_S)
 
     def close(self) -> None:
         self._health.close()
 
     def begin(self) -> None:
-        """Check the new side, and take the first step of the plan that is not below the current share.
+        """Run the health checks, and take the first step of the plan that is not below the current share.
 
         Raises:
             UsageError: the share is above every step.
@@ -84,7 +84,7 @@ class Driver:
             raise ActionRequired(f"somebody changed the cut-over meanwhile; see: relay cutover status {self._name}")
 
     def follow(self) -> Ramp:
-        """Take a round every `interval` until the ramp ends, and return it. An outage of the database is waited out.
+        """Run a round every `interval` until the ramp ends, and return the ramp. Retry during a database outage.
 
         Raises:
             ActionRequired: the cut-over is no longer running, or has another ramp now.
@@ -98,7 +98,7 @@ class Driver:
                 log.warning("the ramp waits", code="database_unavailable", adoption=self._name, reason=str(error))
 
     def round(self) -> Ramp:
-        """Check the new side, and stay, go on or step back. Returns the ramp as it is then. Raises as `follow` does."""
+        """Run the health checks, then wait, advance or step back. Return the updated ramp. Raises as `follow` does."""
         if not (ramp := self._read_ramp()).is_active:
             return ramp
         progress = self._run_checks(ramp.progress)
@@ -132,7 +132,8 @@ class Driver:
         if was_watched and not (previous.unknown_since or progress.unknown_since):
             progress.healthy_seconds += now - previous.checked_at
         seconds = min(progress.current.seconds, self._plan.max_age) if progress.recheck else progress.current.seconds
-        # With the settling jobs, or the step would wait for the broker's evidence twice.
+        # Jobs that only await the broker's confirmation count too. Otherwise the step would wait for confirmations
+        # twice: before it is complete, and again afterwards.
         if progress.healthy_seconds >= seconds and progress.proven_jobs + progress.settling >= self._plan.min_jobs:
             progress.complete_at = progress.complete_at or now
             if progress.sent_upto >= progress.complete_at:
@@ -149,8 +150,11 @@ class Driver:
             log.info("the ramp stays at its step", code="ramp_waiting", adoption=self._name, state=state)
 
     def _change_share(self, last_change_id: int, progress: Progress) -> bool:
-        """Set the share of `progress`, and log it. Does nothing and returns False if `last` is no longer the log row of
-        the newest change of share: an operator has taken a step, or another process has taken this one."""
+        """Set the share of `progress`, and log the change.
+
+        Does nothing and returns False if the log has a newer change than `last_change_id`. In that case, an operator
+        has intervened, or another process has already taken this step.
+        """
         has_failed = progress.state == "stepped_back"
         share, reason = progress.share, (progress.recheck and progress.recheck.reason) or progress.reason
         step = {"running": "ramp", "done": "ramp done", "stepped_back": "step back"}[progress.state]
@@ -199,7 +203,7 @@ class Driver:
 
 
 def _is_proven(progress: Progress) -> bool:
-    """Return whether the step is complete, and a later check has found a relay at work and all its jobs' results."""
+    """Return whether the step is complete, and a later check has found a working relay and a result for every job."""
     if progress.sent_at is None or progress.sent_at == progress.checked_at or progress.unknown_since:
         return False
     if progress.proven_jobs < progress.plan.min_jobs:
@@ -209,7 +213,7 @@ def _is_proven(progress: Progress) -> bool:
 
 
 def _recheck_timeout(progress: Progress) -> str:
-    """Return the reason to give up a lower share that stays unproven, as without jobs; else an empty text."""
+    """Return the failure reason if the recheck after a step back has timed out, or else an empty string."""
     limit = progress.current.seconds + 3 * (progress.plan.max_age + progress.plan.interval)
     if progress.recheck and progress.healthy_seconds > limit and not (progress.settling or _is_proven(progress)):
         return f"no proof within {format_duration(limit)}, with {progress.proven_jobs:,} jobs"
@@ -239,7 +243,7 @@ def _step_back(progress: Progress, reason: str) -> Progress:
 
 
 def _reset_step_progress(progress: Progress) -> Progress:
-    """Return the progress with nothing proven yet for its share."""
+    """Return a copy of `progress` with a new tally, and with the current step's counters reset."""
     tallies = [*progress.tallies, Tally(share=progress.share, since=progress.checked_at)]
     initial_values = {
         "step_at": progress.checked_at,

@@ -1,4 +1,4 @@
-"""The checks by which a ramp judges the new side: the relays, their backlog, the consumers, and `verify`."""
+"""A ramp's health checks: the relays, their backlog, the consumers, and `verify`."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ from sinks.window import Measured
 VERIFY_INTERVAL_S: Final = 300.0
 """Seconds between runs of `verify` within a step. Each run reads the broker back, and is logged."""
 VERIFY_OVERLAP_S: Final = 60.0
-"""Seconds by which a run of `verify` overlaps the one before, as a move commits later than the time that it records."""
+"""Seconds by which consecutive runs of `verify` overlap, because a move commits later than its recorded time."""
 ANY_AGE_S: Final = 1e9
 """An age in seconds that no message reaches."""
 
 
 class Health:
-    """Checks one cut-over's new side against the limits of `plan`. `commands` are the operator's own checks.
+    """Checks a cut-over's health against the limits of `plan`. `commands` are the operator's `--check` commands.
 
     Raises:
         UsageError: a check can never be measured, and the plan does not leave it out.
@@ -51,7 +51,7 @@ class Health:
         self._is_local = runs_jobs(sink) and "consumers" not in plan.without
         """True if the outbox has the results of the jobs."""
         self._jobs: dict[float, MovedJobs] = {}
-        """The jobs of the current ramp, by the time at which it began."""
+        """The jobs of the current ramp, keyed by the ramp's start time."""
         for name, problem in self._unmeasurable():
             if name not in plan.without:
                 self.close()
@@ -82,14 +82,14 @@ class Health:
         return None
 
     def lacks_history(self) -> bool:
-        """Return whether consumers could lose a job, which only the sink's missing history could bring back."""
+        """Return whether consumers could lose a job, and the sink keeps no history from which to resend it."""
         tracker = self._tracker({})
         history_rows = self._database.query(statement("history/replay/sink"), self._params)
         return not runs_jobs(self._sink) and (tracker is None or tracker.loses_jobs) and history_rows != [(True,)]
 
     def check(self, progress: Progress, now: float) -> list[Check]:
-        """Run the checks, and note in `progress` what the next ones compare with. Raises as `Database.query` does."""
-        # Before the ledger: a delivery that is not committed yet still has its message in the outbox.
+        """Run the checks, and store their measurements in `progress`. Raises as `Database.query` does."""
+        # Read the outbox before the ledger, so that a message that is delivered in between is not missed by both reads.
         step_starts = [tally.since for tally in progress.tallies]
         names = self._adoption.name, self._sink.name
         local_jobs = unfinished_jobs(self._database, *names, now, step_starts) if self._is_local else []
@@ -133,7 +133,7 @@ class Health:
         """Return the number of due messages in the outbox, and the oldest one's due time and last error."""
         if not self._is_local:
             return next(iter(self._query("oldest", now=now)), (0, now, None))
-        # The check `failures` judges the others, and may allow some.
+        # Failed jobs are left to the check `failures`, which may tolerate some of them.
         waiting_jobs = [job for job in local_jobs if job.result.state == "unknown"]
         return (
             (len(waiting_jobs), waiting_jobs[0].at, waiting_jobs[0].result.detail) if waiting_jobs else (0, now, None)
@@ -205,7 +205,7 @@ class Health:
         max_age = ANY_AGE_S if self._is_local else self._plan.max_age
         report = verify(self._database, name, self._sink, since=since, max_age=max_age, limit=0)
         progress.verified_at = report.until.timestamp()
-        # Jobs that were never sent count whatever their age, so they say nothing about a lower share.
+        # `verify` also reports unsent jobs from before the step back, so a recheck of the lower share ignores them.
         relevant_problems = [problem for problem in PROBLEMS if not (progress.recheck and problem == "never_sent")]
         problems = ", ".join(
             f"{report.counts[problem]:,} {problem}" for problem in relevant_problems if report.counts[problem]
@@ -229,9 +229,10 @@ def _disabled_check(name: str) -> Check:
 
 
 def _update_tallies(progress: Progress, jobs: MovedJobs, undelivered: Counter[int], waiting: int) -> None:
-    """Update the tallies. `undelivered` has the failed jobs of each that the ledger lacks, such as dead messages.
+    """Update the job counts of each step in `progress.tallies`.
 
-    `waiting` counts the other due messages in the outbox.
+    `undelivered` counts, by step, the failed jobs that are not in the ledger, such as dead messages. `waiting` counts
+    the other due messages in the outbox.
     """
     failed_by_step = undelivered + Counter(job.step for job in jobs.unfinished.values() if job.result.state == "failed")
     last_step = len(progress.tallies) - 1

@@ -21,7 +21,7 @@ NO_RECEIPT: Final = JobResult("unknown", "the broker's receipt was lost", is_exp
 
 @dataclass(slots=True)
 class MovedJob:
-    """A delivered job. `at` is the time of the delivery in seconds since 1970, and `step` the index of its period."""
+    """A delivered job. `at` is the delivery time in seconds since 1970, and `step` is the index of its ramp step."""
 
     at: float
     id: int
@@ -32,7 +32,7 @@ class MovedJob:
     step: int
     result: JobResult
     has_left_broker: bool = False
-    """True once the tracker has reported it as finished. A consumer may have stored it as a failure before that."""
+    """True once the tracker has reported the job as finished. A consumer may still have stored it as a failure."""
 
     def document(self) -> dict[str, Any]:
         names = {"id": self.id, "message_id": str(self.message_id), "kind": self.kind}
@@ -42,7 +42,8 @@ class MovedJob:
 class MovedJobs:
     """The jobs that were delivered after `since`. Only the unfinished ones are kept in memory.
 
-    Nothing here is stored: a new object learns the same from the ledger and the broker. Times are seconds since 1970.
+    This state is not stored, because a new instance can rebuild it from the ledger and the broker. Times are seconds
+    since 1970.
     """
 
     def __init__(self, database: Database, adoption: str, sink: str, since: float) -> None:
@@ -64,7 +65,7 @@ class MovedJobs:
 
         Args:
             settled: the time before which no more deliveries can appear in the ledger, whose rows commit out of order.
-            steps: the times at which the periods begin by which jobs are counted.
+            steps: the start times of the ramp's steps, by which the jobs are counted.
         """
         if tracker:
             tracker.observe(now)
@@ -86,7 +87,7 @@ class MovedJobs:
                 self.unfinished.clear()
 
     def _add(self, job: MovedJob) -> None:
-        # A copy that was sent again takes the place of the job.
+        # A resent copy replaces the original job, and counts towards the original's step.
         if earlier_job := self.unfinished.pop(job.message_id, None):
             job.step = earlier_job.step
         else:
@@ -100,7 +101,8 @@ class MovedJobs:
         for destination, jobs, sent_jobs in by_destination(self.unfinished.values(), now):
             for job, result in zip(jobs, tracker.results(destination, sent_jobs), strict=True):
                 job.result, job.has_left_broker = result, result.state == "finished"
-        # After the broker, because a consumer stores a failure before it acknowledges the job.
+        # Read the stored failures after asking the broker. A consumer stores a failure before it acknowledges the job,
+        # so in this order a failed job cannot look finished.
         failures = self._stored_failures() if self.unfinished else {}
         for job in list(self.unfinished.values()):
             if job.message_id in failures:
@@ -131,7 +133,7 @@ class MovedJobs:
 
 
 def by_destination(jobs: Iterable[MovedJob], now: float) -> Iterator[tuple[str, list[MovedJob], list[SentJob]]]:
-    """Yield each destination with its jobs that the broker may still have, also in the form that a `Tracker` takes."""
+    """Group the jobs that the broker may still hold. Yield each destination, its jobs, and the same as `SentJob`s."""
     groups = defaultdict(list)
     for job in jobs:
         if job.position and not job.has_left_broker:

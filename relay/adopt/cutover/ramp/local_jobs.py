@@ -1,4 +1,4 @@
-"""The results of jobs in a local sink. Its delivery is a job's success, so the unfinished ones are in the outbox."""
+"""The results of a local sink's jobs. A job is delivered when it succeeds, so unfinished jobs are in the outbox."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def unfinished_jobs(
     """Return the moved jobs that are due, run or wait for a retry, the oldest first. Raises as `Database.query` does.
 
     Args:
-        steps: the times at which the periods begin by which jobs are counted, in seconds since 1970 like `now`.
+        steps: the start times of the ramp's steps, in seconds since 1970 like `now`.
     """
     params = {"adoption": adoption, "sink": sink, "now": now, "with_dead": with_dead}
     return [

@@ -1,6 +1,7 @@
-"""The check `command`: a shell command of the operator's own, whose exit code counts.
+"""The check `command`, which runs the operator's shell commands and passes if they exit with 0.
 
-Its text is never stored. It may hold a secret, and whoever can write to the database must not choose what runs here.
+The commands are never stored. They may contain secrets, and write access to the database must not allow anyone to run
+commands on this host.
 """
 
 from __future__ import annotations
@@ -15,11 +16,11 @@ from sinks.quantities import format_duration
 
 
 def run_commands(commands: Sequence[str], adoption: str, share: int, timeout_s: float) -> Check:
-    """Run the commands in turn until one fails. Their standard error is this process's, and their output is dropped."""
+    """Run the commands in turn until one fails. They inherit standard error, and their standard output is discarded."""
     env = {**os.environ, "RAMP_ADOPTION": adoption, "RAMP_SHARE": str(share)}
     for number, command in enumerate(commands, 1):
         name = f"--check number {number}" if len(commands) > 1 else "--check"
-        with subprocess.Popen(  # noqa: S602 - the operator has typed it
+        with subprocess.Popen(  # noqa: S602 - the operator supplied the command
             command, shell=True, env=env, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, start_new_session=True
         ) as process:
             try:

@@ -1,7 +1,8 @@
 """A ramp's plan and progress, which are stored in the ramp's newest row of `relay.cutover_log`.
 
-Every change of share adds a row to that log, also one by an older release. So a ramp is in control exactly as long as
-the newest such row is its own. Times are seconds since 1970 by the database's clock. Field names are stored as JSON.
+Every change of share adds a row to that log, even if an older release makes the change. So a ramp is in control exactly
+as long as it wrote the newest such row. Times are seconds since 1970 by the database's clock. The field names are
+stored as JSON keys.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from sinks.quantities import format_duration
 
 
 class Step(BaseModel):
-    """One step of a plan: a share in percent, and the seconds for which the new side must be healthy at it."""
+    """One step of a plan: a share in percent, and the seconds for which the health checks must pass at that share."""
 
     share: int
     seconds: float = 600.0
@@ -36,7 +37,7 @@ class Plan(BaseModel):
     without: list[str] = []
     interval: float = 10.0
     commands: int = 0
-    """The number of the operator's own checks."""
+    """The number of the operator's `--check` commands."""
 
     @property
     def needs_results(self) -> bool:
@@ -44,7 +45,7 @@ class Plan(BaseModel):
         return not {"finished", "consumers"} & {*self.without}
 
     def age_text(self, seconds: float) -> str:
-        """Return an age beside its limit."""
+        """Format an age together with its limit, `max_age`."""
         return f"{max(seconds, 0):,.1f} s (limit {format_duration(self.max_age)})"
 
     def text(self) -> str:
@@ -65,7 +66,7 @@ class Check(BaseModel):
 
 
 class Tally(BaseModel):
-    """The numbers of jobs in one step. A job belongs to the step in which it left the outbox, or else to the last."""
+    """The job counts of one step. A job counts for the step in which it left the outbox, or else the latest step."""
 
     share: int
     since: float
@@ -98,7 +99,7 @@ class Progress(BaseModel):
     step: int
     """The index in `plan.steps` of the current step, or of the one that failed."""
     first_step: int = 0
-    """The index of the step at which the ramp began. Earlier ones were below the share of that time."""
+    """The index of the step at which the ramp began. Earlier steps were below the share that was already set."""
     good_share: int
     """The share of the last step that was completed, or else the share before the ramp; 0 if its recheck failed."""
     started_at: float
@@ -119,16 +120,16 @@ class Progress(BaseModel):
     unknown_since: float | None = None
     """The time since which some check could not be measured; None if all could."""
     tallies: list[Tally] = []
-    """One for each step that was taken, and for the recheck."""
+    """One tally for each step that was taken, and one for the recheck."""
     notes: dict[str, Any] = {}
     """The values that the sink's `Tracker` keeps between checks."""
     healthy_seconds: float = 0.0
     jobs: int = 0
     """The number of jobs delivered in the current step."""
     complete_at: float | None = None
-    """When the current step had its time and its jobs."""
+    """The time at which the current step reached both its duration and `min_jobs`."""
     sent_at: float | None = None
-    """When those jobs had all left the outbox. The step ends once the consumers have caught up with that time."""
+    """The time when all of the step's jobs had left the outbox. The step ends once consumers have caught up with it."""
     checks: list[Check] = []
     reason: str | None = None
     """Why the ramp stepped back."""
@@ -141,7 +142,7 @@ class Progress(BaseModel):
 
     @property
     def judged_since(self) -> float:
-        """The time before which trouble does not count: a lower share is not to blame for the higher one's."""
+        """The time before which problems are ignored, so that a recheck does not fail because of the higher share."""
         return self.step_at if self.recheck else 0.0
 
     @property
@@ -168,7 +169,7 @@ class Ramp(NamedTuple):
     adoption: str
     line: int
     state: Literal["running", "unattended", "done", "stepped_back", "overridden"]
-    """"unattended": no command has checked it for minutes. "overridden": an operator has taken a step since."""
+    """A ramp is "unattended" after minutes without a check, and "overridden" after an operator's manual step."""
     progress: Progress
 
     @property

@@ -1,7 +1,8 @@
--- What the system catalog says about a table of your own. Any role may read it.
+-- Reads a custom table's definition from the system catalog. Any role may run these statements.
 --
--- A condition of the table's owner is "plain" if it only compares values with PostgreSQL's own operators. No other is evaluated, as
--- it would run with the privileges of whoever asks for a plan or an inventory.
+-- An index predicate or a check constraint is "plain" if it only compares values with built-in operators. Only plain conditions
+-- are evaluated, because others could run the table owner's code with the privileges of the role that requests a plan or an
+-- inventory.
 
 -- name: table
 select c.oid, c.relkind in ('r', 'p') as is_table, c.relrowsecurity,

@@ -1,7 +1,8 @@
--- Checks the keys of a table of your own against the database. Nothing here writes.
+-- Checks the settings of a custom table against the database. These statements write nothing.
 
 -- name: type
--- Needs no privilege on the table, and evaluates nothing. `where` refuses aggregates, and functions that return several rows.
+-- Finds an expression's type without evaluating it, and without any privilege on the table. Repeating the expression in `where`
+-- rejects aggregates and set-returning functions.
 select {value} from (select (null::{jobs}).* offset 0) t where ({value}) is null limit 0
 
 -- name: type_name
@@ -14,11 +15,11 @@ select from (select (null::{jobs}).* offset 0) t where {value} limit 0
 select now() at time zone %(time_zone)s is null
 
 -- name: assignable
--- An empty insert would need a privilege. `coalesce` converts a constant to the column's type in the same way.
+-- `coalesce` converts a constant to the column's type as an insert would, but needs no privilege on the table.
 coalesce({column}, {value}) is null
 
 -- name: shared_id
--- The id of one of the first waiting jobs that another row has too.
+-- Returns an id that a waiting job shares with another row. Only a sample of the waiting jobs is checked.
 select min({id})
   from {jobs} t
  where ({id_values}) in (select {id_values} from {jobs} t where {waiting} limit 10000)

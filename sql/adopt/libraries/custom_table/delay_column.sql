@@ -10,7 +10,8 @@
 (extract(epoch from {moment}) * {unit})
 
 -- name: probe
--- Whether the expression gives back two times, one in summer and one in winter, from a row that has nothing else.
+-- Tests whether the due-time expression returns the time that was stored in the column, when all other columns are null. Two
+-- times half a year apart cover daylight saving time.
 select bool_and((abs(extract(epoch from {time} - relay_probe.moment)) <= 1) is true)
   from (values (now()), (now() + interval '183 days')) relay_probe (moment)
  cross join lateral (select {columns} offset 0) t
@@ -28,8 +29,9 @@ relay_probe.moment
 {check} is not false
 
 -- name: constraints
--- Why another value in the column could fail an insert, or let a duplicate pass; null if it cannot. The trigger itself tries the
--- check constraints, which are the second result. A column of a partition key depends on its own table.
+-- Returns the reason why changing the column could fail an insert or admit a duplicate, or null. Also returns the column's check
+-- constraints, which the trigger evaluates itself. pg_depend records a partition key as an internal dependency of the column on
+-- its table.
 with columns as (
   select a.attrelid, a.attnum, a.attgenerated
     from pg_class c
@@ -70,8 +72,8 @@ select min(found.name)
  where n.nspname = %(schema)s and c.relname = %(table)s and t.tgname !~ '^relay_head_start_'
 
 -- name: dependents
--- All that a delay of the column may affect, in words, and whether a trigger delays the table's jobs already. Whatever depends on
--- the column counts, unless it is known to be harmless.
+-- Describes each object that a delay of the column may affect, and returns whether a trigger already delays the table's jobs.
+-- Every object that depends on the column counts, unless it is known to be harmless.
 with recursive family (oid) as (
   select c.oid from pg_class c join pg_namespace n on n.oid = c.relnamespace where n.nspname = %(schema)s and c.relname = %(table)s
    union
@@ -82,14 +84,14 @@ with recursive family (oid) as (
     join pg_attribute a on a.attrelid = f.oid and a.attname = %(column)s
     join pg_depend d on d.refclassid = 'pg_class'::regclass and d.refobjid = a.attrelid and d.refobjsubid = a.attnum
 ), found (words) as (
-  -- A trigger's code can read any column, so each one counts that fires for an insert, an update or a delete.
+  -- A trigger's code can read any column, so every trigger on insert, update or delete counts.
   select 'the trigger ' || quote_ident(t.tgname)
     from family f join pg_trigger t on t.tgrelid = f.oid
    where not t.tgisinternal and t.tgenabled <> 'D' and t.tgtype & 28 <> 0 and t.tgname !~ '^relay_(head_start|gate|return|shadow)_'
      and not exists (select from pg_proc p join pg_namespace n on n.oid = p.pronamespace
                       where p.oid = t.tgfoid and n.nspname = 'relay' and p.proname = 'wake_adoption')
    union
-  -- An upsert copies the delayed value into the row that it meets. It meets none on a number that is new for each row.
+  -- An upsert can copy the delayed value into the conflicting row. An index on a sequence or a generated UUID has no conflicts.
   select 'the unique index ' || quote_ident(x.relname) || ' (in an upsert)'
     from family f join pg_index i on i.indrelid = f.oid join pg_class x on x.oid = i.indexrelid
    where i.indisunique and not x.relispartition
@@ -98,7 +100,7 @@ with recursive family (oid) as (
                         and (a.attidentity <> '' or i.indisprimary and i.indnkeyatts = 1 and a.atttypid = 'uuid'::regtype
                              or a.attgenerated = '' and pg_get_expr(v.adbin, v.adrelid) ~ '^[\w.]*(nextval|uuid)\w*\('))
    union
-  -- The trigger tries a check at the insert. If the check also reads another column, a later update of that one can fail.
+  -- The trigger evaluates a check only at the insert. If the check reads a second column, a later update of that column can fail.
   select 'the constraint ' || quote_ident(k.conname)
     from family f
     join pg_constraint k on k.conrelid = f.oid and k.contype = 'c'

@@ -1,4 +1,4 @@
--- Finds the rows of a table of your own for which an expression fails.
+-- Finds the rows of a custom table for which an expression fails.
 
 -- name: try_all
 -- Fails if a value of any unfinished job cannot be computed.
@@ -12,7 +12,7 @@ v_key := {key};
 perform {value} from (select v_row.*) t;
 
 -- name: search
--- PostgreSQL can catch an error only in PL/pgSQL, which returns no rows. So the result goes into a setting of the transaction.
+-- Only PL/pgSQL can catch an error, and a DO block returns no rows. So the result is stored in a transaction-local setting.
 #variable_conflict use_column
 declare
   v_row {jobs};

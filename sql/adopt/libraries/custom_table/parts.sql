@@ -1,4 +1,5 @@
--- The fragments from which relay/adopt/libraries/custom_table/fragments.py builds the statements of a table of your own. `t` is a job's row.
+-- The fragments from which relay/adopt/libraries/custom_table/fragments.py builds a custom table's statements. `t` is a job's
+-- row.
 
 -- name: among
 {value} in ({values})
