@@ -77,14 +77,18 @@ class AccessChecker(Admin):
         """
         with as_outage():
             cluster = await_result(self._admin().describe_cluster(include_authorized_operations=True), deadline)
-            rights = cluster.authorized_operations or ()
-            if AclOperation.CLUSTER_ACTION in rights:  # a super user, or a cluster without ACLs
+            operations = cluster.authorized_operations or ()
+            if AclOperation.CLUSTER_ACTION in operations:  # a super user, or a cluster without ACLs
                 return True
-            if AclOperation.DESCRIBE not in rights or self.principal is None:
+            if AclOperation.DESCRIBE not in operations or self.principal is None:
                 return None
-            ids = ResourceType.TRANSACTIONAL_ID, f"{prefix}0", ResourcePatternType.MATCH
-            anybody: tuple[Any, ...] = None, None, AclOperation.ANY, AclPermissionType.ANY
-            acls = await_result(self._admin().describe_acls(AclBindingFilter(*ids, *anybody)), deadline)
-        ours = [acl for acl in acls if acl.principal in (self.principal, "User:*")]
-        verdicts = {acl.permission_type for acl in ours if acl.operation in (AclOperation.WRITE, AclOperation.ALL)}
-        return verdicts == {AclPermissionType.ALLOW}
+            resource_filter = ResourceType.TRANSACTIONAL_ID, f"{prefix}0", ResourcePatternType.MATCH
+            any_acl_filter: tuple[Any, ...] = None, None, AclOperation.ANY, AclPermissionType.ANY
+            acls = await_result(
+                self._admin().describe_acls(AclBindingFilter(*resource_filter, *any_acl_filter)), deadline
+            )
+        sink_acls = [acl for acl in acls if acl.principal in (self.principal, "User:*")]
+        permissions = {
+            acl.permission_type for acl in sink_acls if acl.operation in (AclOperation.WRITE, AclOperation.ALL)
+        }
+        return permissions == {AclPermissionType.ALLOW}

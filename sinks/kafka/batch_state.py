@@ -111,7 +111,10 @@ class BatchState:
         Messages that are already delivered count as sent too. Otherwise a second send of this claim could defer one of
         them, and the later messages of its key would be sent again. `Batch.withheld` counts as unsent.
         """
-        sent = {*positions, *(at for at, outcome in enumerate(self.outcomes) if isinstance(outcome, Delivered))}
+        sent = {
+            *positions,
+            *(position for position, outcome in enumerate(self.outcomes) if isinstance(outcome, Delivered)),
+        }
         unsent = [message.id for position, message in enumerate(self.messages) if position not in sent]
         return CommitRecord.of((self.messages[position].id for position in sent), [*unsent, *self.batch.withheld])
 
@@ -131,23 +134,26 @@ class BatchState:
 
     def _ordered_wave(self, undecided: Sequence[int], limits: BatchLimits) -> Wave:
         if self._suspects:
-            first = {self.messages[position].key: position for position in reversed(undecided)}
-            heads = {*first.values(), *(position for position in undecided if self.messages[position].key is None)}
+            first_by_key = {self.messages[position].key: position for position in reversed(undecided)}
+            heads = {
+                *first_by_key.values(),
+                *(position for position in undecided if self.messages[position].key is None),
+            }
             if suspects := sorted(heads & self._suspects):
                 return Wave(suspects, alone=True)
-        elif self._fits(undecided, limits):
+        elif self._fits_one_wave(undecided, limits):
             return Wave(list(undecided), alone=False)
         wave: list[int] = []
         size = 0
         topics: dict[str, str] = {}
-        waiting: set[str | None] = set()
+        waiting_keys: set[str | None] = set()
         for position in undecided:
             key = self.messages[position].key
             record = self.record(position)
-            if key in waiting:
+            if key in waiting_keys:
                 continue
             if key is not None and (position in self._suspects or topics.setdefault(key, record.topic) != record.topic):
-                waiting.add(key)
+                waiting_keys.add(key)
                 continue
             size += record.size
             if wave and (size > limits.bytes or len(wave) == limits.messages):
@@ -155,7 +161,7 @@ class BatchState:
             wave.append(position)
         return Wave(wave, alone=False)
 
-    def _fits(self, positions: Sequence[int], limits: BatchLimits) -> bool:
+    def _fits_one_wave(self, positions: Sequence[int], limits: BatchLimits) -> bool:
         """Return True if the messages at these indexes all go to one topic, and fit into one record batch for each
         partition.
         """
@@ -167,9 +173,9 @@ class BatchState:
         by_key: defaultdict[bytes | None, list[int]] = defaultdict(list)
         for record in records:
             by_key[record.key].append(record.size)
-        anywhere = by_key[None] + by_key[b""]
-        sizes = [list(anywhere) for _ in range(self.partitions)]
-        for key, of_key in by_key.items():
+        keyless_sizes = by_key[None] + by_key[b""]
+        sizes = [list(keyless_sizes) for _ in range(self.partitions)]
+        for key, key_sizes in by_key.items():
             if key:
-                sizes[murmur2(key, self.partitions)] += of_key
+                sizes[murmur2(key, self.partitions)] += key_sizes
         return all(map(limits.admit, sizes))

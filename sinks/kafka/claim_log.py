@@ -53,7 +53,7 @@ class ClaimLog:
         self._admin = admin
         self._consumer = partial(consumer_of, options, group=topic, prefix=f"topic {topic}: ")
         self.topic = topic
-        self._found: TopicInfo | None = None
+        self._topic_info: TopicInfo | None = None
         self._tag: int | None = None
         self._foreign_logged = False
         self._trimmed_logged: deque[UUID] = deque(maxlen=1000)
@@ -63,11 +63,11 @@ class ClaimLog:
 
         Call it before the other methods. It logs a warning if the topic was replaced, or has unsuitable settings.
         """
-        before, self._found = self._found, self._described(deadline)
-        self._tag = tag_of(self._found.id)
-        if before is not None and before.id == self._found.id:
+        previous_info, self._topic_info = self._topic_info, self._describe_or_create(deadline)
+        self._tag = tag_of(self._topic_info.id)
+        if previous_info is not None and previous_info.id == self._topic_info.id:
             return
-        if before is not None:
+        if previous_info is not None:
             log.warning(
                 "topic %s was replaced by another of its name: the results of the claims that were in progress are"
                 " lost, and their messages may arrive twice",
@@ -76,15 +76,27 @@ class ClaimLog:
             )
         self._check_options()
 
-    def write_position(self, before: LogPosition | None, deadline: Deadline) -> LogPosition:
+    def write_position(self, current_position: LogPosition | None, deadline: Deadline) -> LogPosition:
         """Return the partition for a sender's next commit records, with its end offset. Raises `SinkUnavailable`.
 
-        `before` is the sender's current position, if any. Its partition is kept while it has a leader and the topic was
-        not replaced. Otherwise a random partition with a leader is chosen.
+        `current_position` is the sender's current position, if any. Its partition is kept while it has a leader and the
+        topic was not replaced. Otherwise a random partition with a leader is chosen.
         """
-        with_leader = [at for at in self._found.with_leader if at < PARTITIONS] if self._found else []
-        stays = before is not None and before.tag == self._tag and before.partition in with_leader
-        partition = before.partition if before is not None and stays else random.choice(with_leader or [0])
+        with_leader = (
+            [partition_id for partition_id in self._topic_info.with_leader if partition_id < PARTITIONS]
+            if self._topic_info
+            else []
+        )
+        keeps_partition = (
+            current_position is not None
+            and current_position.tag == self._tag
+            and current_position.partition in with_leader
+        )
+        partition = (
+            current_position.partition
+            if current_position is not None and keeps_partition
+            else random.choice(with_leader or [0])
+        )
         return LogPosition(partition, self._admin.end(self.topic, partition, deadline), self._tag)
 
     def forgotten(self, token: UUID) -> bool:
@@ -118,48 +130,52 @@ class ClaimLog:
         An open transaction hides its own records and all later ones of the partition. With `wait`, wait until it ends,
         at most until the deadline. Otherwise the hidden records count as not committed.
         """
-        groups: dict[int, list[UUID]] = {}
+        tokens_by_partition: dict[int, list[UUID]] = {}
         for token in tokens:
             if not self.forgotten(token):
-                groups.setdefault(self._partition(token), []).append(token)
-        found: dict[UUID, CommitRecord] = {}
-        for partition, group in groups.items():
-            found |= self._find(partition, group, deadline, wait)
-        return found
+                tokens_by_partition.setdefault(self._partition(token), []).append(token)
+        commit_records: dict[UUID, CommitRecord] = {}
+        for partition, partition_tokens in tokens_by_partition.items():
+            commit_records |= self._find_in_partition(partition, partition_tokens, deadline, wait)
+        return commit_records
 
     def _partition(self, token: UUID) -> int:
         return log_position(token).partition
 
-    def _start(self, consumer: Consumer, where: TopicPartition, tokens: list[UUID], deadline: Deadline) -> int:
+    def _start_offset(
+        self, consumer: Consumer, topic_partition: TopicPartition, tokens: list[UUID], deadline: Deadline
+    ) -> int:
         """Return an offset at or before the first record of these tokens."""
         return min(log_position(token).offset for token in tokens)
 
-    def _find(self, partition: int, tokens: list[UUID], deadline: Deadline, wait: bool) -> dict[UUID, CommitRecord]:
-        where = TopicPartition(self.topic, partition)
+    def _find_in_partition(
+        self, partition: int, tokens: list[UUID], deadline: Deadline, wait: bool
+    ) -> dict[UUID, CommitRecord]:
+        topic_partition = TopicPartition(self.topic, partition)
         keys = {token.bytes: token for token in tokens}
         with self._consumer("read_uncommitted") as consumer:
-            first, end = watermarks(consumer, where, max(0.1, deadline.left))
-            start = max(first, self._start(consumer, where, tokens, deadline))
-            records = [(at, key) for at, key, _ in self._read(consumer, partition, start, end, keys, deadline)]
-        self._log_trimmed(set(tokens) - {keys[key] for _, key in records}, first)
-        written = [at for at, _ in records]
-        if not written:
+            first_offset, end = watermarks(consumer, topic_partition, max(0.1, deadline.left))
+            start = max(first_offset, self._start_offset(consumer, topic_partition, tokens, deadline))
+            records = [(offset, key) for offset, key, _ in self._read(consumer, partition, start, end, keys, deadline)]
+        self._log_trimmed(set(tokens) - {keys[key] for _, key in records}, first_offset)
+        offsets = [offset for offset, _ in records]
+        if not offsets:
             return {}
         with self._consumer("read_committed") as consumer:
-            end = written[-1] + 1
+            end = offsets[-1] + 1
             if not wait:
                 # Stop before the first open transaction, where a read_committed consumer would wait.
-                end = min(end, watermarks(consumer, where, max(0.1, deadline.left))[1])
-            found = self._read(consumer, partition, written[0], end, keys, deadline)
-            return {keys[key]: committed for _, key, committed in found}
+                end = min(end, watermarks(consumer, topic_partition, max(0.1, deadline.left))[1])
+            commit_records = self._read(consumer, partition, offsets[0], end, keys, deadline)
+            return {keys[key]: committed for _, key, committed in commit_records}
 
-    def _log_trimmed(self, tokens: Collection[UUID], first: int) -> None:
-        """Warn once of each of these tokens without a record, if it may have had one before offset `first`."""
+    def _log_trimmed(self, tokens: Collection[UUID], first_offset: int) -> None:
+        """Warn once of each of these tokens without a record, if it may have had one before offset `first_offset`."""
         for token in tokens:
             position = log_position(token)
             # A token that was made before the claim log's end was known has neither a tag nor an offset.
-            is_placed = position.tag is not None or position.offset > 0
-            if is_placed and position.offset < first and token not in self._trimmed_logged:
+            has_position = position.tag is not None or position.offset > 0
+            if has_position and position.offset < first_offset and token not in self._trimmed_logged:
                 self._trimmed_logged.append(token)
                 template = (
                     "topic %s was trimmed, and may have lost the record of claim %s: its messages may arrive twice"
@@ -211,16 +227,16 @@ class ClaimLog:
             template = "topic %s holds records that no relay wrote, such as partition %d, offset %d: they are skipped"
             log.warning(template, self.topic, message.partition(), message.offset(), code="kafka_claim_log_foreign")
 
-    def _described(self, deadline: Deadline) -> TopicInfo:
+    def _describe_or_create(self, deadline: Deadline) -> TopicInfo:
         created = False
         while True:
-            found = self._admin.describe([self.topic], deadline)[self.topic]
-            if isinstance(found, TopicInfo):
+            description = self._admin.describe([self.topic], deadline)[self.topic]
+            if isinstance(description, TopicInfo):
                 # A topic that was just created may take a moment to appear, and to get leaders.
-                if len(found.with_leader) >= (found.partitions if created else 1):
-                    return found
-            elif not missing(found):
-                raise SinkUnavailable(f"topic {self.topic}: {describe(found)}", unknown=False)
+                if len(description.with_leader) >= (description.partitions if created else 1):
+                    return description
+            elif not missing(description):
+                raise SinkUnavailable(f"topic {self.topic}: {describe(description)}", unknown=False)
             elif not created:
                 self._admin.create(self.topic, NEW_PARTITIONS, CONFIG, deadline)
                 created = True
@@ -231,9 +247,9 @@ class ClaimLog:
 
     def _check_options(self) -> None:
         """Log a warning for each setting of the topic that `wrong_options` finds unsuitable."""
-        for option, found, expected in wrong_options(self._admin.options(self.topic) or {}):
+        for option, value, expected in wrong_options(self._admin.options(self.topic) or {}):
             template = "topic %s: %s is %s; expected %s"
-            log.warning(template, self.topic, option, found, expected, code="kafka_claim_log_options")
+            log.warning(template, self.topic, option, value, expected, code="kafka_claim_log_options")
 
 
 def wrong_options(options: Mapping[str, str]) -> Iterator[tuple[str, str, str]]:
@@ -241,7 +257,7 @@ def wrong_options(options: Mapping[str, str]) -> Iterator[tuple[str, str, str]]:
     missing setting and a longer retention are accepted.
     """
     for option, expected in CONFIG.items():
-        found = options.get(option, expected)
-        longer = option == "retention.ms" and (int(found) == -1 or int(found) >= RETENTION_MS)
-        if found != expected and not longer:
-            yield option, found, expected
+        value = options.get(option, expected)
+        is_longer = option == "retention.ms" and (int(value) == -1 or int(value) >= RETENTION_MS)
+        if value != expected and not is_longer:
+            yield option, value, expected

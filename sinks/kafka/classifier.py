@@ -14,7 +14,7 @@ from sinks.key_order import AFTER_FAILURE
 
 SMALLEST_BATCH_BYTES: Final = 10_000
 """The floor, in bytes, when the sink lowers `batch.size` for a topic that refuses large record batches."""
-SLACK_BYTES: Final = 1000
+BATCH_OVERHEAD_BYTES: Final = 1000
 """An upper bound of a record batch's own overhead, in bytes."""
 
 
@@ -31,7 +31,7 @@ class ReportClassifier:
         self.topics = TopicCache(self.admin)
         self.fatal_producers = 0
         """The number of producers that were replaced after a fatal error."""
-        self._refused_batches: set[str] = set()
+        self._size_limited_topics: set[str] = set()
         """The topics that refused a record batch as too large."""
 
     def close(self) -> None:
@@ -44,10 +44,10 @@ class ReportClassifier:
         """The most bytes and messages of one record batch, by the producer options. The bytes shrink if `batch.size` is
         lowered for a topic.
         """
-        size = min(int(self.options[name]) for name in ("batch.size", "message.max.bytes"))
-        messages = min(int(self.options[name]) for name in ("batch.num.messages", "queue.buffering.max.messages"))
-        queue = int(self.options["queue.buffering.max.kbytes"]) * 1024
-        return BatchLimits(max(1, min(size, queue) - SLACK_BYTES), messages)
+        max_bytes = min(int(self.options[name]) for name in ("batch.size", "message.max.bytes"))
+        max_messages = min(int(self.options[name]) for name in ("batch.num.messages", "queue.buffering.max.messages"))
+        queue_bytes = int(self.options["queue.buffering.max.kbytes"]) * 1024
+        return BatchLimits(max(1, min(max_bytes, queue_bytes) - BATCH_OVERHEAD_BYTES), max_messages)
 
     def count_partitions(self, state: BatchState, client: KafkaClient) -> None:
         """Set `state.partitions`, if that may let an ordered batch leave in one wave and not in several.
@@ -59,10 +59,14 @@ class ReportClassifier:
             return
         records = [record for record in state.records if isinstance(record, KafkaRecord)]
         sizes = [record.size for record in records]
-        queue = BatchLimits(
+        queue_limits = BatchLimits(
             int(self.options["queue.buffering.max.kbytes"]) * 1024, int(self.options["queue.buffering.max.messages"])
         )
-        if not self.limits.admit(sizes) and queue.admit(sizes) and len({record.topic for record in records}) == 1:
+        if (
+            not self.limits.admit(sizes)
+            and queue_limits.admit(sizes)
+            and len({record.topic for record in records}) == 1
+        ):
             state.partitions = len(client.topic(records[0].topic, state.deadline).partitions) or 1
 
     def classify(self, state: BatchState, wave: Wave, reports: Sequence[DeliveryReport]) -> list[int]:
@@ -74,15 +78,15 @@ class ReportClassifier:
         """
         if not any(reports) and not wave.alone:
             return wave.positions
-        taken: list[int] = []
+        acked_positions: list[int] = []
         for position, report in zip(wave.positions, reports, strict=True):
             if report is None:
-                taken.append(position)
+                acked_positions.append(position)
             elif report is not UNREPORTED and (outcome := self._outcome(state, position, report, wave.alone)):
                 state.outcomes[position] = outcome
         if wave.alone:
-            self._shrink_batches({state.record(position).topic for position in taken})
-        return taken
+            self._shrink_batches({state.record(position).topic for position in acked_positions})
+        return acked_positions
 
     def conclude(self, state: BatchState, reason: str, *, unknown: bool) -> None:
         """End a send: defer the messages without an outcome, with `reason`. Does nothing if there are none, or the
@@ -97,8 +101,8 @@ class ReportClassifier:
             raise SinkUnavailable(reason, unknown=unknown)
         for position in list(state.outcomes.undecided()):
             topic = state.record(position).topic
-            alive = DELIVERED in state.outcomes
-            state.outcomes[position] = Defer(f"topic {topic}: {reason}", topic) if alive else Defer(reason)
+            is_cluster_up = DELIVERED in state.outcomes
+            state.outcomes[position] = Defer(f"topic {topic}: {reason}", topic) if is_cluster_up else Defer(reason)
 
     def check_producer(self, state: BatchState, client: KafkaClient) -> bool:
         """Return True if the client's producer had a fatal error, so that the caller must replace it.
@@ -127,12 +131,12 @@ class ReportClassifier:
                 limit = f"{self.options['message.max.bytes']} (message.max.bytes)"
                 return reject(record.size, f"this client takes {limit}")
             case ErrorClass.BAD_RECORD if alone:
-                largest = self.topics.limit(record.topic)
-                limit = "less" if largest is None else f"{largest} (max.message.bytes)"
+                max_bytes = self.topics.limit(record.topic)
+                limit = "less" if max_bytes is None else f"{max_bytes} (max.message.bytes)"
                 return outcome_alone(error, record.topic, record.size, limit, has_key=record.key is not None)
             case ErrorClass.BAD_RECORD:
                 if too_large(error):
-                    self._refused_batches.add(record.topic)
+                    self._size_limited_topics.add(record.topic)
                 state.suspect(position)
                 return None
             case ErrorClass.PRODUCER | ErrorClass.UNKNOWN:
@@ -145,10 +149,10 @@ class ReportClassifier:
         """Lower the sink's `batch.size` if one of these topics, which just accepted single records, has refused a
         record batch as too large. The new size is the topic's limit, or half the old size if that is unknown.
         """
-        for topic in topics & self._refused_batches:
-            now = int(self.options["batch.size"])
-            smaller = max(SMALLEST_BATCH_BYTES, self.topics.limit(topic) or now // 2)
-            if smaller < now:
+        for topic in topics & self._size_limited_topics:
+            old_size = int(self.options["batch.size"])
+            new_size = max(SMALLEST_BATCH_BYTES, self.topics.limit(topic) or old_size // 2)
+            if new_size < old_size:
                 text = "topic %s refuses record batches of %d bytes; batch.size is lowered to %d"
-                log.info(text, topic, now, smaller, code="kafka_batches_smaller")
-                self.options["batch.size"] = smaller
+                log.info(text, topic, old_size, new_size, code="kafka_batches_smaller")
+                self.options["batch.size"] = new_size

@@ -65,13 +65,13 @@ class Deadline:
     """A time limit for waiting on the broker, `seconds` from now. It ends early once `stop()` returns True."""
 
     def __init__(self, seconds: float, stop: Callable[[], bool]) -> None:
-        self._until = time.monotonic() + seconds
+        self._ends_at = time.monotonic() + seconds
         self._stop = stop
 
     @property
     def left(self) -> float:
         """The remaining seconds; 0 once the time is up, or `stop()` returns True."""
-        return 0.0 if self._stop() else max(0.0, self._until - time.monotonic())
+        return 0.0 if self._stop() else max(0.0, self._ends_at - time.monotonic())
 
     @property
     def over(self) -> bool:
@@ -141,7 +141,7 @@ class KafkaClient:
         reports: list[DeliveryReport] = [UNREPORTED] * len(records)
         failures: list[int] = []
 
-        def note(position: int, error: Any, message: Any) -> None:
+        def on_delivery(position: int, error: Any, message: Any) -> None:
             reports[position] = error
             if error is not None:
                 failures.append(position)
@@ -151,11 +151,11 @@ class KafkaClient:
         self.last_error = None
         self.denied = self.down = False
         produce = self.producer.produce
-        stuck: set[bytes | None] = set()
+        failed_keys: set[bytes | None] = set()
         for position, (topic, value, key, timestamp, headers, _, partition, _) in enumerate(records):
-            if key in stuck:
+            if key in failed_keys:
                 continue
-            report = partial(note, position)
+            report = partial(on_delivery, position)
             # Positional arguments: keywords would cost another quarter of a microsecond.
             arguments = (topic, value, key, partition, report, None, timestamp, headers)
             while True:
@@ -164,12 +164,12 @@ class KafkaClient:
                 except BufferError:  # A full queue is no failure, but a reason to wait for reports.
                     if deadline.over:
                         return reports
-                    self._serve(self.producer.flush, deadline.slice())
+                    self._serve_callbacks(self.producer.flush, deadline.slice())
                     continue
                 except KafkaException as error:
                     report(self._refused(error_of(error)), None)
                     if ordered and key is not None:
-                        stuck.add(key)
+                        failed_keys.add(key)
                 break
         self._await_reports(reports, failures if together else [], deadline)
         return reports
@@ -178,14 +178,14 @@ class KafkaClient:
         """Flush until all delivery reports are in, the deadline passes, the producer fails fatally, or the client is
         denied before any report. An entry in `failures`, which delivery callbacks may append to, ends the wait too.
         """
-        while self._serve(self.producer.flush, deadline.slice()) and not deadline.over and not failures:
+        while self._serve_callbacks(self.producer.flush, deadline.slice()) and not deadline.over and not failures:
             if self.fatal is not None:
-                self._serve(self.producer.flush, min(FINAL_FLUSH_S, deadline.left))
+                self._serve_callbacks(self.producer.flush, min(FINAL_FLUSH_S, deadline.left))
                 return
             if self.denied and all(report is UNREPORTED for report in reports):
                 return
 
-    def _serve(self, wait: Callable[[float], int], seconds: float) -> int:
+    def _serve_callbacks(self, wait: Callable[[float], int], seconds: float) -> int:
         """Return `wait(seconds)`, where `wait` is the producer's `poll` or `flush`. For `flush` that is the number of
         outstanding reports. A fatal error is stored in `fatal` instead of raised.
         """
@@ -216,7 +216,7 @@ class KafkaClient:
             try:
                 return request(min(self._metadata_timeout_s, max(0.01, deadline.left)))
             except KafkaException as error:
-                self._serve(self.producer.poll, 0)
+                self._serve_callbacks(self.producer.poll, 0)
                 if self.denied or self.down or deadline.over:
                     raise SinkUnavailable(self.last_error or describe(error_of(error)), unknown=False) from error
             finally:

@@ -78,7 +78,7 @@ class CommitRecord:
         if self.complete:
             return "a"
         letter = "o" if self.only else "b"
-        distances = ".".join(f"{after - before:x}" for before, after in pairwise([0, *sorted(self.ids)]))
+        distances = ".".join(f"{next_id - previous_id:x}" for previous_id, next_id in pairwise([0, *sorted(self.ids)]))
         return (letter.upper() if self.closed else letter) + distances
 
     @classmethod
@@ -151,12 +151,15 @@ class TokenMaker:
         """Set the claim log position that new tokens carry. If the partition or topic changes, or the offset goes back,
         `identity` is replaced too, because a token could otherwise repeat.
         """
-        before, self.position = self.position, position
-        if before is None:
+        old_position, self.position = self.position, position
+        if old_position is None:
             return
-        if (before.partition, before.tag) != (position.partition, position.tag) or before.offset > position.offset:
+        if (old_position.partition, old_position.tag) != (
+            position.partition,
+            position.tag,
+        ) or old_position.offset > position.offset:
             self.identity, self._count = _new_identity(), 0
-        elif before.offset // _BLOCK < position.offset // _BLOCK:
+        elif old_position.offset // _BLOCK < position.offset // _BLOCK:
             self._count = 0
 
     def new_token(self) -> UUID:

@@ -116,7 +116,7 @@ def schema_findings(encoder: RecordEncoder, destinations: Sequence[str], deadlin
     """
     findings = []
     # A shadow copy is encoded with the subject of its original topic.
-    for destination in dict.fromkeys(one.removesuffix("-shadow") for one in destinations):
+    for destination in dict.fromkeys(name.removesuffix("-shadow") for name in destinations):
         for subject, error in encoder.check(destination, deadline):
             if subject is None:
                 findings.append(NOT_CHECKED.found("schemas: their subjects depend on the messages"))
@@ -148,45 +148,49 @@ class ClusterChecks:
         if not names:
             yield NOT_CHECKED.found("topics: their names depend on the messages, and no message is waiting")
             return
-        found = self._admin.describe(names, self._deadline)
-        absent = [name for name, topic in found.items() if not isinstance(topic, TopicInfo) and missing(topic)]
-        if absent and not self._creates_topics():
-            for name in absent:
-                yield MISSING.found(f'topic "{name}" does not exist', self._tool("topics", "--create", "--topic", name))
-        for name in sorted(found.keys() - absent):
-            settings = yield from self._topic(name, found[name], ("Write",))
+        descriptions = self._admin.describe(names, self._deadline)
+        missing_names = [
+            name for name, topic in descriptions.items() if not isinstance(topic, TopicInfo) and missing(topic)
+        ]
+        if missing_names and not self._creates_topics():
+            for name in missing_names:
+                yield MISSING.found(
+                    f'topic "{name}" does not exist', self._command("topics", "--create", "--topic", name)
+                )
+        for name in sorted(descriptions.keys() - missing_names):
+            settings = yield from self._check_topic(name, descriptions[name], ("Write",))
             if settings:
-                yield from self._retention(name, settings, backlog.age, stamps_written)
+                yield from self._check_retention(name, settings, backlog.age, stamps_written)
 
     def transactions(self, sink: str, name: str) -> Iterator[Finding]:
         """Yield findings about what `exactly_once` needs: the claim log, which is the topic `name`, and the ACL for the
         transactional ids of the sink named `sink`.
         """
-        yield from self._internal_topic("__transaction_state", "transaction.state.log")
+        yield from self._check_internal_topic("__transaction_state", "transaction.state.log")
         topic = self._admin.describe([name], self._deadline)[name]
         if isinstance(topic, TopicInfo) or not missing(topic):
-            settings = yield from self._topic(name, topic, ("Write", "Read"))
-            for option, found, expected in wrong_options(settings):
-                what = f'topic "{name}" has {option} = {found}; expected {expected}'
-                yield CLAIMS.found(what, self._alter(name, option, expected))
+            settings = yield from self._check_topic(name, topic, ("Write", "Read"))
+            for option, value, expected in wrong_options(settings):
+                summary = f'topic "{name}" has {option} = {value}; expected {expected}'
+                yield CLAIMS.found(summary, self._alter_command(name, option, expected))
         elif not self._admin.may_create(name, NEW_PARTITIONS, CONFIG, self._deadline):
             yield DENIED.found(
-                f'topic "{name}" is missing, and Create is denied', self._allow("Create", "--topic", name)
+                f'topic "{name}" is missing, and Create is denied', self._acl_command("Create", "--topic", name)
             )
         prefix = f"outbox-relay.{sink}."
-        allowed = self._admin.may_transact(prefix, self._deadline)
-        if allowed is None:
-            what = f'the ACL of transactional ids "{prefix}*": that needs a SASL user with Describe on the cluster'
-            yield NOT_CHECKED.found(what, self._allow("Describe", "--cluster"))
-        elif not allowed:
-            command = self._allow("Write", "--transactional-id", prefix, "--resource-pattern-type", "prefixed")
+        is_allowed = self._admin.may_transact(prefix, self._deadline)
+        if is_allowed is None:
+            summary = f'the ACL of transactional ids "{prefix}*": that needs a SASL user with Describe on the cluster'
+            yield NOT_CHECKED.found(summary, self._acl_command("Describe", "--cluster"))
+        elif not is_allowed:
+            command = self._acl_command("Write", "--transactional-id", prefix, "--resource-pattern-type", "prefixed")
             yield DENIED.found(f'no ACL allows Write on transactional ids "{prefix}*"', command)
 
     def offsets_topic(self) -> Iterator[Finding]:
         """Yield findings about the internal topic that consumer groups need."""
-        yield from self._internal_topic("__consumer_offsets", "offsets.topic")
+        yield from self._check_internal_topic("__consumer_offsets", "offsets.topic")
 
-    def _internal_topic(self, name: str, prefix: str) -> Iterator[Finding]:
+    def _check_internal_topic(self, name: str, prefix: str) -> Iterator[Finding]:
         """Check a topic that Kafka creates on first use, from the broker settings that start with `prefix`."""
         topic = self._admin.describe([name], self._deadline)[name]
         exists = isinstance(topic, TopicInfo)
@@ -199,68 +203,86 @@ class ClusterChecks:
             yield INTERNAL_TOPIC.found(f'topic "{name}" needs {factor} = {replicas} brokers; running: {brokers}')
         elif not exists and not settings and brokers < 3:
             yield NOT_CHECKED.found(
-                f"{factor}: that needs DescribeConfigs", self._allow("DescribeConfigs", "--cluster")
+                f"{factor}: that needs DescribeConfigs", self._acl_command("DescribeConfigs", "--cluster")
             )
         elif int(settings.get(min_isr, 1)) > replicas:
             yield NOT_IN_SYNC.found(f'topic "{name}" has replication factor {replicas}, but {min_isr} is higher')
 
     def _creates_topics(self) -> bool:
-        asks = str(self._options.get("allow.auto.create.topics", True)).lower() == "true"
-        return asks and self._admin.creates_topics(self._deadline)
+        client_allows = str(self._options.get("allow.auto.create.topics", True)).lower() == "true"
+        return client_allows and self._admin.creates_topics(self._deadline)
 
-    def _topic(self, name: str, topic: Any, needs: tuple[str, ...]) -> Generator[Finding, None, Mapping[str, str]]:
+    def _check_topic(
+        self, name: str, topic: Any, operations: tuple[str, ...]
+    ) -> Generator[Finding, None, Mapping[str, str]]:
         """Yield findings about a topic's permissions, leaders and replicas. Return its settings; empty if unreadable.
 
-        `topic` is its `TopicInfo`, or the `KafkaError` from describing it. `needs` are the required ACL operations.
+        `topic` is its `TopicInfo`, or the `KafkaError` from describing it. `operations` are the required ACL
+        operations.
         """
         if not isinstance(topic, TopicInfo) and not is_denied(topic):
-            yield MISSING.found(f'topic "{name}": {describe(topic)}', self._describe(name))
+            yield MISSING.found(f'topic "{name}": {describe(topic)}', self._describe_command(name))
             return {}
-        allowed = {"Write": topic.writable, "Read": topic.readable} if isinstance(topic, TopicInfo) else {}
-        for operation in needs:
-            if not allowed.get(operation):
-                yield DENIED.found(f'{operation} on topic "{name}" is denied', self._allow(operation, "--topic", name))
+        permissions = {"Write": topic.writable, "Read": topic.readable} if isinstance(topic, TopicInfo) else {}
+        for operation in operations:
+            if not permissions.get(operation):
+                yield DENIED.found(
+                    f'{operation} on topic "{name}" is denied', self._acl_command(operation, "--topic", name)
+                )
         if not isinstance(topic, TopicInfo):
             return {}
-        if offline := topic.partitions - len(topic.with_leader):
-            what = f'topic "{name}", partitions without a leader: {offline} of {topic.partitions}'
-            yield OFFLINE.found(what, self._describe(name))
+        if offline_count := topic.partitions - len(topic.with_leader):
+            summary = f'topic "{name}", partitions without a leader: {offline_count} of {topic.partitions}'
+            yield OFFLINE.found(summary, self._describe_command(name))
         settings = self._admin.options(name, max(0.1, self._deadline.left))
         if settings is None:
-            what = f'retention and min.insync.replicas of topic "{name}": that needs DescribeConfigs'
-            yield NOT_CHECKED.found(what, self._allow("DescribeConfigs", "--topic", name))
+            summary = f'retention and min.insync.replicas of topic "{name}": that needs DescribeConfigs'
+            yield NOT_CHECKED.found(summary, self._acl_command("DescribeConfigs", "--topic", name))
             return {}
-        yield from self._replicas(name, topic, int(settings.get("min.insync.replicas", 1)))
+        yield from self._check_replicas(name, topic, int(settings.get("min.insync.replicas", 1)))
         return settings
 
-    def _replicas(self, name: str, topic: TopicInfo, least: int) -> Iterator[Finding]:
-        if topic.with_leader and topic.in_sync < least:
-            what = f'topic "{name}" has min.insync.replicas = {least}, and a partition with {topic.in_sync} in sync'
-            yield NOT_IN_SYNC.found(what, self._describe(name))
-        elif least < 2:
-            what = f'topic "{name}" has min.insync.replicas = {least} and replication factor {topic.replicas}'
-            command = self._alter(name, "min.insync.replicas", "2") if topic.replicas > 2 else self._describe(name)
-            yield ONE_COPY.found(what, command)
+    def _check_replicas(self, name: str, topic: TopicInfo, min_in_sync: int) -> Iterator[Finding]:
+        if topic.with_leader and topic.in_sync < min_in_sync:
+            summary = (
+                f'topic "{name}" has min.insync.replicas = {min_in_sync}, and a partition with {topic.in_sync} in sync'
+            )
+            yield NOT_IN_SYNC.found(summary, self._describe_command(name))
+        elif min_in_sync < 2:
+            summary = f'topic "{name}" has min.insync.replicas = {min_in_sync} and replication factor {topic.replicas}'
+            command = (
+                self._alter_command(name, "min.insync.replicas", "2")
+                if topic.replicas > 2
+                else self._describe_command(name)
+            )
+            yield ONE_COPY.found(summary, command)
 
-    def _retention(self, name: str, settings: Mapping[str, str], age: float, stamps_written: bool) -> Iterator[Finding]:
-        kept = int(settings.get("retention.ms", -1)) / 1000
-        if kept >= 0 and age > kept / 2 and "delete" in settings.get("cleanup.policy", "delete"):
+    def _check_retention(
+        self, name: str, settings: Mapping[str, str], age: float, stamps_written: bool
+    ) -> Iterator[Finding]:
+        retention_s = int(settings.get("retention.ms", -1)) / 1000
+        if retention_s >= 0 and age > retention_s / 2 and "delete" in settings.get("cleanup.policy", "delete"):
             kind = (
                 EXPIRES if stamps_written and settings.get("message.timestamp.type") != "LogAppendTime" else RETENTION
             )
-            what = f'topic "{name}" keeps records for {about_duration(kept)}; a message waits for {about_duration(age)}'
-            yield kind.found(what, self._alter(name, "retention.ms", str(round((kept + 2 * age) * 1000))))
+            summary = (
+                f'topic "{name}" keeps records for {about_duration(retention_s)}; '
+                f"a message waits for {about_duration(age)}"
+            )
+            yield kind.found(
+                summary, self._alter_command(name, "retention.ms", str(round((retention_s + 2 * age) * 1000)))
+            )
 
-    def _describe(self, name: str) -> str:
-        return self._tool("topics", "--describe", "--topic", name)
+    def _describe_command(self, name: str) -> str:
+        return self._command("topics", "--describe", "--topic", name)
 
-    def _alter(self, name: str, option: str, value: str) -> str:
-        return self._tool("configs", "--alter", "--topic", name, "--add-config", f"{option}={value}")
+    def _alter_command(self, name: str, option: str, value: str) -> str:
+        return self._command("configs", "--alter", "--topic", name, "--add-config", f"{option}={value}")
 
-    def _allow(self, operation: str, *resource: str) -> str:
+    def _acl_command(self, operation: str, *resource: str) -> str:
         user = self._admin.principal or "User:NAME"
-        return self._tool("acls", "--add", "--allow-principal", user, "--operation", operation, *resource)
+        return self._command("acls", "--add", "--allow-principal", user, "--operation", operation, *resource)
 
-    def _tool(self, name: str, *arguments: str) -> str:
+    def _command(self, name: str, *arguments: str) -> str:
         brokers = str(self._options.get("bootstrap.servers", ""))
         return shlex.join([f"kafka-{name}.sh", "--bootstrap-server", brokers, *arguments])

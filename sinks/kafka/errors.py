@@ -22,7 +22,7 @@ from sinks.basics.events import Events
 log = Events("sinks.kafka")
 
 LOG_INTERVAL_S: Final = 60.0
-_FAILURE_KEPT_S: Final = 40.0
+_RECENT_FAILURE_S: Final = 40.0
 """Seconds for which a failure counts as recent. librdkafka repeats one that lasts every 30 seconds."""
 _MAX_LINE_KINDS: Final = 1000
 
@@ -68,7 +68,7 @@ _CODES = {
 }
 _CLASSES = {name: kind for kind, names in _CODES.items() for name in names.split()}
 
-_NAMES_OF_DENIED = frozenset(_DENIED.split())
+_DENIED_NAMES = frozenset(_DENIED.split())
 _MISSING = frozenset({"UNKNOWN_TOPIC_OR_PART", "_UNKNOWN_TOPIC", "_UNKNOWN_PARTITION", "LEADER_NOT_AVAILABLE"})
 _TOO_LARGE = frozenset({"MSG_SIZE_TOO_LARGE", "RECORD_LIST_TOO_LARGE"})
 _HELP = {
@@ -106,7 +106,7 @@ def never_arrived(error: Any) -> bool:
 
 def denied(error: Any) -> bool:
     """Return True if the error refuses this client's credentials, or a permission that all topics need."""
-    return error.name() in _NAMES_OF_DENIED
+    return error.name() in _DENIED_NAMES
 
 
 def too_large(error: Any) -> bool:
@@ -178,32 +178,35 @@ class LibraryLog:
             facility, client = str(arguments[0]), str(arguments[1])
             if facility == "FAIL":
                 self._failures[client.rpartition("#")[0]] = time.monotonic(), str(arguments[-1])
-            left_out = self._left_out((client.partition("#")[0], facility, level))
-            if left_out is None:
+            suppressed_count = self._count_line((client.partition("#")[0], facility, level))
+            if suppressed_count is None:
                 return
-            if left_out:
-                message, arguments = f"{message} (%d more lines like this were left out)", (*arguments, left_out)
+            if suppressed_count:
+                message, arguments = (
+                    f"{message} (%d more lines like this were left out)",
+                    (*arguments, suppressed_count),
+                )
         log.log(level, message, *arguments)
 
     def last_failure(self, client_id: str) -> str:
         """Return the text of the last failure of a connection of the clients with this id. Empty if none is recent."""
         logged_at, text = self._failures.get(client_id, (0.0, ""))
-        return text if time.monotonic() - logged_at < _FAILURE_KEPT_S else ""
+        return text if time.monotonic() - logged_at < _RECENT_FAILURE_S else ""
 
-    def _left_out(self, kind: tuple[str, str, int]) -> int | None:
+    def _count_line(self, kind: tuple[str, str, int]) -> int | None:
         """Count a line of this kind (client, facility, level). Return None if it must be suppressed, else the number of
         such lines that were suppressed since the last written one.
         """
         now = time.monotonic()
         with self._lock:
-            written, left_out = self._kinds.get(kind, (-self._every_s, 0))
-            if now - written < self._every_s:
-                self._kinds[kind] = (written, left_out + 1)
+            written_at, suppressed_count = self._kinds.get(kind, (-self._every_s, 0))
+            if now - written_at < self._every_s:
+                self._kinds[kind] = (written_at, suppressed_count + 1)
                 return None
             if len(self._kinds) >= _MAX_LINE_KINDS:
                 self._kinds.clear()
             self._kinds[kind] = (now, 0)
-            return left_out
+            return suppressed_count
 
 
 library_log: Final = LibraryLog()

@@ -16,7 +16,7 @@ from sinks.base import SinkUnavailable
 Partition = tuple[str, int]
 """A topic, and the id of one of its partitions."""
 
-GROUPS_AT_ONCE: Final = 8
+MAX_CONCURRENT_GROUPS: Final = 8
 """The most groups whose commits are read at the same time. Each needs connections of its own."""
 TYPE_TIMEOUT_S: Final = 3.0
 """The seconds in which brokers must list their groups. The request also waits for a broker that is down."""
@@ -52,48 +52,56 @@ class GroupReader:
 
     def names(self) -> list[str]:
         """Return the names of all consumer groups that the user may describe. Share groups are not among them."""
-        listed = self._admin.list_consumer_groups(request_timeout=self._timeout).result()
-        if listed.errors:
-            raise SinkUnavailable(f"consumer groups cannot be listed: {listed.errors[0]}", unknown=False)
-        return sorted(group.group_id for group in listed.valid)
+        listing = self._admin.list_consumer_groups(request_timeout=self._timeout).result()
+        if listing.errors:
+            raise SinkUnavailable(f"consumer groups cannot be listed: {listing.errors[0]}", unknown=False)
+        return sorted(group.group_id for group in listing.valid)
 
-    def groups(self, named: Sequence[str], partitions: Collection[Partition]) -> dict[str, Group]:
-        """Return the `named` groups, or else all of them, with their commits in these partitions.
+    def groups(self, group_names: Sequence[str], partitions: Collection[Partition]) -> dict[str, Group]:
+        """Return the `group_names` groups, or else all of them, with their commits in these partitions.
 
         Only commands may call this. librdkafka can abort the process if a coordinator's connection fails during the
         description, and no other request names the members in both of Kafka's group protocols.
         """
-        names, found = list(dict.fromkeys(named)) or self.names(), {}
-        with ThreadPoolExecutor(GROUPS_AT_ONCE) as pool:
+        names, groups = list(dict.fromkeys(group_names)) or self.names(), {}
+        with ThreadPoolExecutor(MAX_CONCURRENT_GROUPS) as pool:
             commits = dict(zip(names, pool.map(lambda name: self._commits(name, partitions), names), strict=True))
         # After the commits, so that a member which is still there has been there for them.
-        described = self._admin.describe_consumer_groups(names, request_timeout=self._timeout) if names else {}
-        for name, answer in described.items():
+        futures = self._admin.describe_consumer_groups(names, request_timeout=self._timeout) if names else {}
+        for name, future in futures.items():
             # Kafka refuses to describe a group that reads a topic which this user must not see.
-            members = [] if answer.exception() and not named else answer.result().members
-            assigned = {(one.topic, one.partition) for member in members for one in member.assignment.topic_partitions}
-            found[name] = Group(commits[name], sorted(member.member_id for member in members), assigned)
-        return found
+            members = [] if future.exception() and not group_names else future.result().members
+            assigned = {
+                (partition.topic, partition.partition)
+                for member in members
+                for partition in member.assignment.topic_partitions
+            }
+            groups[name] = Group(commits[name], sorted(member.member_id for member in members), assigned)
+        return groups
 
     def _commits(self, name: str, partitions: Collection[Partition]) -> dict[Partition, Commit]:
         if not partitions:
             return {}
         # The admin client's request for a group's offsets crashes the process if the coordinator has just moved.
         with self._consumer(name) as consumer:
-            found = consumer.committed([TopicPartition(*where) for where in partitions], self._timeout)
-        if error := next((one.error for one in found if one.error is not None), None):
+            commits = consumer.committed([TopicPartition(*partition) for partition in partitions], self._timeout)
+        if error := next((commit.error for commit in commits if commit.error is not None), None):
             raise KafkaException(error)
         return {
-            (one.topic, one.partition): Commit(one.offset, one.leader_epoch is not None)
-            for one in found
-            if one.offset >= 0
+            (commit.topic, commit.partition): Commit(commit.offset, commit.leader_epoch is not None)
+            for commit in commits
+            if commit.offset >= 0
         }
 
     def partitions(self, is_wanted: Callable[[str], object]) -> dict[Partition, bool]:
         """Return the partitions of the wanted topics, each with True if it has a leader."""
         topics = self._admin.list_topics(timeout=self._timeout).topics
-        wanted = {name: topic.partitions for name, topic in topics.items() if is_wanted(name)}
-        return {(name, number): found[number].leader >= 0 for name, found in wanted.items() for number in found}
+        partitions_by_topic = {name: topic.partitions for name, topic in topics.items() if is_wanted(name)}
+        return {
+            (name, number): partitions[number].leader >= 0
+            for name, partitions in partitions_by_topic.items()
+            for number in partitions
+        }
 
     def ranges(self, partitions: Sequence[Partition]) -> dict[Partition, tuple[int, int]]:
         """Return each partition's first offset, and its end offset."""
@@ -101,12 +109,12 @@ class GroupReader:
             return {}
         specs = OffsetSpec.earliest(), OffsetSpec.latest()  # type: ignore[no-untyped-call]
         firsts, ends = (self._offsets(partitions, spec) for spec in specs)
-        return {where: (firsts[where], ends[where]) for where in partitions}
+        return {partition: (firsts[partition], ends[partition]) for partition in partitions}
 
     def _offsets(self, partitions: Sequence[Partition], spec: Any) -> dict[Partition, int]:
-        asked = {TopicPartition(*where): spec for where in partitions}
-        answers = self._admin.list_offsets(asked, request_timeout=self._timeout)
-        return {(where.topic, where.partition): answer.result().offset for where, answer in answers.items()}
+        query = {TopicPartition(*partition): spec for partition in partitions}
+        futures = self._admin.list_offsets(query, request_timeout=self._timeout)
+        return {(partition.topic, partition.partition): future.result().offset for partition, future in futures.items()}
 
     def refuse_share_group(self, name: str) -> None:
         """Raise `SinkUnavailable` if this group, which has no commits, is a share group.
@@ -121,8 +129,8 @@ class GroupReader:
             # That version calls each group dead that does not use the classic protocol.
             if not any(group.state == "Dead" for group in self._admin.list_groups(name, timeout=timeout)):
                 return
-            listed = self._admin.list_consumer_groups(request_timeout=timeout).result()
-            if not (listed.errors or any(group.group_id == name for group in listed.valid)):
+            listing = self._admin.list_consumer_groups(request_timeout=timeout).result()
+            if not (listing.errors or any(group.group_id == name for group in listing.valid)):
                 raise SinkUnavailable(
                     f'"{name}" is a share group, whose offsets the Kafka client cannot read. Take it out of '
                     "consumer_groups. With no other group, use a rate and no window, and ramp --without consumers",

@@ -17,14 +17,14 @@ from sinks.kafka.groups import Partition
 from sinks.kafka.progress import ended_ranges
 from sinks.kafka.reader import consumer_of, offsets_of
 
-READING_S: Final = 1.5
+READ_TIMEOUT_S: Final = 1.5
 """The most seconds for reading the oldest records, and as many for the settings of the retention."""
 RETENTION_INTERVAL_S: Final = 600.0
 """The seconds between two requests for the settings of the retention."""
 DEFAULT_GROUP_RETENTION_S: Final = 7 * 86_400.0
 """The default of the broker's `offsets.retention.minutes`."""
 
-_ONE_RECORD: Final = {"enable.partition.eof": True, "max.partition.fetch.bytes": 1024, "queued.min.messages": 1}
+_MINIMAL_FETCH: Final = {"enable.partition.eof": True, "max.partition.fetch.bytes": 1024, "queued.min.messages": 1}
 """A broker sends a partition's first batch even if it exceeds the limit."""
 
 
@@ -54,17 +54,17 @@ class GroupLag:
 
     def measure(self) -> Measurement:
         with as_outage():
-            backlog, lost = self._backlog()
-            starts = {one: start for one, (start, count) in backlog.items() if count}
+            backlog, lost_count = self._backlog()
+            starts = {partition: start for partition, (start, count) in backlog.items() if count}
             times = self._times_at(starts)
             if backlog and time.monotonic() >= self._retention_due_at:
                 self._retention = self._read_retention({topic for topic, _ in backlog})
                 self._retention_due_at = time.monotonic() + RETENTION_INTERVAL_S
         # Transaction markers and aborted records have offsets too, so a partition may have no record to run.
-        messages = sum(backlog[one][1] for one in starts if times.get(one, 0.0) is not None)
-        known = [at for at in times.values() if at is not None and at > 0]
-        oldest_s = max(time.time() - min(known), 0.0) if known else None if messages else 0.0
-        return Measurement(messages, oldest_s, lost, *self._retention)
+        messages = sum(backlog[partition][1] for partition in starts if times.get(partition, 0.0) is not None)
+        timestamps = [timestamp for timestamp in times.values() if timestamp is not None and timestamp > 0]
+        oldest_s = max(time.time() - min(timestamps), 0.0) if timestamps else None if messages else 0.0
+        return Measurement(messages, oldest_s, lost_count, *self._retention)
 
     def close(self) -> None:
         self._consumer = None
@@ -76,47 +76,55 @@ class GroupLag:
         such offsets that Kafka has deleted.
         """
         if self._consumer is None:
-            opened = consumer_of({**self._options, **_ONE_RECORD}, "read_committed", self._group)
-            self._consumer = self._clients.enter_context(opened)
+            consumer_context = consumer_of({**self._options, **_MINIMAL_FETCH}, "read_committed", self._group)
+            self._consumer = self._clients.enter_context(consumer_context)
         self._consumer.poll(0)  # With OAUTHBEARER this renews the token.
         if not (partitions := self._partitions(self._consumer)):
             return {}, 0
         # In this order, a group that moves on meanwhile seems neither overtaken nor beyond the end.
         firsts = self._offsets_at(partitions, OFFSET_BEGINNING)
-        commits = self._consumer.committed([TopicPartition(*one) for one in partitions], self._timeout)
+        commits = self._consumer.committed([TopicPartition(*partition) for partition in partitions], self._timeout)
         offsets_of(commits)
         ends = self._offsets_at(partitions, OFFSET_END)
-        backlog, lost = {}, 0
+        backlog, lost_count = {}, 0
         for commit in commits:
-            one = commit.topic, commit.partition
-            is_valid = 0 <= commit.offset <= ends[one]
-            ended = ended_ranges(commit.offset, commit.metadata) if is_valid else []
-            start = max(commit.offset, firsts[one]) if is_valid else firsts[one]
-            backlog[one] = start, _not_ended(start, ends[one], ended)
-            lost += _not_ended(commit.offset, start, ended) if is_valid else 0
-        return backlog, lost
+            partition = commit.topic, commit.partition
+            is_valid = 0 <= commit.offset <= ends[partition]
+            finished_ranges = ended_ranges(commit.offset, commit.metadata) if is_valid else []
+            start = max(commit.offset, firsts[partition]) if is_valid else firsts[partition]
+            backlog[partition] = start, _count_unfinished(start, ends[partition], finished_ranges)
+            lost_count += _count_unfinished(commit.offset, start, finished_ranges) if is_valid else 0
+        return backlog, lost_count
 
-    def _offsets_at(self, partitions: Sequence[Partition], at: int) -> dict[Partition, int]:
-        asked = [TopicPartition(*one, at) for one in partitions]
-        return offsets_of(self._consumer.offsets_for_times(asked, self._timeout))
+    def _offsets_at(self, partitions: Sequence[Partition], timestamp: int) -> dict[Partition, int]:
+        query = [TopicPartition(*partition, timestamp) for partition in partitions]
+        return offsets_of(self._consumer.offsets_for_times(query, self._timeout))
 
     def _times_at(self, starts: Mapping[Partition, int]) -> dict[Partition, float | None]:
         """Return the time of each partition's first record from these offsets on; None if it has no such record. A
         partition that does not answer in time is left out.
         """
-        self._written_at = {at: self._written_at[at] for at in starts.items() if at in self._written_at}
-        times: dict[Partition, float | None] = {one: at for (one, _), at in self._written_at.items()}
-        if unread := [TopicPartition(*one, start) for one, start in starts.items() if one not in times]:
-            self._consumer.incremental_assign(unread)
-            deadline = time.monotonic() + READING_S
+        self._written_at = {
+            position: self._written_at[position] for position in starts.items() if position in self._written_at
+        }
+        times: dict[Partition, float | None] = {
+            partition: timestamp for (partition, _), timestamp in self._written_at.items()
+        }
+        if assignments := [
+            TopicPartition(*partition, start) for partition, start in starts.items() if partition not in times
+        ]:
+            self._consumer.incremental_assign(assignments)
+            deadline = time.monotonic() + READ_TIMEOUT_S
             while len(times) < len(starts) and time.monotonic() < deadline:
-                if (item := self._consumer.poll(0.05)) is None or (one := (item.topic(), item.partition())) in times:
+                if (record := self._consumer.poll(0.05)) is None or (
+                    partition := (record.topic(), record.partition())
+                ) in times:
                     continue
-                if item.error() is None:
-                    times[one] = self._written_at[one, starts[one]] = item.timestamp()[1] / 1000
-                    self._consumer.incremental_unassign([TopicPartition(*one)])
-                elif item.error().name() == "_PARTITION_EOF":
-                    times[one] = None
+                if record.error() is None:
+                    times[partition] = self._written_at[partition, starts[partition]] = record.timestamp()[1] / 1000
+                    self._consumer.incremental_unassign([TopicPartition(*partition)])
+                elif record.error().name() == "_PARTITION_EOF":
+                    times[partition] = None
             self._consumer.unassign()
         return times
 
@@ -127,30 +135,32 @@ class GroupLag:
         admin = AdminClient({**self._options, "log_level": 2}, logger=library_log)
         admin.poll(0)
         brokers = list(self._consumer.list_topics(min(topics), self._timeout).brokers)[:1]
-        asked = [ConfigResource(ResourceType.TOPIC, topic) for topic in topics]
-        asked += [ConfigResource(ResourceType.BROKER, str(broker)) for broker in brokers]
-        records, offsets = [], DEFAULT_GROUP_RETENTION_S
-        for answer in admin.describe_configs(asked, request_timeout=READING_S).values():
+        resources = [ConfigResource(ResourceType.TOPIC, topic) for topic in topics]
+        resources += [ConfigResource(ResourceType.BROKER, str(broker)) for broker in brokers]
+        topic_retentions, group_retention_s = [], DEFAULT_GROUP_RETENTION_S
+        for future in admin.describe_configs(resources, request_timeout=READ_TIMEOUT_S).values():
             with suppress(KafkaException):
-                found = {name: str(entry.value) for name, entry in answer.result().items()}
-                if "offsets.retention.minutes" in found:
-                    offsets = 60.0 * int(found["offsets.retention.minutes"])
-                elif "delete" in found.get("cleanup.policy", "") and int(found.get("retention.ms", -1)) > 0:
-                    records.append(int(found["retention.ms"]) / 1000)
-        return min(records, default=None), offsets
+                settings = {name: str(entry.value) for name, entry in future.result().items()}
+                if "offsets.retention.minutes" in settings:
+                    group_retention_s = 60.0 * int(settings["offsets.retention.minutes"])
+                elif "delete" in settings.get("cleanup.policy", "") and int(settings.get("retention.ms", -1)) > 0:
+                    topic_retentions.append(int(settings["retention.ms"]) / 1000)
+        return min(topic_retentions, default=None), group_retention_s
 
 
-def _not_ended(start: int, end: int, ended: Sequence[tuple[int, int]]) -> int:
-    return max(end - start, 0) - sum(max(min(high, end) - max(low, start), 0) for low, high in ended)
+def _count_unfinished(start: int, end: int, finished_ranges: Sequence[tuple[int, int]]) -> int:
+    return max(end - start, 0) - sum(max(min(high, end) - max(low, start), 0) for low, high in finished_ranges)
 
 
 def report_gap(
-    consumer: Consumer, group: str, partition: Partition, expected: int, offset: int, observer: Observer
+    consumer: Consumer, group: str, partition: Partition, expected_offset: int, offset: int, observer: Observer
 ) -> None:
-    """Report the loss, if a consumer's jump from the offset `expected` to `offset` has skipped deleted records."""
+    """Report the loss, if a consumer's jump from the offset `expected_offset` to `offset` has skipped deleted
+    records.
+    """
     # Transactions and compaction leave gaps too, but not before the partition's first offset.
-    first = consumer.get_watermark_offsets(TopicPartition(*partition), cached=True)[0]
-    if (lost := min(first, offset) - expected) > 0:
+    first_offset = consumer.get_watermark_offsets(TopicPartition(*partition), cached=True)[0]
+    if (lost_count := min(first_offset, offset) - expected_offset) > 0:
         text = "Kafka has deleted up to %d records of topic %s, partition %d, before group %s read them"
-        log.error(text, lost, *partition, group, code="source_lost_messages")
-        observer.note_loss(lost)
+        log.error(text, lost_count, *partition, group, code="source_lost_messages")
+        observer.note_loss(lost_count)

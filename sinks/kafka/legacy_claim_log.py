@@ -32,15 +32,16 @@ def legacy_topic(claims_topic: str) -> str:
     return DEFAULT_TOPIC if "{sink}" in claims_topic else claims_topic
 
 
-def is_legacy(token: UUID, current: ClaimLog) -> bool:
-    """Return True if a relay of database schema 2 made the token. `current` is the sink's claim log, after `prepare`.
+def is_legacy(token: UUID, current_log: ClaimLog) -> bool:
+    """Return True if a relay of database schema 2 made the token. `current_log` is the sink's claim log, after
+    `prepare`.
 
     Old and new tokens are both UUIDs of version 8. An old one ends with a plausible time and, read in the new layout,
     names another topic or an offset that no claim log reaches. One old token in a million is mistaken for a new one.
     """
     if token.version != VERSION or _created_ms(token) not in _CREATED_MS:
         return False
-    return current.forgotten(token) or log_position(token).offset >= _LARGEST_OFFSET
+    return current_log.forgotten(token) or log_position(token).offset >= _LARGEST_OFFSET
 
 
 class LegacyClaimLog(ClaimLog):
@@ -50,24 +51,26 @@ class LegacyClaimLog(ClaimLog):
 
     def prepare(self, deadline: Deadline) -> None:
         """Fetch the topic's metadata. Raises `SinkUnavailable` if the topic may exist but cannot be described."""
-        found = self._admin.describe([self.topic], deadline)[self.topic]
-        if not isinstance(found, TopicInfo) and not missing(found):
-            raise SinkUnavailable(f"topic {self.topic}: {describe(found)}", unknown=False)
-        self._found = found if isinstance(found, TopicInfo) else None
+        description = self._admin.describe([self.topic], deadline)[self.topic]
+        if not isinstance(description, TopicInfo) and not missing(description):
+            raise SinkUnavailable(f"topic {self.topic}: {describe(description)}", unknown=False)
+        self._topic_info = description if isinstance(description, TopicInfo) else None
 
     def forgotten(self, token: UUID) -> bool:
-        return self._found is None
+        return self._topic_info is None
 
     def _partition(self, token: UUID) -> int:
-        return int.from_bytes(identity_of(token)[-4:]) % (self._found.partitions if self._found else 1)
+        return int.from_bytes(identity_of(token)[-4:]) % (self._topic_info.partitions if self._topic_info else 1)
 
-    def _start(self, consumer: Consumer, where: TopicPartition, tokens: list[UUID], deadline: Deadline) -> int:
-        asked = TopicPartition(where.topic, where.partition, min(map(_created_ms, tokens)))
-        (found,) = consumer.offsets_for_times([asked], max(0.1, deadline.left))
-        if found.error is not None:
-            raise SinkUnavailable(f"topic {self.topic}: {describe(found.error)}", unknown=False)
+    def _start_offset(
+        self, consumer: Consumer, topic_partition: TopicPartition, tokens: list[UUID], deadline: Deadline
+    ) -> int:
+        query = TopicPartition(topic_partition.topic, topic_partition.partition, min(map(_created_ms, tokens)))
+        (response,) = consumer.offsets_for_times([query], max(0.1, deadline.left))
+        if response.error is not None:
+            raise SinkUnavailable(f"topic {self.topic}: {describe(response.error)}", unknown=False)
         # A negative offset: no record has such a late timestamp.
-        return found.offset if found.offset >= 0 else sys.maxsize
+        return response.offset if response.offset >= 0 else sys.maxsize
 
 
 def _created_ms(token: UUID) -> int:

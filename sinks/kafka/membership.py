@@ -30,7 +30,7 @@ BROKER_SESSION_S: Final = 45.0
 """The default of the broker's `group.consumer.session.timeout.ms`."""
 HEARTBEAT_SHARE: Final = 1 / 6
 """The part of that session that may pass between two heartbeats. By default it is a ninth."""
-PROOFS: Final = 6
+PROOFS_PER_LEASE: Final = 6
 """The fewest commits in the time of one lease."""
 LISTING_INTERVAL_S: Final = 0.25
 
@@ -41,13 +41,13 @@ def is_classic(options: Mapping[str, Any]) -> bool:
     return bool(options.get("group.protocol", "classic") == "classic")
 
 
-def lease_s_of(options: Mapping[str, Any], wanted_s: float) -> float:
+def lease_s_of(options: Mapping[str, Any], requested_s: float) -> float:
     """Return the seconds for which a proof holds. In the classic protocol, they are also the session's timeout."""
-    wanted_s = max(wanted_s, SHORTEST_SESSION_S)
+    requested_s = max(requested_s, SHORTEST_SESSION_S)
     if is_classic(options):
-        return min(float(options.get("session.timeout.ms", 1000 * wanted_s)) / 1000, 1800)
+        return min(float(options.get("session.timeout.ms", 1000 * requested_s)) / 1000, 1800)
     # Here the broker chooses the timeout. It counts from the last heartbeat, which is older than the last commit.
-    return min(wanted_s, BROKER_SESSION_S) * (1 - HEARTBEAT_SHARE)
+    return min(requested_s, BROKER_SESSION_S) * (1 - HEARTBEAT_SHARE)
 
 
 class Membership:
@@ -62,15 +62,15 @@ class Membership:
     def __init__(
         self,
         options: Mapping[str, Any],
-        login: Mapping[str, Any],
+        admin_options: Mapping[str, Any],
         lease_s: float,
         on_proof: Callable[[float], None],
         on_refusal: Callable[[TopicPartition, Any], None],
     ) -> None:
-        self._group, self._login, self._lease_s = options["group.id"], login, lease_s
+        self._group, self._admin_options, self._lease_s = options["group.id"], admin_options, lease_s
         self._on_proof, self._on_refusal = on_proof, on_refusal
         self.consumer: Any = Consumer({**options, "on_commit": self._on_commit}, logger=library_log)
-        self.unanswered = 0
+        self.pending_commits = 0
         """The number of commits that are under way."""
         self._sent_at = 0.0
         """A `time.monotonic()` that precedes all of them."""
@@ -82,12 +82,12 @@ class Membership:
 
     @property
     def needs_proof(self) -> bool:
-        return time.monotonic() > self._proved_at + self._lease_s / PROOFS
+        return time.monotonic() > self._proved_at + self._lease_s / PROOFS_PER_LEASE
 
     def commit(self, offsets: list[TopicPartition]) -> None:
-        if not self.unanswered:
+        if not self.pending_commits:
             self._sent_at = time.monotonic()
-        self.unanswered += 1
+        self.pending_commits += 1
         try:
             self.consumer.commit(offsets=offsets, asynchronous=True)
         except KafkaException as error:
@@ -102,21 +102,23 @@ class Membership:
                     self._prove(self._listed_at)
             self._listing = None
         now = time.monotonic()
-        is_overdue = now > self._proved_at + 2 * self._lease_s / PROOFS > -math.inf and is_classic(self._login)
+        is_overdue = now > self._proved_at + 2 * self._lease_s / PROOFS_PER_LEASE > -math.inf and is_classic(
+            self._admin_options
+        )
         if is_overdue and self._listing is None and now > self._listed_at + LISTING_INTERVAL_S:
             self._listed_at = now
             with suppress(KafkaException):
                 if self._admin is None:
-                    self._admin = AdminClient({**self._login, "log_level": 2}, logger=library_log)
+                    self._admin = AdminClient({**self._admin_options, "log_level": 2}, logger=library_log)
                 self._admin.poll(0)  # With OAUTHBEARER this fetches the token.
                 self._listing = self._admin.list_consumer_groups(states=_REBALANCING, request_timeout=self._lease_s / 2)
 
     def leave(self, wait_s: float) -> None:
         """Close the client once its commits are answered. Without a broker that takes long, so a thread does it."""
         self._has_left = True
-        closing = threading.Thread(target=self._close, name="kafka source", daemon=True)
-        closing.start()
-        closing.join(wait_s)
+        thread = threading.Thread(target=self._close, name="kafka source", daemon=True)
+        thread.start()
+        thread.join(wait_s)
 
     def _close(self) -> None:
         with suppress(KafkaException):
@@ -133,17 +135,17 @@ class Membership:
         `close` would run it too, and then a second one for its own revocation. librdkafka can end the membership
         between the two. The second then waits for an answer for ever, and holds the GIL, which freezes the process.
         """
-        while (item := self.consumer.poll(0)) is not None and item.error():
+        while (event := self.consumer.poll(0)) is not None and event.error():
             pass
 
     def _on_commit(self, error: Any, partitions: list[TopicPartition]) -> None:
         if self._has_left:
             return
-        self.unanswered -= 1
-        refused = [one for one in partitions if error or one.error]
-        for one in refused:
-            self._on_refusal(one, error or one.error)
-        if len(refused) < len(partitions):
+        self.pending_commits -= 1
+        failed_partitions = [partition for partition in partitions if error or partition.error]
+        for partition in failed_partitions:
+            self._on_refusal(partition, error or partition.error)
+        if len(failed_partitions) < len(partitions):
             self._prove(self._sent_at)
 
     def _prove(self, sent_at: float) -> None:

@@ -42,8 +42,8 @@ class MskTokens(CredentialProvider):  # type: ignore[misc]
         with self._lock:
             if time.monotonic() >= self._reload_at:
                 try:
-                    found = _new_session().get_credentials()
-                    self._credentials = found and found.get_frozen_credentials()
+                    credentials = _new_session().get_credentials()
+                    self._credentials = credentials and credentials.get_frozen_credentials()
                 except Exception as error:  # Each credential provider has its own errors.
                     raise SinkUnavailable(f"AWS credentials cannot be loaded: {error}", unknown=False) from error
                 if self._credentials is None:

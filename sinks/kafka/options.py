@@ -40,7 +40,7 @@ ALIASES: Final = {
 LINGER_MS: Final = 5
 SHORTEST_TRANSACTION_MS: Final = 1000
 
-CLUSTER: Final = {"bootstrap.servers", "test.mock.num.brokers"}
+BROKER_OPTIONS: Final = {"bootstrap.servers", "test.mock.num.brokers"}
 """The librdkafka options that name the brokers; a sink needs one. `test.mock.num.brokers` starts in-process mocks."""
 
 RESERVED_OPTIONS: Final = {
@@ -184,26 +184,26 @@ def producer_options(config: SinkConfig[KafkaOptions]) -> dict[str, Any]:
     Raises `BadClient` if that table names no broker or breaks a guarantee, `ValueError` if librdkafka rejects an
     option, and `MissingExtra` if IAM needs a package that is not installed.
     """
-    given = {ALIASES.get(name, name): value for name, value in config.client.items()}
-    if isinstance(servers := given.get("bootstrap.servers"), str):
+    user_options = {ALIASES.get(name, name): value for name, value in config.client.items()}
+    if isinstance(servers := user_options.get("bootstrap.servers"), str):
         # Platforms such as Heroku give URLs, with schemes that librdkafka does not know.
-        given["bootstrap.servers"] = re.sub(r"kafka(\+ssl)?://", "", servers.strip("\"'"))
+        user_options["bootstrap.servers"] = re.sub(r"kafka(\+ssl)?://", "", servers.strip("\"'"))
         if "kafka+ssl://" in servers and config.options.aws_iam_region is None:
-            given.setdefault("security.protocol", "SASL_SSL" if "sasl.mechanism" in given else "SSL")
-    expected = _unsafe_options(given, config)
+            user_options.setdefault("security.protocol", "SASL_SSL" if "sasl.mechanism" in user_options else "SSL")
+    expected = _unsafe_options(user_options, config)
     if expected:
         raise BadClient(expected)
-    if isinstance(given.get("oauth_cb"), str):
+    if isinstance(user_options.get("oauth_cb"), str):
         START_FOLDER.add_to_import_path()
         try:  # A configuration file cannot hold a function, only its name.
-            given["oauth_cb"] = pkgutil.resolve_name(given["oauth_cb"])
+            user_options["oauth_cb"] = pkgutil.resolve_name(user_options["oauth_cb"])
         except (ValueError, ImportError, AttributeError) as error:
             raise BadClient({"oauth_cb": f'"module:function": {error}'}) from error
-    if "oauth_cb" in given:
-        if not callable(given["oauth_cb"]):
+    if "oauth_cb" in user_options:
+        if not callable(user_options["oauth_cb"]):
             raise BadClient({"oauth_cb": '"module:function" that names a function'})
-        given["oauth_cb"] = TokenCallback(given["oauth_cb"], given.get("sasl.oauthbearer.config"))
-    options = _defaults(config) | _iam_options(config.options.aws_iam_region) | given
+        user_options["oauth_cb"] = TokenCallback(user_options["oauth_cb"], user_options.get("sasl.oauthbearer.config"))
+    options = _defaults(config) | _iam_options(config.options.aws_iam_region) | user_options
     _validate_with_librdkafka(options)
     return options
 
@@ -286,39 +286,39 @@ def shorten_transactions(options: dict[str, Any], error: Any) -> bool:
     return True
 
 
-def _unsafe_options(given: Mapping[str, Any], config: SinkConfig[KafkaOptions]) -> dict[str, str]:
-    """Return the faults of the user's librdkafka options `given`, as option name → description of the expected value:
-    no broker, a reserved option, a conflict with the IAM login, or a value that breaks a delivery guarantee.
+def _unsafe_options(user_options: Mapping[str, Any], config: SinkConfig[KafkaOptions]) -> dict[str, str]:
+    """Return the faults of the user's librdkafka options `user_options`, as option name → description of the expected
+    value: no broker, a reserved option, a conflict with the IAM login, or a value that breaks a delivery guarantee.
     """
-    expected = {name: words for name, words in RESERVED_OPTIONS.items() if name in given}
-    if not given.keys() & CLUSTER:
-        misspelled = get_close_matches("bootstrap.servers", given, n=1)
-        hint = f' under this name instead of "{misspelled[0]}"' if misspelled else ""
+    expected = {name: description for name, description in RESERVED_OPTIONS.items() if name in user_options}
+    if not user_options.keys() & BROKER_OPTIONS:
+        close_matches = get_close_matches("bootstrap.servers", user_options, n=1)
+        hint = f' under this name instead of "{close_matches[0]}"' if close_matches else ""
         expected["bootstrap.servers"] = f"at least one HOST:PORT{hint}"
-    elif "test.mock.num.brokers" not in given and not _names_a_broker(given, config):
+    elif "test.mock.num.brokers" not in user_options and not _names_a_broker(user_options, config):
         expected["bootstrap.servers"] = "at least one HOST:PORT, with no scheme other than that of security.protocol"
     if config.options.aws_iam_region is not None:
-        logins = given.keys() & {"oauth_cb", "sasl.username", "sasl.password", "sasl.oauthbearer.method"}
-        expected |= dict.fromkeys(sorted(logins), "nothing: aws_iam_region provides the login")
-        if str(given.get("sasl.mechanism", "OAUTHBEARER")).upper() != "OAUTHBEARER":
+        login_options = user_options.keys() & {"oauth_cb", "sasl.username", "sasl.password", "sasl.oauthbearer.method"}
+        expected |= dict.fromkeys(sorted(login_options), "nothing: aws_iam_region provides the login")
+        if str(user_options.get("sasl.mechanism", "OAUTHBEARER")).upper() != "OAUTHBEARER":
             expected["sasl.mechanism"] = '"OAUTHBEARER" or nothing: MSK takes IAM tokens by that mechanism'
-        if not str(given.get("security.protocol", "SASL_SSL")).upper().startswith("SASL_"):
+        if not str(user_options.get("security.protocol", "SASL_SSL")).upper().startswith("SASL_"):
             expected["security.protocol"] = '"SASL_SSL" or nothing: aws_iam_region needs SASL'
-    if str(given.get("acks", "all")) not in {"all", "-1"}:
+    if str(user_options.get("acks", "all")) not in {"all", "-1"}:
         expected["acks"] = '"all", as a message is done only once Kafka cannot lose it'
-    timeout = given.get("message.timeout.ms")
+    timeout = user_options.get("message.timeout.ms")
     if timeout is not None and not 1 < float(timeout) / 1000 / config.send_timeout < 2:
-        shortest = config.send_timeout * 1000
+        send_timeout_ms = config.send_timeout * 1000
         expected["message.timeout.ms"] = (
-            f"more than {shortest:g} (send_timeout) and less than {2 * shortest:g}, the shortest lease"
+            f"more than {send_timeout_ms:g} (send_timeout) and less than {2 * send_timeout_ms:g}, the shortest lease"
         )
-    idempotent = str(given.get("enable.idempotence", True)).lower() == "true"
+    idempotent = str(user_options.get("enable.idempotence", True)).lower() == "true"
     if (config.ordered or config.options.exactly_once) and not idempotent:
         expected["enable.idempotence"] = "true, as without it a retry may pass other messages"
     if config.ordered:
-        if given.get("partitioner") == "random":
+        if user_options.get("partitioner") == "random":
             expected["partitioner"] = 'one by key, such as "murmur2", as a key has no order over partitions'
-        if "linger.ms" in given and not config.options.exactly_once:
+        if "linger.ms" in user_options and not config.options.exactly_once:
             expected["linger.ms"] = "nothing: an ordered sink sets it, to send one record batch for each partition"
     return expected
 
@@ -337,11 +337,11 @@ def _validate_with_librdkafka(options: Mapping[str, Any]) -> None:
     Raises `ValueError` if librdkafka rejects an option.
     """
     # With `debug`, this producer would print useless lines to standard error.
-    omitted = CLUSTER | {"debug"}
+    omitted_names = BROKER_OPTIONS | {"debug"}
     if "oauth_cb" in options:
-        omitted |= {"oauth_cb", "security.protocol", "sasl.mechanism"}
-    alone = {name: value for name, value in options.items() if name not in omitted}
+        omitted_names |= {"oauth_cb", "security.protocol", "sasl.mechanism"}
+    offline_options = {name: value for name, value in options.items() if name not in omitted_names}
     try:
-        Producer({**alone, "log_level": 0})
+        Producer({**offline_options, "log_level": 0})
     except KafkaException as error:
         raise ValueError(f"options that librdkafka takes: {error_of(error).str()}") from None

@@ -18,7 +18,7 @@ from typing import Final
 
 from sinks.contract.sources import BrokerLease
 
-MOST_RANGES: Final = 100
+MAX_RANGES: Final = 100
 """The most ranges of ended records in a note. A broker takes 4,096 bytes by default."""
 
 _NOTE: Final = re.compile(r"outbox-relay at=(\d+) running=([01]) suspect=(\d+) ended=((?:\d+,\d+,?)*)")
@@ -26,9 +26,9 @@ _NOTE: Final = re.compile(r"outbox-relay at=(\d+) running=([01]) suspect=(\d+) e
 
 def ended_ranges(offset: int, note: str | None) -> list[tuple[int, int]]:
     """Return the ranges of offsets, each without its end, that the note of a commit marks as ended."""
-    if not (found := _NOTE.fullmatch(note or "")) or int(found[1]) != offset:
+    if not (match := _NOTE.fullmatch(note or "")) or int(match[1]) != offset:
         return []
-    bounds = list(accumulate(map(int, filter(None, found[4].split(","))), initial=offset))[1:]
+    bounds = list(accumulate(map(int, filter(None, match[4].split(","))), initial=offset))[1:]
     return list(zip(bounds[::2], bounds[1::2], strict=False))
 
 
@@ -54,22 +54,22 @@ class Progress:
         """After a crash, the partition's end at the first fetch. The record that caused the crash lies below it."""
         self.suspect_below = 0
         """The records below this offset have been through two crashes."""
-        self._ended: deque[tuple[int, int]] = deque()
+        self._finished_ranges: deque[tuple[int, int]] = deque()
         """The ranges of offsets, each without its end, that an earlier owner has ended."""
-        found = _NOTE.fullmatch(note or "")
+        match = _NOTE.fullmatch(note or "")
         # A tool that resets the offset may keep the note.
-        if found and int(found[1]) == offset:
-            self.follows_crash, self.suspect_below = found[2] == "1", int(found[3])
-            self._ended.extend(ranges := ended_ranges(offset, note))
+        if match and int(match[1]) == offset:
+            self.follows_crash, self.suspect_below = match[2] == "1", int(match[3])
+            self._finished_ranges.extend(ranges := ended_ranges(offset, note))
             self.repeated_below = max((high for low, high in ranges if low == high), default=0)
 
     def take(self, offset: int) -> bool:
         """Note a fetched record. Return False if an earlier owner has ended it."""
         self.next = offset + 1
-        ended = self._ended
-        while ended and ended[0][1] <= offset:
-            ended.popleft()
-        if ended and ended[0][0] <= offset:
+        ranges = self._finished_ranges
+        while ranges and ranges[0][1] <= offset:
+            ranges.popleft()
+        if ranges and ranges[0][0] <= offset:
             return False
         self.unfinished[offset] = None
         return True
@@ -78,15 +78,16 @@ class Progress:
         """Return the offset and the note to commit. `is_running` is False for the last commit of this owner."""
         first = next(iter(self.unfinished), self.next)
         ranges = [(low + 1, high) for low, high in pairwise([*self.unfinished, self.next]) if low + 1 < high]
-        ranges += [(max(low, self.next), high) for low, high in self._ended if high > max(low, self.next)]
-        bounds = [first, *(bound for one in ranges[:MOST_RANGES] for bound in one)]
-        kept = self.next if len(self.unfinished) > self.released else 0
-        unnoted = ranges[-1][1] if len(ranges) > MOST_RANGES else 0
-        if not is_running and (repeated := max(self.repeated_below, kept, unnoted)) > first:
-            bounds += 2 * [max(repeated, bounds[-1])]
+        ranges += [(max(low, self.next), high) for low, high in self._finished_ranges if high > max(low, self.next)]
+        bounds = [first, *(bound for span in ranges[:MAX_RANGES] for bound in span)]
+        started_below = self.next if len(self.unfinished) > self.released else 0
+        omitted_below = ranges[-1][1] if len(ranges) > MAX_RANGES else 0
+        if not is_running and (repeated_below := max(self.repeated_below, started_below, omitted_below)) > first:
+            bounds += 2 * [max(repeated_below, bounds[-1])]
         ended = ",".join(str(high - low) for low, high in pairwise(bounds))
-        suspect = max(self.suspect_below, min(self.next, self.doubtful_below or 0) if is_running else 0)
+        suspect_end = max(self.suspect_below, min(self.next, self.doubtful_below or 0) if is_running else 0)
         return (
             first,
-            f"outbox-relay at={first} running={is_running:d} suspect={suspect * (suspect > first)} ended={ended}",
+            f"outbox-relay at={first} running={is_running:d} "
+            f"suspect={suspect_end * (suspect_end > first)} ended={ended}",
         )

@@ -42,7 +42,7 @@ def consumer_of(options: Mapping[str, Any], isolation: str, group: str, prefix: 
     `isolation` is its `isolation.level`, and `group` its `group.id`. A `KafkaException` in the block becomes
     `SinkUnavailable`, whose reason starts with `prefix`.
     """
-    reading = {
+    consumer_options = {
         "group.id": group,  # librdkafka requires one
         "isolation.level": isolation,
         "enable.auto.commit": False,
@@ -53,19 +53,21 @@ def consumer_of(options: Mapping[str, Any], isolation: str, group: str, prefix: 
         "queued.max.messages.kbytes": 8192,
         "log_level": 2,  # otherwise it warns about each producer option
     }
-    with as_outage(prefix), closing(Consumer({**options, **reading}, logger=library_log)) as consumer:
+    with as_outage(prefix), closing(Consumer({**options, **consumer_options}, logger=library_log)) as consumer:
         consumer.poll(0)  # With OAUTHBEARER this fetches the token.
         yield consumer
 
 
-def watermarks(consumer: Consumer, where: TopicPartition, timeout: float) -> tuple[int, int]:
+def watermarks(consumer: Consumer, partition: TopicPartition, timeout: float) -> tuple[int, int]:
     """Return a partition's first offset, and its end offset: the last record's plus one. `timeout` is in seconds.
 
     Raises `SinkUnavailable` if either is negative: an unknown offset must not pass for an empty partition.
     """
-    low, high = consumer.get_watermark_offsets(where, timeout)
+    low, high = consumer.get_watermark_offsets(partition, timeout)
     if min(low, high) < 0:
-        raise SinkUnavailable(f"topic {where.topic}: partition {where.partition} reports no offsets", unknown=False)
+        raise SinkUnavailable(
+            f"topic {partition.topic}: partition {partition.partition} reports no offsets", unknown=False
+        )
     return low, high
 
 
@@ -79,7 +81,7 @@ class TopicReader:
         self._options = options
         self._config = config
         self._timeout = config.send_timeout
-        self._type_due: dict[str, float] = {}
+        self._type_check_due_at: dict[str, float] = {}
         """By group, the monotonic time from which its type may be asked for again."""
 
     def read_back(self, topic: str, since_ms: int) -> Iterator[Stored]:
@@ -91,13 +93,13 @@ class TopicReader:
         header = MESSAGE_ID if MESSAGE_ID in options.headers else ID_HEADERS[options.envelope]
         with self._consumer("read_uncommitted") as consumer:
             ends = self._ends(consumer, topic)
-            times = [TopicPartition(*where, max(since_ms, 0)) for where in ends]
-            found = consumer.offsets_for_times(times, self._timeout) if times else []
-        starts = {where: offset for where, offset in offsets_of(found).items() if offset >= 0}
+            times = [TopicPartition(*partition, max(since_ms, 0)) for partition in ends]
+            response = consumer.offsets_for_times(times, self._timeout) if times else []
+        starts = {partition: offset for partition, offset in offsets_of(response).items() if offset >= 0}
         for record in self.between(starts, ends):
-            value, partition = record.value(), record.partition()
+            value, partition_id = record.value(), record.partition()
             message_id = dict(record.headers() or ()).get(header) or _structured_id(value)
-            yield Stored(message_id, digest(value), partition, f"{partition}:{record.offset()}")
+            yield Stored(message_id, digest(value), partition_id, f"{partition_id}:{record.offset()}")
 
     def partition_counts(self) -> dict[str, int]:
         """Return the number of partitions of each topic that this client may describe."""
@@ -108,8 +110,10 @@ class TopicReader:
     def ranges(self, topic: str) -> dict[tuple[str, int], tuple[int, int]]:
         """Return the first offset of each partition of a topic, and the end of its committed records."""
         with self._consumer("read_committed") as consumer:
-            places = [(topic, one) for one in _partitions(consumer, topic, self._timeout)]
-            return {where: watermarks(consumer, TopicPartition(*where), self._timeout) for where in places}
+            partitions = [(topic, number) for number in _partitions(consumer, topic, self._timeout)]
+            return {
+                partition: watermarks(consumer, TopicPartition(*partition), self._timeout) for partition in partitions
+            }
 
     def checkpoint(self) -> Callable[[], bool]:
         """Note the present end of the sink's topic. Return a function that tells whether all `consumer_groups` have
@@ -125,15 +129,15 @@ class TopicReader:
         The groups are the sink's `consumer_groups` or, if that option is empty, all groups with an offset in this
         partition.
         """
-        named = self._config.options.consumer_groups
-        found = []
-        for group in named or self._groups():
+        named_groups = self._config.options.consumer_groups
+        consumptions = []
+        for group in named_groups or self._groups():
             with self._consumer("read_committed", group) as consumer:
                 (committed,) = self._committed(consumer, group, [(topic, partition)]).values()
-            if committed >= 0 or named:
+            if committed >= 0 or named_groups:
                 detail = f"committed offset {committed}" if committed >= 0 else "no committed offset"
-                found.append(Consumption(group, "consumed" if committed > offset else "unread", detail))
-        return found
+                consumptions.append(Consumption(group, "consumed" if committed > offset else "unread", detail))
+        return consumptions
 
     def group_reader(self) -> GroupReader:
         """Return a reader of the groups' state, with connections of its own."""
@@ -147,18 +151,22 @@ class TopicReader:
 
     def _committed(self, consumer: Consumer, group: str, partitions: Iterable[tuple[str, int]]) -> Offsets:
         """Return the offsets of `consumer`'s group, which are negative without a commit. Refuses a share group."""
-        asked = [TopicPartition(*where) for where in partitions]
-        found = offsets_of(consumer.committed(asked, self._timeout)) if asked else {}
+        query = [TopicPartition(*partition) for partition in partitions]
+        offsets = offsets_of(consumer.committed(query, self._timeout)) if query else {}
         is_named = group in self._config.options.consumer_groups
-        if is_named and max(found.values(), default=0) < 0 and time.monotonic() >= self._type_due.get(group, 0):
+        if (
+            is_named
+            and max(offsets.values(), default=0) < 0
+            and time.monotonic() >= self._type_check_due_at.get(group, 0)
+        ):
             self.group_reader().refuse_share_group(group)
-            self._type_due[group] = time.monotonic() + TYPE_INTERVAL_S
-        return found
+            self._type_check_due_at[group] = time.monotonic() + TYPE_INTERVAL_S
+        return offsets
 
     def _has_passed(self, group: str, ends: Offsets) -> bool:
         with self._consumer("read_committed", group) as consumer:
-            found = self._committed(consumer, group, ends)
-        starts = {where: OFFSET_BEGINNING if offset < 0 else offset for where, offset in found.items()}
+            offsets = self._committed(consumer, group, ends)
+        starts = {partition: OFFSET_BEGINNING if offset < 0 else offset for partition, offset in offsets.items()}
         # Comparing offsets is not enough: a consumer does not commit past the marker that ends a transaction.
         return next(self.between(starts, ends), None) is None
 
@@ -177,24 +185,28 @@ class TopicReader:
         """Yield the committed records of each partition in `starts`, from that offset to just before the one in
         `ends`.
         """
-        left = {where for where, start in starts.items() if start < ends[where]}
-        if not left:
+        unread_partitions = {partition for partition, start in starts.items() if start < ends[partition]}
+        if not unread_partitions:
             return
         with self._consumer("read_committed") as consumer:
-            consumer.assign([TopicPartition(*where, starts[where]) for where in left])
+            consumer.assign([TopicPartition(*partition, starts[partition]) for partition in unread_partitions])
             received_at = time.monotonic()
-            while left:
+            while unread_partitions:
                 records: list[Any] = consumer.consume(MAX_RECORDS, POLL_INTERVAL_S)
                 for record in records:
                     if _is_data(record) and record.offset() < ends[record.topic(), record.partition()]:
                         yield record
                         received_at = time.monotonic()
-                reached = offsets_of(consumer.position([TopicPartition(*where) for where in left]))
-                left = {where for where in left if reached[where] < ends[where]}
+                positions = offsets_of(
+                    consumer.position([TopicPartition(*partition) for partition in unread_partitions])
+                )
+                unread_partitions = {
+                    partition for partition in unread_partitions if positions[partition] < ends[partition]
+                }
                 # Kafka ends the open transaction of a killed relay within two send time-outs.
-                if left and time.monotonic() - received_at > 3 * self._timeout:
+                if unread_partitions and time.monotonic() - received_at > 3 * self._timeout:
                     reason = "topic {}, partition {}: no answer, or an open transaction hides its last records"
-                    raise SinkUnavailable(reason.format(*min(left)), unknown=False)
+                    raise SinkUnavailable(reason.format(*min(unread_partitions)), unknown=False)
 
     def _consumer(self, isolation: str, group: str | None = None) -> AbstractContextManager[Consumer]:
         return consumer_of(self._options, isolation, group or f"outbox-relay.{self._config.name}")
@@ -205,9 +217,9 @@ class LagReader(TopicReader):
 
     def __init__(self, options: Mapping[str, Any], config: SinkConfig[KafkaOptions]) -> None:
         super().__init__(options, config)
-        self._open = ExitStack()
+        self._exit_stack = ExitStack()
         self._consumers: dict[str, Consumer] = {}
-        self._last: dict[str, tuple[Offsets, Offsets, bool | None]] = {}
+        self._last_measurements: dict[str, tuple[Offsets, Offsets, bool | None]] = {}
         """By group, from its last measurement with a lag: the first unread offsets, the end offsets, and whether no
         committed record lies between them (None: not read yet).
         """
@@ -218,31 +230,36 @@ class LagReader(TopicReader):
         Transaction markers and aborted records count too, unless the lag is found to consist of nothing else.
         """
         with as_outage():
-            return max(map(self._behind, self._config.options.consumer_groups))
+            return max(map(self._group_lag, self._config.options.consumer_groups))
 
     def close(self) -> None:
         self._consumers.clear()
         with suppress(SinkUnavailable):
-            self._open.close()
+            self._exit_stack.close()
 
-    def _behind(self, group: str) -> int:
+    def _group_lag(self, group: str) -> int:
         if group not in self._consumers:
-            self._consumers[group] = self._open.enter_context(self._consumer("read_uncommitted", group))
+            self._consumers[group] = self._exit_stack.enter_context(self._consumer("read_uncommitted", group))
         consumer, topic = self._consumers[group], self._config.options.topic.constant or ""
         consumer.poll(0)  # Serves its events, and renews a token.
         if not (partitions := _partitions(consumer, topic, self._timeout)):
             return 0
-        committed = self._committed(consumer, group, [(topic, one) for one in partitions])
+        committed = self._committed(consumer, group, [(topic, number) for number in partitions])
         # As timestamps, these two constants ask for the first and the end offsets, in one request for each broker.
         firsts, ends = (
             offsets_of(
-                consumer.offsets_for_times([TopicPartition(topic, one, at) for one in partitions], self._timeout)
+                consumer.offsets_for_times(
+                    [TopicPartition(topic, number, timestamp) for number in partitions], self._timeout
+                )
             )
-            for at in (OFFSET_BEGINNING, OFFSET_END)
+            for timestamp in (OFFSET_BEGINNING, OFFSET_END)
         )
         # A consumer without a commit, or with one outside the partition's range, may start from the beginning.
-        starts = {where: at if firsts[where] <= at <= ends[where] else firsts[where] for where, at in committed.items()}
-        lag = sum(max(ends[where] - start, 0) for where, start in starts.items())
+        starts = {
+            partition: offset if firsts[partition] <= offset <= ends[partition] else firsts[partition]
+            for partition, offset in committed.items()
+        }
+        lag = sum(max(ends[partition] - start, 0) for partition, start in starts.items())
         return 0 if lag and self._only_markers(group, starts, ends) else lag
 
     def _only_markers(self, group: str, starts: Offsets, ends: Offsets) -> bool:
@@ -251,19 +268,19 @@ class LagReader(TopicReader):
         A consumer never commits past those, and they must not block a window for ever. To save reads, the result is
         False until two calls in a row have the same offsets. The range is then read once, and the result cached.
         """
-        last, empty = self._last.get(group), None
-        if last is not None and last[:2] == (starts, ends):
-            empty = next(self.between(starts, ends), None) is None if last[2] is None else last[2]
-        self._last[group] = (starts, ends, empty)
-        return bool(empty)
+        measurement, is_empty = self._last_measurements.get(group), None
+        if measurement is not None and measurement[:2] == (starts, ends):
+            is_empty = next(self.between(starts, ends), None) is None if measurement[2] is None else measurement[2]
+        self._last_measurements[group] = (starts, ends, is_empty)
+        return bool(is_empty)
 
 
 def _partitions(consumer: Consumer, topic: str, timeout: float) -> list[int]:
     """Return a topic's partition ids; none if it does not exist. Raises `KafkaException` for other errors."""
-    found = consumer.list_topics(topic, timeout).topics[topic]
-    if found.error is not None and found.error.name() != "UNKNOWN_TOPIC_OR_PART":
-        raise KafkaException(found.error)
-    return list(found.partitions)
+    metadata = consumer.list_topics(topic, timeout).topics[topic]
+    if metadata.error is not None and metadata.error.name() != "UNKNOWN_TOPIC_OR_PART":
+        raise KafkaException(metadata.error)
+    return list(metadata.partitions)
 
 
 def _is_data(record: Any) -> bool:
@@ -278,12 +295,12 @@ def _is_data(record: Any) -> bool:
 
 def offsets_of(partitions: list[TopicPartition]) -> Offsets:
     """Return the offsets of a response. Raises `SinkUnavailable` if a partition has an error."""
-    for one in partitions:
-        if one.error is not None:
-            raise SinkUnavailable(f"topic {one.topic}: {describe(one.error)}", unknown=False)
-    return {(one.topic, one.partition): one.offset for one in partitions}
+    for partition in partitions:
+        if partition.error is not None:
+            raise SinkUnavailable(f"topic {partition.topic}: {describe(partition.error)}", unknown=False)
+    return {(partition.topic, partition.partition): partition.offset for partition in partitions}
 
 
 def _structured_id(value: bytes | None) -> bytes:
-    found = _STRUCTURED_ID.match(value or b"")
-    return found[1] if found else b""
+    match = _STRUCTURED_ID.match(value or b"")
+    return match[1] if match else b""

@@ -42,13 +42,13 @@ def to_record(
     `envelope`, the payload or body is the value. Raises `Unsendable` if the topic name is illegal or cannot be
     rendered, the envelope cannot hold the message, or the message is an invalid tombstone.
     """
-    _, kind, key_text, payload, body, given, message_id, _, created_us, _ = message
+    _, kind, key_text, payload, body, message_headers, message_id, _, created_us, _ = message
     topic = template.constant or template.render(message, sink)
-    if given:
+    if message_headers:
         topic = destination_of(message, topic)
     if problem := topic_problem(topic):
         raise template.refusal(topic, f"a legal topic: {problem}")
-    tombstone = TOMBSTONE in given and _is_tombstone(message)
+    tombstone = TOMBSTONE in message_headers and _is_tombstone(message)
     headers: list[tuple[str, str | bytes | None]]
     texts: Sequence[tuple[str, str | None]] = ()
     size = _OVERHEAD
@@ -57,11 +57,13 @@ def to_record(
         key = None if key_text is None else key_text.encode()
         headers = [(MESSAGE_ID, uuid_bytes(message_id)), (KIND, kind.encode()), (CREATED_AT, rfc3339_bytes(created_us))]
         size += 4 * len(kind)
-        if given:
-            texts = [(name, header_text(content)) for name, content in given.items() if name not in RESERVED]
+        if message_headers:
+            texts = [(name, header_text(content)) for name, content in message_headers.items() if name not in RESERVED]
     else:
-        if TOMBSTONE in given:
-            message = message._replace(headers={n: c for n, c in given.items() if n != TOMBSTONE})
+        if TOMBSTONE in message_headers:
+            message = message._replace(
+                headers={name: content for name, content in message_headers.items() if name != TOMBSTONE}
+            )
         headers = []
         key, value, texts = envelope.wrap(message, tombstone=tombstone)
     size += len(value or b"") + len(key or b"")
@@ -84,14 +86,14 @@ def as_binary_event(record: KafkaRecord) -> KafkaRecord:
 
 def _is_tombstone(message: Message) -> bool:
     """Return the value of the header `kafka.tombstone`. Raises `Unsendable` if the message is an invalid tombstone."""
-    asked = message.headers[TOMBSTONE]
-    if not isinstance(asked, bool):
+    is_tombstone = message.headers[TOMBSTONE]
+    if not isinstance(is_tombstone, bool):
         raise Unsendable(f'header "{TOMBSTONE}" must be true or false')
-    if asked and (message.payload is not None or message.body):
+    if is_tombstone and (message.payload is not None or message.body):
         raise Unsendable(f'a message with header "{TOMBSTONE}" = true must have an empty body and no payload')
-    if asked and message.key is None:
+    if is_tombstone and message.key is None:
         raise Unsendable(f'a message with header "{TOMBSTONE}" = true must have the key to delete')
-    return asked
+    return is_tombstone
 
 
 @lru_cache(maxsize=4096)
@@ -102,6 +104,6 @@ def topic_problem(topic: str) -> str | None:
     if len(topic) > _LONGEST_TOPIC:
         return f"a topic's name has at most {_LONGEST_TOPIC} characters, not {len(topic)}"
     if not _LEGAL_TOPIC.fullmatch(topic):
-        wrong = next((character for character in topic if not _LEGAL_TOPIC.fullmatch(character)), "")
-        return f"a topic's name is made of a-z, A-Z, 0-9, '.', '_' and '-', and not of U+{ord(wrong):04X}"
+        illegal_char = next((character for character in topic if not _LEGAL_TOPIC.fullmatch(character)), "")
+        return f"a topic's name is made of a-z, A-Z, 0-9, '.', '_' and '-', and not of U+{ord(illegal_char):04X}"
     return None

@@ -38,129 +38,145 @@ class KafkaTracker(Tracker):
     """
 
     def __init__(self, reader: Callable[[], GroupReader], options: KafkaOptions, notes: dict[str, Any]) -> None:
-        self._reader, self._named, self._topic, self._notes = reader, options.consumer_groups, options.topic, notes
+        self._reader, self._groups, self._topic, self._notes = reader, options.consumer_groups, options.topic, notes
 
     def begin(self) -> None:
         groups, ranges = self._snapshot
         if not ranges:
             raise SinkUnavailable(f'topic "{self._topic}" is not available. Create it first', unknown=False)
-        for name in self._named:
-            if missing := [where[1] for where in sorted(ranges) if not self._reads(groups[name], where)]:
+        for name in self._groups:
+            if missing := [partition[1] for partition in sorted(ranges) if not self._reads(groups[name], partition)]:
                 raise SinkUnavailable(
                     f'group "{name}" has neither a consumer nor a committed offset in partition {missing[0]} of '
                     f'"{self._topic}", so it may skip the first jobs. Start its consumers first',
                     unknown=False,
                 )
-        if not any(self._reads(group, where) for group in groups.values() for where in ranges):
+        if not any(self._reads(group, partition) for group in groups.values() for partition in ranges):
             raise SinkUnavailable(
                 f'no consumer group reads a topic "{self._topic}". Start the consumers first. A share group does not '
                 "count, because the Kafka client cannot read its offsets",
                 unknown=False,
             )
         self._notes["groups"] = {}
-        self._follow(is_first=True)
+        self._update_gaps(is_first=True)
 
     def observe(self, now: float) -> None:
         if "groups" in self._notes:
-            self._follow(is_first=False)
+            self._update_gaps(is_first=False)
 
     def results(self, destination: str, jobs: Sequence[SentJob]) -> Sequence[JobResult]:
         if not jobs:
             return []
-        names = self._named or [
-            name for name, group in self._snapshot.groups.items() if any(at[0] == destination for at in group.commits)
+        names = self._groups or [
+            name
+            for name, group in self._snapshot.groups.items()
+            if any(partition[0] == destination for partition in group.commits)
         ]
         if not names:
             return [JobResult("unknown", "no consumer group has committed in this topic")] * len(jobs)
         return [self._result(names, destination, *map(int, job.position.split(":"))) for job in jobs]
 
     def _result(self, names: Sequence[str], topic: str, partition: int, offset: int) -> JobResult:
-        where = topic, partition
+        topic_partition = topic, partition
         for name in names:
-            commit = self._snapshot.groups[name].commits.get(where)
-            gaps = self._gaps(name, where) if "groups" in self._notes else None
+            commit = self._snapshot.groups[name].commits.get(topic_partition)
+            gaps = self._gaps(name, topic_partition) if "groups" in self._notes else None
             # No check follows a partition while it has no leader, so `gaps` may end before the commit.
             if commit is None or commit.offset <= offset or (gaps and gaps.next <= offset):
                 return JobResult("unknown", f"not committed by group {name}")
-            if gaps and (doubt := gaps.doubt(offset)):
-                return JobResult("unknown", f"group {name} may have skipped {partition}:{offset}, because {doubt}")
+            if gaps and (skip_reason := gaps.doubt(offset)):
+                return JobResult(
+                    "unknown", f"group {name} may have skipped {partition}:{offset}, because {skip_reason}"
+                )
         return FINISHED
 
     @cached_property
     def _snapshot(self) -> _Snapshot:
         pattern = re.compile(
-            re.escape(self._topic.constant) if self._topic.constant else _pattern(self._topic.literals)
+            re.escape(self._topic.constant) if self._topic.constant else _topic_pattern(self._topic.literals)
         )
         with as_outage():
             reader = self._reader()
             has_leader = reader.partitions(pattern.fullmatch)
-            groups = reader.groups(self._named, has_leader)
-            for name in self._named:
+            groups = reader.groups(self._groups, has_leader)
+            for name in self._groups:
                 if not (groups[name].commits or groups[name].members):
                     reader.refuse_share_group(name)
             # After the groups: no commit is then beyond the end, and no member has started later than at that end.
-            return _Snapshot(groups, reader.ranges([where for where in has_leader if has_leader[where]]))
+            return _Snapshot(groups, reader.ranges([partition for partition in has_leader if has_leader[partition]]))
 
-    def _commit(self, group: Group, where: Partition) -> Commit | None:
+    def _valid_commit(self, group: Group, partition: Partition) -> Commit | None:
         """Return the group's commit, unless it is outside the partition's range: a consumer would not start there."""
-        commit, (first, end) = group.commits.get(where), self._snapshot.ranges.get(where, (0, -1))
-        return commit if commit and first <= commit.offset <= end else None
+        commit, (first_offset, end) = group.commits.get(partition), self._snapshot.ranges.get(partition, (0, -1))
+        return commit if commit and first_offset <= commit.offset <= end else None
 
-    def _reads(self, group: Group, where: Partition) -> bool:
-        return where in group.assigned or self._commit(group, where) is not None
+    def _reads(self, group: Group, partition: Partition) -> bool:
+        return partition in group.assigned or self._valid_commit(group, partition) is not None
 
-    def _note(self, name: str) -> Any:
+    def _group_note(self, name: str) -> Any:
         return self._notes["groups"].setdefault(name, {"members": [], "partitions": {}})
 
-    def _gaps(self, name: str, where: Partition) -> Gaps:
-        return Gaps(self._note(name)["partitions"].setdefault("{}:{}".format(*where), {}))
+    def _gaps(self, name: str, partition: Partition) -> Gaps:
+        return Gaps(self._group_note(name)["partitions"].setdefault("{}:{}".format(*partition), {}))
 
-    def _follow(self, *, is_first: bool) -> None:
+    def _update_gaps(self, *, is_first: bool) -> None:
         groups, ranges = self._snapshot
         for name in groups.keys() | self._notes["groups"].keys():
             group = groups.get(name, Group({}, [], set()))
-            places = (group.commits.keys() | group.assigned) & ranges.keys()
-            if not places and name not in self._notes["groups"]:
+            partitions = (group.commits.keys() | group.assigned) & ranges.keys()
+            if not partitions and name not in self._notes["groups"]:
                 continue
-            note = self._note(name)
-            noted = (key.rpartition(":") for key in note["partitions"])
+            note = self._group_note(name)
+            noted_keys = (key.rpartition(":") for key in note["partitions"])
             members = [digest(member.encode()) for member in group.members]
-            for where in places | ({(topic, int(number)) for topic, _, number in noted} & ranges.keys()):
-                gaps, commit, (first, end) = self._gaps(name, where), self._commit(group, where), ranges[where]
-                is_assigned = where in group.assigned
-                doubt = _doubt(gaps, commit, first, note["members"], members, is_assigned=is_assigned)
-                if commit or doubt:
-                    gaps.move(commit.offset if commit else end, "" if is_first else doubt)
+            for partition in partitions | ({(topic, int(number)) for topic, _, number in noted_keys} & ranges.keys()):
+                gaps, commit, (first_offset, end) = (
+                    self._gaps(name, partition),
+                    self._valid_commit(group, partition),
+                    ranges[partition],
+                )
+                is_assigned = partition in group.assigned
+                skip_reason = _skip_reason(
+                    gaps, commit, first_offset, note["members"], members, is_assigned=is_assigned
+                )
+                if commit or skip_reason:
+                    gaps.move(commit.offset if commit else end, "" if is_first else skip_reason)
                 gaps.note.update(
                     committed=commit is not None, epoch=bool(commit and commit.has_epoch), held=is_assigned
                 )
             note["members"] = members
 
 
-def _doubt(
-    gaps: Gaps, commit: Commit | None, first: int, before: list[int], members: list[int], *, is_assigned: bool
+def _skip_reason(
+    gaps: Gaps,
+    commit: Commit | None,
+    first_offset: int,
+    old_members: list[int],
+    members: list[int],
+    *,
+    is_assigned: bool,
 ) -> str:
     """Return why a group may have skipped records of a partition since the last check; else an empty text.
 
     Args:
-        first: the partition's first offset.
-        before: the group's members at the last check.
+        first_offset: the partition's first offset.
+        old_members: the group's members at the last check.
         is_assigned: True if the partition is assigned to a member.
     """
-    last = gaps.note
-    if not (last.get("committed") or last.get("held")):
+    last_check = gaps.note
+    if not (last_check.get("committed") or last_check.get("held")):
         return _NO_START
-    if first > gaps.next:
+    if first_offset > gaps.next:
         return _DELETED
-    if not (last["committed"] and commit):
-        is_same_start = last["held"] and is_assigned and before == members
+    if not (last_check["committed"] and commit):
+        is_same_start = last_check["held"] and is_assigned and old_members == members
         return "" if is_same_start else _NO_START
     # Kafka allows a reset only while a group has no members. Some clients never send an epoch.
-    if not ({*before} & {*members} or commit.has_epoch) and (last["epoch"] or not (before or members)):
+    if not ({*old_members} & {*members} or commit.has_epoch) and (last_check["epoch"] or not (old_members or members)):
         return _RESET
     return ""
 
 
-def _pattern(literals: Sequence[str]) -> str:
+def _topic_pattern(literals: Sequence[str]) -> str:
     """Return a regular expression for at least all the names that a template with these literal texts can give."""
     return ".*".join(["", *map(re.escape, literals), ""])

@@ -115,30 +115,30 @@ class ClaimHistory:
         self._claim_log = claim_log
         self._legacy = legacy
         self._take_over = take_over
-        self._known: dict[UUID, CommitRecord] = {}
+        self._cache: dict[UUID, CommitRecord] = {}
         """The cached commit records: those of this session's claims, and final ones of other claims."""
 
     def remember(self, token: UUID, record: CommitRecord) -> None:
-        if len(self._known) >= MAX_CACHED:
-            del self._known[next(iter(self._known))]
-        self._known[token] = record
+        if len(self._cache) >= MAX_CACHED:
+            del self._cache[next(iter(self._cache))]
+        self._cache[token] = record
 
     def session_ended(self) -> None:
         """Drop the cached commit records that can still change. Call it when the sender's transactional producer is
         discarded: from then on it would not notice another sender revoking those claims.
         """
-        self._known = {token: record for token, record in self._known.items() if record.final}
+        self._cache = {token: record for token, record in self._cache.items() if record.final}
 
     def knows(self, token: UUID) -> bool:
-        return token in self._known
+        return token in self._cache
 
     def own(self, token: UUID, deadline: Deadline) -> CommitRecord:
         """Return the commit record of one of this sender's claims, from the cache or the claim log; `NOTHING_SENT` if
         it has none. Raises `SinkUnavailable` if the claim log cannot be read.
         """
-        if token not in self._known:
+        if token not in self._cache:
             self.remember(token, _find(self._claim_log, token, deadline))
-        return self._known[token]
+        return self._cache[token]
 
     def decide_earlier(self, state: BatchState) -> None:
         """Revoke the earlier claims (`prior_tokens`) of the batch's messages, and set outcomes by what they committed.
@@ -147,51 +147,54 @@ class ClaimHistory:
         claims cannot be looked up is deferred. Raises `SinkUnavailable` if no broker responds.
         """
         # Rejected messages too: one whose record cannot be built now may have been sent before.
-        unsent = [at for at, outcome in enumerate(state.outcomes) if not isinstance(outcome, (Delivered, Defer))]
-        tokens = {token for position in unsent for token in state.messages[position].prior_tokens}
+        unsent_positions = [
+            position for position, outcome in enumerate(state.outcomes) if not isinstance(outcome, (Delivered, Defer))
+        ]
+        tokens = {token for position in unsent_positions for token in state.messages[position].prior_tokens}
         if not tokens:
             return
-        found = {token: self._known[token] for token in tokens if token in self._known}
+        commit_records = {token: self._cache[token] for token in tokens if token in self._cache}
         last_error = None
         try:
-            if unknown := tokens - found.keys():
-                self._look_up(found, unknown, state)
+            if uncached_tokens := tokens - commit_records.keys():
+                self._look_up(commit_records, uncached_tokens, state)
         except SinkUnavailable as error:
             last_error = error.reason
             self._admin.ping(state.deadline)
-        for position in unsent:
+        for position in unsent_positions:
             message = state.messages[position]
-            if any(found[token].sent(message.id) for token in message.prior_tokens if token in found):
+            if any(commit_records[token].sent(message.id) for token in message.prior_tokens if token in commit_records):
                 state.outcomes[position] = ARRIVED
-            elif any(token not in found for token in message.prior_tokens):
+            elif any(token not in commit_records for token in message.prior_tokens):
                 reason = f"it is not known whether an earlier attempt arrived: {last_error}"
                 state.outcomes[position] = Defer(reason, self._claim_log.topic)
 
-    def _look_up(self, found: dict[UUID, CommitRecord], tokens: Collection[UUID], state: BatchState) -> None:
-        """Add the commit record of each token to `found` and the cache, after revoking the claims that another sender
-        could still continue. Raises `SinkUnavailable` on failure; `found` then keeps the records so far.
+    def _look_up(self, commit_records: dict[UUID, CommitRecord], tokens: Collection[UUID], state: BatchState) -> None:
+        """Add the commit record of each token to `commit_records` and the cache, after revoking the claims that another
+        sender could still continue. Raises `SinkUnavailable` on failure; `commit_records` then keeps the records so
+        far.
         """
         deadline = state.deadline.part(LOOKUP_SHARE)
         with as_outage():
             self._claim_log.prepare(deadline)
-            legacy = {token for token in tokens if is_legacy(token, self._claim_log)}
+            legacy_tokens = {token for token in tokens if is_legacy(token, self._claim_log)}
             # Without waiting: an open transaction may belong to one of these claims, and is ended only below.
-            records = self._claim_log.find(set(tokens) - legacy, deadline, wait=False)
-            if legacy:
+            records = self._claim_log.find(set(tokens) - legacy_tokens, deadline, wait=False)
+            if legacy_tokens:
                 self._legacy.prepare(deadline)
-                records |= self._legacy.find(legacy, deadline, wait=False)
+                records |= self._legacy.find(legacy_tokens, deadline, wait=False)
             for token in tokens:
                 record = records.get(token, NOTHING_SENT)
-                claim_log = self._legacy if token in legacy else self._claim_log
+                claim_log = self._legacy if token in legacy_tokens else self._claim_log
                 if not record.final and identity_of(token) == identity_of(state.batch.token):
                     # Our own identity: opening this sender's session already ended its open transaction.
                     record = _find(claim_log, token, deadline)
                 elif not record.final:
-                    record = self._close(claim_log, token, state.now_ms, deadline)
-                found[token] = record
+                    record = self._revoke(claim_log, token, state.now_ms, deadline)
+                commit_records[token] = record
                 self.remember(token, record)
 
-    def _close(self, claim_log: ClaimLog, token: UUID, now_ms: int, deadline: Deadline) -> CommitRecord:
+    def _revoke(self, claim_log: ClaimLog, token: UUID, now_ms: int, deadline: Deadline) -> CommitRecord:
         """Revoke a claim: fence its sender, and commit its commit record again with `closed` set. Return that record.
 
         Nothing is written if the record is already final, or was lost with its topic; a lost one counts as nothing
@@ -203,17 +206,17 @@ class ClaimHistory:
                 template = "topic %s no longer has the record of claim %s: its messages may arrive twice"
                 log.warning(template, claim_log.topic, token, code="kafka_claim_forgotten")
                 return NOTHING_SENT.close()
-            found = _find(claim_log, token, deadline)
-            if found.final:
-                return found
+            commit_record = _find(claim_log, token, deadline)
+            if commit_record.final:
+                return commit_record
             session.begin()
-            record = claim_log.record(token, found.close(), now_ms)
+            record = claim_log.record(token, commit_record.close(), now_ms)
             (report,) = session.client.deliver([record], deadline, together=True)
             claim_log.check(report)
             if report is not None:
                 raise SinkUnavailable(f"claim {token} could not be closed in time", unknown=False)
             session.commit(deadline)
-            return found.close()
+            return commit_record.close()
         finally:
             session.end()
 

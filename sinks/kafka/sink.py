@@ -37,7 +37,7 @@ from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
 from sinks.kafka.batch_state import BatchState
 from sinks.kafka.classifier import ReportClassifier
 from sinks.kafka.client import UNREPORTED, Deadline, DeliveryReport, KafkaClient, KafkaRecord, Refused
-from sinks.kafka.comparison.advice import Sending
+from sinks.kafka.comparison.advice import SinkModel
 from sinks.kafka.comparison.report import compare
 from sinks.kafka.doctor import ClusterChecks, schema_findings
 from sinks.kafka.errors import describe, never_arrived
@@ -100,7 +100,7 @@ class KafkaSink(
         # An encoded payload may be much smaller than its JSON.
         self.largest = None if self._encoder else int(self.options["message.max.bytes"])
         self._classifier = classifier = ReportClassifier(self.options)
-        self._claims = claims = config.options.claims_topic.replace("{sink}", config.name)
+        self._claims_topic = claims = config.options.claims_topic.replace("{sink}", config.name)
         legacy = legacy_topic(config.options.claims_topic)
         self._sender = (
             TransactionalSender(classifier, config.name, claims, legacy) if self.fenced else PlainSender(classifier)
@@ -160,7 +160,7 @@ class KafkaSink(
     def send(self, batch: Batch) -> Sequence[Outcome]:
         if not batch.messages:
             return []
-        state = self._state(batch)
+        state = self._new_batch_state(batch)
         with naming_unreachable_listener(self.options):
             self._sender.send(state)
         self._classifier.topics.end_send()
@@ -210,7 +210,7 @@ class KafkaSink(
                 return
             yield from cluster.topics(backlog, stamps_written=self.config.options.timestamp == "written")
             if self.fenced:
-                yield from cluster.transactions(self.config.name, self._claims)
+                yield from cluster.transactions(self.config.name, self._claims_topic)
             if backlog.consumed or self.config.options.consumer_groups:
                 yield from cluster.offsets_topic()
 
@@ -247,8 +247,8 @@ class KafkaSink(
         if self._encoder is not None:
             self._encoder.begin_send()
         with naming_unreachable_listener(self.options):
-            ours = Sending(self.config.options, str(self.options["partitioner"]), record_of, is_compacted)
-            return compare(self._reader(), ours, rows, topics, max_records, with_values=with_values)
+            model = SinkModel(self.config.options, str(self.options["partitioner"]), record_of, is_compacted)
+            return compare(self._reader(), model, rows, topics, max_records, with_values=with_values)
 
     def overwritten(self, destinations: Collection[str]) -> Iterator[str]:
         self._check_credentials()
@@ -270,7 +270,7 @@ class KafkaSink(
         self._check_credentials()
         return TopicReader(self.options, self.config)
 
-    def _state(self, batch: Batch) -> BatchState:
+    def _new_batch_state(self, batch: Batch) -> BatchState:
         deadline = Deadline(self.config.send_timeout, batch.lost)
         if self._encoder is not None:
             self._encoder.begin_send()
@@ -300,17 +300,17 @@ class KafkaSink(
         record = to_record(message, topic, self.config.name, time_ms, envelope)
         if self._encoder is None:
             return record
-        encoded = _encoded(self._encoder, message, record)
+        encoded = _encode_record(self._encoder, message, record)
         is_event = self.config.options.envelope == "cloudevents" and message.payload is not None
         return as_binary_event(encoded) if is_event and not isinstance(encoded, Defer) else encoded
 
 
-def _encoded(encoder: RecordEncoder, message: Message, record: KafkaRecord) -> KafkaRecord | Defer:
+def _encode_record(encoder: RecordEncoder, message: Message, record: KafkaRecord) -> KafkaRecord | Defer:
     """Return the record as `encoder` encodes it. If it has a reference, the stored value is encoded already."""
     if reference_of(message) is None:
         return encoder.encode(message, record)
-    keyed = encoder.encode(message, record._replace(value=None))
-    return keyed if isinstance(keyed, Defer) else keyed._replace(value=record.value)
+    key_record = encoder.encode(message, record._replace(value=None))
+    return key_record if isinstance(key_record, Defer) else key_record._replace(value=record.value)
 
 
 def _encoder_of(config: SinkConfig[KafkaOptions]) -> RecordEncoder | None:
@@ -374,7 +374,7 @@ class PlainSender:
         while lost_producers < MAX_PRODUCERS_PER_SEND and not state.deadline.over and state.outcomes.left():
             wave = state.wave(self._classifier.limits)
             client = self._client(wave.alone)
-            before = state.progress()
+            progress_before = state.progress()
             reports = client.deliver(state.records_at(wave.positions), state.deadline, ordered=state.ordered)
             _record_unknown_outcomes(state, wave.positions, reports)
             state.outcomes.delivered(self._classifier.classify(state, wave, reports))
@@ -384,7 +384,7 @@ class PlainSender:
                 reason = describe(client.fatal)
                 self.close()
                 state.partitions = 1  # The next producer may learn another count.
-            elif state.progress() == before:
+            elif state.progress() == progress_before:
                 break
         if state.outcomes.left():
             self.close()  # Otherwise librdkafka might still send the queued records.

@@ -26,7 +26,7 @@ from sinks.kafka.errors import as_outage, denied, describe, error_of, library_lo
 from sinks.kafka.groups import Partition
 from sinks.kafka.lag import GroupLag, report_gap
 from sinks.kafka.listeners import bootstrap_addresses
-from sinks.kafka.membership import PROOFS, Membership, is_classic, lease_s_of
+from sinks.kafka.membership import PROOFS_PER_LEASE, Membership, is_classic, lease_s_of
 from sinks.kafka.options import KafkaOptions
 from sinks.kafka.progress import Progress
 from sinks.kafka.reader import consumer_of, offsets_of
@@ -55,38 +55,38 @@ class KafkaSource(Source):
         # A configured client.id stays as it is, because the broker's quotas may depend on it.
         self._shows_relay_id = subscription.ordered and options.get("client.id") == f"outbox-relay-{config.name}"
         self._subscription, self._lease_s = subscription, lease_s_of(options, subscription.lease_s)
-        self._patience_s = min(self._timeout, self._lease_s / PROOFS)
+        self._coordinator_timeout_s = min(self._timeout, self._lease_s / PROOFS_PER_LEASE)
         """The longest wait for the group's coordinator. No lease is renewed meanwhile."""
         self._lag = GroupLag(options, self._group, self._timeout, self._partitions)
         self._member: Membership | None = None
         self._consumer: Any = None
-        self._owned: dict[Partition, Progress | None] = {}
+        self._progress: dict[Partition, Progress | None] = {}
         """The assigned partitions. One has no progress until its first record."""
-        self._items: dict[Partition, list[Any]] = {}
+        self._buffers: dict[Partition, list[Any]] = {}
         """The messages that librdkafka has returned, and that no fetch has had room for yet."""
         self._withheld: list[Record] | None = None
         """The records that wait until Kafka confirms a commit, whose note tells the next owner about a crash."""
-        self._refusal = NO_ANSWER
-        self._problem: str | None = None
+        self._commit_error = NO_ANSWER
+        self._error: str | None = None
         self._is_denied = False
         """True if a topic may not be read. The client says that once, and only a record shows that it is over."""
         self._is_paused = False
         self._polled_at = self._committed_at = 0.0
 
     def fetch(self, most: int, wait_s: float) -> Sequence[Record]:
-        if any(progress and progress.lease.is_lost() for progress in self._owned.values()):
+        if any(progress and progress.lease.is_lost() for progress in self._progress.values()):
             # The process was frozen or cut off, so the group may have gone on without it.
-            self._problem = f"no commit has succeeded for {self._lease_s:.0f} s: {self._refusal}"
-            log.warning("group %s: %s", self._group, self._problem, code="source_unavailable")
+            self._error = f"no commit has succeeded for {self._lease_s:.0f} s: {self._commit_error}"
+            log.warning("group %s: %s", self._group, self._error, code="source_unavailable")
             self._leave()
         with as_outage():
             member = self._member or self._join()
-            self._keep_partitions(member)
+            self._commit_periodically(member)
             records = self._read(member, most, wait_s)
             if records:
-                self._problem, self._is_denied = None, False
-            elif self._problem is not None:
-                self._check_recovery(self._problem)
+                self._error, self._is_denied = None, False
+            elif self._error is not None:
+                self._check_recovery(self._error)
         return records
 
     def acknowledge(self, records: Sequence[Record], *, are_stored: bool = False) -> None:
@@ -100,7 +100,7 @@ class KafkaSource(Source):
 
     def close(self) -> None:
         self._lag.close()
-        self._commit(self._owned, is_running=False)
+        self._commit(self._progress, is_running=False)
         self._leave(self._timeout)
 
     def lag(self) -> int:
@@ -113,8 +113,13 @@ class KafkaSource(Source):
         with consumer_of(self._options, "read_committed", self._group) as consumer:
             if not (partitions := self._partitions(consumer)):
                 raise CannotRewind(f"Kafka has no topic {', '.join(self._topics)}")
-            ends, found = (self._offsets_at(consumer, partitions, at) for at in (OFFSET_END, max(to_ms, 0)))
-            starts = [TopicPartition(*one, ends[one] if at < 0 else at) for one, at in found.items()]
+            ends, offsets = (
+                self._offsets_at(consumer, partitions, timestamp) for timestamp in (OFFSET_END, max(to_ms, 0))
+            )
+            starts = [
+                TopicPartition(*partition, ends[partition] if offset < 0 else offset)
+                for partition, offset in offsets.items()
+            ]
             try:
                 offsets_of(consumer.commit(offsets=starts, asynchronous=False))
             except KafkaException as error:
@@ -133,19 +138,25 @@ class KafkaSource(Source):
             group = admin.describe_consumer_groups([self._group], request_timeout=self._timeout)[self._group].result()
         # Members that read other topics under the same group name take no records from this sink.
         return [
-            found[1]
+            match[1]
             for member in group.members
-            if (found := _CLIENT_ID.fullmatch(member.client_id))
-            and any(matches(topic, one.topic) for topic in self._topics for one in member.assignment.topic_partitions)
+            if (match := _CLIENT_ID.fullmatch(member.client_id))
+            and any(
+                matches(topic, partition.topic)
+                for topic in self._topics
+                for partition in member.assignment.topic_partitions
+            )
         ]
 
     def conflict_with(self, other: Source) -> str | None:
         if not (isinstance(other, KafkaSource) and other._group == self._group):
             return None
-        common = [topic for topic in self._topics if any(overlap(topic, theirs) for theirs in other._topics)]
-        if not (common and bootstrap_addresses(self._options) & bootstrap_addresses(other._options)):
+        common_topics = [
+            topic for topic in self._topics if any(overlap(topic, other_topic) for other_topic in other._topics)
+        ]
+        if not (common_topics and bootstrap_addresses(self._options) & bootstrap_addresses(other._options)):
             return None
-        return f'topic "{common[0]}" in group "{self._group}". Give each sink its own consume.group'
+        return f'topic "{common_topics[0]}" in group "{self._group}". Give each sink its own consume.group'
 
     # The membership.
 
@@ -159,12 +170,12 @@ class KafkaSource(Source):
             "max.poll.interval.ms": round(1000 * max(300, self._lease_s)),
         }
         # With the newer protocol, the broker has these settings.
-        classic = {
+        classic_options = {
             "partition.assignment.strategy": "cooperative-sticky",
             "session.timeout.ms": round(1000 * self._lease_s),
             "heartbeat.interval.ms": 1000,
         }
-        fixed = {
+        fixed_options = {
             "group.id": self._group,
             "enable.auto.commit": False,
             "auto.offset.reset": "earliest",
@@ -173,7 +184,12 @@ class KafkaSource(Source):
             "log_level": 2,  # Otherwise it warns about each producer option.
             "error_cb": self._on_error,
         }
-        options = {**options, **(classic if is_classic(self._options) else {}), **self._options, **fixed}
+        options = {
+            **options,
+            **(classic_options if is_classic(self._options) else {}),
+            **self._options,
+            **fixed_options,
+        }
         if self._shows_relay_id and self._owner.relay_id:
             options["client.id"] += f".{self._owner.relay_id}"
         self._member = member = Membership(options, self._options, self._lease_s, self._on_proof, self._on_refusal)
@@ -184,7 +200,7 @@ class KafkaSource(Source):
 
     def _leave(self, wait_s: float = 0.0) -> None:
         """Close the client without a further commit."""
-        self._forget(list(self._owned))
+        self._forget(list(self._progress))
         member, self._member, self._consumer = self._member, None, None
         self._withheld, self._is_paused = None, False
         if member is not None:
@@ -194,54 +210,56 @@ class KafkaSource(Source):
 
     def _on_assign(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:
         if consumer is self._consumer:
-            self._owned |= dict.fromkeys((one.topic, one.partition) for one in partitions)
+            self._progress |= dict.fromkeys((partition.topic, partition.partition) for partition in partitions)
 
     def _on_revoke(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:
         if consumer is self._consumer:
-            revoked = [(one.topic, one.partition) for one in partitions]
-            if leases := [progress.lease for one in revoked if (progress := self._owned.get(one))]:
+            revoked_partitions = [(partition.topic, partition.partition) for partition in partitions]
+            if leases := [
+                progress.lease for partition in revoked_partitions if (progress := self._progress.get(partition))
+            ]:
                 self._owner.wind_down(leases)
             # The client gives the partitions up only once this is answered.
-            self._commit(revoked, is_running=False)
+            self._commit(revoked_partitions, is_running=False)
             self._on_lost(consumer, partitions)
 
     def _on_lost(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:
         if consumer is self._consumer:
-            self._forget([(one.topic, one.partition) for one in partitions])
+            self._forget([(partition.topic, partition.partition) for partition in partitions])
             if self._is_paused:  # A partition that comes back would still be paused.
                 consumer.resume(partitions)
 
     def _forget(self, partitions: Iterable[Partition]) -> None:
-        for one in partitions:
-            self._items.pop(one, None)
-            if progress := self._owned.pop(one, None):
+        for partition in partitions:
+            self._buffers.pop(partition, None)
+            if progress := self._progress.pop(partition, None):
                 progress.lease.lose()
 
     # Fetching.
 
-    def _read(self, member: Membership, most: int, wait_s: float) -> list[Record]:
-        kept = [item for items in self._items.values() for item in items]
-        is_full = self._withheld is not None or sum(map(len, kept)) >= self._subscription.fetch_bytes
-        has_next = most and kept and self._withheld is None
-        self._keep_items(self._poll(0 if is_full else max(most - len(kept), 0), 0.0 if has_next else wait_s))
+    def _read(self, member: Membership, limit: int, wait_s: float) -> list[Record]:
+        backlog = [message for messages in self._buffers.values() for message in messages]
+        is_full = self._withheld is not None or sum(map(len, backlog)) >= self._subscription.fetch_bytes
+        has_next = limit and backlog and self._withheld is None
+        self._buffer_messages(self._poll(0 if is_full else max(limit - len(backlog), 0), 0.0 if has_next else wait_s))
         if self._withheld is None:
-            if not (most and self._begin(self._items)):
+            if not (limit and self._load_progress(self._buffers)):
                 return []
-            records, is_risky = self._records_of(self._take_items(most))
-            if not is_risky:
+            records, needs_commit = self._records_of(self._take_messages(limit))
+            if not needs_commit:
                 return records
             self._withheld = records
             self._commit_now()
-        elif not member.unanswered and self._has_refusal():
+        elif not member.pending_commits and self._has_failed_commit():
             self._commit_now()
-        if member.unanswered or self._has_refusal():
+        if member.pending_commits or self._has_failed_commit():
             return []
         records, self._withheld = self._withheld, None
         return [record for record in records if not record.lease.is_lost()]
 
-    def _poll(self, most: int, wait_s: float) -> list[Any]:
+    def _poll(self, limit: int, wait_s: float) -> list[Any]:
         consumer = self._consumer
-        if not most:
+        if not limit:
             if time.monotonic() < self._polled_at + (POLL_INTERVAL_S if self._is_paused else PAUSE_AFTER_S):
                 self._owner.wake.wait(wait_s)
                 return []
@@ -252,70 +270,80 @@ class KafkaSource(Source):
             self._is_paused = False
         self._polled_at = time.monotonic()
         # With a time-out, `consume` would wait for all that it is asked for.
-        found: list[Any] = consumer.consume(max(most, 1), 0)
-        if found or not wait_s:
-            return found
-        first = consumer.poll(min(wait_s, POLL_INTERVAL_S))
-        return [] if first is None else [first]
+        messages: list[Any] = consumer.consume(max(limit, 1), 0)
+        if messages or not wait_s:
+            return messages
+        message = consumer.poll(min(wait_s, POLL_INTERVAL_S))
+        return [] if message is None else [message]
 
-    def _keep_items(self, items: list[Any]) -> None:
-        for item in items:
-            if (error := item.error()) is None:
-                self._items.setdefault((item.topic(), item.partition()), []).append(item)
+    def _buffer_messages(self, messages: list[Any]) -> None:
+        for message in messages:
+            if (error := message.error()) is None:
+                self._buffers.setdefault((message.topic(), message.partition()), []).append(message)
             elif error.fatal():
                 self._leave()
                 raise KafkaException(error)
             else:
-                self._problem = describe(error)
+                self._error = describe(error)
                 self._is_denied |= error.name() == "TOPIC_AUTHORIZATION_FAILED"
-                log.warning("group %s: %s", self._group, self._problem, code="source_unavailable")
-        for one in self._items.keys() - self._owned.keys():
-            del self._items[one]
+                log.warning("group %s: %s", self._group, self._error, code="source_unavailable")
+        for partition in self._buffers.keys() - self._progress.keys():
+            del self._buffers[partition]
 
-    def _take_items(self, most: int) -> dict[Partition, list[Any]]:
+    def _take_messages(self, limit: int) -> dict[Partition, list[Any]]:
         """Take the next items, as far as their number and their size fit into one fetch."""
-        taken, room = {}, self._subscription.fetch_bytes
-        for one in list(self._items):
-            if most > 0 and room > 0:
-                items = self._items.pop(one)
-                sizes = list(accumulate(map(len, items[:most])))
-                count = min(bisect_left(sizes, room) + 1, len(sizes))
-                taken[one], most, room = items[:count], most - count, room - sizes[count - 1]
-                if count < len(items):
-                    self._items[one] = items[count:]
-        return taken
+        messages_by_partition, bytes_left = {}, self._subscription.fetch_bytes
+        for partition in list(self._buffers):
+            if limit > 0 and bytes_left > 0:
+                messages = self._buffers.pop(partition)
+                sizes = list(accumulate(map(len, messages[:limit])))
+                count = min(bisect_left(sizes, bytes_left) + 1, len(sizes))
+                messages_by_partition[partition], limit, bytes_left = (
+                    messages[:count],
+                    limit - count,
+                    bytes_left - sizes[count - 1],
+                )
+                if count < len(messages):
+                    self._buffers[partition] = messages[count:]
+        return messages_by_partition
 
-    def _records_of(self, items: dict[Partition, list[Any]]) -> tuple[list[Record], bool]:
+    def _records_of(self, buffers: dict[Partition, list[Any]]) -> tuple[list[Record], bool]:
         """Return the records, and whether a commit must precede their run, as for a new partition or after a crash."""
-        records, is_risky, foreign_kind = [], False, self._subscription.foreign_kind
-        for one, found in items.items():
-            progress = self._checked(one, found[0].offset())
+        records, needs_commit, foreign_kind = [], False, self._subscription.foreign_kind
+        for partition, messages in buffers.items():
+            progress = self._progress_at(partition, messages[0].offset())
             if progress.is_new or progress.next < (progress.doubtful_below or 0):
-                is_risky, progress.is_new, progress.committed = True, False, None
-            for item in found:
-                if progress.take(offset := item.offset()):
-                    record = _record_of(item, foreign_kind, progress.lease, (progress, offset))
+                needs_commit, progress.is_new, progress.committed = True, False, None
+            for message in messages:
+                if progress.take(offset := message.offset()):
+                    record = _record_of(message, foreign_kind, progress.lease, (progress, offset))
                     record.crashes = 2 if offset < progress.suspect_below else 0
                     record.may_be_repeated = offset < progress.repeated_below
                     records.append(record)
-        return records, is_risky
+        return records, needs_commit
 
-    def _begin(self, partitions: Iterable[Partition]) -> bool:
+    def _load_progress(self, partitions: Iterable[Partition]) -> bool:
         """Read the notes of those partitions that have no progress yet. Return False if that must wait."""
-        if not (new := [TopicPartition(*one) for one in partitions if self._owned[one] is None]):
+        if not (
+            new_partitions := [
+                TopicPartition(*partition) for partition in partitions if self._progress[partition] is None
+            ]
+        ):
             return True
         try:
-            found = self._consumer.committed(new, self._patience_s)
+            commits = self._consumer.committed(new_partitions, self._coordinator_timeout_s)
         except KafkaException as error:
             # A rebalance delays the answer. If the cause is an outage, the other partitions' leases will show it.
-            if error_of(error).name() == "_TIMED_OUT" and any(self._owned.values()):
+            if error_of(error).name() == "_TIMED_OUT" and any(self._progress.values()):
                 return False
             raise
-        offsets_of(found)
-        for one in found:
-            progress = self._owned[one.topic, one.partition] = Progress(self._new_lease(), one.offset, one.metadata)
+        offsets_of(commits)
+        for commit in commits:
+            progress = self._progress[commit.topic, commit.partition] = Progress(
+                self._new_lease(), commit.offset, commit.metadata
+            )
             if progress.follows_crash:
-                end = self._consumer.get_watermark_offsets(one, cached=True)[1]
+                end = self._consumer.get_watermark_offsets(commit, cached=True)[1]
                 progress.doubtful_below = progress.repeated_below = end
         return True
 
@@ -324,94 +352,111 @@ class KafkaSource(Source):
         now = time.monotonic()
         return BrokerLease(now + BrokerLease.SHARE * self._lease_s, now)
 
-    def _checked(self, partition: Partition, offset: int) -> Progress:
+    def _progress_at(self, partition: Partition, offset: int) -> Progress:
         """Return the progress of a partition whose next record has this offset, and report a jump that lost records."""
-        progress = self._owned[partition]
-        assert progress is not None  # noqa: S101 - `_begin` has made it
+        progress = self._progress[partition]
+        assert progress is not None  # noqa: S101 - `_load_progress` has made it
         if offset < progress.next:
             text = (
                 "topic %s, partition %d, went back from offset %d to %d: it was replaced, or has lost its last records"
             )
             log.warning(text, *partition, progress.next, offset, code="source_went_back")
             progress.lease.lose()
-            progress = self._owned[partition] = Progress(self._new_lease(), offset, None)
+            progress = self._progress[partition] = Progress(self._new_lease(), offset, None)
         elif offset > progress.next >= 0:
             report_gap(self._consumer, self._group, partition, progress.next, offset, self._owner.observer)
         return progress
 
     def _on_error(self, error: Any) -> None:
         if error.name() == "_ALL_BROKERS_DOWN" or denied(error):
-            self._problem = self._problem or describe(error)
+            self._error = self._error or describe(error)
 
     def _check_recovery(self, problem: str) -> None:
         """Raise `SinkUnavailable`, unless this consumer can read the group's offsets in a topic that exists."""
         with suppress(KafkaException, SinkUnavailable):
             if not self._is_denied and (partitions := self._partitions(self._consumer, 1.0)):
                 offsets_of(self._consumer.committed([TopicPartition(*partitions[0])], 1.0))
-                self._problem = None
+                self._error = None
                 return
         raise SinkUnavailable(problem, unknown=False)
 
     # Offsets.
 
-    def _keep_partitions(self, member: Membership) -> None:
+    def _commit_periodically(self, member: Membership) -> None:
         """Commit the progress, which also renews the leases."""
-        if any(self._owned.values()):
+        if any(self._progress.values()):
             member.watch_rebalance()
-        is_busy = member.unanswered or self._withheld is not None
+        is_busy = member.pending_commits or self._withheld is not None
         if is_busy or time.monotonic() < self._committed_at + COMMIT_INTERVAL_S:
             return
         self._committed_at = time.monotonic()
         # The client's position is also past transaction markers, which would count as lag for ever.
-        read = [TopicPartition(*one) for one in self._owned if one not in self._items]
-        for at in self._consumer.position(read) if read else ():
-            one = (at.topic, at.partition)
-            if at.offset >= 0 and self._begin([one]) and (progress := self._owned[one]) and at.offset > progress.next:
-                self._checked(one, at.offset).next = at.offset
-        self._commit(self._owned, is_running=True, repeats=member.needs_proof)
+        drained_partitions = [
+            TopicPartition(*partition) for partition in self._progress if partition not in self._buffers
+        ]
+        for position in self._consumer.position(drained_partitions) if drained_partitions else ():
+            partition = (position.topic, position.partition)
+            if (
+                position.offset >= 0
+                and self._load_progress([partition])
+                and (progress := self._progress[partition])
+                and position.offset > progress.next
+            ):
+                self._progress_at(partition, position.offset).next = position.offset
+        self._commit(self._progress, is_running=True, repeats=member.needs_proof)
 
     def _commit(self, partitions: Iterable[Partition], *, is_running: bool, repeats: bool = False) -> None:
         """Commit the offsets that have changed, or with `repeats` all. The next commit makes up for a failure."""
         offsets = []
-        for one in partitions:
-            if (progress := self._owned.get(one)) and progress.next >= 0 and not progress.lease.is_lost():
-                before, progress.committed = progress.committed, progress.commit(is_running=is_running)
-                if repeats or progress.committed != before:
-                    offsets.append(TopicPartition(*one, *progress.committed))
+        for partition in partitions:
+            if (progress := self._progress.get(partition)) and progress.next >= 0 and not progress.lease.is_lost():
+                previous_commit, progress.committed = progress.committed, progress.commit(is_running=is_running)
+                if repeats or progress.committed != previous_commit:
+                    offsets.append(TopicPartition(*partition, *progress.committed))
         if offsets and self._member is not None:
             self._member.commit(offsets)
 
-    def _has_refusal(self) -> bool:
-        return any(one and one.next >= 0 and one.committed is None for one in self._owned.values())
+    def _has_failed_commit(self) -> bool:
+        return any(
+            progress and progress.next >= 0 and progress.committed is None for progress in self._progress.values()
+        )
 
     def _commit_now(self) -> None:
         """Commit, and wait a little for the answer. The client's own wait has no time limit."""
-        self._commit(self._owned, is_running=True)
+        self._commit(self._progress, is_running=True)
         with suppress(KafkaException):  # Kafka answers this request after the commit.
-            self._consumer.committed([TopicPartition(*one) for one in self._owned], self._patience_s)
-        self._keep_items(self._consumer.consume(1, 0))
+            self._consumer.committed(
+                [TopicPartition(*partition) for partition in self._progress], self._coordinator_timeout_s
+            )
+        self._buffer_messages(self._consumer.consume(1, 0))
 
     def _on_proof(self, until: float) -> None:
-        self._refusal = NO_ANSWER
-        for progress in filter(None, self._owned.values()):
+        self._commit_error = NO_ANSWER
+        for progress in filter(None, self._progress.values()):
             progress.lease.renew(until)
 
     def _on_refusal(self, partition: TopicPartition, error: Any) -> None:
-        self._refusal = describe(error)
-        if progress := self._owned.get((partition.topic, partition.partition)):
+        self._commit_error = describe(error)
+        if progress := self._progress.get((partition.topic, partition.partition)):
             progress.committed = None
 
     def _partitions(self, consumer: Consumer, timeout: float | None = None) -> list[Partition]:
-        sole = self._topics[0] if len(self._topics) == 1 and not topic_problem(self._topics[0]) else None
-        topics = consumer.list_topics(sole, timeout or self._timeout).topics
-        wanted = {name: one for name, one in topics.items() if any(matches(topic, name) for topic in self._topics)}
-        for one in wanted.values():
-            if one.error is not None and one.error.name() != "UNKNOWN_TOPIC_OR_PART":
-                raise KafkaException(one.error)
-        return [(name, number) for name, one in wanted.items() for number in one.partitions]
+        sole_topic = self._topics[0] if len(self._topics) == 1 and not topic_problem(self._topics[0]) else None
+        topics = consumer.list_topics(sole_topic, timeout or self._timeout).topics
+        matching_topics = {
+            name: metadata for name, metadata in topics.items() if any(matches(topic, name) for topic in self._topics)
+        }
+        for metadata in matching_topics.values():
+            if metadata.error is not None and metadata.error.name() != "UNKNOWN_TOPIC_OR_PART":
+                raise KafkaException(metadata.error)
+        return [(name, number) for name, metadata in matching_topics.items() for number in metadata.partitions]
 
-    def _offsets_at(self, consumer: Consumer, partitions: list[Partition], at: int) -> dict[Partition, int]:
-        return offsets_of(consumer.offsets_for_times([TopicPartition(*one, at) for one in partitions], self._timeout))
+    def _offsets_at(self, consumer: Consumer, partitions: list[Partition], timestamp: int) -> dict[Partition, int]:
+        return offsets_of(
+            consumer.offsets_for_times(
+                [TopicPartition(*partition, timestamp) for partition in partitions], self._timeout
+            )
+        )
 
 
 def _topics_of(config: SinkConfig[KafkaOptions], subscription: Subscription) -> tuple[str, ...]:
@@ -434,15 +479,15 @@ def _regex(pattern: str) -> str:
     return "^" + pattern.replace(".", "[.]").replace("*", ".*").replace("?", ".") + "$"
 
 
-def _record_of(item: Any, foreign_kind: str | None, lease: BrokerLease, position: Any) -> Record:
+def _record_of(message: Any, foreign_kind: str | None, lease: BrokerLease, position: Any) -> Record:
     fields: dict[str, Any] = {}
     headers: dict[str, Any] = {}
-    key, value = item.key(), item.value()
+    key, value = message.key(), message.value()
     try:
-        given = item.headers() or ()
+        raw_headers = message.headers() or ()
     except (UnicodeDecodeError, SystemError):  # The client gives no header if a name is not UTF-8.
-        given = ()
-    for name, content in given:
+        raw_headers = ()
+    for name, content in raw_headers:
         if name in _FIELDS:
             fields[name] = content.decode(errors="replace") if content else ""
         else:
@@ -454,9 +499,14 @@ def _record_of(item: Any, foreign_kind: str | None, lease: BrokerLease, position
     try:
         return record_of(fields, key, value or b"", headers, lease, position)
     except Unreadable as error:
-        headers |= {name: text_of(content) for name, content in given if name in _FIELDS}
-        topic, partition, offset, time_ms = item.topic(), item.partition(), item.offset(), item.timestamp()[1]
-        place = f"topic {topic}, partition {partition}, offset {offset}"
+        headers |= {name: text_of(content) for name, content in raw_headers if name in _FIELDS}
+        topic, partition, offset, time_ms = (
+            message.topic(),
+            message.partition(),
+            message.offset(),
+            message.timestamp()[1],
+        )
+        location = f"topic {topic}, partition {partition}, offset {offset}"
         # The time tells the records of a topic from those of an earlier one with that name.
-        plain = Plain(place, f"kafka:{topic}:{partition}:{offset}:{time_ms}", key, value or b"", headers, time_ms)
+        plain = Plain(location, f"kafka:{topic}:{partition}:{offset}:{time_ms}", key, value or b"", headers, time_ms)
         return plain_record(error, plain, foreign_kind, lease, position)

@@ -38,7 +38,7 @@ RECOUNT_INTERVAL_S: Final = 5.0
 """The seconds between two such requests of a sink that is never idle. Its topics share them."""
 _PRODUCERS_ONLY: Final = frozenset({"transactional.id", "transaction.timeout.ms", "enable.idempotence"})
 REPLICAS: Final = 3
-_OTHER_REPLICAS: Final = frozenset(
+_REPLICATION_ERRORS: Final = frozenset(
     {"INVALID_REPLICATION_FACTOR", "POLICY_VIOLATION", "INVALID_CONFIG", "INVALID_REQUEST"}
 )
 """The errors after which a topic may still be created with the cluster's default replication factor."""
@@ -75,10 +75,10 @@ class Admin:
         self._client: AdminClient | None = None
 
     def close(self) -> None:
-        self._serve_log()
+        self._flush_log()
         self._client = None
 
-    def _serve_log(self) -> None:
+    def _flush_log(self) -> None:
         """Pass on the lines that librdkafka has logged. They tell why a request has timed out."""
         if self._client is not None:
             with suppress(KafkaException):
@@ -90,9 +90,9 @@ class Admin:
         """
         try:
             with as_outage():
-                await_result(self._admin().describe_cluster(request_timeout=_seconds(deadline)), deadline)
+                await_result(self._admin().describe_cluster(request_timeout=_request_timeout(deadline)), deadline)
         finally:
-            self._serve_log()
+            self._flush_log()
 
     def wait(self, deadline: Deadline) -> None:
         """Block for up to `POLL_INTERVAL_S` seconds, as a pause before a retry, while serving the client's events."""
@@ -100,19 +100,19 @@ class Admin:
 
     def describe(self, names: Collection[str], deadline: Deadline) -> dict[str, TopicInfo | Any]:
         """Return each topic's metadata or `KafkaError`, by name. Raises `SinkUnavailable` without a response."""
-        found: dict[str, TopicInfo | Any] = {}
-        asked = TopicCollection(list(names))
-        options = {"request_timeout": _seconds(deadline), "include_authorized_operations": True}
-        for name, future in self._admin().describe_topics(asked, **options).items():
+        descriptions: dict[str, TopicInfo | Any] = {}
+        query = TopicCollection(list(names))
+        options = {"request_timeout": _request_timeout(deadline), "include_authorized_operations": True}
+        for name, future in self._admin().describe_topics(query, **options).items():
             try:
                 topic = await_result(future, deadline)
             except KafkaException as error:
                 if error_of(error).name() in _NO_ANSWER:
                     raise SinkUnavailable(describe(error_of(error)), unknown=False) from error
-                found[name] = error_of(error)
+                descriptions[name] = error_of(error)
             else:
-                found[name] = _topic(topic)
-        return found
+                descriptions[name] = _topic_info(topic)
+        return descriptions
 
     def create(self, name: str, partitions: int, options: Mapping[str, str], deadline: Deadline) -> None:
         """Create a topic with the settings `options`. If it exists, do nothing. Raises `SinkUnavailable` on failure.
@@ -129,7 +129,7 @@ class Admin:
                 code = error_of(error).name()
                 if code == "TOPIC_ALREADY_EXISTS":
                     return
-                if replicas == -1 or code not in _OTHER_REPLICAS:
+                if replicas == -1 or code not in _REPLICATION_ERRORS:
                     reason = f"topic {name} is missing and cannot be created: {describe(error_of(error))}"
                     raise SinkUnavailable(reason, unknown=False) from error
 
@@ -139,20 +139,20 @@ class Admin:
         """
         resource = ConfigResource(ResourceType.TOPIC, name)
         try:
-            found = self._admin().describe_configs([resource], request_timeout=seconds)[resource].result(seconds)
+            settings = self._admin().describe_configs([resource], request_timeout=seconds)[resource].result(seconds)
         except (KafkaException, TimeoutError) as error:
             log.info("configuration of topic %s is not known: %s", name, error, code="kafka_topic_unknown")
             return None
-        return {option: str(entry.value) for option, entry in found.items()}
+        return {option: str(entry.value) for option, entry in settings.items()}
 
     def end(self, topic: str, partition: int, deadline: Deadline) -> int:
         """Return a partition's end offset: its last record's plus one. Raises `SinkUnavailable` if unknown."""
-        where = TopicPartition(topic, partition)
-        asked = {where: OffsetSpec.latest()}  # type: ignore[no-untyped-call]
+        topic_partition = TopicPartition(topic, partition)
+        query = {topic_partition: OffsetSpec.latest()}  # type: ignore[no-untyped-call]
         while True:
             try:
-                futures = self._admin().list_offsets(asked, request_timeout=_seconds(deadline))
-                offset = int(await_result(futures[where], deadline).offset)
+                futures = self._admin().list_offsets(query, request_timeout=_request_timeout(deadline))
+                offset = int(await_result(futures[topic_partition], deadline).offset)
                 if offset < 0:
                     # Seen under load, without an error, soon after a topic was made.
                     raise KafkaException(KafkaError(KafkaError.LEADER_NOT_AVAILABLE))
@@ -190,29 +190,31 @@ class TopicCache:
         """
         topics, deadline = {record.topic for record in state.records if isinstance(record, KafkaRecord)}, state.deadline
         # New topics first: one that was unavailable a moment ago probably still is.
-        asked = sorted(topics - self._available, key=self._unavailable.__contains__)
-        asked += self._due_for_recount(topics & self._available) if state.ordered else ()
-        before = {topic: self._partitions[topic] for topic in asked if topic in self._partitions}
-        now = [topic for topic in asked if topic not in self._denied][:MAX_SINGLE_REQUESTS]
-        later = [topic for topic in asked if topic not in now]
-        errors = self._described(later, deadline) if later else {}
+        topics_to_check = sorted(topics - self._available, key=self._unavailable.__contains__)
+        topics_to_check += self._due_for_recount(topics & self._available) if state.ordered else ()
+        old_counts = {topic: self._partitions[topic] for topic in topics_to_check if topic in self._partitions}
+        producer_topics = [topic for topic in topics_to_check if topic not in self._denied][:MAX_SINGLE_REQUESTS]
+        admin_topics = [topic for topic in topics_to_check if topic not in producer_topics]
+        errors = self._topic_errors(admin_topics, deadline) if admin_topics else {}
         # If an unavailable topic is back, the producer must refresh its metadata too.
-        now += [topic for topic in later if topic not in errors and topic in self._unavailable]
-        for topic in now:
-            if (found := client.topic(topic, deadline)).error is None:
-                self._note_partitions(topic, len(found.partitions))
+        producer_topics += [topic for topic in admin_topics if topic not in errors and topic in self._unavailable]
+        for topic in producer_topics:
+            if (metadata := client.topic(topic, deadline)).error is None:
+                self._note_partitions(topic, len(metadata.partitions))
             else:
-                errors[topic] = found.error
-        grown = [topic for topic, count in before.items() if self._partitions[topic] > count and state.ordered]
-        for topic in grown:
+                errors[topic] = metadata.error
+        grown_topics = [
+            topic for topic, count in old_counts.items() if self._partitions[topic] > count and state.ordered
+        ]
+        for topic in grown_topics:
             text = "topic %s has grown from %d to %d partitions, so keys move to other partitions"
-            log.warning(text, topic, before[topic], self._partitions[topic], code="kafka_topic_grown")
+            log.warning(text, topic, old_counts[topic], self._partitions[topic], code="kafka_topic_grown")
         if len(self._unavailable) + len(self._available) > MAX_CACHED:
             self.forget()
-        self._available.update(topic for topic in asked if topic not in errors)
+        self._available.update(topic for topic in topics_to_check if topic not in errors)
         self._unavailable.difference_update(self._available)
         self._defer(state, errors)
-        return bool(grown) or any(is_denied(errors.get(topic)) for topic in now)
+        return bool(grown_topics) or any(is_denied(errors.get(topic)) for topic in producer_topics)
 
     def end_send(self) -> None:
         """Note the end of a send, from which the sink's idle time counts."""
@@ -236,7 +238,7 @@ class TopicCache:
         broker responds.
         """
         topics = sorted({state.record(position).topic for position in state.outcomes.undecided()})
-        errors = self._described(topics, state.deadline)
+        errors = self._topic_errors(topics, state.deadline)
         self._defer(state, {topic: error for topic, error in errors.items() if is_denied(error)})
 
     def _defer(self, state: BatchState, errors: Mapping[str, Any]) -> None:
@@ -271,29 +273,31 @@ class TopicCache:
             self._limits[topic] = None if options is None else int(options["max.message.bytes"])
         return self._limits[topic]
 
-    def _described(self, topics: list[str], deadline: Deadline) -> dict[str, Any]:
+    def _topic_errors(self, topics: list[str], deadline: Deadline) -> dict[str, Any]:
         errors: dict[str, Any] = {}
-        for name, found in self._admin.describe(topics, deadline).items():
-            if not isinstance(found, TopicInfo):
-                errors[name] = found
-            elif not found.writable:
+        for name, metadata in self._admin.describe(topics, deadline).items():
+            if not isinstance(metadata, TopicInfo):
+                errors[name] = metadata
+            elif not metadata.writable:
                 errors[name] = KafkaError(KafkaError.TOPIC_AUTHORIZATION_FAILED)
             else:
-                self._note_partitions(name, found.partitions)
+                self._note_partitions(name, metadata.partitions)
         return errors
 
 
-def _topic(description: Any) -> TopicInfo:
-    with_leader = [one for one in description.partitions if one.leader is not None and one.leader.id >= 0]
-    allowed = description.authorized_operations or (AclOperation.WRITE, AclOperation.READ)
+def _topic_info(description: Any) -> TopicInfo:
+    with_leader = [
+        partition for partition in description.partitions if partition.leader is not None and partition.leader.id >= 0
+    ]
+    operations = description.authorized_operations or (AclOperation.WRITE, AclOperation.READ)
     return TopicInfo(
         str(description.topic_id),
-        [one.id for one in with_leader],
+        [partition.id for partition in with_leader],
         len(description.partitions),
-        writable=AclOperation.WRITE in allowed,
-        readable=AclOperation.READ in allowed,
-        replicas=min((len(one.replicas) for one in description.partitions), default=0),
-        in_sync=min((len(one.isr) for one in with_leader), default=0),
+        writable=AclOperation.WRITE in operations,
+        readable=AclOperation.READ in operations,
+        replicas=min((len(partition.replicas) for partition in description.partitions), default=0),
+        in_sync=min((len(partition.isr) for partition in with_leader), default=0),
     )
 
 
@@ -302,7 +306,7 @@ def is_denied(error: Any) -> bool:
     return error is not None and error.code() == KafkaError.TOPIC_AUTHORIZATION_FAILED
 
 
-def _seconds(deadline: Deadline) -> float:
+def _request_timeout(deadline: Deadline) -> float:
     return max(0.1, deadline.left)
 
 

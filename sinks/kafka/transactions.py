@@ -50,11 +50,11 @@ class TransactionalSender:
         self._take_over = partial(TransactionSession, sink, classifier.options)
         self._tokens = TokenMaker()
         self._claim_log = ClaimLog(classifier.admin, classifier.options, topic)
-        legacy = LegacyClaimLog(classifier.admin, classifier.options, legacy_topic)
-        self._history = ClaimHistory(classifier.admin, self._claim_log, legacy, self._take_over)
+        legacy_log = LegacyClaimLog(classifier.admin, classifier.options, legacy_topic)
+        self._history = ClaimHistory(classifier.admin, self._claim_log, legacy_log, self._take_over)
         self._refresh_at = 0.0
         self._session: TransactionSession | None = None
-        self._session_kind: tuple[object, ...] = ()
+        self._session_key: tuple[object, ...] = ()
 
     def new_token(self) -> UUID:
         token = self._tokens.new_token()
@@ -68,7 +68,7 @@ class TransactionalSender:
         Raises `SinkUnavailable` if either fails.
         """
         with as_outage():
-            self._take(self._tokens.identity, alone=False, deadline=deadline)
+            self._ensure_session(self._tokens.identity, alone=False, deadline=deadline)
         self._refresh_position(deadline)
 
     def close(self) -> None:
@@ -97,22 +97,22 @@ class TransactionalSender:
         """Look up earlier claims, then run transactions until every message has an outcome, time is up, or they keep
         failing. Return the reason text for any messages that are left without an outcome.
         """
-        if self._classifier.topics.defer_unavailable(state, self._begin(state).client):
+        if self._classifier.topics.defer_unavailable(state, self._prepare_session(state).client):
             self.close()
         self._history.decide_earlier(state)
         for position in state.outcomes.undecided() if state.batch.withdrawn else ():
             if state.messages[position].id in state.batch.withdrawn:
                 state.outcomes[position] = Reject("given up")
-        reason, stalled = "no answer in time", 0
-        doubt: CommitInDoubt | None = None
-        while (wave := state.wave()).positions and not state.deadline.over and stalled < MAX_STALLED_TRANSACTIONS:
-            before = state.progress()
+        reason, stall_count = "no answer in time", 0
+        commit_in_doubt: CommitInDoubt | None = None
+        while (wave := state.wave()).positions and not state.deadline.over and stall_count < MAX_STALLED_TRANSACTIONS:
+            progress_before = state.progress()
             try:
-                session = self._begin(state, alone=wave.alone)
-                doubt = None
+                session = self._prepare_session(state, alone=wave.alone)
+                commit_in_doubt = None
                 self._transact(session, state)
             except CommitInDoubt as error:
-                doubt = error
+                commit_in_doubt = error
                 self.close()
             except KafkaException as error:
                 reason = describe(error_of(error))
@@ -120,16 +120,16 @@ class TransactionalSender:
                 if error_class(error_of(error)) is not ErrorClass.PRODUCER:
                     break
             except SinkUnavailable as error:
-                raise doubt or error from error
-            if state.progress() == before and doubt is None:
+                raise commit_in_doubt or error from error
+            if state.progress() == progress_before and commit_in_doubt is None:
                 # One denied topic ends the transaction, and librdkafka does not say which.
                 self._classifier.topics.defer_denied(state)
-            stalled = stalled + 1 if state.progress() == before else 0
-        if doubt is not None:
-            raise doubt
+            stall_count = stall_count + 1 if state.progress() == progress_before else 0
+        if commit_in_doubt is not None:
+            raise commit_in_doubt
         return reason
 
-    def _begin(self, state: BatchState, *, alone: bool = False) -> TransactionSession:
+    def _prepare_session(self, state: BatchState, *, alone: bool = False) -> TransactionSession:
         """Return the transactional producer for the batch's token, and set the messages that this token has already
         committed to delivered. It begins no transaction.
 
@@ -137,20 +137,24 @@ class TransactionalSender:
         revoked the claim, and `SinkUnavailable` if the claim log is unreadable or was replaced.
         """
         token, deadline = state.batch.token, state.deadline
-        session = self._take(identity_of(token), alone=alone, deadline=deadline)
+        session = self._ensure_session(identity_of(token), alone=alone, deadline=deadline)
         if not self._history.knows(token) or time.monotonic() >= self._refresh_at:
             self._refresh_position(deadline)
         if self._claim_log.forgotten(token):
             # Not "revoked": perhaps nobody else holds these messages, and a lost claim would count as an attempt.
             reason = f"topic {self._claim_log.topic} was replaced, so it cannot hold the record of claim {token}"
             raise SinkUnavailable(reason, unknown=not self._history.knows(token))
-        committed = self._history.own(token, deadline)
-        if committed.closed:
+        commit_record = self._history.own(token, deadline)
+        if commit_record.closed:
             raise ClaimRevoked(f"claim {token} is revoked: a later claim holds its messages")
-        if committed != NOTHING_SENT:
+        if commit_record != NOTHING_SENT:
             # Also those with an outcome: their schema may have changed, or become unavailable, since the commit.
-            unsent = [at for at, outcome in enumerate(state.outcomes) if not isinstance(outcome, Delivered)]
-            state.outcomes.delivered(at for at in unsent if committed.sent(state.messages[at].id))
+            unsent_positions = [
+                position for position, outcome in enumerate(state.outcomes) if not isinstance(outcome, Delivered)
+            ]
+            state.outcomes.delivered(
+                position for position in unsent_positions if commit_record.sent(state.messages[position].id)
+            )
         return session
 
     def _refresh_position(self, deadline: Deadline) -> None:
@@ -166,26 +170,26 @@ class TransactionalSender:
         send will not retry. Errors of the commit, such as `CommitInDoubt`, and of the claim log are raised.
         """
         wave = state.wave()
-        committed = state.committed_with(wave.positions)
+        commit_record = state.committed_with(wave.positions)
         records = [state.record(position) for position in wave.positions]
         session.begin()
-        records.append(self._claim_log.record(state.batch.token, committed, state.now_ms))
-        *reports, logged = session.client.deliver(records, state.deadline, together=True)
-        taken = self._classifier.classify(state, wave, reports)
-        self._claim_log.check(logged)
-        if len(taken) < len(wave.positions) or logged is not None or state.deadline.over:
+        records.append(self._claim_log.record(state.batch.token, commit_record, state.now_ms))
+        *reports, log_report = session.client.deliver(records, state.deadline, together=True)
+        acked_positions = self._classifier.classify(state, wave, reports)
+        self._claim_log.check(log_report)
+        if len(acked_positions) < len(wave.positions) or log_report is not None or state.deadline.over:
             self._classifier.check_producer(state, session.client)
             # After an abort librdkafka finds gaps in its sequence numbers, so use a new producer.
             self.close()
             return
         session.commit(state.deadline)
-        self._history.remember(state.batch.token, committed)
-        state.outcomes.delivered(taken)
+        self._history.remember(state.batch.token, commit_record)
+        state.outcomes.delivered(acked_positions)
 
-    def _take(self, identity: bytes, *, alone: bool, deadline: Deadline) -> TransactionSession:
-        kind = (identity, alone, self._classifier.options["batch.size"])
-        if self._session is None or self._session_kind != kind:
+    def _ensure_session(self, identity: bytes, *, alone: bool, deadline: Deadline) -> TransactionSession:
+        session_key = (identity, alone, self._classifier.options["batch.size"])
+        if self._session is None or self._session_key != session_key:
             self.close()
             self._session = self._take_over(identity, deadline, alone=alone)
-            self._session_kind = kind
+            self._session_key = session_key
         return self._session

@@ -23,7 +23,7 @@ def attempt_headers(attempts: int, max_attempts: int | None) -> dict[str, int]:
 
 def runs_left(headers: Mapping[str, Any]) -> int | None:
     """Return the most runs that a consumer may give a job, which is at least 1; None if the job has no limit."""
-    most = headers.get(MAX_ATTEMPTS)
-    if type(most) is not int or type(used := headers.get(ATTEMPTS)) is not int or used < 0:
+    max_attempts = headers.get(MAX_ATTEMPTS)
+    if type(max_attempts) is not int or type(attempts := headers.get(ATTEMPTS)) is not int or attempts < 0:
         return None
-    return min(max(most - used, 1), MOST_RUNS)
+    return min(max(max_attempts - attempts, 1), MOST_RUNS)

@@ -25,7 +25,7 @@ class Gaps:
     def move(self, position: int, doubt: str = "") -> None:
         """Note the group's next position. `doubt` is the reason why it may have skipped those that it has passed."""
         # A group that goes back reads the positions again.
-        gaps = [[start, min(end, position), why] for start, end, why in self.note["gaps"] if start < position]
+        gaps = [[start, min(end, position), reason] for start, end, reason in self.note["gaps"] if start < position]
         if doubt and position > self.next:
             if gaps and gaps[-1][1:] == [self.next, doubt]:
                 gaps[-1][1] = position
@@ -35,4 +35,4 @@ class Gaps:
 
     def doubt(self, position: int) -> str:
         """Return the reason why the group may have skipped this position; an empty text if there is none."""
-        return next((why for start, end, why in self.note["gaps"] if start <= position < end), "")
+        return next((reason for start, end, reason in self.note["gaps"] if start <= position < end), "")

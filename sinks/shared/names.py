@@ -48,7 +48,7 @@ class NamingOptions(SinkOptions):
 
     def name_of(self, kind: str) -> str:
         """Return the consumer's name for a kind."""
-        return self.names.get(kind) or _by_rule(
+        return self.names.get(kind) or _apply_naming(
             kind, self.naming, self.name_separator, self.name_prefix, self.name_suffix
         )
 
@@ -57,18 +57,18 @@ def name_warnings(options: SinkOptions, kinds: Iterable[str]) -> list[str]:
     """Return a warning with its remedy if a sink needs Ruby classes, and gives some of these kinds other names."""
     if not (isinstance(options, NamingOptions) and options.names_ruby_classes):
         return []
-    wrong = sorted({kind for kind in kinds if not is_ruby_class(options.name_of(kind))})
-    if not wrong:
+    invalid_kinds = sorted({kind for kind in kinds if not is_ruby_class(options.name_of(kind))})
+    if not invalid_kinds:
         return []
     rule = 'naming = "PascalCase", or ' * (options.naming != "PascalCase")
-    remedy = f'give the sink {rule}names = {{ {listed(wrong[:1])} = "TheClass" }}'
-    return [f"a worker raises NameError for kinds that give no Ruby class: {listed(wrong)}; {remedy}"]
+    remedy = f'give the sink {rule}names = {{ {listed(invalid_kinds[:1])} = "TheClass" }}'
+    return [f"a worker raises NameError for kinds that give no Ruby class: {listed(invalid_kinds)}; {remedy}"]
 
 
 def listed(names: Sequence[str]) -> str:
     """Return the first `MOST_LISTED` names in quotes, and the number of the others."""
-    more = len(names) - MOST_LISTED
-    return ", ".join(map(quoted, names[:MOST_LISTED])) + (f" and {more:,} more" if more > 0 else "")
+    omitted_count = len(names) - MOST_LISTED
+    return ", ".join(map(quoted, names[:MOST_LISTED])) + (f" and {omitted_count:,} more" if omitted_count > 0 else "")
 
 
 def is_ruby_class(name: str) -> bool:
@@ -77,20 +77,20 @@ def is_ruby_class(name: str) -> bool:
 
 
 @lru_cache(maxsize=4096)
-def _by_rule(kind: str, naming: Naming, separator: str, prefix: str, suffix: str) -> str:
+def _apply_naming(kind: str, naming: Naming, separator: str, prefix: str, suffix: str) -> str:
     # Jobs that name their real class share a sink with the others. A kind in capitals is rather an enum's value.
     if naming == "PascalCase" and is_ruby_class(kind) and not kind.isupper():
         return kind
     name = kind
     if naming != "unchanged":
-        parts = [_spelled(part, naming) for part in _BETWEEN_NAMESPACES.split(kind)]
+        parts = [_convert_case(part, naming) for part in _BETWEEN_NAMESPACES.split(kind)]
         name = separator.join(filter(None, parts)) or kind
     if not prefix[-1:].isalnum():  # A kind may have its module already, but `Apply` lacks the prefix `App`.
         name = name.removeprefix(prefix)
     return prefix + name.removesuffix(suffix) + suffix
 
 
-def _spelled(text: str, naming: Naming) -> str:
+def _convert_case(text: str, naming: Naming) -> str:
     if naming in ("snake_case", "kebab-case"):
         words = _BETWEEN_WORDS.split(_CHANGE_OF_CASE.sub("_", text).lower())
         return ("_" if naming == "snake_case" else "-").join(filter(None, words))

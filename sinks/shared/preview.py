@@ -56,5 +56,5 @@ def task_preview(message: Message, options: Any) -> Preview:
     headers, body, _ = to_task(named(message, options), task_id_of(message), options.json_types)
     args, kwargs, _ = json.loads(body, parse_float=Number)
     arguments = digits_kept({"args": args, "kwargs": kwargs}, ascii_only=True).encode()
-    others = {name: value for name, value in headers.items() if name not in _USUAL_TASK_HEADERS}
-    return Preview(headers["task"], arguments, others, {"retries": headers["retries"]})
+    extra_headers = {name: value for name, value in headers.items() if name not in _USUAL_TASK_HEADERS}
+    return Preview(headers["task"], arguments, extra_headers, {"retries": headers["retries"]})

@@ -46,8 +46,8 @@ class SnsClient(AwsClient):
         return size_limit(self.attributes(address))
 
     def _call(self, address: str, entries: Sequence[Mapping[str, Any]]) -> Mapping[str, Any]:
-        answer: Mapping[str, Any] = self._sender.publish_batch(TopicArn=address, PublishBatchRequestEntries=entries)
-        return answer
+        response: Mapping[str, Any] = self._sender.publish_batch(TopicArn=address, PublishBatchRequestEntries=entries)
+        return response
 
 
 def _keep_encoded_form(request: AWSRequest, **_: Any) -> None:

@@ -53,25 +53,27 @@ def examine_topic(client: SnsClient, options: SnsOptions, arn: str, backlog: Bac
     def aws(*arguments: str) -> str:
         return shlex.join(["aws", "sns", *arguments, "--region", region])
 
-    needed = 'the settings of topic "%s" need sns:GetTopicAttributes (%s)'
+    permission_hint = 'the settings of topic "%s" need sns:GetTopicAttributes (%s)'
     try:
         attributes = client.attributes(arn)
         limit = size_limit(attributes)
         # With several topics, the largest message may be for another one.
-        largest = backlog.largest if len(backlog.destinations) == 1 or backlog.largest > LARGEST else 0
-        for size, of in ((largest, "a message that waits has"), (options.size_limit, "size_limit is")):
+        largest_size = backlog.largest if len(backlog.destinations) == 1 or backlog.largest > LARGEST else 0
+        for size, label in ((largest_size, "a message that waits has"), (options.size_limit, "size_limit is")):
             if size and size > limit:
-                what = f'topic "{name}" takes {about_size(limit)}; {of} {about_size(size)}'
+                summary = f'topic "{name}" takes {about_size(limit)}; {label} {about_size(size)}'
                 needed_limit = DEFAULT_LIMIT if size <= DEFAULT_LIMIT else LARGEST
-                if size > LARGEST or (size > DEFAULT_LIMIT and not _may_take_more(client, arn, attributes)):
-                    yield SIZE.found(what, "relay docs guides/large-payloads.md")
+                if size > LARGEST or (size > DEFAULT_LIMIT and not _can_raise_limit(client, arn, attributes)):
+                    yield SIZE.found(summary, "relay docs guides/large-payloads.md")
                 else:
-                    larger = ("--attribute-name", "MaximumMessageSize", "--attribute-value", str(needed_limit))
-                    yield SIZE.found(what, aws("set-topic-attributes", "--topic-arn", arn, *larger))
-        needed = 'the subscriptions of topic "%s" need sns:ListSubscriptionsByTopic (%s)'
+                    size_arguments = ("--attribute-name", "MaximumMessageSize", "--attribute-value", str(needed_limit))
+                    yield SIZE.found(summary, aws("set-topic-attributes", "--topic-arn", arn, *size_arguments))
+        permission_hint = 'the subscriptions of topic "%s" need sns:ListSubscriptionsByTopic (%s)'
         # An unconfirmed subscription has a word in place of its ARN. A topic with an archive keeps its messages.
-        confirmed = any(one["SubscriptionArn"].startswith("arn:") for one in client.subscriptions(arn))
-        if not confirmed and "MessageRetentionPeriod" not in attributes.get("ArchivePolicy", ""):
+        has_subscriber = any(
+            subscription["SubscriptionArn"].startswith("arn:") for subscription in client.subscriptions(arn)
+        )
+        if not has_subscriber and "MessageRetentionPeriod" not in attributes.get("ArchivePolicy", ""):
             command = aws("subscribe", "--topic-arn", arn, "--protocol", "sqs", "--notification-endpoint", "QUEUE_ARN")
             yield NO_SUBSCRIPTION.found(f'topic "{name}" has no confirmed subscription', command)
     except AwsError as error:
@@ -81,14 +83,14 @@ def examine_topic(client: SnsClient, options: SnsOptions, arn: str, backlog: Bac
             fifo = ["--attributes", "FifoTopic=true"] if name.endswith(".fifo") else []
             yield MISSING.found(f'topic "{name}" does not exist', aws("create-topic", f"--name={name}", *fifo))
         else:
-            yield NOT_CHECKED.found(needed % (name, error))
+            yield NOT_CHECKED.found(permission_hint % (name, error))
 
 
-def _may_take_more(client: SnsClient, arn: str, attributes: Mapping[str, str]) -> bool:
+def _can_raise_limit(client: SnsClient, arn: str, attributes: Mapping[str, str]) -> bool:
     """Return whether SNS is known to allow this topic a limit above the default. The rule is that of
     `SetTopicAttributes` in botocore's service model."""
     try:
-        protocols = {one["Protocol"] for one in client.subscriptions(arn)}
+        protocols = {subscription["Protocol"] for subscription in client.subscriptions(arn)}
     except Refused:
         return False
     count = sum(int(attributes.get(name) or 0) for name in ("SubscriptionsConfirmed", "SubscriptionsPending"))

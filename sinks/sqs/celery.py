@@ -91,20 +91,26 @@ class TaskMaker(EntryMaker):
 
     def _fields(self, message: Message, properties: dict[str, Any], *, fifo: bool) -> dict[str, Any]:
         """Return an entry's fields other than its body."""
-        given = {name: properties[name] for name in _SqsProperties.model_fields if properties.get(name) is not None}
-        decoded = decode(json.dumps(given).encode(), (), 'header "celery.properties"')
-        asked = validate(_SqsProperties, decoded, 'header "celery.properties{}"')
+        raw_options = {
+            name: properties[name] for name in _SqsProperties.model_fields if properties.get(name) is not None
+        }
+        decoded_options = decode(json.dumps(raw_options).encode(), (), 'header "celery.properties"')
+        task_options = validate(_SqsProperties, decoded_options, 'header "celery.properties{}"')
         fields: dict[str, Any] = {}
-        if asked.message_attributes:
-            fields["MessageAttributes"] = asked.model_dump(exclude_none=True)["message_attributes"]
+        if task_options.message_attributes:
+            fields["MessageAttributes"] = task_options.model_dump(exclude_none=True)["message_attributes"]
         # As with kombu, the tasks that name no group are all in one, and so keep their order.
-        ours = "default" if fifo and not (self._options.group or message.key) else self._group_of(message, fifo)
-        if group := asked.MessageGroupId or ours:
+        default_group = (
+            "default" if fifo and not (self._options.group or message.key) else self._group_of(message, fifo)
+        )
+        if group := task_options.MessageGroupId or default_group:
             fields["MessageGroupId"] = legal_group(group)
-        delay = asked.DelaySeconds if asked.delay_seconds is None else asked.delay_seconds
+        delay = task_options.DelaySeconds if task_options.delay_seconds is None else task_options.delay_seconds
         if fifo:
             # Not the message_id alone: a retry has that of its task, and SQS would drop the retry as a copy.
-            fields["MessageDeduplicationId"] = legal_group(asked.MessageDeduplicationId or properties["delivery_tag"])
+            fields["MessageDeduplicationId"] = legal_group(
+                task_options.MessageDeduplicationId or properties["delivery_tag"]
+            )
         elif delay is not None:
             fields["DelaySeconds"] = max(0, min(int(delay), LONGEST_DELAY_S))
         return fields

@@ -13,7 +13,7 @@ from sinks.sqs.options import names_of, region_mismatch
 
 if not TYPE_CHECKING:
     _MOVED = {"Queue": "Destination", "QUEUE_TTL_S": "LOOKUP_TTL_S", "IDLE_S": "IDLE_S"}
-    __getattr__ = moved(__name__, {name: f"sinks.shared.aws.client:{now}" for name, now in _MOVED.items()})
+    __getattr__ = moved(__name__, {name: f"sinks.shared.aws.client:{new_name}" for name, new_name in _MOVED.items()})
 
 _COUNTS = (
     "ApproximateNumberOfMessages",
@@ -42,9 +42,9 @@ class SqsClient(AwsClient):
     def counts(self, name: str) -> QueueCounts:
         """Return the approximate numbers of a queue's messages. Raises `AwsError`."""
         url = self.destination(name).address
-        found = self._query(self.boto.get_queue_attributes, QueueUrl=url, AttributeNames=_COUNTS)["Attributes"]
+        attributes = self._query(self.boto.get_queue_attributes, QueueUrl=url, AttributeNames=_COUNTS)["Attributes"]
         # Some emulators have only the first.
-        return QueueCounts(int(found[_COUNTS[0]]), *(int(found.get(name, 0)) for name in _COUNTS[1:]))
+        return QueueCounts(int(attributes[_COUNTS[0]]), *(int(attributes.get(name, 0)) for name in _COUNTS[1:]))
 
     def depth(self, name: str) -> int:
         """Return the approximate number of a queue's messages that wait for a consumer. Raises `AwsError`."""
@@ -64,9 +64,9 @@ class SqsClient(AwsClient):
         return self.url_of(name)
 
     def _read_limit(self, address: str) -> int:
-        answer = self._query(self.boto.get_queue_attributes, QueueUrl=address, AttributeNames=["MaximumMessageSize"])
-        return int(answer.get("Attributes", {}).get("MaximumMessageSize", LARGEST))
+        response = self._query(self.boto.get_queue_attributes, QueueUrl=address, AttributeNames=["MaximumMessageSize"])
+        return int(response.get("Attributes", {}).get("MaximumMessageSize", LARGEST))
 
     def _call(self, address: str, entries: Sequence[Mapping[str, Any]]) -> Mapping[str, Any]:
-        answer: Mapping[str, Any] = self._sender.send_message_batch(QueueUrl=address, Entries=entries)
-        return answer
+        response: Mapping[str, Any] = self._sender.send_message_batch(QueueUrl=address, Entries=entries)
+        return response

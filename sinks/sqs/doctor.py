@@ -15,7 +15,7 @@ from sinks.shared.aws.errors import ACCOUNT_WIDE, AwsError, Cause, Refused
 from sinks.shared.aws.options import LARGEST
 from sinks.sqs.client import SqsClient
 from sinks.sqs.options import SqsOptions
-from sinks.sqs.redrive import FEWEST_RECEIVES, most_receives
+from sinks.sqs.redrive import MIN_RECEIVES, max_receives_of
 
 MAX_IN_FLIGHT: Final = 120_000
 """AWS's quota for the messages of a queue that consumers have received and not yet deleted."""
@@ -107,98 +107,103 @@ def examine_queue(client: SqsClient, config: SinkConfig[SqsOptions], name: str, 
     """Yield the findings about the queue with this name, URL or ARN. Raises `SinkUnavailable` if SQS does not respond,
     or refuses the account."""
     try:
-        yield from _Queue(client, config, name).examine(backlog)
+        yield from _QueueChecks(client, config, name).examine(backlog)
     except AwsError as error:
         raise SinkUnavailable(str(error), unknown=False) from error
 
 
-class _Queue:
+class _QueueChecks:
     def __init__(self, client: SqsClient, config: SinkConfig[SqsOptions], name: str) -> None:
         self._client = client
         self._config = config
-        self._given = name
+        self._destination = name
         self._name = name.rpartition("/")[2].rpartition(":")[2]
         self._url = ""
 
     def examine(self, backlog: Backlog) -> Iterator[Finding]:
         try:
-            self._url = self._client.url_of(self._given)
+            self._url = self._client.url_of(self._destination)
             attributes = self._client.attributes(self._url)
         except Refused as error:
-            yield self._refusal(error)
+            yield self._refusal_finding(error)
             return
-        yield from self._limits(attributes, backlog)
-        yield from self._consumers(attributes)
-        yield from self._dead_letters(attributes, is_consumed=self._given in backlog.consumed)
+        yield from self._check_limits(attributes, backlog)
+        yield from self._check_consumers(attributes)
+        yield from self._check_dead_letters(attributes, is_consumed=self._destination in backlog.consumed)
 
-    def _refusal(self, error: Refused) -> Finding:
+    def _refusal_finding(self, error: Refused) -> Finding:
         if error.cause is Cause.MISSING:
-            what = f'queue "{self._name}" does not exist in region {self._client.boto.meta.region_name}'
-            return MISSING.found(what, self._create(self._name))
+            summary = f'queue "{self._name}" does not exist in region {self._client.boto.meta.region_name}'
+            return MISSING.found(summary, self._create_command(self._name))
         if error.cause in ACCOUNT_WIDE:
             raise error
         if self._url:
             return NOT_CHECKED.found(f'the settings of queue "{self._name}" need sqs:GetQueueAttributes ({error})')
         return DENIED.found(f'queue "{self._name}": {error}', "aws sts get-caller-identity")
 
-    def _limits(self, attributes: Mapping[str, str], backlog: Backlog) -> Iterator[Finding]:
+    def _check_limits(self, attributes: Mapping[str, str], backlog: Backlog) -> Iterator[Finding]:
         limit = int(attributes.get("MaximumMessageSize", LARGEST))
         # With several queues, the largest message may be for another one.
-        largest = backlog.largest if len(backlog.destinations) == 1 or backlog.largest > LARGEST else 0
-        for size, of in ((largest, "a message that waits has"), (self._config.options.size_limit, "size_limit is")):
+        largest_size = backlog.largest if len(backlog.destinations) == 1 or backlog.largest > LARGEST else 0
+        for size, label in (
+            (largest_size, "a message that waits has"),
+            (self._config.options.size_limit, "size_limit is"),
+        ):
             if size and size > limit:
-                what = f'queue "{self._name}" takes {about_size(limit)}; {of} {about_size(size)}'
+                summary = f'queue "{self._name}" takes {about_size(limit)}; {label} {about_size(size)}'
                 guide = "relay docs guides/large-payloads.md"
-                yield SIZE.found(what, guide if size > LARGEST else self._set(MaximumMessageSize=LARGEST))
-        kept = int(attributes.get("MessageRetentionPeriod", LONGEST_RETENTION_S))
-        if backlog.age > kept / 2:
-            what = f'queue "{self._name}" keeps messages for {about_duration(kept)}'
-            command = self._set(MessageRetentionPeriod=LONGEST_RETENTION_S)
-            yield RETENTION.found(f"{what}; a message waits for {about_duration(backlog.age)}", command)
+                yield SIZE.found(summary, guide if size > LARGEST else self._set_command(MaximumMessageSize=LARGEST))
+        retention_s = int(attributes.get("MessageRetentionPeriod", LONGEST_RETENTION_S))
+        if backlog.age > retention_s / 2:
+            summary = f'queue "{self._name}" keeps messages for {about_duration(retention_s)}'
+            command = self._set_command(MessageRetentionPeriod=LONGEST_RETENTION_S)
+            yield RETENTION.found(f"{summary}; a message waits for {about_duration(backlog.age)}", command)
 
-    def _consumers(self, attributes: Mapping[str, str]) -> Iterator[Finding]:
+    def _check_consumers(self, attributes: Mapping[str, str]) -> Iterator[Finding]:
         in_flight = int(attributes.get("ApproximateNumberOfMessagesNotVisible", 0))
         if in_flight > 0.9 * MAX_IN_FLIGHT:
-            what = f'queue "{self._name}" has {in_flight:,} messages in flight; AWS allows {MAX_IN_FLIGHT:,}'
-            command = self._aws("get-queue-attributes", "--queue-url", self._url, "--attribute-names", "All")
-            yield IN_FLIGHT.found(what, command)
+            summary = f'queue "{self._name}" has {in_flight:,} messages in flight; AWS allows {MAX_IN_FLIGHT:,}'
+            command = self._aws_command("get-queue-attributes", "--queue-url", self._url, "--attribute-names", "All")
+            yield IN_FLIGHT.found(summary, command)
         visibility = int(attributes.get("VisibilityTimeout", SHORTEST_VISIBILITY_S))
         if visibility < SHORTEST_VISIBILITY_S:
-            what = f'queue "{self._name}" hides a received message for {visibility} s'
-            yield VISIBILITY.found(what, self._set(VisibilityTimeout=30))
+            summary = f'queue "{self._name}" hides a received message for {visibility} s'
+            yield VISIBILITY.found(summary, self._set_command(VisibilityTimeout=30))
         if self._config.ordered and not self._name.endswith(".fifo"):
-            what = f'the sink has order = "key", and "{self._name}" is a standard queue'
-            yield UNORDERED.found(what, self._create(f"{self._name}.fifo"))
+            summary = f'the sink has order = "key", and "{self._name}" is a standard queue'
+            yield UNORDERED.found(summary, self._create_command(f"{self._name}.fifo"))
 
-    def _dead_letters(self, attributes: Mapping[str, str], *, is_consumed: bool) -> Iterator[Finding]:
+    def _check_dead_letters(self, attributes: Mapping[str, str], *, is_consumed: bool) -> Iterator[Finding]:
         arn = json.loads(attributes.get("RedrivePolicy") or "{}").get("deadLetterTargetArn")
-        better = self._set(RedrivePolicy=json.dumps({"deadLetterTargetArn": arn or "ARN", "maxReceiveCount": 5}))
-        if (most := most_receives(attributes)) is None:
-            yield NO_DEAD_LETTERS.found(f'queue "{self._name}" has no dead-letter queue', better)
+        command = self._set_command(
+            RedrivePolicy=json.dumps({"deadLetterTargetArn": arn or "ARN", "maxReceiveCount": 5})
+        )
+        if (max_receives := max_receives_of(attributes)) is None:
+            yield NO_DEAD_LETTERS.found(f'queue "{self._name}" has no dead-letter queue', command)
             return
-        if most < 2:
-            yield DEAD_LETTERS.found(f'queue "{self._name}" gives a message up after one receive', better)
-        elif is_consumed and most < FEWEST_RECEIVES:
-            what = f'queue "{self._name}" gives a message up after {most} receives'
-            yield DEAD_LETTERS.found(f"{what}; a local sink needs {FEWEST_RECEIVES}", better)
+        if max_receives < 2:
+            yield DEAD_LETTERS.found(f'queue "{self._name}" gives a message up after one receive', command)
+        elif is_consumed and max_receives < MIN_RECEIVES:
+            summary = f'queue "{self._name}" gives a message up after {max_receives} receives'
+            yield DEAD_LETTERS.found(f"{summary}; a local sink needs {MIN_RECEIVES}", command)
         target = arn.rpartition(":")[2]
         try:
             # SQS demands that it is in the account of its queue, whose URL differs by the name only.
             self._client.attributes(f"{self._url.rpartition('/')[0]}/{target}")
         except Refused as error:
-            what = f'the dead-letter queue "{target}" of queue "{self._name}"'
+            summary = f'the dead-letter queue "{target}" of queue "{self._name}"'
             if error.cause is Cause.MISSING:
-                yield DEAD_LETTERS.found(f"{what} does not exist", self._create(target))
+                yield DEAD_LETTERS.found(f"{summary} does not exist", self._create_command(target))
             else:
-                yield NOT_CHECKED.found(f"{what}: that needs sqs:GetQueueAttributes on it ({error})")
+                yield NOT_CHECKED.found(f"{summary}: that needs sqs:GetQueueAttributes on it ({error})")
 
-    def _create(self, name: str) -> str:
+    def _create_command(self, name: str) -> str:
         fifo = ["--attributes", "FifoQueue=true"] if name.endswith(".fifo") else []
-        return self._aws("create-queue", f"--queue-name={name}", *fifo)
+        return self._aws_command("create-queue", f"--queue-name={name}", *fifo)
 
-    def _set(self, **attributes: str | int) -> str:
+    def _set_command(self, **attributes: str | int) -> str:
         values = json.dumps({name: str(value) for name, value in attributes.items()})
-        return self._aws("set-queue-attributes", "--queue-url", self._url, "--attributes", values)
+        return self._aws_command("set-queue-attributes", "--queue-url", self._url, "--attributes", values)
 
-    def _aws(self, *arguments: str) -> str:
+    def _aws_command(self, *arguments: str) -> str:
         return shlex.join(["aws", "sqs", *arguments, "--region", self._client.boto.meta.region_name])

@@ -16,8 +16,8 @@ from sinks.wire import DUE_AT, destination_of, due_at
 
 if not TYPE_CHECKING:
     _MOVED = "PACKED ENCODING ILLEGAL OWN_GROUP NotYet Entry legal_group add_headers"
-    _PLACES = {name: f"sinks.shared.aws.entries:{name}" for name in _MOVED.split()}
-    __getattr__ = moved(__name__, _PLACES | {"MAX_ATTRIBUTES": "sinks.shared.aws.attributes:MAX_ATTRIBUTES"})
+    _NEW_LOCATIONS = {name: f"sinks.shared.aws.entries:{name}" for name in _MOVED.split()}
+    __getattr__ = moved(__name__, _NEW_LOCATIONS | {"MAX_ATTRIBUTES": "sinks.shared.aws.attributes:MAX_ATTRIBUTES"})
 
 LONGEST_DELAY_S: Final = 900
 """The largest `DelaySeconds`, from botocore's service model."""
@@ -32,7 +32,7 @@ class EntryMaker(entries.EntryMaker):
         super().__init__(config)
         self._queue = config.options.queue
         self._schedule = config.options.schedule == "sqs"
-        self._skipped = DUE_AT if self._schedule else None
+        self._skipped_header = DUE_AT if self._schedule else None
 
     def make(self, message: Message, position: int, claimed_us: int) -> entries.Entry:
         entry = super().make(message, position, claimed_us)
@@ -67,8 +67,8 @@ def _delay(message: Message, claimed_us: int, fifo: bool) -> int:
     """Return a message's `DelaySeconds`, counted from `claimed_us` and rounded up; 0 if it is due. Raises `NotYet` if
     it needs a delay in a `fifo` queue, or one of more than 15 minutes.
     """
-    at = due_at(message.headers)
-    delay = 0 if at is None else math.ceil(at - claimed_us / 1e6)
+    due_s = due_at(message.headers)
+    delay = 0 if due_s is None else math.ceil(due_s - claimed_us / 1e6)
     if delay <= 0:
         return 0
     if fifo:

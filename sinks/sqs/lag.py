@@ -18,16 +18,18 @@ SENT_AT: Final = "SentTimestamp"
 
 def measure(client: SqsClient, queue: str) -> Measurement:
     try:
-        found = client.attributes(client.destination(queue).address)
+        attributes = client.attributes(client.destination(queue).address)
     except AwsError as error:
         raise SinkUnavailable(str(error), unknown=False) from error
     # Some emulators have only the first attribute.
-    messages = int(found["ApproximateNumberOfMessages"]) + int(found.get("ApproximateNumberOfMessagesNotVisible", 0))
-    retention_s = float(found.get("MessageRetentionPeriod", 0)) or None
+    messages = int(attributes["ApproximateNumberOfMessages"]) + int(
+        attributes.get("ApproximateNumberOfMessagesNotVisible", 0)
+    )
+    retention_s = float(attributes.get("MessageRetentionPeriod", 0)) or None
     return Measurement(messages, None if messages else 0.0, retention_seconds=retention_s)
 
 
 def note_received(messages: Sequence[Mapping[str, Any]], observer: Observer) -> None:
     """Tell the observer when the oldest message of a response was sent."""
-    if sent_ms := [int(at) for one in messages if (at := one.get("Attributes", {}).get(SENT_AT))]:
+    if sent_ms := [int(timestamp) for message in messages if (timestamp := message.get("Attributes", {}).get(SENT_AT))]:
         observer.note_received(min(sent_ms) / 1000)

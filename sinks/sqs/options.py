@@ -30,13 +30,13 @@ QUEUE_FORMS: Final = (
 
 _NAME = re.compile(r"(?=.{1,80}\Z)[A-Za-z0-9_-]+(?:\.fifo)?")
 _ARN = re.compile(rf"arn:aws[a-z-]*:sqs:[a-z0-9-]+:(\d{{12}}):({_NAME.pattern})")
-_BEGINNING_OF_ARN = re.compile(r"arn:aws[a-z-]*:sqs:([a-z0-9-]+):")
+_ARN_PREFIX = re.compile(r"arn:aws[a-z-]*:sqs:([a-z0-9-]+):")
 _URL = re.compile(r"https?://[^\s/]+/\S+")
 _KOMBUS_SPELLING = str.maketrans(dict.fromkeys(string.punctuation, "_") | {".": "-", "-": "-"})
 
-_URL_PLACE = re.compile(r"^\{header\.[^{}]+\}(?=/)")
+_URL_PLACEHOLDER = re.compile(r"^\{header\.[^{}]+\}(?=/)")
 """A placeholder that stands for the beginning of a URL."""
-_ACCOUNT_PLACE = re.compile(r"^(arn:(?:(?:[^:{}]|\{[^{}]*\})*:){3})\{(?:key|header\.[^{}:]+)\}")
+_ACCOUNT_PLACEHOLDER = re.compile(r"^(arn:(?:(?:[^:{}]|\{[^{}]*\})*:){3})\{(?:key|header\.[^{}:]+)\}")
 """A placeholder that stands for the account in an ARN. Group 1 is the text before it."""
 
 _ENDPOINT = re.compile(r"(https?://([^/{}\s:]+)(?::\d+)?)(?=/)")
@@ -87,9 +87,9 @@ class SqsOptions(NamingOptions, AwsOptions):
 
     @model_validator(mode="before")
     @classmethod
-    def _tasks_choose_their_queue(cls, given: Any) -> Any:
-        is_celery = isinstance(given, dict) and given.get("envelope") == "celery"
-        return {"queue": CHOSEN_BY_TASK.text, **given} if is_celery else given
+    def _tasks_choose_their_queue(cls, settings: Any) -> Any:
+        is_celery = isinstance(settings, dict) and settings.get("envelope") == "celery"
+        return {"queue": CHOSEN_BY_TASK.text, **settings} if is_celery else settings
 
     @field_validator("prefix", "json_types", "content_types", *NAMING_KEYS)
     @classmethod
@@ -123,7 +123,7 @@ class SqsOptions(NamingOptions, AwsOptions):
 @lru_cache(maxsize=1024)
 def is_queue(queue: str) -> bool:
     """Return whether `queue` can be the name, the URL or the ARN of a queue."""
-    return any(form.fullmatch(queue) for form in (_NAME, _URL, _ARN))
+    return any(pattern.fullmatch(queue) for pattern in (_NAME, _URL, _ARN))
 
 
 def is_address(queue: str) -> bool:
@@ -141,7 +141,7 @@ def check_queue(config: SinkConfig[SqsOptions]) -> None:
     """Raise `BadOption` if the fixed parts or the defaults of the `queue` template fit no name, URL or ARN, or if
     its fixed parts name a queue outside the sink's region.
     """
-    text = _ACCOUNT_PLACE.sub(r"\g<1>000000000000", _URL_PLACE.sub("https://x", config.options.queue.text))
+    text = _ACCOUNT_PLACEHOLDER.sub(r"\g<1>000000000000", _URL_PLACEHOLDER.sub("https://x", config.options.queue.text))
     Template(text).check("queue", config.name, is_queue, QUEUE_FORMS)
     if expected := region_mismatch(config.options.queue.text, region_of(config)):
         raise BadOption("queue", expected)
@@ -153,12 +153,12 @@ def region_mismatch(queue: str, region: str | None) -> str | None:
 
     A request names only the queue's account and name, so SQS would take the queue of that name in the client's region.
     """
-    named = _location_of(queue)[0]
+    queue_region = _location_of(queue)[0]
     # An emulator's ARNs may have any word as their region.
-    if region is None or named is None or not re.fullmatch(_REGION, named):
+    if region is None or queue_region is None or not re.fullmatch(_REGION, queue_region):
         return None
-    if named != (region := region.removeprefix("fips-").removesuffix("-fips")):
-        return f"a queue in the sink's region, {region}, and not in {named}: each region needs a sink of its own"
+    if queue_region != (region := region.removeprefix("fips-").removesuffix("-fips")):
+        return f"a queue in the sink's region, {region}, and not in {queue_region}: each region needs a sink of its own"
     if queue.startswith("arn:") and (partition := partition_of(region)) not in (None, queue.split(":")[1]):
         return f"an ARN that begins with arn:{partition}:, as all in {region} do"
     return None
@@ -172,8 +172,8 @@ def names_of(queue: str) -> dict[str, str]:
 
 def account_and_name(queue: str) -> tuple[str | None, str]:
     """Return the account and the name of a queue. The account is None if only the name is given."""
-    *before, name = re.split("[:/]", queue.rstrip("/"))
-    return (before[-1] if before else None), name
+    *leading_parts, name = re.split("[:/]", queue.rstrip("/"))
+    return (leading_parts[-1] if leading_parts else None), name
 
 
 def emulator_of(endpoint: str | None) -> str | None:
@@ -197,7 +197,7 @@ def _location_of(queue: str) -> tuple[str | None, str | None]:
     """Return the region and endpoint that a URL or ARN implies; None for each that it does not give. The endpoint is
     also None if it is the region's usual one.
     """
-    if arn := _BEGINNING_OF_ARN.match(queue):
+    if arn := _ARN_PREFIX.match(queue):
         return arn[1], None
     url = _ENDPOINT.match(queue)
     if url is None:
@@ -205,8 +205,8 @@ def _location_of(queue: str) -> tuple[str | None, str | None]:
     endpoint, host = url.groups()
     if host == "queue.amazonaws.com":
         return "us-east-1", None
-    for hosts, called in ((_USUAL_HOSTS, None), (_OTHER_HOSTS, endpoint)):
-        for form in hosts:
-            if found := form.fullmatch(host):
-                return found[1], called
+    for hosts, endpoint_url in ((_USUAL_HOSTS, None), (_OTHER_HOSTS, endpoint)):
+        for pattern in hosts:
+            if match := pattern.fullmatch(host):
+                return match[1], endpoint_url
     return None, endpoint

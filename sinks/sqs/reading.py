@@ -22,7 +22,7 @@ GROUP: Final = "MessageGroupId"
 _FIELDS: Final = ("message_id", "kind", "created_at")
 
 
-class _Raw(NamedTuple):
+class _RawMessage(NamedTuple):
     """What a writer has given to SQS or SNS, with the id and the time that it got there."""
 
     id: str
@@ -40,39 +40,54 @@ class Reader(NamedTuple):
     foreign_kind: str | None
 
     def record_of(self, message: Mapping[str, Any], lease: BrokerLease) -> Record:
-        sent, handle, group = _sent_of(message), message["ReceiptHandle"], message.get("Attributes", {}).get(GROUP)
-        headers = dict(sent.attributes)
+        original, handle, group = (
+            _raw_message_of(message),
+            message["ReceiptHandle"],
+            message.get("Attributes", {}).get(GROUP),
+        )
+        headers = dict(original.attributes)
         fields: dict[str, Any] = {name: headers.pop(name) for name in _FIELDS if name in headers}
         is_ours = claims_our_format(fields)
         key = group if not is_ours or (self.groups_are_keys and group != fields["message_id"]) else None
         try:
-            return record_of(fields, key, _unpack(sent.body, headers) if is_ours else sent.body, headers, lease, handle)
+            return record_of(
+                fields, key, _unpack(original.body, headers) if is_ours else original.body, headers, lease, handle
+            )
         except Unreadable as error:
             # The queue is no part of the identity, because a sink may give its name, its URL or its ARN.
-            place, identity = f"queue {self.queue}, message {message['MessageId']}", f"aws:{sent.id}"
-            plain = Plain(place, identity, key, sent.body, sent.attributes, sent.time_ms)
+            location, identity = f"queue {self.queue}, message {message['MessageId']}", f"aws:{original.id}"
+            plain = Plain(location, identity, key, original.body, original.attributes, original.time_ms)
             return plain_record(error, plain, self.foreign_kind, lease, handle)
 
 
-def _sent_of(message: Mapping[str, Any]) -> _Raw:
-    body, given = message["Body"], message.get("MessageAttributes", {})
-    attributes = {name: one.get("StringValue") or text_of(one.get("BinaryValue")) for name, one in given.items()}
+def _raw_message_of(message: Mapping[str, Any]) -> _RawMessage:
+    body, raw_attributes = message["Body"], message.get("MessageAttributes", {})
+    attributes = {
+        name: attribute.get("StringValue") or text_of(attribute.get("BinaryValue"))
+        for name, attribute in raw_attributes.items()
+    }
     # One of our messages may have a notification as its payload.
-    if not claims_our_format(attributes) and '"TopicArn"' in body and (published := _published_of(body)):
-        return published
-    return _Raw(message["MessageId"], int(message.get("Attributes", {}).get(SENT_AT, 0)), body.encode(), attributes)
+    if not claims_our_format(attributes) and '"TopicArn"' in body and (sns_message := _unwrap_notification(body)):
+        return sns_message
+    return _RawMessage(
+        message["MessageId"], int(message.get("Attributes", {}).get(SENT_AT, 0)), body.encode(), attributes
+    )
 
 
-def _published_of(body: str) -> _Raw | None:
+def _unwrap_notification(body: str) -> _RawMessage | None:
     """Return the message in a notification of SNS, as raw delivery would have brought it; None for any other body."""
     try:
         notification = json.loads(body)
         if notification["Type"] != "Notification" or ":sns:" not in notification["TopicArn"]:
             return None
-        given = notification.get("MessageAttributes") or {}
-        attributes = {text_of(name.encode()): text_of(_bytes_of(one)) for name, one in given.items()}
+        raw_attributes = notification.get("MessageAttributes") or {}
+        attributes = {
+            text_of(name.encode()): text_of(_bytes_of(attribute)) for name, attribute in raw_attributes.items()
+        }
         time_ms = round(1000 * datetime.fromisoformat(notification["Timestamp"]).timestamp())
-        return _Raw(text_of(notification["MessageId"].encode()), time_ms, notification["Message"].encode(), attributes)
+        return _RawMessage(
+            text_of(notification["MessageId"].encode()), time_ms, notification["Message"].encode(), attributes
+        )
     except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
         return None
 

@@ -49,7 +49,7 @@ class SqsTracker(Tracker):
     def __init__(self, client: Callable[[], SqsClient], queue: str | None, notes: dict[str, Any]) -> None:
         self._client, self._queue, self._notes = client, queue, notes
         self._counts: dict[str, _Counts] = {}
-        self._emptied: set[str] = set()
+        self._emptied_queues: set[str] = set()
         """The queues whose dead letters have become fewer since the last check."""
         self._now = 0.0
 
@@ -63,52 +63,52 @@ class SqsTracker(Tracker):
     def observe(self, now: float) -> None:
         self._now = now
         for queue in self._notes:
-            self._note(queue)
+            self._update_note(queue)
 
     def results(self, destination: str, jobs: Sequence[SentJob]) -> Sequence[JobResult]:
-        counts, newest = self._count(destination), max((job.id for job in jobs), default=0)
+        counts, newest_id = self._count(destination), max((job.id for job in jobs), default=0)
         if destination not in self._notes:
-            self._notes[destination] = {"dead": counts.dead, "uncounted_upto": newest if counts.dead else 0}
-            self._note(destination)
+            self._notes[destination] = {"dead": counts.dead, "uncounted_upto": newest_id if counts.dead else 0}
+            self._update_note(destination)
         note = self._notes[destination]
-        if destination in self._emptied:
-            note["emptied_upto"] = max(newest, note.get("emptied_upto", 0))
-        failed, found = note["failed"], []
+        if destination in self._emptied_queues:
+            note["emptied_upto"] = max(newest_id, note.get("emptied_upto", 0))
+        failures, results = note["failed"], []
         # An old count may be about none of the young jobs.
-        cleared = sum(job.age_s >= COUNT_LAG_S for job in jobs) - max(queued for _, queued in note["held"])
-        for at, job in enumerate(jobs):
-            newer = len(jobs) - at - 1
+        cleared_count = sum(job.age_s >= COUNT_LAG_S for job in jobs) - max(queued for _, queued in note["held"])
+        for index, job in enumerate(jobs):
+            newer_count = len(jobs) - index - 1
             if job.id <= note.get("emptied_upto", 0):
-                found.append(_EMPTIED)
-            elif failed:
-                failed -= 1
-                found.append(_DEAD)
-            elif newer < counts.queued:
-                found.append(_IN_QUEUE)
-            elif newer < counts.queued + counts.delayed:
-                found.append(_DELAYED)
-            elif at >= cleared:
-                found.append(_SETTLING)
+                results.append(_EMPTIED)
+            elif failures:
+                failures -= 1
+                results.append(_DEAD)
+            elif newer_count < counts.queued:
+                results.append(_IN_QUEUE)
+            elif newer_count < counts.queued + counts.delayed:
+                results.append(_DELAYED)
+            elif index >= cleared_count:
+                results.append(_SETTLING)
             else:
-                found.append(_UNCOUNTED if job.id <= note["uncounted_upto"] else FINISHED)
-        return found
+                results.append(_UNCOUNTED if job.id <= note["uncounted_upto"] else FINISHED)
+        return results
 
-    def _note(self, queue: str) -> None:
+    def _update_note(self, queue: str) -> None:
         note, counts = self._notes[queue], self._count(queue)
         if counts.dead < note["dead"]:
-            self._emptied.add(queue)
-        failed = 0 if queue in self._emptied else note.get("failed", 0) + counts.dead - note["dead"]
-        recent = [one for one in note.get("held", ()) if one[0] > self._now - COUNT_LAG_S]
-        note.update(dead=counts.dead, failed=failed, held=[*recent, [self._now, counts.queued]])
+            self._emptied_queues.add(queue)
+        failures = 0 if queue in self._emptied_queues else note.get("failed", 0) + counts.dead - note["dead"]
+        recent_samples = [sample for sample in note.get("held", ()) if sample[0] > self._now - COUNT_LAG_S]
+        note.update(dead=counts.dead, failed=failures, held=[*recent_samples, [self._now, counts.queued]])
 
     def _count(self, queue: str) -> _Counts:
         if queue not in self._counts:
             try:
                 # In the direction in which messages move, so that one which moves meanwhile is not missed.
-                own, dead = self._client().counts(queue), self._dead_letters(queue)
+                counts, dead_counts = self._client().counts(queue), self._dead_letters(queue)
             except AwsError as error:
                 raise SinkUnavailable(str(error), unknown=False) from error
-            self._counts[queue] = _Counts(own.visible + own.in_flight, own.delayed, *dead)
+            self._counts[queue] = _Counts(counts.visible + counts.in_flight, counts.delayed, *dead_counts)
         return self._counts[queue]
 
     def _dead_letters(self, queue: str) -> tuple[int, int]:

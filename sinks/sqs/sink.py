@@ -76,8 +76,8 @@ class SqsSink(AwsSink[SqsOptions, SqsClient], Measured, Tracked, Examined, Consu
             raise SinkUnavailable(str(error), unknown=False) from error
         # Messages that this sink has SQS hold back until their `run_at` must not stop those that are due now.
         schedules = self.config.options.schedule == "sqs"
-        delayed = sum(one.delayed for one in counts if one.delay_s or not schedules)
-        return Load(sum(one.visible + one.in_flight * wanted.unacked for one in counts) + delayed)
+        delayed_count = sum(count.delayed for count in counts if count.delay_s or not schedules)
+        return Load(sum(count.visible + count.in_flight * wanted.unacked for count in counts) + delayed_count)
 
     def tracker(self, ledger: str, notes: dict[str, object]) -> Tracker:
         if str(self.config.options.envelope) == "celery":

@@ -30,7 +30,7 @@ from sinks.sqs.client import SqsClient
 from sinks.sqs.lag import SENT_AT, measure, note_received
 from sinks.sqs.options import QUEUE_FORMS, SqsOptions, account_and_name, emulator_of, is_queue
 from sinks.sqs.reading import GROUP, Reader
-from sinks.sqs.redrive import crashes_of, most_receives
+from sinks.sqs.redrive import crashes_of, max_receives_of
 
 POLL_S: Final = 2
 """The seconds of a long poll. A stop waits for the poll, or its messages would stay hidden for a lease."""
@@ -45,11 +45,11 @@ POLICY_INTERVAL_S: Final = 60.0
 LONGEST_HIDING_S: Final = 300
 """The most seconds for which a message that was passed over is hidden."""
 
-_IDENTITY: Final = ("profile_name", "aws_access_key_id")
+_IDENTITY_OPTIONS: Final = ("profile_name", "aws_access_key_id")
 
 
 @dataclass(slots=True, eq=False)
-class _Hidden:
+class _InFlightBatch:
     """The messages of one response that are still in flight."""
 
     lease: BrokerLease
@@ -65,69 +65,71 @@ class SqsSource(Source):
         self._queue = _queue_of(config, subscription)
         self._lease_s = min(max(round(subscription.lease_s), SHORTEST_LEASE_S), LONGEST_LEASE_S)
         self._in_flight = config.options.in_flight
-        self._is_choosy = "*" not in subscription.kinds
+        self._filters_kinds = "*" not in subscription.kinds
         self._reader = Reader(self._queue, _groups_are_keys(config.options), subscription.foreign_kind)
         self._fetch_bytes, self._message_bytes = subscription.fetch_bytes, 1
-        self._most_receives: int | None = None
+        self._max_receives: int | None = None
         """The `maxReceiveCount` of the queue's redrive policy. Any thread may set it."""
-        self._policy_at = 0.0
+        self._policy_due_at = 0.0
         self._client: SqsClient | None = None
         self._url = ""
         self._threads: ThreadPoolExecutor | None = None
         self._calls: dict[Future[Any], Callable[[Any], None]] = {}
         """The running requests, each with its callback. That gets the response, or None after a failure."""
-        self._received: dict[BrokerLease, _Hidden] = {}
-        self._fetched: list[Record] = []
-        self._ended: list[Record] = []
-        self._cooling: deque[tuple[float, Record]] = deque()
+        self._batches: dict[BrokerLease, _InFlightBatch] = {}
+        self._fetched_records: list[Record] = []
+        self._to_delete: list[Record] = []
+        self._delayed_deletes: deque[tuple[float, Record]] = deque()
         """The stored failures of an ordered sink, each with the `time.monotonic()` from which it may be deleted."""
-        self._released: list[tuple[Record, int]] = []
+        self._to_release: list[tuple[Record, int]] = []
         """The records to give back, each with the seconds for which it stays hidden."""
-        self._asked = self._receives = self._deletes = 0
+        self._requested_count = self._receives = self._deletes = 0
         """The number of messages that the running receives ask for, and the numbers of running receives and deletes."""
         self._has_backlog = False
-        self._problem: str | None = None
+        self._error: str | None = None
 
     def fetch(self, most: int, wait_s: float) -> Sequence[Record]:
         self._connect()
-        self._take_responses()
-        self._tell_broker()
-        self._renew()
+        self._handle_responses()
+        self._delete_and_release()
+        self._renew_leases()
         most = min(most, max(self._fetch_bytes // self._message_bytes, 1))
-        while (wanted := most - len(self._fetched) - self._asked) > 0 and self._may_receive(wanted):
-            self._receive(min(wanted, MAX_ENTRIES))
-        if not self._fetched:
+        while (capacity := most - len(self._fetched_records) - self._requested_count) > 0 and self._may_receive(
+            capacity
+        ):
+            self._receive(min(capacity, MAX_ENTRIES))
+        if not self._fetched_records:
             self._owner.wake.wait(wait_s)
-            self._take_responses()
-        records, self._fetched = self._fetched, []
-        if self._problem is not None and not records:
-            raise SinkUnavailable(self._problem, unknown=False)
+            self._handle_responses()
+        records, self._fetched_records = self._fetched_records, []
+        if self._error is not None and not records:
+            raise SinkUnavailable(self._error, unknown=False)
         return records
 
     def acknowledge(self, records: Sequence[Record], *, are_stored: bool = False) -> None:
         if are_stored and self._ordered:
-            self._cooling += [(time.monotonic() + HANDOVER_S, record) for record in records]
+            self._delayed_deletes += [(time.monotonic() + HANDOVER_S, record) for record in records]
         else:
-            self._ended += records
+            self._to_delete += records
 
     def pass_over(self, records: Sequence[Record]) -> Sequence[float]:
         # The wait doubles slowly: the consumer that wants a message may miss it a few times by chance, while one that
         # nobody wants must cost ever fewer calls.
-        hidden = [(record, min(2 ** (record.crashes // 4), LONGEST_HIDING_S)) for record in records]
-        self._released += hidden
-        return [time.monotonic() + seconds for _, seconds in hidden]
+        releases = [(record, min(2 ** (record.crashes // 4), LONGEST_HIDING_S)) for record in records]
+        self._to_release += releases
+        return [time.monotonic() + seconds for _, seconds in releases]
 
     def release(self, records: Sequence[Record]) -> None:
-        self._released += [(record, 0) for record in records]
+        self._to_release += [(record, 0) for record in records]
 
     def close(self) -> None:
         if self._threads is not None:
-            self._tell_broker(is_last=True)
+            self._delete_and_release(is_last=True)
             self._finish_calls()
-            time.sleep(max(self._cooling[-1][0] - time.monotonic(), 0) if self._cooling else 0)
-            self._tell_broker(is_last=True)
+            time.sleep(max(self._delayed_deletes[-1][0] - time.monotonic(), 0) if self._delayed_deletes else 0)
+            self._delete_and_release(is_last=True)
             self._finish_calls()
-            for batch in self._received.values():
+            for batch in self._batches.values():
                 if batch.handles and not batch.lease.is_lost():
                     self._change_visibility(dict.fromkeys(batch.handles, 0), lambda _: None)
                 batch.lease.lose()
@@ -135,10 +137,10 @@ class SqsSource(Source):
             self._threads.shutdown(wait=False, cancel_futures=True)
         if self._client is not None:
             self._client.close()
-        self._client = self._threads = self._problem = None
-        self._calls, self._received, self._fetched, self._ended, self._released = {}, {}, [], [], []
-        self._asked = self._receives = self._deletes = 0
-        self._cooling.clear()
+        self._client = self._threads = self._error = None
+        self._calls, self._batches, self._fetched_records, self._to_delete, self._to_release = {}, {}, [], [], []
+        self._requested_count = self._receives = self._deletes = 0
+        self._delayed_deletes.clear()
 
     def lag(self) -> int:
         return self.measure().messages
@@ -159,7 +161,7 @@ class SqsSource(Source):
         if account and other_account:
             return advice if account == other_account else None
         # A bare name is in the account of the credentials.
-        if any(self._config.client.get(key) != other._config.client.get(key) for key in _IDENTITY):
+        if any(self._config.client.get(key) != other._config.client.get(key) for key in _IDENTITY_OPTIONS):
             return None
         return advice if account == other_account else f"{advice}. If the accounts differ, name both queues by ARN"
 
@@ -167,13 +169,13 @@ class SqsSource(Source):
 
     def _open(self) -> SqsClient:
         if self._client is None:
-            given = self._config.client.get("config") or {}
-            ours = Config(
+            user_config = self._config.client.get("config") or {}
+            overrides = Config(
                 read_timeout=POLL_S + self._config.send_timeout,
                 max_pool_connections=3 * self._in_flight,
                 parameter_validation=False,
             )
-            config = (given if isinstance(given, Config) else Config(**given)).merge(ours)
+            config = (user_config if isinstance(user_config, Config) else Config(**user_config)).merge(overrides)
             self._client = SqsClient(replace(self._config, client={**self._config.client, "config": config}))
         return self._client
 
@@ -185,70 +187,72 @@ class SqsSource(Source):
                 self.close()  # The next client loads the credentials again.
                 raise SinkUnavailable(f"queue {self._queue}: {error}", unknown=False) from error
             self._threads = ThreadPoolExecutor(3 * self._in_flight, "sqs source")
-            self._policy_at = time.monotonic() + POLICY_INTERVAL_S
+            self._policy_due_at = time.monotonic() + POLICY_INTERVAL_S
             self._read_policy(self._open())
-        elif time.monotonic() >= self._policy_at:
-            self._policy_at = time.monotonic() + POLICY_INTERVAL_S
+        elif time.monotonic() >= self._policy_due_at:
+            self._policy_due_at = time.monotonic() + POLICY_INTERVAL_S
             self._threads.submit(self._read_policy, self._open())
 
     def _read_policy(self, client: SqsClient) -> None:
         # Jobs must run even if the role may not read the policy. `relay doctor` reports that.
         with suppress(AwsError):
-            self._most_receives = most_receives(client.attributes(self._url))
+            self._max_receives = max_receives_of(client.attributes(self._url))
 
-    def _start(self, operation: str, on_end: Callable[[Any], None], **parameters: Any) -> None:
+    def _start_call(self, operation: str, on_end: Callable[[Any], None], **parameters: Any) -> None:
         call = partial(getattr(self._open().boto, operation), QueueUrl=self._url, **parameters)
 
-        def answer() -> dict[str, Any]:
+        def run_call() -> dict[str, Any]:
             with aws_errors():
                 return {**call(), "at": time.monotonic()}
 
         assert self._threads is not None  # noqa: S101 - `_connect` has made them
-        future = self._threads.submit(answer)
+        future = self._threads.submit(run_call)
         self._calls[future] = on_end
         future.add_done_callback(lambda _: self._owner.wake.set())
 
-    def _take_responses(self) -> None:
+    def _handle_responses(self) -> None:
         for future in [future for future in self._calls if future.done()]:
             on_end = self._calls.pop(future)
             if isinstance(error := future.exception(), AwsError):
-                self._problem = f"queue {self._queue}: {error}"
+                self._error = f"queue {self._queue}: {error}"
                 on_end(None)
             else:
-                self._problem = None
+                self._error = None
                 on_end(future.result())
 
     def _finish_calls(self) -> None:
         wait(self._calls, POLL_S + self._config.send_timeout)
-        self._take_responses()
+        self._handle_responses()
 
     # Receiving.
 
-    def _may_receive(self, wanted: int) -> bool:
+    def _may_receive(self, capacity: int) -> bool:
         """Return whether to start a receive. A second one starts only in a backlog, and only for a full batch."""
-        return not self._receives or (self._has_backlog and wanted >= MAX_ENTRIES and self._receives < self._in_flight)
+        return not self._receives or (
+            self._has_backlog and capacity >= MAX_ENTRIES and self._receives < self._in_flight
+        )
 
-    def _receive(self, most: int) -> None:
-        started = time.monotonic()
+    def _receive(self, limit: int) -> None:
+        started_at = time.monotonic()
 
-        def received(response: Mapping[str, Any] | None) -> None:
-            self._asked, self._receives = self._asked - most, self._receives - 1
+        def on_received(response: Mapping[str, Any] | None) -> None:
+            self._requested_count, self._receives = self._requested_count - limit, self._receives - 1
             messages = response.get("Messages", ()) if response else ()
             self._has_backlog = bool(messages)
             note_received(messages, self._owner.observer)
             if response and messages:
                 # The lease counts from the request, because SQS may have hidden the messages at once.
-                lease = BrokerLease(started + BrokerLease.SHARE * self._lease_s, response["at"] - HANDOVER_S)
+                lease = BrokerLease(started_at + BrokerLease.SHARE * self._lease_s, response["at"] - HANDOVER_S)
                 handles = {message["ReceiptHandle"] for message in messages}
-                self._received[lease] = _Hidden(lease, handles, started + self._lease_s / 3)
-                self._fetched += [self._record_of(message, lease) for message in messages]
+                self._batches[lease] = _InFlightBatch(lease, handles, started_at + self._lease_s / 3)
+                self._fetched_records += [self._record_of(message, lease) for message in messages]
                 self._message_bytes = 1 + sum(len(message["Body"]) for message in messages) // len(messages)
 
-        self._asked, self._receives = self._asked + most, self._receives + 1
-        self._start(
+        self._requested_count, self._receives = self._requested_count + limit, self._receives + 1
+        self._start_call(
             "receive_message",
-            received,
-            MaxNumberOfMessages=most,
+            on_received,
+            MaxNumberOfMessages=limit,
             WaitTimeSeconds=POLL_S,
             VisibilityTimeout=self._lease_s,
             MessageAttributeNames=["All"],
@@ -258,64 +262,66 @@ class SqsSource(Source):
     def _record_of(self, message: Mapping[str, Any], lease: BrokerLease) -> Record:
         record = self._reader.record_of(message, lease)
         receives = int(message.get("Attributes", {}).get("ApproximateReceiveCount", 1))
-        record.crashes, record.may_be_repeated = crashes_of(receives, self._most_receives), receives > 1
-        record.may_be_passed_over = self._is_choosy
+        record.crashes, record.may_be_repeated = crashes_of(receives, self._max_receives), receives > 1
+        record.may_be_passed_over = self._filters_kinds
         return record
 
     # Keeping and ending.
 
-    def _renew(self) -> None:
+    def _renew_leases(self) -> None:
         now = time.monotonic()
-        for batch in [one for one in self._received.values() if now >= one.renew_at or not one.handles]:
+        for batch in [batch for batch in self._batches.values() if now >= batch.renew_at or not batch.handles]:
             if not batch.handles or batch.lease.is_lost():
-                del self._received[batch.lease]
+                del self._batches[batch.lease]
             else:
                 batch.renew_at = now + self._lease_s / 4
                 seconds = dict.fromkeys(batch.handles, self._lease_s)
-                self._change_visibility(seconds, partial(self._renewed, batch, list(seconds), now))
+                self._change_visibility(seconds, partial(self._on_renewed, batch, list(seconds), now))
 
-    def _renewed(self, batch: _Hidden, handles: list[str], started: float, response: Mapping[str, Any] | None) -> None:
-        renewed = {handles[int(one["Id"])] for one in (response or {}).get("Successful", ())}
+    def _on_renewed(
+        self, batch: _InFlightBatch, handles: list[str], started_at: float, response: Mapping[str, Any] | None
+    ) -> None:
+        renewed_handles = {handles[int(entry["Id"])] for entry in (response or {}).get("Successful", ())}
         # An entry also fails if its message was deleted meanwhile, and that one needs no lease.
-        if batch.handles <= renewed:
-            batch.lease.renew(max(batch.lease.until, started + BrokerLease.SHARE * self._lease_s))
+        if batch.handles <= renewed_handles:
+            batch.lease.renew(max(batch.lease.until, started_at + BrokerLease.SHARE * self._lease_s))
         else:
             batch.renew_at = min(batch.renew_at, time.monotonic() + RENEW_AGAIN_S)
 
-    def _tell_broker(self, *, is_last: bool = False) -> None:
-        while self._cooling and self._cooling[0][0] <= time.monotonic():
-            self._ended.append(self._cooling.popleft()[1])
+    def _delete_and_release(self, *, is_last: bool = False) -> None:
+        while self._delayed_deletes and self._delayed_deletes[0][0] <= time.monotonic():
+            self._to_delete.append(self._delayed_deletes.popleft()[1])
         # A delete that is not full waits for the running ones, and fills up meanwhile.
-        while len(self._ended) >= MAX_ENTRIES or (self._ended and (is_last or not self._deletes)):
-            records, self._ended = self._ended[:MAX_ENTRIES], self._ended[MAX_ENTRIES:]
+        while len(self._to_delete) >= MAX_ENTRIES or (self._to_delete and (is_last or not self._deletes)):
+            records, self._to_delete = self._to_delete[:MAX_ENTRIES], self._to_delete[MAX_ENTRIES:]
             self._deletes += 1
-            entries = [{"Id": str(nth), "ReceiptHandle": record.position} for nth, record in enumerate(records)]
-            self._start("delete_message_batch", partial(self._deleted, records), Entries=entries)
-        while self._released:
-            released, self._released = self._released[:MAX_ENTRIES], self._released[MAX_ENTRIES:]
-            self._forget([record for record, _ in released])
-            self._change_visibility({record.position: seconds for record, seconds in released}, lambda _: None)
+            entries = [{"Id": str(index), "ReceiptHandle": record.position} for index, record in enumerate(records)]
+            self._start_call("delete_message_batch", partial(self._on_deleted, records), Entries=entries)
+        while self._to_release:
+            releases, self._to_release = self._to_release[:MAX_ENTRIES], self._to_release[MAX_ENTRIES:]
+            self._forget([record for record, _ in releases])
+            self._change_visibility({record.position: seconds for record, seconds in releases}, lambda _: None)
 
-    def _deleted(self, records: list[Record], response: Mapping[str, Any] | None) -> None:
+    def _on_deleted(self, records: list[Record], response: Mapping[str, Any] | None) -> None:
         self._deletes -= 1
-        failed = {one["Id"] for one in (response or {}).get("Failed", ()) if not one.get("SenderFault")}
-        for nth, record in enumerate(records):
-            if (response is None or str(nth) in failed) and not record.lease.is_lost():
-                self._cooling.append((time.monotonic() + HANDOVER_S, record))
+        failed_ids = {entry["Id"] for entry in (response or {}).get("Failed", ()) if not entry.get("SenderFault")}
+        for index, record in enumerate(records):
+            if (response is None or str(index) in failed_ids) and not record.lease.is_lost():
+                self._delayed_deletes.append((time.monotonic() + HANDOVER_S, record))
             else:
                 self._forget([record])
 
     def _forget(self, records: Sequence[Record]) -> None:
         for record in records:
-            if batch := self._received.get(record.lease):
+            if batch := self._batches.get(record.lease):
                 batch.handles.discard(record.position)
 
     def _change_visibility(self, seconds_by_handle: Mapping[str, int], on_end: Callable[[Any], None]) -> None:
         entries = [
-            {"Id": str(nth), "ReceiptHandle": handle, "VisibilityTimeout": seconds}
-            for nth, (handle, seconds) in enumerate(seconds_by_handle.items())
+            {"Id": str(index), "ReceiptHandle": handle, "VisibilityTimeout": seconds}
+            for index, (handle, seconds) in enumerate(seconds_by_handle.items())
         ]
-        self._start("change_message_visibility_batch", on_end, Entries=entries)
+        self._start_call("change_message_visibility_batch", on_end, Entries=entries)
 
 
 def _queue_of(config: SinkConfig[SqsOptions], subscription: Subscription) -> str:

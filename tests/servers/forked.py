@@ -161,16 +161,16 @@ def _fill_caches():
     from relay.basics.statements import folder, read_statements
     from relay.config import registry
     from relay.database.migrations import concurrent_steps
-    from sinks.shared.aws.client import _models
+    from sinks.shared.aws.client import _model_loader
 
     concurrent_steps()
     for file in folder().rglob("*.sql"):
         read_statements(file)
     for group in (registry.GROUP, registry.LIBRARIES):
         registry.installed(group)
-    _models().load_data_with_path("endpoints")
+    _model_loader().load_data_with_path("endpoints")
     for model in ("service-2", "endpoint-rule-set-1"):
-        _models().load_service_model("sqs", model, api_version=None)
+        _model_loader().load_service_model("sqs", model, api_version=None)
 
 
 def _become(request, streams, read, write):

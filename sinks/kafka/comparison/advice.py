@@ -12,7 +12,7 @@ from confluent_kafka import consistent, fnv1a, murmur2
 
 from sinks.base import Message, Unsendable
 from sinks.kafka.client import KafkaRecord
-from sinks.kafka.comparison.pairing import Pair, Seen
+from sinks.kafka.comparison.pairing import ConsumerRecord, Pair
 from sinks.kafka.options import KafkaOptions
 from sinks.shared.envelopes.debezium import Converter
 from sinks.shared.envelopes.debezium_headers import ColumnType, encode
@@ -31,7 +31,7 @@ Changes = Mapping[str, Any]
 """New values for keys of the sink."""
 
 
-class Sending(NamedTuple):
+class SinkModel(NamedTuple):
     """The way in which a sink would send."""
 
     options: KafkaOptions
@@ -39,14 +39,14 @@ class Sending(NamedTuple):
     record_of: Callable[[Message, KafkaOptions], KafkaRecord]
     is_compacted: Callable[[str], bool]
 
-    def seen(self, message: Message, changes: Changes | None = None) -> Seen:
+    def consumer_record(self, message: Message, changes: Changes | None = None) -> ConsumerRecord:
         """Return a message's record, without its partition. Raises `Unsendable`."""
         record = self.record_of(message, self.options.model_copy(update=changes) if changes else self.options)
-        headers = [(name, one.encode() if isinstance(one, str) else one) for name, one in record.headers]
-        return Seen(record.topic, record.key, record.value, headers)
+        headers = [(name, value.encode() if isinstance(value, str) else value) for name, value in record.headers]
+        return ConsumerRecord(record.topic, record.key, record.value, headers)
 
 
-def part_of(record: Seen, code: str) -> Any:
+def part_of(record: ConsumerRecord, code: str) -> Any:
     """Return the topic, the key or the value of a record, or the list of the values of the header that `code` names."""
     if code.startswith(HEADER):
         return [value for name, value in record.headers if name == code.removeprefix(HEADER)]
@@ -60,11 +60,13 @@ def partition_of(partitioner: str, key: bytes | None, partitions: int) -> int | 
     return None if function is None or is_random else function(key or b"", partitions)
 
 
-def their_partitioner(pairs: Sequence[Pair], partitions: Mapping[str, int], ours: str) -> str | None:
-    """Return a partitioner that explains where all their keys are, or None. `ours` is tried first."""
-    keyed = [pair.theirs for pair in pairs if pair.theirs.key]
-    for name in (ours, *(f"{one}_random" for one in PARTITIONERS)):
-        if all(partition_of(name, one.key, partitions[one.topic]) == one.partition for one in keyed):
+def their_partitioner(pairs: Sequence[Pair], partitions: Mapping[str, int], our_partitioner: str) -> str | None:
+    """Return a partitioner that explains where all their keys are, or None. `our_partitioner` is tried first."""
+    keyed_records = [pair.their_record for pair in pairs if pair.their_record.key]
+    for name in (our_partitioner, *(f"{algorithm}_random" for algorithm in PARTITIONERS)):
+        if all(
+            partition_of(name, record.key, partitions[record.topic]) == record.partition for record in keyed_records
+        ):
             return name
     return None
 
@@ -79,7 +81,7 @@ def kafkajs_legacy_partition(key: bytes, partitions: int) -> int:
         return int(float(word - (word >> 31 << 32)) * 0x5BD1E995) & 0xFFFFFFFF
 
     state = 0x9747B28C ^ len(key)
-    words = [int.from_bytes(key[at : at + 4], "little") for at in range(0, len(key), 4)]
+    words = [int.from_bytes(key[start : start + 4], "little") for start in range(0, len(key), 4)]
     for word in map(times_m, words):
         state = times_m(state) ^ times_m(word ^ word >> 24)
     if len(key) % 4:
@@ -98,12 +100,15 @@ def columns_with(message: Message, text: str) -> Iterator[tuple[str, ColumnType]
                     yield name, column_type
 
 
-def changes_for(sending: Sending, code: str, pairs: Sequence[Pair], example: Pair) -> Changes:
+def changes_for(sink: SinkModel, code: str, pairs: Sequence[Pair], example: Pair) -> Changes:
     """Return the settings with which all pairs agree in the part `code`, if there are any. `example` differs now."""
-    for changes in _candidates(sending.options, code, pairs, example):
+    for changes in _candidate_changes(sink.options, code, pairs, example):
         try:
-            if all(part_of(sending.seen(one.row.message, changes), code) == part_of(one.theirs, code) for one in pairs):
-                return {name: value for name, value in changes.items() if value != getattr(sending.options, name)}
+            if all(
+                part_of(sink.consumer_record(pair.row.message, changes), code) == part_of(pair.their_record, code)
+                for pair in pairs
+            ):
+                return {name: value for name, value in changes.items() if value != getattr(sink.options, name)}
         except Unsendable:
             continue
     return {}
@@ -113,27 +118,30 @@ def as_toml(changes: Changes) -> str | None:
     return "\n".join(f"{name} = {_toml(value)}" for name, value in changes.items()) or None
 
 
-def _candidates(options: KafkaOptions, code: str, pairs: Sequence[Pair], example: Pair) -> Iterator[Changes]:
+def _candidate_changes(options: KafkaOptions, code: str, pairs: Sequence[Pair], example: Pair) -> Iterator[Changes]:
     """Yield changes that may remove a difference, the smallest first."""
-    message, theirs = example.row.message, example.theirs
+    message, their_record = example.row.message, example.their_record
     if code == "topic":
-        yield from ({"topic": one} for one in _templates(message, theirs.topic))
+        yield from ({"topic": template} for template in _templates(message, their_record.topic))
     elif options.envelope != "debezium":
         # That envelope would drop the other headers, so it fits only if their records have its header.
-        if options.schema_registry is None and all(part_of(one.theirs, f"{HEADER}id") for one in pairs):
+        if options.schema_registry is None and all(part_of(pair.their_record, f"{HEADER}id") for pair in pairs):
             debezium = options.model_copy(update={"envelope": "debezium"})
-            others = [{}, *_candidates(debezium, code, pairs, example)]
-            yield from ({"envelope": "debezium", **one} for one in others)
+            further_changes = [{}, *_candidate_changes(debezium, code, pairs, example)]
+            yield from ({"envelope": "debezium", **changes} for changes in further_changes)
     elif code.startswith(HEADER):
         name = code.removeprefix(HEADER)
-        yield {"headers": {other: one for other, one in options.headers.items() if other != name}}
+        yield {"headers": {header: template for header, template in options.headers.items() if header != name}}
         # A null column is a header without a value, which does not show where it comes from.
-        for pair in [one for one in pairs if any(part_of(one.theirs, code))][:1]:
-            text = b"".join(filter(None, part_of(pair.theirs, code))).decode(errors="replace")
-            yield from ({"headers": {**options.headers, name: one}} for one in _templates(pair.row.message, text, 0))
+        for pair in [pair for pair in pairs if any(part_of(pair.their_record, code))][:1]:
+            text = b"".join(filter(None, part_of(pair.their_record, code))).decode(errors="replace")
+            yield from (
+                {"headers": {**options.headers, name: template}} for template in _templates(pair.row.message, text, 0)
+            )
             # Columns may have equal values, and another header may depend on the type that one has already.
             columns = sorted(
-                columns_with(pair.row.message, text), key=lambda one: (one[0] != name, one[0] in options.header_types)
+                columns_with(pair.row.message, text),
+                key=lambda column: (column[0] != name, column[0] in options.header_types),
             )
             for column, column_type in columns:
                 yield {
@@ -141,9 +149,9 @@ def _candidates(options: KafkaOptions, code: str, pairs: Sequence[Pair], example
                     "header_types": {**options.header_types, column: column_type},
                 }
     elif options.schema_registry is None or (code == "key" and not options.schema_registry.key_subject):
-        found = next(filter(None, (_SCHEMA.match(part_of(one.theirs, code) or b"") for one in pairs)), None)
+        match = next(filter(None, (_SCHEMA.match(part_of(pair.their_record, code) or b"") for pair in pairs)), None)
         schemas = (
-            [{}, {f"{code}_schema": found[1].decode(errors="replace")}] if found and _is_schema(found[1]) else [{}]
+            [{}, {f"{code}_schema": match[1].decode(errors="replace")}] if match and _is_schema(match[1]) else [{}]
         )
         tombstones = [{}, {"tombstone_on_empty_payload": not options.tombstone_on_empty_payload}]
         for tombstone in tombstones if code == "value" else [{}]:
@@ -158,8 +166,8 @@ def _is_schema(text: bytes) -> bool:
         return False
 
 
-def _templates(message: Message, text: str, most_literal: int = 249) -> Iterator[Template]:
-    """Yield templates that give `text` for this message, with at most `most_literal` of its characters.
+def _templates(message: Message, text: str, max_literal: int = 249) -> Iterator[Template]:
+    """Yield templates that give `text` for this message, with at most `max_literal` of its characters.
 
     The literal part is printed, so it must be 0 for a text that may be a secret.
     """
@@ -167,20 +175,24 @@ def _templates(message: Message, text: str, most_literal: int = 249) -> Iterator
     def escaped(literal: str) -> str:
         return literal.replace("{", "{{").replace("}", "}}")
 
-    values = {f"header.{name}": one for name, one in message.headers.items() if not re.search("[{}:]", name)}
+    values = {f"header.{name}": value for name, value in message.headers.items() if not re.search("[{}:]", name)}
     values |= {"kind": message.kind, "message_id": message.message_id, "key": message.key}
-    texts = {place: str(one) for place, one in values.items() if one is not None and not isinstance(one, dict | list)}
-    for place, value in sorted(texts.items(), key=lambda item: -len(item[1])):
-        before, found, after = text.partition(value) if value else ("", "", "")
-        is_whole = found and (not before + after or place != "key")
-        if is_whole and len(before + after) <= most_literal:
-            yield Template(f"{escaped(before)}{{{place}}}{escaped(after)}")
-    if 0 < len(text) <= most_literal:
+    texts = {
+        placeholder: str(value)
+        for placeholder, value in values.items()
+        if value is not None and not isinstance(value, dict | list)
+    }
+    for placeholder, value in sorted(texts.items(), key=lambda item: -len(item[1])):
+        prefix, matched_text, suffix = text.partition(value) if value else ("", "", "")
+        is_usable = matched_text and (not prefix + suffix or placeholder != "key")
+        if is_usable and len(prefix + suffix) <= max_literal:
+            yield Template(f"{escaped(prefix)}{{{placeholder}}}{escaped(suffix)}")
+    if 0 < len(text) <= max_literal:
         yield Template(escaped(text))
 
 
 def _toml(value: Any) -> str:
     if isinstance(value, Mapping):
         names = {name: name if re.fullmatch(r"[\w-]+", name, re.ASCII) else _toml(name) for name in value}
-        return "{ " + ", ".join(f"{names[name]} = {_toml(one)}" for name, one in value.items()) + " }"
+        return "{ " + ", ".join(f"{names[name]} = {_toml(member)}" for name, member in value.items()) + " }"
     return json.dumps(value if isinstance(value, bool) else str(value), ensure_ascii=False)

@@ -24,7 +24,7 @@ ID_NAME: Final = re.compile(r"(?i)((message|event|native|ce)[_.-]?)?id|.*uuid")
 """Matches the name of a header or a field that identifies an event."""
 DISTINCT_LENGTH: Final = 16
 """The length from which an id or a value does not occur in an unrelated record by chance."""
-LAYERS: Final = 4
+MAX_LAYERS: Final = 4
 """The most envelopes and quotations that are taken off a value."""
 CLOCK_SKEW_US: Final = 60_000_000
 """The most by which a record's time may precede that of its row."""
@@ -39,14 +39,16 @@ SPARE_CANDIDATES: Final = 10
 """A similar record is sought by a row's `RAREST_FIELDS`, among this many candidates for each."""
 
 _ENCODER: Final = json.JSONEncoder(sort_keys=True)
-_DECODER: Final = json.JSONDecoder(parse_float=lambda text: int(one) if (one := float(text)).is_integer() else one)
+_DECODER: Final = json.JSONDecoder(
+    parse_float=lambda text: int(number) if (number := float(text)).is_integer() else number
+)
 """Reads `10.00` as `10`, so that both have the same signatures."""
 
 Signature = tuple[Hashable, ...]
 """Its first item is its rank. A lower one is surer."""
 
 
-class Seen(NamedTuple):
+class ConsumerRecord(NamedTuple):
     """A record as a consumer sees it."""
 
     topic: str
@@ -60,8 +62,8 @@ class Seen(NamedTuple):
 
 class Pair(NamedTuple):
     row: SampleRow
-    ours: Seen
-    theirs: Seen
+    our_record: ConsumerRecord
+    their_record: ConsumerRecord
     first_offset: int | None = None
     """The offset of the event's first copy; None if its record cannot be told from those of other rows."""
     is_similar: bool = False
@@ -71,134 +73,163 @@ class Pair(NamedTuple):
 class Pairing:
     """Collects the candidates for our records among those that are read. Its memory depends only on ours."""
 
-    def __init__(self, ours: Sequence[tuple[SampleRow, Seen]]) -> None:
+    def __init__(self, samples: Sequence[tuple[SampleRow, ConsumerRecord]]) -> None:
         # Equal records are paired from the last backwards. A row that still waits is the least likely to have one.
-        self._ours = ours = sorted(ours, key=lambda one: (not one[0].is_waiting, one[0].position or ()), reverse=True)
-        self._signatures = [set(_signatures(record, [row.id, str(row.message.message_id)])) for row, record in ours]
-        self._wanted = Counter(one for signatures in self._signatures for one in signatures)
-        counts = Counter(one for _, record in ours for one in _fields(record))
-        self._rarest = [sorted(_fields(record), key=counts.__getitem__)[:RAREST_FIELDS] for _, record in ours]
-        self._wanted.update({one: counts[one] for fields in self._rarest for one in fields})
-        self._latest_us: dict[str, dict[str, int]] = {_key(record.key): {} for _, record in ours}
-        self._candidates: dict[Signature, deque[tuple[int, Seen]]] = {}
-        self._numbers = count()
+        self._samples = samples = sorted(
+            samples, key=lambda sample: (not sample[0].is_waiting, sample[0].position or ()), reverse=True
+        )
+        self._signatures = [set(_signatures(record, [row.id, str(row.message.message_id)])) for row, record in samples]
+        self._signature_counts = Counter(signature for signatures in self._signatures for signature in signatures)
+        counts = Counter(field for _, record in samples for field in _field_signatures(record))
+        self._rarest_fields = [
+            sorted(_field_signatures(record), key=counts.__getitem__)[:RAREST_FIELDS] for _, record in samples
+        ]
+        self._signature_counts.update({field: counts[field] for fields in self._rarest_fields for field in fields})
+        self._latest_us: dict[str, dict[str, int]] = {_normalized_key(record.key): {} for _, record in samples}
+        self._candidates: dict[Signature, deque[tuple[int, ConsumerRecord]]] = {}
+        self._serial_numbers = count()
 
-    def add(self, record: Seen) -> None:
+    def add(self, record: ConsumerRecord) -> None:
         """Note a record. Those of one partition must be added in their order."""
-        item, signatures = (next(self._numbers), record), list(_signatures(record))
-        if (topics := self._latest_us.get(_key(record.key))) is not None:
+        candidate, signatures = (next(self._serial_numbers), record), list(_signatures(record))
+        if (topics := self._latest_us.get(_normalized_key(record.key))) is not None:
             topics[record.topic] = max(topics.get(record.topic, 0), record.created_us or 0)
-            signatures += _fields(record)
-        for one in self._wanted.keys() & signatures:
-            self._candidates.setdefault(one, deque(maxlen=self._wanted[one] + SPARE_CANDIDATES)).append(item)
+            signatures += _field_signatures(record)
+        for signature in self._signature_counts.keys() & signatures:
+            self._candidates.setdefault(
+                signature, deque(maxlen=self._signature_counts[signature] + SPARE_CANDIDATES)
+            ).append(candidate)
 
     def forget(self, topic: str) -> None:
         """Drop a topic's records, before it is read again."""
-        for one, items in self._candidates.items():
-            self._candidates[one] = deque((item for item in items if item[1].topic != topic), items.maxlen)
+        for signature, candidates in self._candidates.items():
+            self._candidates[signature] = deque(
+                (candidate for candidate in candidates if candidate[1].topic != topic), candidates.maxlen
+            )
 
-    def latest_us(self, ours: Seen) -> int | None:
+    def latest_us(self, our_record: ConsumerRecord) -> int | None:
         """Return the time of the latest record with this topic and key; None if there is none."""
-        return self._latest_us[_key(ours.key)].get(ours.topic)
+        return self._latest_us[_normalized_key(our_record.key)].get(our_record.topic)
 
     def pairs(self) -> list[Pair]:
         """Return the rows that have a record. No record is paired twice."""
         by_rank: defaultdict[Any, list[tuple[int, Signature]]] = defaultdict(list)
-        for nth, signatures in enumerate(self._signatures):
-            for one in sorted(self._candidates.keys() & signatures, key=self._wanted.__getitem__):
-                by_rank[one[0]].append((nth, one))
-        found: dict[int, Pair] = {}
-        used: set[int] = set()
+        for index, signatures in enumerate(self._signatures):
+            for signature in sorted(self._candidates.keys() & signatures, key=self._signature_counts.__getitem__):
+                by_rank[signature[0]].append((index, signature))
+        pairs: dict[int, Pair] = {}
+        used_numbers: set[int] = set()
         for rank in sorted(by_rank):
-            right_topics = {one.ours.topic for one in found.values() if one.ours.topic == one.theirs.topic}
-            for nth, one in by_rank[rank]:
-                if nth not in found and (item := next(self._free(nth, one, used, right_topics), None)):
-                    used.add(item[0])
-                    found[nth] = Pair(*self._ours[nth], item[1], self._first_offset(one, item[1]))
-        while self._pair_similar(found, used):
-            pass
-        return [found[nth] for nth in sorted(found)]
-
-    def _free(
-        self, nth: int, signature: Signature, used: set[int], right_topics: Collection[str] = ()
-    ) -> Iterator[tuple[int, Seen]]:
-        for item in reversed(self._candidates.get(signature, ())):
-            if item[0] not in used and _may_pair(Pair(*self._ours[nth], item[1]), signature[0], right_topics):
-                yield item
-
-    def _first_offset(self, signature: Signature, record: Seen) -> int | None:
-        copies = self._candidates[signature]
-        if signature[0] not in WITHOUT_ID and self._wanted[signature] == 1:
-            return min(
-                one.offset for _, one in copies if (one.topic, one.partition) == (record.topic, record.partition)
-            )
-        return record.offset if len(copies) == self._wanted[signature] else None
-
-    def _pair_similar(self, found: dict[int, Pair], used: set[int]) -> bool:
-        """Add the pairs that share most fields to `found`, and return whether there were any."""
-        is_usual = not found or any(one.is_similar for one in found.values())
-        matches = []
-        for nth, (row, record) in enumerate(self._ours):
-            # A row that need not have a record would otherwise take that of an earlier event.
-            if nth in found or not (is_usual or (row.is_recent and row.scope == "included" and not row.is_waiting)):
-                continue
-            ours = set(_fields(record))
-            free = {
-                n: (one, other)
-                for one in self._rarest[nth][::-1]
-                for n, other in islice(self._free(nth, one, used), SPARE_CANDIDATES)
+            confirmed_topics = {
+                pair.our_record.topic for pair in pairs.values() if pair.our_record.topic == pair.their_record.topic
             }
-            for number, (signature, other) in free.items():
-                theirs = set(_fields(other))
-                shared, fewer = len(ours & theirs), min(len(ours), len(theirs))
-                is_close = 2 * shared >= fewer and self._wanted[signature] == 1 and other.topic == record.topic
-                if shared == len(ours) or is_close:
-                    pair = Pair(row, record, other, self._first_offset(signature, other), is_similar=True)
-                    matches.append((shared / len(ours | theirs), -nth, number, pair))
-        for _, negated, number, pair in sorted(matches, reverse=True):
-            if -negated not in found and number not in used:
-                found[-negated] = pair
-                used.add(number)
+            for index, signature in by_rank[rank]:
+                if index not in pairs and (
+                    candidate := next(self._unused_candidates(index, signature, used_numbers, confirmed_topics), None)
+                ):
+                    used_numbers.add(candidate[0])
+                    pairs[index] = Pair(
+                        *self._samples[index], candidate[1], self._first_offset(signature, candidate[1])
+                    )
+        while self._pair_similar(pairs, used_numbers):
+            pass
+        return [pairs[index] for index in sorted(pairs)]
+
+    def _unused_candidates(
+        self, index: int, signature: Signature, used_numbers: set[int], confirmed_topics: Collection[str] = ()
+    ) -> Iterator[tuple[int, ConsumerRecord]]:
+        for candidate in reversed(self._candidates.get(signature, ())):
+            if candidate[0] not in used_numbers and _may_pair(
+                Pair(*self._samples[index], candidate[1]), signature[0], confirmed_topics
+            ):
+                yield candidate
+
+    def _first_offset(self, signature: Signature, record: ConsumerRecord) -> int | None:
+        copies = self._candidates[signature]
+        if signature[0] not in WITHOUT_ID and self._signature_counts[signature] == 1:
+            return min(
+                copy.offset for _, copy in copies if (copy.topic, copy.partition) == (record.topic, record.partition)
+            )
+        return record.offset if len(copies) == self._signature_counts[signature] else None
+
+    def _pair_similar(self, pairs: dict[int, Pair], used_numbers: set[int]) -> bool:
+        """Add the pairs that share most fields to `pairs`, and return whether there were any."""
+        expects_similar = not pairs or any(pair.is_similar for pair in pairs.values())
+        matches = []
+        for index, (row, record) in enumerate(self._samples):
+            # A row that need not have a record would otherwise take that of an earlier event.
+            if index in pairs or not (
+                expects_similar or (row.is_recent and row.scope == "included" and not row.is_waiting)
+            ):
+                continue
+            our_fields = set(_field_signatures(record))
+            candidates = {
+                number: (field, their_record)
+                for field in self._rarest_fields[index][::-1]
+                for number, their_record in islice(
+                    self._unused_candidates(index, field, used_numbers), SPARE_CANDIDATES
+                )
+            }
+            for number, (signature, their_record) in candidates.items():
+                their_fields = set(_field_signatures(their_record))
+                shared_count, min_count = len(our_fields & their_fields), min(len(our_fields), len(their_fields))
+                is_close = (
+                    2 * shared_count >= min_count
+                    and self._signature_counts[signature] == 1
+                    and their_record.topic == record.topic
+                )
+                if shared_count == len(our_fields) or is_close:
+                    pair = Pair(row, record, their_record, self._first_offset(signature, their_record), is_similar=True)
+                    matches.append((shared_count / len(our_fields | their_fields), -index, number, pair))
+        for _, negated_index, number, pair in sorted(matches, reverse=True):
+            if -negated_index not in pairs and number not in used_numbers:
+                pairs[-negated_index] = pair
+                used_numbers.add(number)
         return bool(matches)
 
 
 @lru_cache(maxsize=4096)
-def _key(key: bytes | None) -> str:
-    return _text(list(_layers(key))[-1])
+def _normalized_key(key: bytes | None) -> str:
+    return _canonical_json(list(_layers(key))[-1])
 
 
-def _fields(record: Seen) -> list[Signature]:
-    key = _key(record.key)
-    return [(BY_FIELD, key, *one) for one in dict.fromkeys(leaves(meaning(record.value)))]
+def _field_signatures(record: ConsumerRecord) -> list[Signature]:
+    key = _normalized_key(record.key)
+    return [(BY_FIELD, key, *leaf) for leaf in dict.fromkeys(leaves(meaning(record.value)))]
 
 
-def _may_pair(pair: Pair, rank: Hashable, right_topics: Collection[str]) -> bool:
+def _may_pair(pair: Pair, rank: Hashable, confirmed_topics: Collection[str]) -> bool:
     """Return False for a record that can only be another row's, although it has the same value.
 
     Args:
-        right_topics: our topics in which surer signatures have found records.
+        confirmed_topics: our topics in which surer signatures have found records.
     """
-    row, ours, theirs = pair[:3]
-    if rank == BY_VALUE and ours.topic in right_topics and theirs.topic != ours.topic:
+    row, our_record, their_record = pair[:3]
+    if rank == BY_VALUE and our_record.topic in confirmed_topics and their_record.topic != our_record.topic:
         return False
-    is_older = theirs.created_us is not None and theirs.created_us < row.message.created_us - CLOCK_SKEW_US
+    is_older = their_record.created_us is not None and their_record.created_us < row.message.created_us - CLOCK_SKEW_US
     return not (is_older and rank in WITHOUT_ID)
 
 
-def _signatures(record: Seen, known_ids: Sequence[str] = ()) -> Iterator[Signature]:
+def _signatures(record: ConsumerRecord, known_ids: Sequence[str] = ()) -> Iterator[Signature]:
     layers = list(_layers(record.value))
     # An envelope may carry the id itself, or among headers of its own.
-    objects = [one for one in layers if isinstance(one, dict) and "payload" in one]
-    objects += [one[name] for one in objects for name in ("headers", "metadata") if isinstance(one.get(name), dict)]
+    objects = [layer for layer in layers if isinstance(layer, dict) and "payload" in layer]
+    objects += [
+        envelope[name]
+        for envelope in objects
+        for name in ("headers", "metadata")
+        if isinstance(envelope.get(name), dict)
+    ]
     objects += [{name: text.decode(errors="replace")} for name, text in record.headers if text]
-    ids = {*known_ids, *(str(one) for fields in objects for name, one in fields.items() if ID_NAME.fullmatch(name))}
-    key, values = _key(record.key), {_text(without_nulls(one)) for one in layers}
-    yield from ((0, record.topic, one, key, value) for one in ids for value in values)
-    yield from ((1, one, value) for one in ids for value in values if len(value) >= DISTINCT_LENGTH)
-    yield from ((2, one) for one in ids if len(one) >= DISTINCT_LENGTH)
-    yield from ((3, record.topic, one, key) for one in ids)
+    ids = {*known_ids, *(str(value) for fields in objects for name, value in fields.items() if ID_NAME.fullmatch(name))}
+    key, values = _normalized_key(record.key), {_canonical_json(without_nulls(layer)) for layer in layers}
+    yield from ((0, record.topic, event_id, key, value) for event_id in ids for value in values)
+    yield from ((1, event_id, value) for event_id in ids for value in values if len(value) >= DISTINCT_LENGTH)
+    yield from ((2, event_id) for event_id in ids if len(event_id) >= DISTINCT_LENGTH)
+    yield from ((3, record.topic, event_id, key) for event_id in ids)
     yield from ((BY_KEY_AND_VALUE, record.topic, key, value) for value in values)
-    yield from ((5, record.topic, one) for one in ids)
+    yield from ((5, record.topic, event_id) for event_id in ids)
     yield from ((IN_OTHER_TOPIC, key, value) for value in values if len(key + value) >= DISTINCT_LENGTH)
     yield from ((BY_VALUE, value) for value in values if len(value) >= DISTINCT_LENGTH)
 
@@ -207,17 +238,17 @@ def _layers(data: bytes | None) -> Iterator[Any]:
     """Yield the data as JSON or else as text, and then whatever a converter or an envelope has wrapped in it."""
     value = parsed(data)
     yield value
-    for _ in range(LAYERS):
+    for _ in range(MAX_LAYERS):
         if isinstance(value, dict) and "payload" in value:
             value = value["payload"]
-        elif isinstance(value, str) and (inner := _inside(value)) != value:
+        elif isinstance(value, str) and (inner := _decode_string(value)) != value:
             value = inner
         else:
             return
         yield value
 
 
-def _inside(text: str) -> Any:
+def _decode_string(text: str) -> Any:
     if (value := parsed(text.encode(errors="surrogatepass"))) == text:
         with suppress(ValueError):
             decoded = parsed(base64.b64decode(text, validate=True))
@@ -234,5 +265,5 @@ def parsed(data: bytes | None) -> Any:
         return data and data.decode(errors="backslashreplace")
 
 
-def _text(value: Any) -> str:
+def _canonical_json(value: Any) -> str:
     return _ENCODER.encode(value)

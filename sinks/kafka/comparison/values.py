@@ -15,14 +15,16 @@ _FIELD_NAME: Final = re.compile(r"[A-Za-z_@$][A-Za-z_-]{0,40}\d?")
 _ABSENT: Final = object()
 
 
-def _number(text: str) -> tuple[str]:
+def _canonical_number(text: str) -> tuple[str]:
     """Return a number in one spelling, with all its digits. Unlike 1, the tuple does not equal `true`."""
     sign, digits, exponent = Decimal(text).as_tuple()
-    kept = "".join(map(str, digits)).rstrip("0")
-    return (f"{'-' * sign}{kept}e{int(exponent) + len(digits) - len(kept)}" if kept else "0",)
+    mantissa = "".join(map(str, digits)).rstrip("0")
+    return (f"{'-' * sign}{mantissa}e{int(exponent) + len(digits) - len(mantissa)}" if mantissa else "0",)
 
 
-_DECODER: Final = json.JSONDecoder(parse_int=_number, parse_float=_number, parse_constant=lambda name: (name,))
+_DECODER: Final = json.JSONDecoder(
+    parse_int=_canonical_number, parse_float=_canonical_number, parse_constant=lambda name: (name,)
+)
 
 
 def meaning(data: bytes | None) -> Any:
@@ -36,9 +38,9 @@ def meaning(data: bytes | None) -> Any:
 def without_nulls(value: Any, depth: int = MAX_DEPTH) -> Any:
     """Drop the fields that are null, or an empty array or object. Debezium can lose these when it expands JSON."""
     if depth and isinstance(value, dict):
-        fields = ((name, without_nulls(one, depth - 1)) for name, one in value.items())
-        return {name: one for name, one in fields if one not in (None, [], {})}
-    return [without_nulls(one, depth - 1) for one in value] if depth and isinstance(value, list) else value
+        fields = ((name, without_nulls(child, depth - 1)) for name, child in value.items())
+        return {name: child for name, child in fields if child not in (None, [], {})}
+    return [without_nulls(child, depth - 1) for child in value] if depth and isinstance(value, list) else value
 
 
 def leaves(value: Any, name: str = "", depth: int = MAX_DEPTH) -> Iterator[tuple[str, Any]]:
@@ -46,18 +48,23 @@ def leaves(value: Any, name: str = "", depth: int = MAX_DEPTH) -> Iterator[tuple
     if isinstance(value, str) and value.startswith(("{", "[")):
         value = meaning(value.encode(errors="replace"))
     if isinstance(value, dict | list):
-        for field, one in value.items() if isinstance(value, dict) else ((name, one) for one in value):
-            yield from leaves(one, field, depth - 1) if depth else ()
+        for field, child in value.items() if isinstance(value, dict) else ((name, child) for child in value):
+            yield from leaves(child, field, depth - 1) if depth else ()
     elif value is not None:
         yield name.replace("_", "").lower(), value
 
 
-def changed_fields(ours: Any, theirs: Any, depth: int = MAX_DEPTH) -> set[str]:
+def changed_fields(our_value: Any, their_value: Any, depth: int = MAX_DEPTH) -> set[str]:
     """Return the paths of the fields in which two objects differ; none unless every difference has a printable name."""
-    if not (depth and isinstance(ours, dict) and isinstance(theirs, dict) and ours.keys() & theirs.keys()):
+    if not (
+        depth
+        and isinstance(our_value, dict)
+        and isinstance(their_value, dict)
+        and our_value.keys() & their_value.keys()
+    ):
         return set()
-    names = [name for name in ours | theirs if ours.get(name, _ABSENT) != theirs.get(name, _ABSENT)]
+    names = [name for name in our_value | their_value if our_value.get(name, _ABSENT) != their_value.get(name, _ABSENT)]
     if not all(map(_FIELD_NAME.fullmatch, names)):
         return set()
-    inner = {name: changed_fields(ours.get(name), theirs.get(name), depth - 1) for name in names}
-    return {path for name in names for path in [f"{name}.{one}" for one in inner[name]] or [name]}
+    subpaths = {name: changed_fields(our_value.get(name), their_value.get(name), depth - 1) for name in names}
+    return {path for name in names for path in [f"{name}.{subpath}" for subpath in subpaths[name]] or [name]}

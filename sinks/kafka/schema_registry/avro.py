@@ -44,10 +44,10 @@ class AvroCodec:
         root, fields = self._root, _fields(self._root)
         if isinstance(root, dict) and root["type"] == "record" and values.is_called(root["name"], name):
             return self
-        roots = list(_narrowed(root, name)) + [
+        roots = list(_narrowed_unions(root, name)) + [
             {**root, "fields": [{**field, "type": union} if other is field else other for other in fields]}
             for field in fields
-            for union in _narrowed(field["type"], name, keep_null=True)
+            for union in _narrowed_unions(field["type"], name, keep_null=True)
         ]
         if len(roots) != 1:
             raise values.no_such_record(name)
@@ -71,17 +71,17 @@ def _sole_field(schema: Any) -> str | None:
     return fields[0]["name"] if len(fields) == 1 else None
 
 
-def _called(union: list[Type], name: str) -> list[Type]:
+def _branches_named(union: list[Type], name: str) -> list[Type]:
     """Return the union's branch with this full name, or else all whose name ends so."""
-    exact = [branch for branch in union if name_of(branch) == name]
-    return exact or [branch for branch in union if values.is_called(name_of(branch), name)]
+    exact_matches = [branch for branch in union if name_of(branch) == name]
+    return exact_matches or [branch for branch in union if values.is_called(name_of(branch), name)]
 
 
-def _narrowed(schema: Any, name: str, *, keep_null: bool = False) -> Iterator[list[Type]]:
+def _narrowed_unions(schema: Any, name: str, *, keep_null: bool = False) -> Iterator[list[Type]]:
     """If `schema` is a union, yield a union of one branch for each of its branches that is called `name`."""
     if isinstance(schema, list):
-        for branch in _called(schema, name):
-            yield [one for one in schema if one is branch or (keep_null and one["type"] == "null")]
+        for branch in _branches_named(schema, name):
+            yield [member for member in schema if member is branch or (keep_null and member["type"] == "null")]
 
 
 class _Conversion:
@@ -91,115 +91,129 @@ class _Conversion:
         self._ignore_unknown = ignore_unknown
         self._strict = _Conversion(ignore_unknown=False) if ignore_unknown else None
         self._unions: dict[tuple[int, int], Branch | Mismatch] = {}
-        """Cached results of `_union`, by `id()` of the union and of the JSON object or array. Without them, nested
-        unions of records take exponential time.
+        """Cached results of `_convert_union`, by `id()` of the union and of the JSON object or array. Without them,
+        nested unions of records take exponential time.
         """
 
     def convert(self, schema: Any, value: Any) -> Any:
         if isinstance(schema, list):
-            if isinstance(result := self._union(schema, value), Mismatch):
+            if isinstance(result := self._convert_union(schema, value), Mismatch):
                 raise result
             return result
-        if "logicalType" in schema and (converted := _logical(schema, value)) is not None:
+        if "logicalType" in schema and (converted := _convert_logical(schema, value)) is not None:
             return converted
         match schema["type"]:
             case "record":
-                return self._record(schema, value)
+                return self._convert_record(schema, value)
             case "array":
                 if not isinstance(value, list):
                     raise wrong_type("an array", value)
-                return [self._child(index, schema["items"], item) for index, item in enumerate(value)]
+                return [self._convert_child(index, schema["items"], item) for index, item in enumerate(value)]
             case "map":
                 if not isinstance(value, dict):
                     raise wrong_type("an object", value)
-                return {values.string(key): self._child("*", schema["values"], item) for key, item in value.items()}
+                return {
+                    values.string(key): self._convert_child("*", schema["values"], item) for key, item in value.items()
+                }
             case _:
-                return _scalar(schema, value)
+                return _convert_scalar(schema, value)
 
-    def _child(self, step: str | int, schema: Any, value: Any) -> Any:
+    def _convert_child(self, step: str | int, schema: Any, value: Any) -> Any:
         try:
             return self.convert(schema, value)
         except Mismatch as mismatch:
             raise mismatch.inside(step) from None
 
-    def _record(self, schema: Type, value: Any) -> dict[str, Any]:
+    def _convert_record(self, schema: Type, value: Any) -> dict[str, Any]:
         if not isinstance(value, dict):
             raise wrong_type("an object", value)
-        record, used, ambiguous = {}, set(), None
+        record, used_keys, ambiguous = {}, set(), None
         for field in schema["fields"]:
-            if (given := _key_of(field, value)) is None:
-                record[field["name"]] = _missing(field)
+            if (key := _key_of(field, value)) is None:
+                record[field["name"]] = _missing_value(field)
                 continue
-            used.add(given)
+            used_keys.add(key)
             try:
-                record[field["name"]] = self._child(field["name"], field["type"], value[given])
+                record[field["name"]] = self._convert_child(field["name"], field["type"], value[key])
             except Ambiguous as error:
                 ambiguous = ambiguous or error  # It matters only if the rest fits this record.
-        if len(used) < len(value) and not self._ignore_unknown:
-            raise values.unknown_field(next(name for name in value if name not in used))
+        if len(used_keys) < len(value) and not self._ignore_unknown:
+            raise values.unknown_field(next(name for name in value if name not in used_keys))
         if ambiguous:
             raise ambiguous
         return record
 
-    def _union(self, union: list[Type], value: Any) -> Branch | Mismatch:
+    def _convert_union(self, union: list[Type], value: Any) -> Branch | Mismatch:
         if not isinstance(value, (dict, list)):
-            return self._choose(union, value)
+            return self._choose_branch(union, value)
         key = id(union), id(value)
         if key not in self._unions:
             # Strictly first, so that a union takes the branch that keeps all fields.
-            result = self._strict._union(union, value) if self._strict else None
-            self._unions[key] = self._choose(union, value) if result is None or type(result) is Mismatch else result
+            result = self._strict._convert_union(union, value) if self._strict else None
+            self._unions[key] = (
+                self._choose_branch(union, value) if result is None or type(result) is Mismatch else result
+            )
         return self._unions[key]
 
-    def _choose(self, union: list[Type], value: Any) -> Branch | Mismatch:
+    def _choose_branch(self, union: list[Type], value: Any) -> Branch | Mismatch:
         """Convert a value by the one branch that it means, or return why there is none."""
-        fits: list[tuple[Type, Any, Any]] = []
+        matches: list[tuple[Type, Any, Any]] = []
         mismatches = []
-        for branch, inner in _readings(union, value):
-            if fits and not isinstance(value, dict) and branch["type"] != fits[0][0]["type"]:
+        for branch, content in _interpretations(union, value):
+            if matches and not isinstance(value, dict) and branch["type"] != matches[0][0]["type"]:
                 continue  # A number or a string is the same in each type. Only two enums or two fixed are rivals.
             try:
-                fits.append((branch, inner, self.convert(branch, inner)))
+                matches.append((branch, content, self.convert(branch, content)))
             except Ambiguous as ambiguous:
-                fits.append((branch, inner, ambiguous))
+                matches.append((branch, content, ambiguous))
             except Mismatch as mismatch:
                 mismatches.append(mismatch)
-        if len(fits) > 1 and isinstance(value, dict):
+        if len(matches) > 1 and isinstance(value, dict):
             # The wrapper of a named type wins, or nothing could name that type beside a map.
-            fits = [fit for fit in fits if fit[1] is not value and fit[0]["type"] in NAMED] or fits
-            kept = [_kept(branch, value) if inner is value else set(value) for branch, inner, _ in fits]
-            fits = [fit for fit, keys in zip(fits, kept, strict=True) if not any(keys < other for other in kept)]
-        match fits:
+            matches = [
+                candidate for candidate in matches if candidate[1] is not value and candidate[0]["type"] in NAMED
+            ] or matches
+            key_sets = [
+                _accepted_keys(branch, value) if content is value else set(value) for branch, content, _ in matches
+            ]
+            matches = [
+                candidate
+                for candidate, keys in zip(matches, key_sets, strict=True)
+                if not any(keys < other for other in key_sets)
+            ]
+        match matches:
             case [(branch, _, datum)]:
                 return datum if isinstance(datum, Ambiguous) else (writer_name(branch), datum)
             case [(first, _, _), (second, _, _), *_]:
-                both = f"{name_of(first)} and {name_of(second)}"
-                return Ambiguous(f'it fits both {both}: set record_name, or write {{"{name_of(second)}": …}}')
+                names = f"{name_of(first)} and {name_of(second)}"
+                return Ambiguous(f'it fits both {names}: set record_name, or write {{"{name_of(second)}": …}}')
             case _ if mismatches:
                 return max(mismatches, key=lambda mismatch: len(mismatch.path))
             case _:
                 return wrong_type(" or ".join(map(name_of, union)), value)
 
 
-def _readings(union: list[Type], value: Any) -> list[tuple[Type, Any]]:
+def _interpretations(union: list[Type], value: Any) -> list[tuple[Type, Any]]:
     """Return the branches that a value may mean, in the order to try them, each with the value that it would hold."""
-    plain = _candidates(union, value)
+    plain_branches = _candidates(union, value)
     if isinstance(value, dict) and len(value) == 1:
-        ((name, inner),) = value.items()
-        if wrapped := _called(union, name):
-            return [(one, inner) for one in wrapped] + [(one, value) for one in plain if _kept(one, value)]
-    return [(one, value) for one in plain]
+        ((name, content),) = value.items()
+        if named_branches := _branches_named(union, name):
+            return [(branch, content) for branch in named_branches] + [
+                (branch, value) for branch in plain_branches if _accepted_keys(branch, value)
+            ]
+    return [(branch, value) for branch in plain_branches]
 
 
 def _candidates(union: list[Type], value: Any) -> list[Type]:
     """Return the union's branches that may hold a value of this JSON type, in the order of the schema. Plain float,
     double, bytes and fixed are last, and a float that would round the number is the very last.
     """
-    wanted = type(value) if type(value) in _JSON_TYPES.values() else None
-    found = [branch for branch in union if _JSON_TYPES.get(branch["type"]) is wanted]
-    if len(found) > 1:
-        found.sort(key=lambda branch: (_is_last_resort(branch), branch["type"] == "float" and _is_rounded(value)))
-    return found
+    json_type = type(value) if type(value) in _JSON_TYPES.values() else None
+    branches = [branch for branch in union if _JSON_TYPES.get(branch["type"]) is json_type]
+    if len(branches) > 1:
+        branches.sort(key=lambda branch: (_is_last_resort(branch), branch["type"] == "float" and _is_rounded(value)))
+    return branches
 
 
 def _is_rounded(value: Any) -> bool:
@@ -212,22 +226,22 @@ def _is_rounded(value: Any) -> bool:
 def _key_of(field: dict[str, Any], value: dict[str, Any]) -> str | None:
     """Return the key under which a JSON object has a field: its name, or an alias."""
     name: str = field["name"]
-    return name if name in value else next((one for one in field.get("aliases", ()) if one in value), None)
+    return name if name in value else next((alias for alias in field.get("aliases", ()) if alias in value), None)
 
 
-def _kept(schema: Type, value: dict[str, Any]) -> set[str]:
+def _accepted_keys(schema: Type, value: dict[str, Any]) -> set[str]:
     """Return the keys of a JSON object that a record or a map has a place for."""
     if schema["type"] == "map":
         return set(value)
     return {key for field in schema["fields"] if (key := _key_of(field, value)) is not None}
 
 
-def _missing(field: dict[str, Any]) -> Any:
+def _missing_value(field: dict[str, Any]) -> Any:
     """Return the value of a field that the payload leaves out. Raises `Mismatch` if it has none."""
     schema, problem = field["type"], "the schema has no default"
     if "default" in field:
         try:
-            return _default(schema, field["default"])
+            return _convert_default(schema, field["default"])
         except Mismatch:
             problem = "its default in the schema is not of its type"
     if any(branch["type"] == "null" for branch in (schema if isinstance(schema, list) else ())):
@@ -235,7 +249,7 @@ def _missing(field: dict[str, Any]) -> Any:
     raise Mismatch(f"it is missing, and {problem}", field["name"])
 
 
-def _default(schema: Any, value: Any) -> Any:
+def _convert_default(schema: Any, value: Any) -> Any:
     """Convert a field's default to what fastavro writes. A default is in Avro's own JSON form: bytes are Latin-1 text,
     and a logical type has the value of its underlying type. Raises `Mismatch`.
     """
@@ -243,35 +257,37 @@ def _default(schema: Any, value: Any) -> Any:
         # Avro 1.12 allows a default of any branch. Earlier versions demand the first.
         for branch in schema:
             with suppress(Mismatch):
-                return writer_name(branch), _default(branch, value)
+                return writer_name(branch), _convert_default(branch, value)
         raise wrong_type("a value of the union", value)
     match schema["type"], value:
         case "bytes" | "fixed", str() if len(value) == schema.get("size", len(value)):
             return value.encode("latin-1", "replace")
         case "array", list():
-            return [_default(schema["items"], item) for item in value]
+            return [_convert_default(schema["items"], item) for item in value]
         case "map", dict():
-            return {key: _default(schema["values"], item) for key, item in value.items()}
+            return {key: _convert_default(schema["values"], item) for key, item in value.items()}
         case "record", dict():
             return {
-                one["name"]: _default(one["type"], value[one["name"]]) if one["name"] in value else _missing(one)
-                for one in schema["fields"]
+                field["name"]: _convert_default(field["type"], value[field["name"]])
+                if field["name"] in value
+                else _missing_value(field)
+                for field in schema["fields"]
             }
         case "bytes" | "fixed" | "array" | "map" | "record", _:
             raise wrong_type(schema["type"], value)
         case "float" | "double", _:
-            return _scalar(schema, values.unquoted(value))
+            return _convert_scalar(schema, values.unquoted(value))
         case "int" | "long", Decimal() if value.adjusted() < 20 and value == int(value):
-            return _scalar(schema, int(value))
+            return _convert_scalar(schema, int(value))
         case _:
-            return _scalar(schema, value)
+            return _convert_scalar(schema, value)
 
 
 def _is_last_resort(schema: Type) -> bool:
     return schema["type"] in {"bytes", "fixed", "float", "double"} and "logicalType" not in schema
 
 
-def _scalar(schema: Type, value: Any) -> Any:
+def _convert_scalar(schema: Type, value: Any) -> Any:
     match kind := schema["type"]:
         case "string":
             return values.string(value)
@@ -296,13 +312,13 @@ def _scalar(schema: Type, value: Any) -> Any:
             return None
 
 
-def _logical(schema: Type, value: Any) -> int | bytes | str | None:
+def _convert_logical(schema: Type, value: Any) -> int | bytes | str | None:
     """Convert a JSON value of an Avro logical type, such as a decimal or a timestamp, to the underlying type. Return
     None if there is no conversion for it, so that the caller treats it as the underlying type. Raises `Mismatch`.
     """
     kind, logical = schema["type"], str(schema["logicalType"])
     if logical == "decimal" and kind in {"bytes", "fixed"}:
-        return _decimal(schema, value)
+        return _convert_decimal(schema, value)
     if logical == "big-decimal" and kind == "bytes" and type(values.unquoted(value)) in (int, Decimal):
         digits, scale = values.scaled(value)
         return values.varint(len(digits)) + digits + values.varint(scale)
@@ -330,13 +346,15 @@ def _logical(schema: Type, value: Any) -> int | bytes | str | None:
     return values.integer(number, range(86_400 * 10**9 // _NANOS[unit])) if is_time else number
 
 
-def _decimal(schema: Type, value: Any) -> bytes | None:
+def _convert_decimal(schema: Type, value: Any) -> bytes | None:
     """Return the bytes of a `decimal`. If the type is invalid, Avro takes it for plain bytes. Return None then, or
     raise `Mismatch` if the value looks like a number, because `"1990"` is base64 too.
     """
     precision, scale, size = schema.get("precision"), schema.get("scale", 0), schema.get("size", 0)
-    most = math.floor(math.log10(2) * (8 * size - 1)) if schema["type"] == "fixed" else math.inf
-    if not (type(precision) is int and type(scale) is int and 0 <= scale <= precision and 0 < precision <= most):
+    max_precision = math.floor(math.log10(2) * (8 * size - 1)) if schema["type"] == "fixed" else math.inf
+    if not (
+        type(precision) is int and type(scale) is int and 0 <= scale <= precision and 0 < precision <= max_precision
+    ):
         if type(values.unquoted(value)) in (int, Decimal):
             raise Mismatch("the schema's decimal has no valid precision and scale, so consumers read it as plain bytes")
         return None

@@ -20,7 +20,7 @@ Type = dict[str, Any]
 
 NAMED: Final = frozenset({"record", "enum", "fixed"})
 _PRIMITIVES: Final = frozenset({"null", "boolean", "int", "long", "float", "double", "bytes", "string"})
-_CHILD: Final = {"array": "items", "map": "values"}
+_CHILD_KEYS: Final = {"array": "items", "map": "values"}
 _STRING_OR_COMMENT: Final = re.compile(r'("(?:[^"\\]|\\.)*")|//[^\n]*|/\*.*?\*/', re.DOTALL)
 
 
@@ -28,11 +28,11 @@ def read(resolved: ResolvedSchema) -> Any:
     """Return a schema as a graph, in which a named type has its full name, and stands in each place that uses it."""
     reader = _Reader()
     for reference in resolved.references.values():
-        reader.define(_json(str(reference.schema_str)), "")
-    return reader.link(reader.define(_json(str(resolved.schema.schema_str)), ""))
+        reader.define(_parse_json(str(reference.schema_str)), "")
+    return reader.link(reader.define(_parse_json(str(resolved.schema.schema_str)), ""))
 
 
-def _json(text: str) -> Any:
+def _parse_json(text: str) -> Any:
     return json.loads(_STRING_OR_COMMENT.sub(r"\1", text), parse_float=Decimal, parse_constant=str)
 
 
@@ -40,8 +40,8 @@ class _Reader:
     """Reads schemas in two passes, because a name may be used before its definition."""
 
     def __init__(self) -> None:
-        self._named: dict[str, Type] = {}
-        self._linked: set[int] = set()
+        self._named_types: dict[str, Type] = {}
+        self._linked_ids: set[int] = set()
 
     def define(self, schema: Any, namespace: str) -> Any:
         """Return a schema in object form, and remember its named types. A use of a name gets the type "reference"."""
@@ -52,14 +52,14 @@ class _Reader:
         if not isinstance(kind, str):
             return self.define(kind, namespace)
         if kind in NAMED:
-            own = node.get("namespace")
-            node["name"] = _full_name(node["name"], namespace if own is None else own)
-            self._named[node["name"]] = node
+            declared_namespace = node.get("namespace")
+            node["name"] = _full_name(node["name"], namespace if declared_namespace is None else declared_namespace)
+            self._named_types[node["name"]] = node
             namespace = node["name"].rpartition(".")[0]
         if kind == "record":
             node["fields"] = [{**field, "type": self.define(field["type"], namespace)} for field in node["fields"]]
-        elif kind in _CHILD:
-            node[_CHILD[kind]] = self.define(node[_CHILD[kind]], namespace)
+        elif kind in _CHILD_KEYS:
+            node[_CHILD_KEYS[kind]] = self.define(node[_CHILD_KEYS[kind]], namespace)
         elif kind not in NAMED | _PRIMITIVES:
             return {"type": "reference", "name": _full_name(kind, namespace), "written": kind}
         return node
@@ -70,15 +70,15 @@ class _Reader:
             return [self.link(branch) for branch in schema]
         if schema["type"] == "reference" or schema["type"] in NAMED:
             name = schema["name"]
-            schema = self._named.get(name) or self._named.get(schema["written"])
+            schema = self._named_types.get(name) or self._named_types.get(schema["written"])
             if schema is None:
                 raise SchemaUnavailable(f"the type {name} is neither in the schema nor among its references")
-        if id(schema) not in self._linked:
-            self._linked.add(id(schema))
+        if id(schema) not in self._linked_ids:
+            self._linked_ids.add(id(schema))
             if schema["type"] == "record":
                 for field in schema["fields"]:
                     field["type"] = self.link(field["type"])
-            elif child := _CHILD.get(schema["type"]):
+            elif child := _CHILD_KEYS.get(schema["type"]):
                 schema[child] = self.link(schema[child])
         return schema
 
@@ -99,24 +99,24 @@ def writer_name(schema: Type) -> str:
 
 def writer_schema(root: Any) -> Any:
     """Return fastavro's parsed form of a graph from `read`, with only the attributes that decide the bytes."""
-    defined = set()
+    defined_names = set()
 
-    def plain(schema: Any) -> Any:
+    def simplify(schema: Any) -> Any:
         if isinstance(schema, list):
-            return [plain(branch) for branch in schema]
+            return [simplify(branch) for branch in schema]
         kind, name = schema["type"], writer_name(schema)
-        if kind in _CHILD:
-            return {"type": kind, _CHILD[kind]: plain(schema[_CHILD[kind]])}
-        if kind in _PRIMITIVES or name in defined:
+        if kind in _CHILD_KEYS:
+            return {"type": kind, _CHILD_KEYS[kind]: simplify(schema[_CHILD_KEYS[kind]])}
+        if kind in _PRIMITIVES or name in defined_names:
             return name
-        defined.add(name)
+        defined_names.add(name)
         if kind == "record":
-            fields = [{"name": field["name"], "type": plain(field["type"])} for field in schema["fields"]]
+            fields = [{"name": field["name"], "type": simplify(field["type"])} for field in schema["fields"]]
             return {"type": kind, "name": name, "fields": fields}
         if kind == "enum":
             # fastavro refuses the symbols of other alphabets, so a symbol's name is its position.
-            return {"type": kind, "name": name, "symbols": [f"_{at}" for at in range(len(schema["symbols"]))]}
+            return {"type": kind, "name": name, "symbols": [f"_{index}" for index in range(len(schema["symbols"]))]}
         return {"type": kind, "name": name, "size": schema["size"]}
 
     # As the only field of a record, which adds no bytes: fastavro keeps the named types only with a record.
-    return parse_schema({"type": "record", "name": "root", "fields": [{"name": "value", "type": plain(root)}]})
+    return parse_schema({"type": "record", "name": "root", "fields": [{"name": "value", "type": simplify(root)}]})

@@ -36,7 +36,9 @@ together, it starts no more.
 """
 MAX_CACHED: Final = 1000
 MAX_SUBJECT_CHARACTERS: Final = 1000
-SUBJECT_NAMES: Final = f"a subject name of at most {MAX_SUBJECT_CHARACTERS} printable characters, other than . and .."
+EXPECTED_SUBJECT: Final = (
+    f"a subject name of at most {MAX_SUBJECT_CHARACTERS} printable characters, other than . and .."
+)
 
 
 class Codec(Protocol):
@@ -56,7 +58,7 @@ class Codec(Protocol):
 
 
 @dataclass(slots=True)
-class _Cached:
+class _CachedSchema:
     codec: Codec
     schema_id: int | None
     version: int | None
@@ -78,20 +80,22 @@ class _Subjects:
     """
 
     def __init__(
-        self, text: str, version: int | None, names: str | Mapping[str, str] | None, topic: Template, sink: str
+        self, text: str, version: int | None, record_names: str | Mapping[str, str] | None, topic: Template, sink: str
     ) -> None:
         self.template = subject_template(text, topic.text)
-        self.template.check("schema_registry", sink, _is_subject, SUBJECT_NAMES)
+        self.template.check("schema_registry", sink, _is_subject, EXPECTED_SUBJECT)
         self.version = version
-        self._names = subject_template(names, topic.text) if isinstance(names, str) else names or {}
+        self._record_names = (
+            subject_template(record_names, topic.text) if isinstance(record_names, str) else record_names or {}
+        )
         self._text = text
         self._sink = sink
 
     def record_name(self, message: Message) -> str:
         """Return the name that a message gives its type; empty if it gives none. Raises `Unsendable`."""
-        if isinstance(self._names, Template):
-            return "".join(text for text, _ in self._names.pieces(message, self._sink))
-        return self._names.get(message.kind, "")
+        if isinstance(self._record_names, Template):
+            return "".join(text for text, _ in self._record_names.pieces(message, self._sink))
+        return self._record_names.get(message.kind, "")
 
     def of_topic(self, topic: str) -> str | None:
         """Return the subject of all messages of a topic; None if it also depends on the message."""
@@ -110,11 +114,11 @@ class RecordEncoder:
         self._ignore_unknown = options.unknown_fields == "ignore"
         self._budget_s = REQUEST_SHARE * send_timeout
         self._registry = Registry(options, self._budget_s)
-        self._values = _Subjects(options.subject, options.version, options.record_name, topic, sink)
-        self._keys = None
+        self._value_subjects = _Subjects(options.subject, options.version, options.record_name, topic, sink)
+        self._key_subjects = None
         if options.key_subject is not None:
-            self._keys = _Subjects(options.key_subject, None, options.key_record_name, topic, sink)
-        self._cache: dict[tuple[str, int | None], _Cached] = {}
+            self._key_subjects = _Subjects(options.key_subject, None, options.key_record_name, topic, sink)
+        self._cache: dict[tuple[str, int | None], _CachedSchema] = {}
         self.begin_send()
 
     def close(self) -> None:
@@ -125,8 +129,8 @@ class RecordEncoder:
         """Reset the state of one send: which subjects were fetched, whether the registry is down, and the time spent on
         it. Call it before each send. Until the next call, each subject is fetched at most once.
         """
-        self._fetched: dict[tuple[str, int | None], SchemaUnavailable | None] = {}
-        self._down: RegistryDown | None = None
+        self._fetch_errors: dict[tuple[str, int | None], SchemaUnavailable | None] = {}
+        self._outage: RegistryDown | None = None
         self._spent_s = 0.0
 
     def encode(self, message: Message, record: KafkaRecord) -> KafkaRecord | Defer:
@@ -140,12 +144,12 @@ class RecordEncoder:
         if value is not None and message.payload is None and (len(value) < 5 or value[0] != 0):
             raise Unsendable("with schema_registry, a message needs a JSON payload, or a body in the wire format")
         if value is not None and message.payload is not None:
-            encoded = self._encode(self._values, message, record.topic, value)
+            encoded = self._encode(self._value_subjects, message, record.topic, value)
             if isinstance(encoded, Defer):
                 return encoded
             value = encoded
-        if key is not None and self._keys is not None:
-            encoded = self._encode(self._keys, message, record.topic, key)
+        if key is not None and self._key_subjects is not None:
+            encoded = self._encode(self._key_subjects, message, record.topic, key)
             if isinstance(encoded, Defer):
                 return encoded
             key = encoded
@@ -157,11 +161,20 @@ class RecordEncoder:
         wait. Yield each subject with its error, or with None if it is usable. A subject that depends on the message is
         not fetched, and yields (None, None).
         """
-        wanted = [(one.of_topic(destination), one.version) for one in (self._values, self._keys) if one]
+        cache_keys = [
+            (subjects.of_topic(destination), subjects.version)
+            for subjects in (self._value_subjects, self._key_subjects)
+            if subjects
+        ]
         if destination.startswith(WAITING_SUBJECT):
             # It may be the subject of keys, to which `version` does not apply.
-            wanted = [(destination.removeprefix(WAITING_SUBJECT), None if self._keys else self._values.version)]
-        for subject, version in wanted:
+            cache_keys = [
+                (
+                    destination.removeprefix(WAITING_SUBJECT),
+                    None if self._key_subjects else self._value_subjects.version,
+                )
+            ]
+        for subject, version in cache_keys:
             try:
                 if subject is not None:
                     self._load(subject, version, deadline)
@@ -173,73 +186,85 @@ class RecordEncoder:
     def _encode(self, subjects: _Subjects, message: Message, topic: str, data: bytes) -> bytes | Defer:
         subject = subjects.template.render(message, self._sink)
         if not _is_subject(subject):
-            raise subjects.template.refusal(subject, SUBJECT_NAMES)
-        name, record_name, is_key = (subject, subjects.version), subjects.record_name(message), subjects is self._keys
+            raise subjects.template.refusal(subject, EXPECTED_SUBJECT)
+        cache_key, record_name, is_key = (
+            (subject, subjects.version),
+            subjects.record_name(message),
+            subjects is self._key_subjects,
+        )
         try:
-            cached = self._cache.get(name)
-            if cached is None or cached.refresh_at <= time.monotonic():
-                cached = self._refresh(name, accept_stale=True)
-            if name not in self._fetched or self._fetched[name] is not None:
+            cached_schema = self._cache.get(cache_key)
+            if cached_schema is None or cached_schema.refresh_at <= time.monotonic():
+                cached_schema = self._refresh(cache_key, accept_stale=True)
+            if cache_key not in self._fetch_errors or self._fetch_errors[cache_key] is not None:
                 with suppress(Mismatch):
-                    return _apply(cached.codec_for(record_name), data, is_key=is_key)
-                cached = self._refresh(name, accept_stale=False)
+                    return _encode_with(cached_schema.codec_for(record_name), data, is_key=is_key)
+                cached_schema = self._refresh(cache_key, accept_stale=False)
             try:
-                return _apply(cached.codec_for(record_name), data, is_key=is_key)
+                return _encode_with(cached_schema.codec_for(record_name), data, is_key=is_key)
             except Mismatch as mismatch:
                 part = "key" if is_key else "payload"
-                raise Unsendable(f"the {part} does not fit version {cached.version} of {subject}: {mismatch}") from None
+                raise Unsendable(
+                    f"the {part} does not fit version {cached_schema.version} of {subject}: {mismatch}"
+                ) from None
         except SchemaUnavailable as error:
             # A subject that only some messages of a topic use must not stop the topic's other messages.
-            whole_topic = subjects.of_topic("topic") is not None and (name not in self._cache)
+            whole_topic = subjects.of_topic("topic") is not None and (cache_key not in self._cache)
             reason = str(error) if subject in str(error) else f"subject {subject}: {error}"
             return Defer(reason, topic if whole_topic else WAITING_SUBJECT + subject)
 
-    def _refresh(self, name: tuple[str, int | None], *, accept_stale: bool) -> _Cached:
-        """Return the schema for `name`, a subject and version, fetching it unless this send already tried.
+    def _refresh(self, cache_key: tuple[str, int | None], *, accept_stale: bool) -> _CachedSchema:
+        """Return the schema for `cache_key`, a subject and version, fetching it unless this send already tried.
 
         Raises `SchemaUnavailable` if the fetch failed. With `accept_stale`, a cached schema is returned instead if the
         registry is down.
         """
-        if name not in self._fetched:
-            self._fetched[name] = self._down or self._fetch(name)
-        error = self._fetched[name]
+        if cache_key not in self._fetch_errors:
+            self._fetch_errors[cache_key] = self._outage or self._fetch(cache_key)
+        error = self._fetch_errors[cache_key]
         if error is None:
-            return self._cache[name]
+            return self._cache[cache_key]
         if not isinstance(error, RegistryDown):
-            self._cache.pop(name, None)
-        if accept_stale and name in self._cache:
-            self._cache[name].refresh_at = time.monotonic() + REFRESH_S
-            return self._cache[name]
+            self._cache.pop(cache_key, None)
+        if accept_stale and cache_key in self._cache:
+            self._cache[cache_key].refresh_at = time.monotonic() + REFRESH_S
+            return self._cache[cache_key]
         raise error.with_traceback(None)
 
-    def _fetch(self, name: tuple[str, int | None]) -> SchemaUnavailable | None:
-        """Fetch the schema for `name`, a subject and version, into the cache. Return None, or the error if that fails.
-        After `RegistryDown`, this send fetches nothing more.
+    def _fetch(self, cache_key: tuple[str, int | None]) -> SchemaUnavailable | None:
+        """Fetch the schema for `cache_key`, a subject and version, into the cache. Return None, or the error if that
+        fails. After `RegistryDown`, this send fetches nothing more.
         """
         started = time.monotonic()
         try:
-            loaded = self._load(*name, Deadline(self._budget_s - self._spent_s, lambda: False))
+            schema = self._load(*cache_key, Deadline(self._budget_s - self._spent_s, lambda: False))
         except SchemaUnavailable as error:
-            self._down = error if isinstance(error, RegistryDown) else None
+            self._outage = error if isinstance(error, RegistryDown) else None
             return error
         finally:
             self._spent_s += time.monotonic() - started
         if len(self._cache) >= MAX_CACHED:
-            self._cache = {one: cached for one, cached in self._cache.items() if one in self._fetched}
-        self._cache[name] = loaded
+            self._cache = {
+                key: cached_schema for key, cached_schema in self._cache.items() if key in self._fetch_errors
+            }
+        self._cache[cache_key] = schema
         return None
 
-    def _load(self, subject: str, version: int | None, deadline: Deadline) -> _Cached:
+    def _load(self, subject: str, version: int | None, deadline: Deadline) -> _CachedSchema:
         resolved = self._registry.fetch(subject, version, deadline)
         rules = resolved.schema.rule_set
         if rules is not None and (rules.domain_rules or rules.encoding_rules):
             # Such a rule may encrypt a field, which must not be sent in the clear.
             raise SchemaUnavailable("the schema has data contract rules, which the relay does not run")
-        found, cached = resolved.registered, self._cache.get((subject, version))
-        codec = cached.codec if cached is not None and cached.schema_id == found.schema_id else self._codec(resolved)
-        return _Cached(codec, found.schema_id, found.version, time.monotonic() + REFRESH_S)
+        registration, cached_schema = resolved.registered, self._cache.get((subject, version))
+        codec = (
+            cached_schema.codec
+            if cached_schema is not None and cached_schema.schema_id == registration.schema_id
+            else self._build_codec(resolved)
+        )
+        return _CachedSchema(codec, registration.schema_id, registration.version, time.monotonic() + REFRESH_S)
 
-    def _codec(self, resolved: ResolvedSchema) -> Codec:
+    def _build_codec(self, resolved: ResolvedSchema) -> Codec:
         try:
             match resolved.schema.schema_type or "AVRO":
                 case "AVRO":
@@ -260,20 +285,20 @@ def _is_subject(name: str) -> bool:
     return len(name) <= MAX_SUBJECT_CHARACTERS and name.isprintable() and name not in {".", ".."}
 
 
-def _apply(codec: Codec, data: bytes, *, is_key: bool) -> bytes:
-    """Encode `data`, which is a JSON payload or, with `is_key`, a key. For a key, the first of `_key_readings`
+def _encode_with(codec: Codec, data: bytes, *, is_key: bool) -> bytes:
+    """Encode `data`, which is a JSON payload or, with `is_key`, a key. For a key, the first of `_key_candidates`
     that fits the schema is used. Raises `Mismatch` if nothing fits, and `SchemaUnavailable` if the schema is at fault.
     """
-    *others, last = _key_readings(data, codec.sole_field) if is_key else [data]
+    *first_candidates, last_candidate = _key_candidates(data, codec.sole_field) if is_key else [data]
     try:
-        for text in others:
+        for text in first_candidates:
             try:
                 return codec.encode(text)
             except Ambiguous:
                 raise
             except Mismatch:
                 continue
-        return codec.encode(last)
+        return codec.encode(last_candidate)
     except (Mismatch, SchemaUnavailable):
         raise
     except RecursionError:
@@ -282,16 +307,16 @@ def _apply(codec: Codec, data: bytes, *, is_key: bool) -> bytes:
         raise Mismatch(f"the serializer refused it ({type(error).__name__})") from None
 
 
-def _key_readings(key: bytes, sole_field: str | None) -> list[bytes]:
+def _key_candidates(key: bytes, sole_field: str | None) -> list[bytes]:
     """Return the JSON texts that a key may stand for, in the order to try them: the key as a JSON string, then the key
     itself if it is valid JSON, such as `42`. With `sole_field`, each is wrapped in an object with that one field,
     unless the key is a JSON object.
     """
-    readings = [json.dumps(key.decode(), ensure_ascii=False).encode()]
+    candidates = [json.dumps(key.decode(), ensure_ascii=False).encode()]
     with suppress(Mismatch, RecursionError):
         if isinstance(values.parse(key), dict):
-            return [*readings, key]
-        readings.append(key)
+            return [*candidates, key]
+        candidates.append(key)
     if sole_field is not None:
-        return [b'{"%b":%b}' % (sole_field.encode(), reading) for reading in readings]
-    return readings
+        return [b'{"%b":%b}' % (sole_field.encode(), candidate) for candidate in candidates]
+    return candidates

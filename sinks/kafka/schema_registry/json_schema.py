@@ -62,39 +62,41 @@ def _references(resolved: ResolvedSchema, root: Resource[Any], draft: Specificat
     A reference's name is the text of a `$ref`, so it is relative to the address of the document that uses it.
     """
     by_name = {
-        urldefrag(name).url: Resource.from_contents(values.parse(str(one.schema_str)), default_specification=draft)
-        for name, one in resolved.references.items()
+        urldefrag(name).url: Resource.from_contents(values.parse(str(schema.schema_str)), default_specification=draft)
+        for name, schema in resolved.references.items()
     }
     base = root.id() or ""
-    addresses = [*by_name, *(one.id() or "" for one in by_name.values())]
-    bases = dict.fromkeys([base, *addresses, *(urljoin(base, one) for one in addresses)])
+    addresses = [*by_name, *(resource.id() or "" for resource in by_name.values())]
+    bases = dict.fromkeys([base, *addresses, *(urljoin(base, address) for address in addresses)])
 
     @cache
     def retrieve(uri: str) -> Resource[Any]:
-        for one in bases:
+        for base_uri in bases:
             for name, resource in by_name.items():
-                if urljoin(one, name) == uri:
+                if urljoin(base_uri, name) == uri:
                     return resource
         raise NoSuchResource(ref=uri)  # type: ignore[call-arg]
 
-    known: Registry[Any] = Registry(retrieve=retrieve)  # type: ignore[call-arg]
-    return known.with_resources(by_name.items()).crawl()
+    registry: Registry[Any] = Registry(retrieve=retrieve)  # type: ignore[call-arg]
+    return registry.with_resources(by_name.items()).crawl()
 
 
 def _mismatch(error: ValidationError) -> Mismatch:
     """Convert a validation error to a `Mismatch` that names the field and the broken rule. The library's own message is
     not used, because it quotes the payload's value.
     """
-    declared = {name for keyword, name in pairwise(error.absolute_schema_path) if keyword == "properties"}
-    path = [step if isinstance(step, int) or step in declared else "*" for step in error.absolute_path]
+    declared_names = {name for keyword, name in pairwise(error.absolute_schema_path) if keyword == "properties"}
+    path = [step if isinstance(step, int) or step in declared_names else "*" for step in error.absolute_path]
     keyword, rule, value, schema = cast(Any, (error.validator, error.validator_value, error.instance, error.schema))
     if keyword == "required" and isinstance(rule, list):
         return Mismatch("it is required, and missing", *path, next(name for name in rule if name not in value))
     if keyword == "additionalProperties":
-        allowed = [patterns.compiled(one) for one in schema.get("patternProperties", ())]
-        extra = (name for name in value if name not in schema.get("properties", ()))
-        found = values.unknown_field(next(name for name in extra if not any(matches(name) for matches in allowed)))
-        return Mismatch(found.problem, *path, *found.path)
+        matchers = [patterns.compiled(pattern) for pattern in schema.get("patternProperties", ())]
+        extra_names = (name for name in value if name not in schema.get("properties", ()))
+        mismatch = values.unknown_field(
+            next(name for name in extra_names if not any(matches(name) for matches in matchers))
+        )
+        return Mismatch(mismatch.problem, *path, *mismatch.path)
     if keyword == "type":
         expected = " or ".join(map(str, rule if isinstance(rule, list) else [rule]))
         return Mismatch(values.wrong_type(expected, value).problem, *path)

@@ -54,8 +54,8 @@ class RegistryOptions(BaseModel):
     @field_validator("url")
     @classmethod
     def _http_urls(cls, url: str) -> str:
-        urls = [urlsplit(one.strip()) for one in url.split(",")]
-        if not all(one.scheme in {"http", "https"} and one.hostname for one in urls):
+        urls = [urlsplit(text.strip()) for text in url.split(",")]
+        if not all(parts.scheme in {"http", "https"} and parts.hostname for parts in urls):
             raise ValueError('an HTTP or HTTPS URL, such as "https://registry:8081"')
         return url
 
@@ -69,4 +69,4 @@ class RegistryOptions(BaseModel):
 
 def subject_template(subject: str, topic: str) -> Template:
     """Parse a subject template, with `{topic}` replaced by the template text `topic`. Raises `ValueError`."""
-    return Template(_TOPIC_OR_BRACE.sub(lambda found: topic if found[0] == "{topic}" else found[0], subject))
+    return Template(_TOPIC_OR_BRACE.sub(lambda match: topic if match[0] == "{topic}" else match[0], subject))

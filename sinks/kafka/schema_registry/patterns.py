@@ -47,8 +47,8 @@ def compiled(pattern: str) -> Callable[[str], object]:
         raise SchemaUnavailable(f"the schema's pattern {pattern[:100]} is no regular expression") from None
 
 
-def _respell(found: re.Match[str]) -> str:
-    return rf"{found['set']}\x2d" if found["set"] else rf"\x{ord(found['sign']):02x}"
+def _respell(match: re.Match[str]) -> str:
+    return rf"{match['set']}\x2d" if match["set"] else rf"\x{ord(match['sign']):02x}"
 
 
 FORMAT_CHECKER: Final = FormatChecker(formats=())

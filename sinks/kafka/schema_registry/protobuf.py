@@ -36,9 +36,11 @@ class ProtobufCodec:
         self._header = resolved.header
         self._pool, self._indexes = protobuf_schema.read(resolved)
         self._select(next(iter(self._indexes)))
-        parts = _parts(self._class.DESCRIPTOR)
-        others = [name for name, indexes in self._indexes.items() if len(indexes) == 1 and name not in parts]
-        self._rivals = [self._class_of(name) for name in others]
+        contained_types = _contained_types(self._class.DESCRIPTOR)
+        other_names = [
+            name for name, indexes in self._indexes.items() if len(indexes) == 1 and name not in contained_types
+        ]
+        self._alternatives = [self._class_of(name) for name in other_names]
         """The classes of the other messages that an unnamed payload may mean: those that are no part of the first."""
 
     def _class_of(self, name: str) -> Any:
@@ -53,12 +55,16 @@ class ProtobufCodec:
         self._prefix = self._header + b"".join(map(values.varint, numbers))
 
     def named(self, name: str) -> ProtobufCodec:
-        found = [name] if name in self._indexes else [one for one in self._indexes if values.is_called(one, name)]
-        if len(found) != 1:
+        matches = (
+            [name]
+            if name in self._indexes
+            else [full_name for full_name in self._indexes if values.is_called(full_name, name)]
+        )
+        if len(matches) != 1:
             raise values.no_such_record(name)
         codec = copy.copy(self)
-        codec._select(found[0])
-        codec._rivals = []
+        codec._select(matches[0])
+        codec._alternatives = []
         return codec
 
     def encode(self, text: bytes) -> bytes:
@@ -67,22 +73,25 @@ class ProtobufCodec:
         try:
             self._fill(message, value)
         except Mismatch as mismatch:
-            hint = f" (without a record name, the type is {name})" if self._rivals else ""
+            hint = f" (without a record name, the type is {name})" if self._alternatives else ""
             raise Mismatch(mismatch.problem + hint, *mismatch.path) from None
-        for rival in self._rivals:
-            if self._fits_as_well(rival, value):
-                raise Ambiguous(f"it may be {name} or {rival.DESCRIPTOR.full_name}: set a record name")
+        for alternative in self._alternatives:
+            if self._fits_as_well(alternative, value):
+                raise Ambiguous(f"it may be {name} or {alternative.DESCRIPTOR.full_name}: set a record name")
         # With its maps in key order, every copy of a message has the same bytes, which `relay verify` compares.
         return self._prefix + bytes(message.SerializeToString(deterministic=True))
 
-    def _fits_as_well(self, rival: Any, value: Any) -> bool:
-        """Return whether a value fits the class `rival` too, and not merely by dropping more of its fields."""
+    def _fits_as_well(self, alternative: Any, value: Any) -> bool:
+        """Return whether a value fits the class `alternative` too, and not merely by dropping more of its fields."""
         if not isinstance(value, dict):
             return False
-        ours, theirs = ({name for name in value if _field(one.DESCRIPTOR, name)} for one in (self._class, rival))
-        if not theirs < ours:
+        selected_fields, alternative_fields = (
+            {name for name in value if _find_field(message_class.DESCRIPTOR, name)}
+            for message_class in (self._class, alternative)
+        )
+        if not alternative_fields < selected_fields:
             with suppress(Mismatch):
-                self._fill(rival(), value)
+                self._fill(alternative(), value)
                 return True
         return False
 
@@ -95,9 +104,9 @@ class ProtobufCodec:
             return
         if not isinstance(value, dict):
             raise wrong_type("an object", value)
-        descriptor, seen = message.DESCRIPTOR, set()
+        descriptor, filled_slots = message.DESCRIPTOR, set()
         for name, item in value.items():
-            field = _field(descriptor, name)
+            field = _find_field(descriptor, name)
             if field is None:
                 if self._ignore_unknown:
                     continue
@@ -105,17 +114,17 @@ class ProtobufCodec:
             if item is None and not _accepts_null(field):
                 continue
             slot = field.containing_oneof or field
-            if slot.full_name in seen:
+            if slot.full_name in filled_slots:
                 raise Mismatch(f"{slot.name} is set twice", field.name)
-            seen.add(slot.full_name)
+            filled_slots.add(slot.full_name)
             try:
-                self._set(message, field, item)
+                self._set_field(message, field, item)
             except Mismatch as mismatch:
                 raise mismatch.inside(field.name) from None
         if not message.IsInitialized():
             raise Mismatch("it is required, and missing", message.FindInitializationErrors()[0])
 
-    def _set(self, message: Any, field: Any, value: Any) -> None:
+    def _set_field(self, message: Any, field: Any, value: Any) -> None:
         target = getattr(message, field.name)
         if field.message_type is not None and field.message_type.GetOptions().map_entry:
             self._set_map(target, field.message_type.fields_by_name, value)
@@ -163,12 +172,12 @@ class ProtobufCodec:
                 paths = filter(None, values.string(value).split(","))
                 message.paths.extend(re.sub(r"(?=[A-Z])", "_", path).lower() for path in paths)
             case "google.protobuf.Struct" | "google.protobuf.ListValue":
-                self._set(message, descriptor.fields[0], value)
+                self._set_field(message, descriptor.fields[0], value)
             case "google.protobuf.Value" if value is None:
                 message.null_value = 0
             case "google.protobuf.Value":
                 kind = {bool: "bool", str: "string", dict: "struct", list: "list"}.get(type(value), "number")
-                self._set(message, descriptor.fields_by_name[f"{kind}_value"], value)
+                self._set_field(message, descriptor.fields_by_name[f"{kind}_value"], value)
                 # Here the schema's author did not choose a float, and such a number is mostly an id.
                 if type(value) is int and not values.keeps_digits(value, message.number_value):
                     raise Mismatch("a Value would round the integer: write it as a string")
@@ -177,7 +186,7 @@ class ProtobufCodec:
             case "confluent.type.Decimal" if not isinstance(value, dict):
                 message.value, message.scale = values.scaled(value)
             case _ if descriptor.file.name == "google/protobuf/wrappers.proto":
-                self._set(message, descriptor.fields[0], value)
+                self._set_field(message, descriptor.fields[0], value)
             case _:
                 return False
         return True
@@ -192,17 +201,17 @@ class ProtobufCodec:
             descriptor = self._pool.FindMessageTypeByName(url.rpartition("/")[2])
         except (KeyError, Mismatch):
             raise Mismatch("expected the URL of a message type of the schema", "@type") from None
-        inner = message_factory.GetMessageClass(descriptor)()
-        wrapped = descriptor.file.package == "google.protobuf" and fields.keys() == {"value"}
-        self._fill(inner, fields["value"] if wrapped else fields)
+        packed_message = message_factory.GetMessageClass(descriptor)()
+        is_wrapped = descriptor.file.package == "google.protobuf" and fields.keys() == {"value"}
+        self._fill(packed_message, fields["value"] if is_wrapped else fields)
         # Without a slash, consumers cannot unpack it.
         message.type_url = url if "/" in url else f"type.googleapis.com/{url}"
-        message.value = inner.SerializeToString(deterministic=True)
+        message.value = packed_message.SerializeToString(deterministic=True)
 
 
-def _field(descriptor: Any, name: str) -> Any:
+def _find_field(descriptor: Any, name: str) -> Any:
     """Return the field with this JSON name or name; None if the message has none."""
-    return next((one for one in descriptor.fields if name in (one.name, one.json_name)), None)
+    return next((field for field in descriptor.fields if name in (field.name, field.json_name)), None)
 
 
 def _is_repeated(field: Any) -> bool:
@@ -215,14 +224,14 @@ def _accepts_null(field: Any) -> bool:
     return name in {"google.protobuf.Value", "google.protobuf.NullValue"} and not _is_repeated(field)
 
 
-def _parts(descriptor: Any) -> set[str]:
+def _contained_types(descriptor: Any) -> set[str]:
     """Return the full names of a message type and of all that its fields contain, at any depth."""
-    found, waiting = set(), [descriptor]
-    while waiting:
-        if (one := waiting.pop()).full_name not in found:
-            found.add(one.full_name)
-            waiting += [field.message_type for field in one.fields if field.message_type is not None]
-    return found
+    names, stack = set(), [descriptor]
+    while stack:
+        if (message_type := stack.pop()).full_name not in names:
+            names.add(message_type.full_name)
+            stack += [field.message_type for field in message_type.fields if field.message_type is not None]
+    return names
 
 
 def _timestamp(value: Any) -> tuple[int, int]:
@@ -262,9 +271,9 @@ def _enum_number(enum: Any, value: Any) -> int:
     if value is None and enum.full_name == "google.protobuf.NullValue":
         return 0
     number = values.unquoted(value)
-    for known in enum.values:
-        if value == known.name or (type(number) is int and number == known.number):
-            return int(known.number)
+    for member in enum.values:
+        if value == member.name or (type(number) is int and number == member.number):
+            return int(member.number)
     if type(number) is int and not enum.is_closed:
         return values.integer(number, INT32)  # An enum of proto3 keeps a number that it has no name for.
     raise Mismatch(f"expected a name or number of enum {enum.name}")

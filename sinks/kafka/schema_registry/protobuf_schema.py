@@ -45,14 +45,14 @@ def read(resolved: ResolvedSchema) -> tuple[Any, dict[str, tuple[int, ...]]]:
         root = files[root.dependency[0]]  # Confluent takes a file with nothing but `import public` for that file.
     if not root.message_type:
         raise SchemaUnavailable("the Protobuf schema defines no message")
-    found = _messages(root.message_type, root.package, ())
-    return pool, {name: indexes for name, indexes, message in found if not message.options.map_entry}
+    messages = _messages(root.message_type, root.package, ())
+    return pool, {name: indexes for name, indexes, message in messages if not message.options.map_entry}
 
 
-def _messages(messages: Any, scope: str, outer: tuple[int, ...]) -> Iterator[tuple[str, tuple[int, ...], Any]]:
+def _messages(messages: Any, scope: str, parent_indexes: tuple[int, ...]) -> Iterator[tuple[str, tuple[int, ...], Any]]:
     """Yield the full name, indexes and `DescriptorProto` of each message, and then those of its nested messages."""
     for index, message in enumerate(messages):
-        name, indexes = f"{scope}.{message.name}".removeprefix("."), (*outer, index)
+        name, indexes = f"{scope}.{message.name}".removeprefix("."), (*parent_indexes, index)
         yield name, indexes, message
         yield from _messages(message.nested_type, name, indexes)
 
@@ -67,13 +67,13 @@ def _add_file(files: dict[str, Any], name: str, text: str) -> None:
         return
     if _BASE64.fullmatch(text):
         file = FileDescriptorProto.FromString(base64.b64decode(text))
-        for imported in file.dependency:
-            _add_standard_file(files, imported)
+        for dependency in file.dependency:
+            _add_standard_file(files, dependency)
     else:
         if "(confluent." in text and _META_FILE not in text:
             text += f'\nimport "{_META_FILE}";'  # Confluent knows its own options without the import.
-        for imported in _STANDARD_IMPORT.findall(text):
-            _add_standard_file(files, imported)
+        for dependency in _STANDARD_IMPORT.findall(text):
+            _add_standard_file(files, dependency)
         # A registry spells out the maps of a schema that a client registered, with an option that protoc refuses in
         # source. So another option stands in for it.
         file = _compile(_MAP_ENTRY.sub("option no_standard_descriptor_accessor = true", text), files)
@@ -88,19 +88,21 @@ def _add_standard_file(files: dict[str, Any], name: str) -> None:
     """
     if name in files:
         return
-    if google := _GOOGLE_FILE.fullmatch(name):
+    if match := _GOOGLE_FILE.fullmatch(name):
         with suppress(ImportError):
-            import_module(f"{google[1].replace('/', '.')}_pb2")
+            import_module(f"{match[1].replace('/', '.')}_pb2")
     pool = descriptor_pool.Default()
     try:
         # Older releases of confluent-kafka load this file under another name than registries use.
         is_decimal = name == "confluent/type/decimal.proto"
-        found = pool.FindFileContainingSymbol("confluent.type.Decimal") if is_decimal else pool.FindFileByName(name)
+        descriptor = (
+            pool.FindFileContainingSymbol("confluent.type.Decimal") if is_decimal else pool.FindFileByName(name)
+        )
     except KeyError:
         return  # Whoever needs the file reports that it is missing.
-    for imported in found.dependencies:
-        _add_standard_file(files, imported.name)
-    files[name] = FileDescriptorProto.FromString(found.serialized_pb)
+    for dependency in descriptor.dependencies:
+        _add_standard_file(files, dependency.name)
+    files[name] = FileDescriptorProto.FromString(descriptor.serialized_pb)
     files[name].name = name
 
 
@@ -113,12 +115,12 @@ def _compile(source: str, imports: dict[str, Any]) -> Any:
         (folder / _ROOT_FILE).write_text(source, encoding="utf-8")
         (folder / "imports").write_bytes(FileDescriptorSet(file=imports.values()).SerializeToString())
         # In a process of its own, because protoc writes its errors to standard error.
-        run = "import sys; from grpc_tools import protoc; sys.exit(protoc.main(sys.argv))"
+        script = "import sys; from grpc_tools import protoc; sys.exit(protoc.main(sys.argv))"
         arguments = ["--proto_path=.", "--descriptor_set_in=imports", "--descriptor_set_out=result", _ROOT_FILE]
-        command = [sys.executable, "-P", "-c", run, *arguments]
-        done = subprocess.run(command, cwd=folder, capture_output=True, timeout=COMPILE_TIMEOUT_S, check=False)
-        if done.returncode:
-            errors = " ".join(done.stderr.decode(errors="replace").replace(f"{_ROOT_FILE}:", "line ").split())
+        command = [sys.executable, "-P", "-c", script, *arguments]
+        process = subprocess.run(command, cwd=folder, capture_output=True, timeout=COMPILE_TIMEOUT_S, check=False)
+        if process.returncode:
+            errors = " ".join(process.stderr.decode(errors="replace").replace(f"{_ROOT_FILE}:", "line ").split())
             raise SchemaUnavailable(f"the Protobuf schema does not compile: {errors[:300]}")
         return FileDescriptorSet.FromString((folder / "result").read_bytes()).file[0]
 
@@ -128,5 +130,8 @@ def _restore_maps(file: Any) -> None:
     for _, _, message in _messages(file.message_type, "", ()):
         # Those that protoc made come last, so that they do not change the indexes of other nested messages.
         message.nested_type.sort(key=lambda nested: nested.options.map_entry)
-        if message.options.no_standard_descriptor_accessor and [one.name for one in message.field] == ["key", "value"]:
+        if message.options.no_standard_descriptor_accessor and [field.name for field in message.field] == [
+            "key",
+            "value",
+        ]:
             message.options.map_entry = True

@@ -92,16 +92,16 @@ class Registry:
         self._limit_connection_age()
         try:
             self._client = self._client or SchemaRegistryClient(self._options)
-            found: RegisteredSchema = self._client.get_version(subject, version or "latest", deleted)
+            registered_schema: RegisteredSchema = self._client.get_version(subject, version or "latest", deleted)
         except SchemaRegistryError as error:
             raise _refusal(error, subject, version) from None
         except Exception as error:  # noqa: BLE001 - of the HTTP, TLS, OAuth or JSON library that this release uses
             raise RegistryDown(f"the schema registry is unavailable: {one_line(error)}") from None
         finally:
             self._used_at = time.monotonic()
-        if not found.schema_id or not found.schema.schema_str:
+        if not registered_schema.schema_id or not registered_schema.schema.schema_str:
             raise RegistryDown("the response has no schema: check schema_registry.url")
-        return found
+        return registered_schema
 
     def _limit_connection_age(self) -> None:
         """Close a client whose connection has been busy for `MAX_AGE_S`. An idle one stays, with its OAuth token."""

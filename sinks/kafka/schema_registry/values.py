@@ -134,17 +134,17 @@ def binary(value: Any) -> bytes:
         raise Mismatch("expected bytes in base64, or in hexadecimal after \\x") from None
 
 
-def integer(value: Any, allowed: range) -> int:
-    """Return a parsed JSON value as an `int`. Raises `Mismatch` unless it is a whole number within `allowed`."""
-    if type(value) is int and value in allowed:
+def integer(value: Any, valid_range: range) -> int:
+    """Return a parsed JSON value as an `int`. Raises `Mismatch` unless it is a whole number within `valid_range`."""
+    if type(value) is int and value in valid_range:
         return value
     if type(value) not in (int, Decimal):
         raise wrong_type("an integer", value)
     if value == 0:
         return 0
-    if allowed.start <= value < allowed.stop:
+    if valid_range.start <= value < valid_range.stop:
         raise Mismatch("expected an integer, got a number with a fraction")
-    raise Mismatch(f"the number is outside the range from {allowed.start} to {allowed.stop - 1}")
+    raise Mismatch(f"the number is outside the range from {valid_range.start} to {valid_range.stop - 1}")
 
 
 def floating(value: Any, bits: int) -> float:
@@ -225,10 +225,10 @@ def epoch_days(value: Any) -> int:
 
 def day_nanos(value: Any) -> int:
     """Return the nanoseconds since midnight of a time such as `12:00:00.5`."""
-    found = _TIME.fullmatch(string(value))
-    if found is None:
+    match = _TIME.fullmatch(string(value))
+    if match is None:
         raise Mismatch("expected a time as HH:MM:SS")
-    hours, minutes, seconds, fraction = found.groups("0")
+    hours, minutes, seconds, fraction = match.groups("0")
     if fraction[9:].strip("0"):
         raise Mismatch("the time is more precise than nanoseconds")
     return (int(hours) * 3600 + int(minutes) * 60 + int(seconds)) * NANOS_PER_SECOND + int(fraction[:9].ljust(9, "0"))
@@ -238,10 +238,10 @@ def epoch_nanos(value: Any, *, local: bool = False) -> int:
     """Return the nanoseconds since 1970 of an ISO 8601 timestamp. It must have a UTC offset; with `local` it must have
     none, and is read as UTC. Raises `Mismatch`.
     """
-    found = _TIMESTAMP.fullmatch(string(value))
-    if found is None:
+    match = _TIMESTAMP.fullmatch(string(value))
+    if match is None:
         raise Mismatch("expected a timestamp in ISO 8601")
-    zone = found["zone"]
+    zone = match["zone"]
     if local != (zone is None):
         raise Mismatch(f"expected a timestamp {'without' if local else 'with'} a UTC offset")
     offset = timedelta()
@@ -250,4 +250,4 @@ def epoch_nanos(value: Any, *, local: bool = False) -> int:
             offset = datetime.fromisoformat(f"2000-01-01T00:00{zone}").utcoffset() or offset
         except ValueError:
             raise Mismatch("the timestamp's UTC offset is invalid") from None
-    return (epoch_days(found[1]) * 86_400 - int(offset.total_seconds())) * NANOS_PER_SECOND + day_nanos(found[2])
+    return (epoch_days(match[1]) * 86_400 - int(offset.total_seconds())) * NANOS_PER_SECOND + day_nanos(match[2])

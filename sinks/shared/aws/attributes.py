@@ -19,8 +19,8 @@ PACKED: Final = "headers"
 ENCODING: Final = "content-encoding"
 STORED_SIZE: Final = "ExtendedPayloadSize"
 """The attribute by which Amazon's extended clients know that the body is a reference."""
-_OURS = frozenset({"message_id", "kind", "created_at", ENCODING, PACKED})
-MOST_NAMED: Final = MAX_ATTRIBUTES - len(_OURS)
+_RESERVED_NAMES = frozenset({"message_id", "kind", "created_at", ENCODING, PACKED})
+MOST_NAMED: Final = MAX_ATTRIBUTES - len(_RESERVED_NAMES)
 """The number of headers for which every message has room."""
 
 ILLEGAL: Final = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
@@ -31,7 +31,7 @@ _NAME = re.compile(r"(?!(?i:aws|amazon)\.)(?!.*\.\.)[A-Za-z0-9_-](?:[A-Za-z0-9_.
 @lru_cache(maxsize=1024)
 def is_header_name(name: str) -> bool:
     """Return whether a header of this name can be an attribute of its own."""
-    return name not in _OURS and _NAME.fullmatch(name) is not None
+    return name not in _RESERVED_NAMES and _NAME.fullmatch(name) is not None
 
 
 def add_headers(
@@ -44,29 +44,29 @@ def add_headers(
     into the attribute `headers`, as a JSON object. Raises `Unsendable` if one in `named` has a character that SQS
     forbids.
     """
-    fitting: dict[str, str] = {}
-    packed: dict[str, Any] = {}
+    separate_headers: dict[str, str] = {}
+    packed_headers: dict[str, Any] = {}
     names = sorted(name for name in headers if name != skip)
     if named or ATTEMPTS in headers:
         names.sort(key=lambda name: 0 if name in named else 2 if name in (ATTEMPTS, MAX_ATTEMPTS) else 1)
     for name in names:
         text = header_text(headers[name])
-        illegal = ILLEGAL.search(text)
-        if illegal and name in named:
-            raise Unsendable(f'header "{name}" must be an attribute, and SQS takes no U+{ord(illegal[0]):04X}')
-        if illegal or not text or name in texts or not is_header_name(name):
-            packed[name] = headers[name]
+        illegal_match = ILLEGAL.search(text)
+        if illegal_match and name in named:
+            raise Unsendable(f'header "{name}" must be an attribute, and SQS takes no U+{ord(illegal_match[0]):04X}')
+        if illegal_match or not text or name in texts or not is_header_name(name):
+            packed_headers[name] = headers[name]
         else:
-            fitting[name] = text
-    room = MAX_ATTRIBUTES - len(texts)
-    if packed or len(fitting) > room:
-        for name in list(fitting)[room - 1 :]:
-            packed[name] = headers[name]
-            del fitting[name]
-    texts.update(fitting)
-    if packed:
+            separate_headers[name] = text
+    capacity = MAX_ATTRIBUTES - len(texts)
+    if packed_headers or len(separate_headers) > capacity:
+        for name in list(separate_headers)[capacity - 1 :]:
+            packed_headers[name] = headers[name]
+            del separate_headers[name]
+    texts.update(separate_headers)
+    if packed_headers:
         # ASCII-only JSON escapes the characters that SQS forbids.
-        texts[PACKED] = digits_kept(dict(sorted(packed.items())), ascii_only=True)
+        texts[PACKED] = digits_kept(dict(sorted(packed_headers.items())), ascii_only=True)
 
 
 def data_type(value: Any, *, arrays: bool) -> str:

@@ -48,10 +48,10 @@ class CallSender:
         self._maker = maker
         self._timeout = timeout
         # A request needs time for its response, so none starts in the second half of the time.
-        self._last_start = time.monotonic() + timeout / 2
-        self._name = call.destination or ""
+        self._start_deadline = time.monotonic() + timeout / 2
+        self._destination_name = call.destination or ""
         self._results: list[Result | None] = [None] * len(call.messages)
-        self._rest: Result | None = None
+        self._unsent_result: Result | None = None
         """The result of all unsent messages, once no further request may start."""
         self._in_flight: list[Entry] = []
         self._is_abandoned = threading.Event()
@@ -63,19 +63,22 @@ class CallSender:
             if entries := list(self._entries()):
                 self._send_all(entries)
         except AwsError as error:
-            self._rest = self._result_of_error(error)
-        return [result or self._rest or NO_TIME for result in self._results]
+            self._unsent_result = self._result_of_error(error)
+        return [result or self._unsent_result or NO_TIME for result in self._results]
 
     def abandon(self) -> list[Result]:
         """Let no further request leave, and return the results although `run` has not ended."""
         self._is_abandoned.set()
-        rest: Result = failed(SinkUnavailable("no look-up or credentials in time", unknown=False))
+        unsent_result: Result = failed(SinkUnavailable("no look-up or credentials in time", unknown=False))
         results = list(self._results)
         if in_flight := self._in_flight:
-            unanswered, rest = self._unanswered(in_flight, Unanswered(f"no answer within {self._timeout:g} s")), NO_TIME
+            in_flight_result, unsent_result = (
+                self._ambiguous_failure(in_flight, Unanswered(f"no answer within {self._timeout:g} s")),
+                NO_TIME,
+            )
             for entry in in_flight:
-                results[entry.position] = results[entry.position] or unanswered
-        return [result or rest for result in results]
+                results[entry.position] = results[entry.position] or in_flight_result
+        return [result or unsent_result for result in results]
 
     def _entries(self) -> Iterator[Entry]:
         for position, message in enumerate(self.call.messages):
@@ -87,22 +90,22 @@ class CallSender:
                 self._results[position] = error.outcome
 
     def _send_all(self, entries: list[Entry]) -> None:
-        self._name = entries[0].destination
+        self._destination_name = entries[0].destination
         self.client.renew_credentials()
-        self._destination = self.client.destination(self._name)
-        if time.monotonic() >= self._last_start:
+        self._destination = self.client.destination(self._destination_name)
+        if time.monotonic() >= self._start_deadline:
             raise NotSent("no look-up or credentials in time")
-        requests = deque(self._requests(entries))
-        while requests and self._rest is None and time.monotonic() < self._last_start:
+        requests = deque(self._split_requests(entries))
+        while requests and self._unsent_result is None and time.monotonic() < self._start_deadline:
             if self._in_flight and self.call.origin.cancellation.lost():
                 return
             request = requests.popleft()
             if not self._send(request):
                 requests.extendleft([entry] for entry in reversed(request))  # That shows which entry is at fault.
 
-    def _requests(self, entries: list[Entry]) -> Iterator[list[Entry]]:
+    def _split_requests(self, entries: list[Entry]) -> Iterator[list[Entry]]:
         request: list[Entry] = []
-        limit, size = self.client.call_limit(self._name), 0
+        limit, size = self.client.call_limit(self._destination_name), 0
         for entry in entries:
             if entry.size > self._destination.limit:
                 self._results[entry.position] = too_large(entry.size, self._destination.limit)
@@ -121,83 +124,87 @@ class CallSender:
         entries = [{"Id": str(number), **entry.fields} for number, entry in enumerate(request)]
         self._in_flight, result = request, None
         try:
-            answer = self.client.send(self._destination.address, entries, self._is_abandoned)
+            response = self.client.send(self._destination.address, entries, self._is_abandoned)
         except (Refused, NotSent) as error:
             if not (isinstance(error, Refused) and error.cause is Cause.CONTENT):
-                result = self._rest = self._result_of_error(error)
+                result = self._unsent_result = self._result_of_error(error)
             elif len(request) > 1:
                 if is_about_size(error):  # Otherwise every later call would be refused too, and then sent one by one.
-                    half = sum(entry.size for entry in request) // 2
-                    self.client.call_limits[self._name] = min(self.client.call_limit(self._name), half)
+                    half_size = sum(entry.size for entry in request) // 2
+                    self.client.call_limits[self._destination_name] = min(
+                        self.client.call_limit(self._destination_name), half_size
+                    )
                 return False
             else:
-                self.client.forget(self._name)  # The cached size limit of the destination may have been lowered.
+                self.client.forget(
+                    self._destination_name
+                )  # The cached size limit of the destination may have been lowered.
                 result = refused_alone(error, request[0].size, self._destination.limit)
         except Exception as error:  # noqa: BLE001 - whatever else failed, the request may have left
-            result = self._unanswered(request, error)
+            result = self._ambiguous_failure(request, error)
         else:
-            self._reconcile(request, answer)
+            self._apply_response(request, response)
         for entry in request if result is not None else ():
             self._results[entry.position] = result
         return True
 
-    def _reconcile(self, request: list[Entry], answer: Mapping[str, Any]) -> None:
-        taken, refused = read_answer(answer)
-        asked = {str(number) for number in range(len(request))}
-        if unexpected := (taken.keys() | refused.keys()) - asked:
+    def _apply_response(self, request: list[Entry], response: Mapping[str, Any]) -> None:
+        aws_ids, errors = read_answer(response)
+        sent_ids = {str(number) for number in range(len(request))}
+        if unexpected_ids := (aws_ids.keys() | errors.keys()) - sent_ids:
             text = "destination %s: the answer has %d entries that were not sent"
-            log.warning(text, self._name, len(unexpected), code="sqs_unexpected_entries")
-        missing: Result = NOT_IN_RESPONSE
-        if not asked & (taken.keys() | refused.keys()):
-            missing = self._unanswered(request, Unanswered("the answer contains none of the messages"))
+            log.warning(text, self._destination_name, len(unexpected_ids), code="sqs_unexpected_entries")
+        missing_result: Result = NOT_IN_RESPONSE
+        if not sent_ids & (aws_ids.keys() | errors.keys()):
+            missing_result = self._ambiguous_failure(request, Unanswered("the answer contains none of the messages"))
         for number, entry in enumerate(request):
-            if str(number) in refused:
-                result = self._result_of_entry(entry, refused[str(number)])
-            elif str(number) in taken:
+            if str(number) in errors:
+                result = self._result_of_entry(entry, errors[str(number)])
+            elif str(number) in aws_ids:
                 result = DELIVERED
-                self._receipt(entry, taken[str(number)])
+                self._store_receipt(entry, aws_ids[str(number)])
             else:
-                result = missing
+                result = missing_result
                 self._mark_in_doubt([entry])
             self._results[entry.position] = result
-        if asked <= taken.keys():
-            self.client.concurrency[self._name].succeeded()
+        if sent_ids <= aws_ids.keys():
+            self.client.concurrency[self._destination_name].succeeded()
 
     def _result_of_entry(self, entry: Entry, failure: Refused) -> Result:
-        outcome = outcome_of_entry(failure, self._name, entry.size, self._destination.limit)
+        outcome = outcome_of_entry(failure, self._destination_name, entry.size, self._destination.limit)
         if not isinstance(outcome, Defer):
             return outcome
         if is_internal_failure(failure):
             self._mark_in_doubt([entry])
             return Doubt(outcome.reason, outage=outcome)
-        self._rest = outcome  # As if the whole request had been refused.
-        self.client.concurrency[self._name].throttled()
+        self._unsent_result = outcome  # As if the whole request had been refused.
+        self.client.concurrency[self._destination_name].throttled()
         return outcome
 
     def _result_of_error(self, error: AwsError) -> Result:
         if not isinstance(error, Refused):
             return failed(SinkUnavailable(str(error), unknown=False))
         if error.cause in (Cause.MISSING, Cause.TOPIC_MISSING):
-            self.client.forget(self._name)
+            self.client.forget(self._destination_name)
         if error.cause in (Cause.THROTTLED, Cause.QUEUE_THROTTLED):
-            self.client.concurrency[self._name].throttled()
+            self.client.concurrency[self._destination_name].throttled()
         self.has_bad_credentials |= error.cause is Cause.AUTH
-        outcome = deferral(error, self._name)
+        outcome = deferral(error, self._destination_name)
         if error.cause is Cause.UNAVAILABLE:  # It may have failed after it had taken the messages.
-            return self._unanswered(self._in_flight, AwsError(outcome.reason))
+            return self._ambiguous_failure(self._in_flight, AwsError(outcome.reason))
         return outcome
 
-    def _unanswered(self, request: list[Entry], error: Exception) -> Result:
+    def _ambiguous_failure(self, request: list[Entry], error: Exception) -> Result:
         self._mark_in_doubt(request)
         reason = str(error) if isinstance(error, AwsError) else describe(type(error).__name__, str(error))
         outage = failed(SinkUnavailable(reason, unknown=True))
         # A later retry would let the next messages of a FIFO group overtake these, unless their key holds them back.
-        return outage if self._name.endswith(".fifo") else Doubt(reason, outage=outage)
+        return outage if self._destination_name.endswith(".fifo") else Doubt(reason, outage=outage)
 
-    def _receipt(self, entry: Entry, aws_id: str) -> None:
+    def _store_receipt(self, entry: Entry, aws_id: str) -> None:
         if (receipts := self.call.origin.receipts) is not None:
             message = self.call.messages[entry.position]
-            receipts.by_id[message.id] = Receipt(self._name, digest(message.data), aws_id)
+            receipts.by_id[message.id] = Receipt(self._destination_name, digest(message.data), aws_id)
 
     def _mark_in_doubt(self, entries: list[Entry]) -> None:
         if (receipts := self.call.origin.receipts) is not None:

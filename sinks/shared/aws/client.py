@@ -36,7 +36,7 @@ LOOKUP_TTL_S: Final = 300.0
 IDLE_S: Final = 10.0
 """Seconds without a send after which the next one uses new connections: idle ones may be dead."""
 
-_KEYS = ("aws_access_key_id", "aws_secret_access_key", "aws_session_token")
+_CREDENTIAL_OPTIONS = ("aws_access_key_id", "aws_secret_access_key", "aws_session_token")
 
 _abandoned: ContextVar[threading.Event] = ContextVar("abandoned")
 
@@ -75,14 +75,14 @@ class AwsClient(ABC):
     def __init__(self, config: SinkConfig[AwsOptions]) -> None:
         options = config.options
         client = client_options(config)
-        given = client.pop("config", None)
-        keys = {name: client.pop(name, None) for name in _KEYS}
+        user_config = client.pop("config", None)
+        keys = {name: client.pop(name, None) for name in _CREDENTIAL_OPTIONS}
         try:
             self.session = _new_session(client.pop("profile_name", None), keys)
             client["region_name"] = region_of(config)
             # Two clients, because a time-out belongs to a client, and a send may wait longer than a look-up.
-            self.boto = self.session.client(self.service, config=boto_config(config, given), **client)
-            self._sender = self.session.client(self.service, config=sending_config(config, given), **client)
+            self.boto = self.session.client(self.service, config=boto_config(config, user_config), **client)
+            self._sender = self.session.client(self.service, config=sending_config(config, user_config), **client)
         except (boto.BotoCoreError, ValueError) as error:
             raise SinkUnavailable(describe(str(error)), unknown=False) from error
         limit_connection_age(self.boto)
@@ -94,26 +94,26 @@ class AwsClient(ABC):
         self.call_limits: dict[str, int] = {}
         """The most bytes of a call with several messages, for each destination whose own limit is in doubt."""
         self.concurrency: defaultdict[str, ConcurrencyLimit] = defaultdict(lambda: ConcurrencyLimit(options.in_flight))
-        self._looking_up: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
+        self._lookup_locks: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
 
     def destination(self, name: str) -> Destination:
         """Return the address and size limit of the destination with this name, ARN or URL, from the cache if possible.
         Raises `AwsError`.
         """
-        with self._looking_up[name]:  # Calls that begin together share one look-up.
-            known = self._destinations.get(name)
-            return self._look_up(name) if known is None or known.until < time.monotonic() else known
+        with self._lookup_locks[name]:  # Calls that begin together share one look-up.
+            destination = self._destinations.get(name)
+            return self._look_up(name) if destination is None or destination.until < time.monotonic() else destination
 
     def call_limit(self, name: str) -> int:
         """Return the most bytes of a request with several messages, as far as that is known."""
-        known = self._destinations.get(name)
-        return min(sys.maxsize if known is None else known.limit, self.call_limits.get(name, sys.maxsize))
+        destination = self._destinations.get(name)
+        return min(sys.maxsize if destination is None else destination.limit, self.call_limits.get(name, sys.maxsize))
 
     def renew_credentials(self) -> None:
         """Load the AWS credentials, and renew them if they expire soon. That can take long. Raises `AwsError`."""
         with aws_errors():
-            if found := self.session.get_credentials():
-                found.get_frozen_credentials()
+            if credentials := self.session.get_credentials():
+                credentials.get_frozen_credentials()
 
     def forget(self, name: str) -> None:
         """Drop a destination's cached address and size limit."""
@@ -156,9 +156,9 @@ class AwsClient(ABC):
             limit = self._size_limit or self._limit_of(name, address)
         except KeyError as error:  # from botocore or from us, if another server answers with 200
             raise NotSent(FOREIGN_RESPONSE) from error
-        found = Destination(address, limit, time.monotonic() + LOOKUP_TTL_S)
-        self._destinations[name] = found
-        return found
+        destination = Destination(address, limit, time.monotonic() + LOOKUP_TTL_S)
+        self._destinations[name] = destination
+        return destination
 
     def _limit_of(self, name: str, address: str) -> int:
         try:
@@ -188,12 +188,12 @@ def _new_session(profile: str | None, keys: Mapping[str, str | None]) -> Any:
     The default session itself is not used: it keeps its credentials for the life of the process, and threads must not
     share a session.
     """
-    default = boto3.DEFAULT_SESSION
-    hooks = None if default is None else copy.copy(default.events)
-    core = botocore.session.Session(event_hooks=hooks, include_builtin_handlers=hooks is None)
-    session = boto3.session.Session(botocore_session=core, profile_name=profile, **keys)
+    default_session = boto3.DEFAULT_SESSION
+    hooks = None if default_session is None else copy.copy(default_session.events)
+    core_session = botocore.session.Session(event_hooks=hooks, include_builtin_handlers=hooks is None)
+    session = boto3.session.Session(botocore_session=core_session, profile_name=profile, **keys)
     # Only now: each boto3 session adds a search path to the loader that it finds, and this one is shared.
-    core.register_component("data_loader", _models())
+    core_session.register_component("data_loader", _model_loader())
     return session
 
 
@@ -208,6 +208,6 @@ def _refuse_if_abandoned(**_: Any) -> None:
 
 
 @cache
-def _models() -> Any:
+def _model_loader() -> Any:
     """Return a shared loader of service models. With its own, each worker's client would take 0.1 s and 8 MB more."""
     return botocore.session.Session().get_component("data_loader")

@@ -78,7 +78,7 @@ class EntryMaker(ABC):
 
     def __init__(self, config: SinkConfig[AwsOptions]) -> None:
         self._config = config
-        self._skipped: str | None = None
+        self._skipped_header: str | None = None
         """The name of a header that is not sent."""
         self._envelope = structured(config)
 
@@ -95,12 +95,12 @@ class EntryMaker(ABC):
         destination = self.destination_of(message)
         fifo = destination.endswith(".fifo")
         content = message if self._envelope is None else self._as_event(message)
-        body, encoded = _body(content)
-        stored = None
+        body, is_base64 = _body(content)
+        stored_size = None
         if message.headers and (reference := reference_of(message)):
-            stored = _length(body)
+            stored_size = _utf8_length(body)
             body = json_text([POINTER, {"s3BucketName": reference.bucket, "s3Key": reference.key}])
-        attributes, size = self._attributes(content, encoded, stored)
+        attributes, size = self._attributes(content, is_base64, stored_size)
         fields: dict[str, Any] = {self.body_field: body, "MessageAttributes": attributes}
         if fifo:
             # AWS would drop a replay as a copy of the original for five minutes.
@@ -109,7 +109,7 @@ class EntryMaker(ABC):
         group = self._group_of(message, fifo)
         if group is not None:
             fields["MessageGroupId"] = group
-        return Entry(position, destination, _length(body) + size, fields)
+        return Entry(position, destination, _utf8_length(body) + size, fields)
 
     def body_of(self, message: Message) -> bytes:
         """Return the body of a message's entry. It is always UTF-8, as the extended clients need it."""
@@ -139,41 +139,41 @@ class EntryMaker(ABC):
             # The message lacks a value, such as its key, so it needs no order. In its own group it blocks no other.
             return str(message.message_id) if fifo else None
 
-    def _attributes(self, message: Message, encoded: bool, stored: int | None) -> tuple[dict[str, Any], int]:
-        """Return the message's `MessageAttributes`, and their size in bytes. With `encoded`, they say that the body is
-        in base64. `stored` is the size of a body that is sent by reference.
+    def _attributes(self, message: Message, is_base64: bool, stored_size: int | None) -> tuple[dict[str, Any], int]:
+        """Return the message's `MessageAttributes`, and their size in bytes. With `is_base64`, they say that the body
+        is in base64. `stored_size` is the size of a body that is sent by reference.
 
         Raises `Unsendable` if the kind or a header cannot be sent.
         """
-        if found := ILLEGAL.search(message.kind):
-            raise Unsendable(f"kind: SQS takes no U+{ord(found[0]):04X}")
+        if match := ILLEGAL.search(message.kind):
+            raise Unsendable(f"kind: SQS takes no U+{ord(match[0]):04X}")
         texts = {
             "message_id": uuid_bytes(message.message_id).decode(),
             "kind": message.kind,
             "created_at": rfc3339(message.created_us),
         }
-        if encoded:
+        if is_base64:
             texts[ENCODING] = "base64"
         headers, options = message.headers, self._config.options
-        if stored is not None:
-            texts[STORED_SIZE] = str(stored)
+        if stored_size is not None:
+            texts[STORED_SIZE] = str(stored_size)
             headers = {name: value for name, value in headers.items() if name != REFERENCE}
-        ours = len(texts)
+        reserved_count = len(texts)
         if headers:
             try:
-                add_headers(texts, headers, skip=self._skipped, named=options.attributes)
+                add_headers(texts, headers, skip=self._skipped_header, named=options.attributes)
             except ValueError:
                 raise Unsendable("headers: one holds NaN or Infinity, which no JSON reader has to take") from None
             if PACKED in texts:
                 for name in TRACE.difference(texts, options.attributes):
                     if headers.get(name):
                         _warn_of_packed_trace(self._config.name, name)
-        size = _length("".join([*texts, *texts.values()])) + len("String") * len(texts)
+        size = _utf8_length("".join([*texts, *texts.values()])) + len("String") * len(texts)
         attributes = {name: {"DataType": "String", "StringValue": text} for name, text in texts.items()}
-        if stored is not None:
+        if stored_size is not None:
             attributes[STORED_SIZE]["DataType"] = "Number"
         if options.attribute_types == "typed":
-            for name in {*list(texts)[ours:]} - {PACKED}:
+            for name in {*list(texts)[reserved_count:]} - {PACKED}:
                 attributes[name]["DataType"] = type_name = data_type(headers[name], arrays=self.has_arrays)
                 size += len(type_name) - 6
         return attributes, size
@@ -202,7 +202,7 @@ def _body(message: Message) -> tuple[str, bool]:
     return base64.b64encode(message.data).decode("ascii"), True
 
 
-def _length(text: str) -> int:
+def _utf8_length(text: str) -> int:
     """Return the length of `text` in UTF-8 bytes."""
     return len(text) if text.isascii() else len(text.encode())
 

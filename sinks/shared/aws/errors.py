@@ -68,8 +68,10 @@ class Refused(AwsError):
     """
 
     def __init__(self, code: str, text: str, status: int = 400, *, sender_fault: bool = False) -> None:
-        bare = code.rpartition("#")[2].partition(":")[0]
-        self.code = "Kms" + bare[4:] if bare.startswith("KMS.") else bare.rpartition(".")[2]
+        qualified_code = code.rpartition("#")[2].partition(":")[0]
+        self.code = (
+            "Kms" + qualified_code[4:] if qualified_code.startswith("KMS.") else qualified_code.rpartition(".")[2]
+        )
         self.cause = cause_of(self.code, status)
         if self.code == "InvalidParameter" and _ABOUT_TOPIC.search(text):
             self.cause = Cause.TOPIC_MISSING
@@ -164,7 +166,9 @@ def aws_errors() -> Iterator[None]:
     except _NO_CREDENTIALS as error:
         raise Refused("NoCredentials", str(error)) from error
     except (boto.SSLError, boto.ProxyConnectionError) as error:
-        raise (Unanswered if _broke_off(error) else NotSent)(_TLS_HINTS.explain(describe(str(error)))) from error
+        raise (Unanswered if _is_broken_connection(error) else NotSent)(
+            _TLS_HINTS.explain(describe(str(error)))
+        ) from error
     except _NOT_SENT as error:
         raise NotSent(describe(str(error))) from error
     except ResponseParserError as error:
@@ -176,7 +180,7 @@ def aws_errors() -> Iterator[None]:
         raise NotSent(describe(str(error))) from error
 
 
-def _broke_off(error: BaseException | None) -> bool:
+def _is_broken_connection(error: BaseException | None) -> bool:
     """Return whether the causes of this error show a connection that broke, perhaps after the request had left.
 
     botocore says "SSL validation failed" and "Failed to connect to proxy" also while it reads an answer.
@@ -232,12 +236,12 @@ def too_large(size: int, limit: int, detail: str = "") -> Reject:
     return Reject(describe(f"too large: {size} bytes, limit {limit}", detail), too_large=True)
 
 
-def read_answer(answer: Mapping[str, Any]) -> tuple[dict[str, str], dict[str, Refused]]:
+def read_answer(response: Mapping[str, Any]) -> tuple[dict[str, str], dict[str, Refused]]:
     """Parse the response of a send into two dicts by entry `Id`: AWS's message id for each accepted entry, and
     the error of each failed one.
     """
-    taken = {str(entry.get("Id")): str(entry.get("MessageId")) for entry in answer.get("Successful") or ()}
-    return taken, {str(entry.get("Id")): _entry_error(entry) for entry in answer.get("Failed") or ()}
+    aws_ids = {str(entry.get("Id")): str(entry.get("MessageId")) for entry in response.get("Successful") or ()}
+    return aws_ids, {str(entry.get("Id")): _entry_error(entry) for entry in response.get("Failed") or ()}
 
 
 def _entry_error(entry: Mapping[str, Any]) -> Refused:
@@ -248,8 +252,8 @@ def is_internal_failure(error: Refused) -> bool:
     """Return whether a failed entry's error is AWS's own: the service is unavailable, or it is a content error or an
     unknown one without `SenderFault`.
     """
-    unnamed = error.cause in (Cause.CONTENT, Cause.OTHER) and not error.sender_fault
-    return error.cause is Cause.UNAVAILABLE or unnamed
+    is_server_fault = error.cause in (Cause.CONTENT, Cause.OTHER) and not error.sender_fault
+    return error.cause is Cause.UNAVAILABLE or is_server_fault
 
 
 def outcome_of_entry(error: Refused, destination: str, size: int, limit: int) -> Outcome:

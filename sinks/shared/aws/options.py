@@ -56,8 +56,10 @@ class AwsOptions(StructuredOptions):
     @field_validator("attributes")
     @classmethod
     def _fit_every_message(cls, names: tuple[str, ...]) -> tuple[str, ...]:
-        if wrong := [name for name in names if not is_header_name(name)]:
-            raise ValueError(f'names that AWS allows for an attribute, and that are not the relay\'s: not "{wrong[0]}"')
+        if invalid_names := [name for name in names if not is_header_name(name)]:
+            raise ValueError(
+                f'names that AWS allows for an attribute, and that are not the relay\'s: not "{invalid_names[0]}"'
+            )
         if len({*names}) > MOST_NAMED:
             raise ValueError(f"at most {MOST_NAMED} names: the relay may need the rest of AWS's ten attributes")
         return tuple(dict.fromkeys(names))
@@ -75,9 +77,9 @@ def check_options(config: SinkConfig[AwsOptions]) -> None:
     """Check the sink's options without calling AWS. Raises `BadClient` for an unknown or invalid option in `client`,
     such as a missing profile, and `BadOption` if no region can be found.
     """
-    known = {*signature(boto3.session.Session.client).parameters, "profile_name"} - {"self", "service_name"}
-    if unknown := sorted(set(config.client) - known):
-        raise BadClient(dict.fromkeys(unknown, "an option that boto3 knows"))
+    known_names = {*signature(boto3.session.Session.client).parameters, "profile_name"} - {"self", "service_name"}
+    if unknown_names := sorted(set(config.client) - known_names):
+        raise BadClient(dict.fromkeys(unknown_names, "an option that boto3 knows"))
     try:
         boto_config(config, config.client.get("config"))
     except (TypeError, boto.BotoCoreError) as error:
@@ -120,27 +122,31 @@ def client_options(config: SinkConfig[AwsOptions]) -> dict[str, Any]:
     return {**config.options.location(), **config.client, **({"region_name": region} if region else {})}
 
 
-def boto_config(config: SinkConfig[AwsOptions], given: Config | Mapping[str, Any] | None) -> Config:
+def boto_config(config: SinkConfig[AwsOptions], user_config: Config | Mapping[str, Any] | None) -> Config:
     """Return botocore's `Config` for look-ups: connect and read time-outs of a quarter of `send_timeout` each,
-    overridden by `given`, the user's `client.config`. Retries are always off.
+    overridden by `user_config`, the user's `client.config`. Retries are always off.
     """
     # Connecting and reading end within half of the send time-out, so that the other half is left for sending.
-    return _merged(config, given, read_timeout=config.send_timeout / 4)
+    return _merge_config(config, user_config, read_timeout=config.send_timeout / 4)
 
 
-def sending_config(config: SinkConfig[AwsOptions], given: Config | Mapping[str, Any] | None) -> Config:
+def sending_config(config: SinkConfig[AwsOptions], user_config: Config | Mapping[str, Any] | None) -> Config:
     """Return botocore's `Config` for sends: a read time-out of `send_timeout` and no parameter validation,
-    overridden by `given`, the user's `client.config`. Retries are always off.
+    overridden by `user_config`, the user's `client.config`. Retries are always off.
     """
     # An answer is worth waiting for as long as its batch lasts: without it the messages are sent again.
     # `entries.py` has checked the entries already, and botocore's check would put values into its error texts.
-    return _merged(config, given, read_timeout=config.send_timeout, parameter_validation=False)
+    return _merge_config(config, user_config, read_timeout=config.send_timeout, parameter_validation=False)
 
 
-def _merged(config: SinkConfig[AwsOptions], given: Config | Mapping[str, Any] | None, **defaults: Any) -> Config:
-    ours = Config(connect_timeout=config.send_timeout / 4, max_pool_connections=config.options.in_flight, **defaults)
-    theirs = Config(**given) if isinstance(given, Mapping) else given or Config()
-    if not isinstance(theirs, Config):
-        raise TypeError(f"expected a table of botocore.config.Config's options, got {given!r}")
+def _merge_config(
+    config: SinkConfig[AwsOptions], user_config: Config | Mapping[str, Any] | None, **defaults: Any
+) -> Config:
+    base_config = Config(
+        connect_timeout=config.send_timeout / 4, max_pool_connections=config.options.in_flight, **defaults
+    )
+    overrides = Config(**user_config) if isinstance(user_config, Mapping) else user_config or Config()
+    if not isinstance(overrides, Config):
+        raise TypeError(f"expected a table of botocore.config.Config's options, got {user_config!r}")
     # The mode too: "adaptive", from the environment or a profile, would make calls sleep after throttling.
-    return ours.merge(theirs).merge(Config(retries={"total_max_attempts": 1, "mode": "standard"}))
+    return base_config.merge(overrides).merge(Config(retries={"total_max_attempts": 1, "mode": "standard"}))

@@ -18,7 +18,7 @@ from sinks.shared.names import NamingOptions
 from sinks.wire import DUE_AT, digits_kept, due_at, replay_of
 
 _BODY: Final = b'[%b,%b,{"callbacks":null,"errbacks":null,"chain":null,"chord":null}]'
-_SOON_S: Final = 5
+_CLOCK_SKEW_S: Final = 5
 """The most seconds until a task's `eta` with which it counts as due. They allow for a difference between clocks."""
 _LAST_ETA_S: Final = datetime(9999, 12, 29, tzinfo=UTC).timestamp()
 """The latest time that a worker can convert to its time zone, in seconds since 1970."""
@@ -53,10 +53,10 @@ class TaskHeaders(BaseModel):
 
     @model_validator(mode="before")
     @classmethod
-    def _refuse_internals(cls, given: Any) -> Any:
-        if isinstance(given, dict) and (names := CONTEXT_INTERNALS & given.keys()):
+    def _refuse_internals(cls, headers: Any) -> Any:
+        if isinstance(headers, dict) and (names := CONTEXT_INTERNALS & headers.keys()):
             raise ValueError(f'expected no "{min(names)}": Celery\'s Context needs that name')
-        return given
+        return headers
 
 
 class CeleryHeader(BaseModel):
@@ -83,8 +83,8 @@ def task_id_of(message: Message) -> str:
     """Return the task id from the header `celery`, or else the `message_id`. A shadow copy always uses its own
     `message_id`, or its result would replace the real task's."""
     match message.headers:
-        case {"celery": {"headers": {"id": str(given)}}} if SHADOW not in message.headers:
-            return given
+        case {"celery": {"headers": {"id": str(task_id)}}} if SHADOW not in message.headers:
+            return task_id
         case _:
             return str(message.message_id)
 
@@ -106,37 +106,37 @@ def named(message: Message, options: NamingOptions) -> Message:
             return message._replace(kind=name)
 
 
-def to_task(message: Message, task_id: str, own_types: Collection[str]) -> Task:
-    """Return the message as a task whose name is its kind. `own_types` is the sink's option `json_types`.
+def to_task(message: Message, task_id: str, json_types: Collection[str]) -> Task:
+    """Return the message as a task whose name is its kind. `json_types` is the sink's option `json_types`.
 
     Raises:
         Unsendable: a Celery worker could not read the task.
     """
-    header = _celery_header(message, own_types)
-    ours = {"id": task_id, "task": message.kind}
+    header = _celery_header(message, json_types)
+    fixed_headers = {"id": task_id, "task": message.kind}
     if SHADOW in message.headers:
-        ours[SHADOW] = message.headers[SHADOW]
-        decode(digits_kept(ours[SHADOW]).encode(), own_types, f'header "{SHADOW}"')
+        fixed_headers[SHADOW] = message.headers[SHADOW]
+        decode(digits_kept(fixed_headers[SHADOW]).encode(), json_types, f'header "{SHADOW}"')
     if replay := replay_of(message):
-        ours[REPLAY] = str(replay)
+        fixed_headers[REPLAY] = str(replay)
     defaults = {"lang": "py", "root_id": task_id, "retries": 0}
     if runs_left(message.headers):
         # A task's limit is in the worker's code, so the message can only count the earlier attempts against it.
-        used = message.headers[ATTEMPTS]
-        defaults |= {"retries": used, ATTEMPTS: used, MAX_ATTEMPTS: message.headers[MAX_ATTEMPTS]}
+        attempts = message.headers[ATTEMPTS]
+        defaults |= {"retries": attempts, ATTEMPTS: attempts, MAX_ATTEMPTS: message.headers[MAX_ATTEMPTS]}
     return Task(
-        with_due_time(message, {**defaults, **header.get("headers", {}), **ours}),
-        _body(message, own_types, whole=header.get("protocol") is not None),
+        with_due_time(message, {**defaults, **header.get("headers", {}), **fixed_headers}),
+        _body(message, json_types, whole=header.get("protocol") is not None),
         header.get("reply_to"),
     )
 
 
 def with_due_time(message: Message, headers: dict[str, Any]) -> dict[str, Any]:
     """Return a task's checked headers. If the message is handed over early, their `eta` makes the worker wait."""
-    at = due_at(message.headers)
-    if at is None or at <= max(_eta_s(headers), 0):
+    due_s = due_at(message.headers)
+    if due_s is None or due_s <= max(_eta_s(headers), 0):
         return headers
-    return {**headers, "eta": datetime.fromtimestamp(min(at, _LAST_ETA_S), UTC).isoformat()}
+    return {**headers, "eta": datetime.fromtimestamp(min(due_s, _LAST_ETA_S), UTC).isoformat()}
 
 
 def early_s(message: Message, headers: Mapping[str, Any]) -> float:
@@ -145,40 +145,46 @@ def early_s(message: Message, headers: Mapping[str, Any]) -> float:
     In a worker it would use up the prefetch limit of a quorum queue, or outlast the visibility timeout of SQS.
     """
     seconds = _eta_s(headers) - datetime.now(UTC).timestamp()
-    return seconds if seconds > _SOON_S and DUE_AT not in message.headers else 0.0
+    return seconds if seconds > _CLOCK_SKEW_S and DUE_AT not in message.headers else 0.0
 
 
 def _eta_s(headers: Mapping[str, Any]) -> float:
     """Return a task's `eta` in seconds since 1970, or 0 if it has none."""
     if headers.get("eta") is None:
         return 0.0
-    at = datetime.fromisoformat(headers["eta"])
-    return at.replace(tzinfo=at.tzinfo or UTC).timestamp()
+    eta = datetime.fromisoformat(headers["eta"])
+    return eta.replace(tzinfo=eta.tzinfo or UTC).timestamp()
 
 
-def _celery_header(message: Message, own_types: Collection[str]) -> Mapping[str, Any]:
+def _celery_header(message: Message, json_types: Collection[str]) -> Mapping[str, Any]:
     header: Mapping[str, Any] | None = message.headers.get("celery")
     if header is None:
         return {}
     # Kombu decodes typed values before a worker looks at the headers.
-    validate(CeleryHeader, decode(digits_kept(header).encode(), own_types, 'header "celery"'), 'header "celery{}"')
+    validate(CeleryHeader, decode(digits_kept(header).encode(), json_types, 'header "celery"'), 'header "celery{}"')
     return header
 
 
-def validate(model: type[ModelT], value: Any, place: str) -> ModelT:
-    """Return the value as a `model`, or raise `Unsendable`. `place` names it in errors, with {} for a field's path."""
+def validate(model: type[ModelT], value: Any, location: str) -> ModelT:
+    """Return the value as a `model`, or raise `Unsendable`. `location` names it in errors, with {} for a field's
+    path.
+    """
     try:
         return model.model_validate(value)
     except ValidationError as error:
-        first = error.errors()[0]
-        path = "".join(f".{step}" for step in first["loc"])
-        what = "expected an object" if first["type"] == "model_type" else first["msg"].removeprefix("Value error, ")
-        raise Unsendable(f"{place.format(path)}: {what[0].lower()}{what[1:]}") from None
+        first_error = error.errors()[0]
+        path = "".join(f".{step}" for step in first_error["loc"])
+        problem = (
+            "expected an object"
+            if first_error["type"] == "model_type"
+            else first_error["msg"].removeprefix("Value error, ")
+        )
+        raise Unsendable(f"{location.format(path)}: {problem[0].lower()}{problem[1:]}") from None
 
 
-def whole_body(text: bytes, own_types: Collection[str] | None) -> bytes:
+def whole_body(text: bytes, json_types: Collection[str] | None) -> bytes:
     """Return `text` if a worker can read it as `[args, kwargs, embed]`; else raise `Unsendable`. See `decode`."""
-    match decode(text, own_types, "the payload"):
+    match decode(text, json_types, "the payload"):
         case [list(), dict(), dict() | None as embed]:
             # A worker merges `embed` into the headers.
             validate(TaskHeaders, embed or {}, '"embed{}" in the payload')
@@ -187,18 +193,18 @@ def whole_body(text: bytes, own_types: Collection[str] | None) -> bytes:
             raise Unsendable('"protocol" in header "celery": expected a payload of [args, kwargs, embed]')
 
 
-def _body(message: Message, own_types: Collection[str], *, whole: bool) -> bytes:
+def _body(message: Message, json_types: Collection[str], *, whole: bool) -> bytes:
     """Return the task's body, `[args, kwargs, embed]`, with the payload spliced in as text.
 
     An object becomes `kwargs`, an array `args`, anything else the only argument; with `whole`, the payload is the body
-    already. Raises `Unsendable` if a Celery worker could not read it. `own_types` is the option `json_types`.
+    already. Raises `Unsendable` if a Celery worker could not read it. `json_types` is the option `json_types`.
     """
     payload = message.payload
     if payload is None:
         raise Unsendable("a body of bytes: this sink sends JSON only")
     if whole:
-        return whole_body(payload, own_types)
-    match decode(payload, own_types, "the payload"):
+        return whole_body(payload, json_types)
+    match decode(payload, json_types, "the payload"):
         case dict():
             return _BODY % (b"[]", payload)
         case list():

@@ -49,41 +49,43 @@ _ISO_8601: Final = re.compile(
 _FIRST_DAY, _LAST_DAY = date(1, 1, 3), date(9999, 12, 29)
 
 
-def decode(text: bytes, own_types: Collection[str] | None, place: str) -> Any:
+def decode(text: bytes, json_types: Collection[str] | None, location: str) -> Any:
     """Parse JSON as kombu does, where an object with only `__type__` and `__value__` stands for a Python value.
 
     Args:
-        own_types: further values of `__type__` that the workers have registered; None allows any.
-        place: the text's name in an error.
+        json_types: further values of `__type__` that the workers have registered; None allows any.
+        location: the text's name in an error.
 
     Raises:
         Unsendable: a worker could not read the text.
     """
     if text.count(b"[") + text.count(b"{") > MAX_DEPTH and nesting_depth(text) > MAX_DEPTH:
-        raise Unsendable(f"Python cannot read {place}: it is nested more than {MAX_DEPTH} levels deep")
+        raise Unsendable(f"Python cannot read {location}: it is nested more than {MAX_DEPTH} levels deep")
     may_have_types = b"__type__" in text or b"\\u00" in text
     try:
         # Not as bytes, for which Python would also accept UTF-16.
         return json.loads(
-            text.decode(), object_hook=partial(_typed_value, own_types, place) if may_have_types else None
+            text.decode(), object_hook=partial(_typed_value, json_types, location) if may_have_types else None
         )
     except (ValueError, RecursionError):
-        raise Unsendable(f"Python cannot read {place}: it is nested too deeply, or a number is too long") from None
+        raise Unsendable(f"Python cannot read {location}: it is nested too deeply, or a number is too long") from None
 
 
-def _typed_value(own_types: Collection[str] | None, place: str, fields: dict[str, Any]) -> Any:
+def _typed_value(json_types: Collection[str] | None, location: str, fields: dict[str, Any]) -> Any:
     if fields.keys() != {"__type__", "__value__"}:
         return fields
     name = fields["__type__"]
-    if own_types is None or (isinstance(name, str) and name in own_types):
+    if json_types is None or (isinstance(name, str) and name in json_types):
         return object()
     if not isinstance(name, str) or name not in _KOMBU_TYPES:
-        known = ", ".join([*_KOMBU_TYPES, *own_types])
-        raise Unsendable(f'"__type__" in {place}: expected {known}; list other types of your workers in json_types')
+        type_names = ", ".join([*_KOMBU_TYPES, *json_types])
+        raise Unsendable(
+            f'"__type__" in {location}: expected {type_names}; list other types of your workers in json_types'
+        )
     try:
         return _KOMBU_TYPES[name](fields["__value__"])
     except (ValueError, TypeError, AttributeError, ArithmeticError):
-        raise Unsendable(f'"__value__" in {place}: expected a value of the "__type__" {name}') from None
+        raise Unsendable(f'"__value__" in {location}: expected a value of the "__type__" {name}') from None
 
 
 def _iso_time(text: str, *, always_converted: bool) -> str:

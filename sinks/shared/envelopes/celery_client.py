@@ -101,17 +101,17 @@ def client_header(message: Message) -> ClientHeader | None:
 
 
 def client_task(
-    message: Message, header: ClientHeader, own_types: Collection[str], content_types: Collection[str] = ()
+    message: Message, header: ClientHeader, json_types: Collection[str], content_types: Collection[str] = ()
 ) -> ClientTask:
-    """Return the task as its client would have sent it. `own_types` is the sink's option `json_types`.
+    """Return the task as its client would have sent it. `json_types` is the sink's option `json_types`.
 
     Raises:
         Unsendable: a Celery worker could not read the task, or it is neither JSON nor of one of `content_types`.
     """
     if SHADOW in message.headers:
         raise Unsendable("a shadow copy of a task of Celery's client: its result would replace the real task's")
-    headers = _checked(TaskHeaders, header.headers, own_types, "headers")
-    properties = _checked(_Properties, header.properties, own_types, "properties")
+    headers = _parse_and_validate(TaskHeaders, header.headers, json_types, "headers")
+    properties = _parse_and_validate(_Properties, header.properties, json_types, "properties")
     if "id" not in headers:
         raise Unsendable('header "celery.headers.id": field required')
     headers["task"] = message.kind
@@ -137,7 +137,7 @@ def _body(message: Message, header: ClientHeader, content_types: Collection[str]
     return whole_body(message.data, None)
 
 
-def _checked(model: type[BaseModel], text: str, own_types: Collection[str], name: str) -> dict[str, Any]:
-    validate(model, decode(text.encode(), own_types, f'header "celery.{name}"'), f'header "celery.{name}{{}}"')
-    plain: dict[str, Any] = json.loads(text)
-    return plain
+def _parse_and_validate(model: type[BaseModel], text: str, json_types: Collection[str], name: str) -> dict[str, Any]:
+    validate(model, decode(text.encode(), json_types, f'header "celery.{name}"'), f'header "celery.{name}{{}}"')
+    fields: dict[str, Any] = json.loads(text)
+    return fields

@@ -24,9 +24,9 @@ from sinks.wire import header_text, json_text, rfc3339
 JSON_EVENT: Final = "application/cloudevents+json; charset=UTF-8"
 CONTENT_TYPE: Final = "content-type"
 TRACE: Final = frozenset({"traceparent", "tracestate"})
-_TEXTS: Final = TRACE | {"subject", "dataschema"}
+_STRING_ATTRIBUTES: Final = TRACE | {"subject", "dataschema"}
 
-_OURS = frozenset({"specversion", "id", "source", "type", "time", "datacontenttype", "data", "partitionkey"})
+_RESERVED_NAMES = frozenset({"specversion", "id", "source", "type", "time", "datacontenttype", "data", "partitionkey"})
 # The specification asks for at most 20 characters, and some readers insist.
 _NAME = re.compile(r"[a-z0-9]{1,20}")
 # Control characters and what Unicode calls noncharacters.
@@ -90,12 +90,12 @@ class CloudEvents:
     def wrap(self, message: Message, *, tombstone: bool = False) -> Enveloped:
         """Return the message as a CloudEvent. A `tombstone` has no value, which makes a compacted topic drop its key.
         Raises `Unsendable` if the message's kind is no legal event type."""
-        attributes, beside = self._attributes(message)
+        attributes, broker_headers = self._attributes(message)
         key = None if message.key is None else message.key.encode()
         if self._structured and not tombstone:
-            return Enveloped(key, _json_event(attributes, message), [(CONTENT_TYPE, JSON_EVENT), *beside])
+            return Enveloped(key, _json_event(attributes, message), [(CONTENT_TYPE, JSON_EVENT), *broker_headers])
         content_type = attributes.pop("datacontenttype")
-        headers = [(f"ce_{name}", header_text(content)) for name, content in attributes.items()] + beside
+        headers = [(f"ce_{name}", header_text(content)) for name, content in attributes.items()] + broker_headers
         if tombstone:
             # In binary mode, too: there is no value that could hold a document.
             return Enveloped(key, None, headers)
@@ -107,8 +107,8 @@ class CloudEvents:
         Raises `Unsendable` if the kind has a character that CloudEvents forbids.
         """
         kind, key = message.kind, message.key
-        if found := _ILLEGAL.search(kind):
-            raise Unsendable(f"kind: the type of a CloudEvent takes no U+{ord(found[0]):04X}")
+        if match := _ILLEGAL.search(kind):
+            raise Unsendable(f"kind: the type of a CloudEvent takes no U+{ord(match[0]):04X}")
         attributes = {
             "specversion": "1.0",
             "id": str(message.message_id),
@@ -119,24 +119,24 @@ class CloudEvents:
         }
         if key and not _ILLEGAL.search(key):
             attributes["partitionkey"] = key
-        extensions, beside = _split_headers(message.headers) if message.headers else ({}, [])
-        return attributes | extensions, beside
+        extensions, broker_headers = _split_headers(message.headers) if message.headers else ({}, [])
+        return attributes | extensions, broker_headers
 
 
 def _json_event(attributes: Mapping[str, Any], message: Message) -> bytes:
-    beginning = json_text(attributes)[:-1].encode()
+    prefix = json_text(attributes)[:-1].encode()
     if message.payload is not None:
-        return b'%b,"data":%b}' % (beginning, message.payload)
-    return b'%b,"data_base64":"%b"}' % (beginning, base64.b64encode(message.data))
+        return b'%b,"data":%b}' % (prefix, message.payload)
+    return b'%b,"data_base64":"%b"}' % (prefix, base64.b64encode(message.data))
 
 
 def content_type_of(message: Message) -> str:
     """Return the message's header `content-type` if it suits its data; else that of JSON, or of any bytes."""
-    given = next((content for name, content in message.headers.items() if name.lower() == CONTENT_TYPE), None)
+    content_type = next((content for name, content in message.headers.items() if name.lower() == CONTENT_TYPE), None)
     default = "application/json" if message.body is None else "application/octet-stream"
-    if not isinstance(given, str) or not _MEDIA_TYPE.fullmatch(given):
+    if not isinstance(content_type, str) or not _MEDIA_TYPE.fullmatch(content_type):
         return default
-    return given if message.body is not None or JSON_TYPE.fullmatch(given) else default
+    return content_type if message.body is not None or JSON_TYPE.fullmatch(content_type) else default
 
 
 def _split_headers(headers: Mapping[str, Any]) -> tuple[dict[str, Any], list[tuple[str, str | None]]]:
@@ -145,20 +145,20 @@ def _split_headers(headers: Mapping[str, Any]) -> tuple[dict[str, Any], list[tup
     Trace headers can be in both; `content-type` and `ce_…` are in neither.
     """
     attributes: dict[str, Any] = {}
-    beside: list[tuple[str, str | None]] = []
+    broker_headers: list[tuple[str, str | None]] = []
     for name, content in headers.items():
         text = header_text(content)
-        legal = _is_name(name) and content is not None and _is_legal(name, text)
-        if legal:
-            attributes[name] = text if name in _TEXTS else _typed(content, text)
-        if name in TRACE or not (legal or _would_be_misread(name)):
-            beside.append((name, text))
-    return attributes, beside
+        is_attribute = _is_name(name) and content is not None and _is_legal(name, text)
+        if is_attribute:
+            attributes[name] = text if name in _STRING_ATTRIBUTES else _attribute_value(content, text)
+        if name in TRACE or not (is_attribute or _would_be_misread(name)):
+            broker_headers.append((name, text))
+    return attributes, broker_headers
 
 
 @lru_cache(maxsize=1024)
 def _is_name(name: str) -> bool:
-    return _NAME.fullmatch(name) is not None and name not in _OURS
+    return _NAME.fullmatch(name) is not None and name not in _RESERVED_NAMES
 
 
 def _is_legal(name: str, text: str) -> bool:
@@ -167,7 +167,7 @@ def _is_legal(name: str, text: str) -> bool:
     return text != "" and not _ILLEGAL.search(text)
 
 
-def _typed(content: Any, text: str) -> str | int | bool:
+def _attribute_value(content: Any, text: str) -> str | int | bool:
     """Return a header's value as a CloudEvents attribute: `content` if it is a boolean or a 32-bit integer, else its
     `text`."""
     return content if isinstance(content, int) and -(2**31) <= content < 2**31 else text
@@ -175,5 +175,5 @@ def _typed(content: Any, text: str) -> str | int | bool:
 
 def _would_be_misread(name: str) -> bool:
     """Return whether a reader would mistake a header of this name for a part of the event."""
-    lower = name.lower()
-    return lower == CONTENT_TYPE or lower.startswith("ce_")
+    lower_name = name.lower()
+    return lower_name == CONTENT_TYPE or lower_name.startswith("ce_")

@@ -57,8 +57,8 @@ class Debezium:
         tombstone = tombstone or (self.tombstone_on_empty_payload and not message.data)
         key = None if message.key is None else _convert(self.key_converter, message.key, self.key_schema or _KEY_SCHEMA)
         headers: list[tuple[str, str | None]] = [] if "id" in self.headers else [("id", str(message.message_id))]
-        encoded = self._with_encoded_headers(message) if self.header_types else message
-        headers += [(name, self._render(template, encoded)) for name, template in self.headers.items()]
+        encoded_message = self._with_encoded_headers(message) if self.header_types else message
+        headers += [(name, self._render(template, encoded_message)) for name, template in self.headers.items()]
         if reference := reference_of(message):
             headers.append((REFERENCE, reference))
         return Enveloped(key, None if tombstone else self._value(message), headers)
@@ -107,20 +107,20 @@ def _convert(converter: Converter, text: str | None, schema: str) -> bytes | Non
 
 
 _INTEGER = re.compile(r"-?(0|[1-9][0-9]*)")
-_DIFFERENT = re.compile(r"\\u00|[\U00010000-\U0010ffff]")
+_JACKSON_DIFFERS = re.compile(r"\\u00|[\U00010000-\U0010ffff]")
 _CHARACTER = re.compile(r"\\(?:u00([01][a-f])|.)|([\U00010000-\U0010ffff])")
 
 
 def _quoted(text: str) -> str:
     """Return `text` as a JSON string, byte for byte as Jackson writes it."""
     quoted = json_text(text)
-    return _CHARACTER.sub(_as_jackson, quoted) if _DIFFERENT.search(quoted) else quoted
+    return _CHARACTER.sub(_as_jackson, quoted) if _JACKSON_DIFFERS.search(quoted) else quoted
 
 
-def _as_jackson(found: re.Match[str]) -> str:
-    if found[1]:
-        return f"\\u00{found[1].upper()}"
-    if found[2]:
-        high, low = divmod(ord(found[2]) - 0x10000, 0x400)
+def _as_jackson(match: re.Match[str]) -> str:
+    if match[1]:
+        return f"\\u00{match[1].upper()}"
+    if match[2]:
+        high, low = divmod(ord(match[2]) - 0x10000, 0x400)
         return f"\\u{0xD800 + high:X}\\u{0xDC00 + low:X}"
-    return found[0]
+    return match[0]

@@ -53,7 +53,7 @@ def _in_utc(text: str) -> datetime:
 
 def _jsonb(value: Any) -> str:
     if isinstance(value, dict):
-        return "{" + ", ".join(f"{digits_kept(name)}: {_jsonb(one)}" for name, one in value.items()) + "}"
+        return "{" + ", ".join(f"{digits_kept(name)}: {_jsonb(member)}" for name, member in value.items()) + "}"
     return f"[{', '.join(map(_jsonb, value))}]" if isinstance(value, list) else digits_kept(value)
 
 

@@ -19,7 +19,7 @@ _NAME: Final = re.compile(rf"[{_SPACE}]*+({_STRING})[{_SPACE}]*+:([{_SPACE}]*+)"
 _SEPARATOR: Final = re.compile(rf"[{_SPACE}]*+([,}}])")
 _STRING_OR_BRACKET: Final = re.compile(rf"{_STRING}|[][{{}}]")
 _DEPTHS: Final = {"[": 1, "{": 1, "]": -1, "}": -1}
-_OUR_BEGINNING: Final = '{"specversion":"1.0","id":"'
+_RELAY_PREFIX: Final = '{"specversion":"1.0","id":"'
 
 
 class Malformed(Exception):
@@ -35,11 +35,11 @@ class Event(NamedTuple):
     """True if the data is known not to be JSON, even if it looks so."""
 
 
-def _refuse(constant: str) -> NoReturn:
+def _refuse_constant(constant: str) -> NoReturn:
     raise ValueError(constant)
 
 
-_CHECKER: Final = json.JSONDecoder(parse_int=len, parse_float=len, parse_constant=_refuse)
+_CHECKER: Final = json.JSONDecoder(parse_int=len, parse_float=len, parse_constant=_refuse_constant)
 """Accepts what PostgreSQL's type `json` does: numbers of any length, and no NaN."""
 
 
@@ -61,30 +61,32 @@ def read_event(document: bytes) -> Event:
         attributes = {name: value for name, raw in members.items() if (value := read_headers(raw)) is not None}
     except (ValueError, RecursionError):
         raise Malformed("it is not one JSON object in UTF-8") from None
-    bare = None if data is None else data.strip(_SPACE)
+    stripped_data = None if data is None else data.strip(_SPACE)
     if "data_base64" in attributes:
-        if bare not in (None, "null"):
+        if stripped_data not in (None, "null"):
             raise Malformed("it has both data and data_base64")
-        return Event(attributes, _decoded(attributes.pop("data_base64")))
-    if data is None or bare is None:
+        return Event(attributes, _decode_base64(attributes.pop("data_base64")))
+    if data is None or stripped_data is None:
         return Event(attributes, b"")
     if attributes.get("specversion") == "0.3" and attributes.pop("datacontentencoding", None):
-        return Event(attributes, _decoded(json.loads(bare)))
-    if bare.startswith('"') and not JSON_TYPE.fullmatch(str(attributes.get("datacontenttype") or "application/json")):
-        return Event(attributes, json.loads(bare).encode(), is_text=True)
+        return Event(attributes, _decode_base64(json.loads(stripped_data)))
+    if stripped_data.startswith('"') and not JSON_TYPE.fullmatch(
+        str(attributes.get("datacontenttype") or "application/json")
+    ):
+        return Event(attributes, json.loads(stripped_data).encode(), is_text=True)
     # Our sinks add no spaces, so those around the data belong to the payload.
-    return Event(attributes, (data if text.startswith(_OUR_BEGINNING) else bare).encode())
+    return Event(attributes, (data if text.startswith(_RELAY_PREFIX) else stripped_data).encode())
 
 
 def _members_of(text: str) -> dict[str, str]:
     """Return the text of each member of a JSON object, with the spaces around it. Raises `ValueError`."""
-    text, members, at = text.strip(_SPACE), {}, 1
-    while text.startswith("{") and (name := _NAME.match(text, at)):
+    text, members, position = text.strip(_SPACE), {}, 1
+    while text.startswith("{") and (name := _NAME.match(text, position)):
         if not (separator := _SEPARATOR.match(text, _end_of_value(text, name.end()))):
             break
-        members[json.loads(name[1])], at = text[name.start(2) : separator.start(1)], separator.end()
+        members[json.loads(name[1])], position = text[name.start(2) : separator.start(1)], separator.end()
         if separator[1] == "}":
-            if at == len(text):
+            if position == len(text):
                 return members
             break
     raise ValueError("no object")
@@ -96,13 +98,13 @@ def _end_of_value(text: str, start: int) -> int:
     except RecursionError:
         # PostgreSQL takes payloads that are nested more deeply than Python can parse.
         depth = 0
-        for found in _STRING_OR_BRACKET.finditer(text, start):
-            if not (depth := depth + _DEPTHS.get(found[0], 0)):
-                return found.end()
+        for match in _STRING_OR_BRACKET.finditer(text, start):
+            if not (depth := depth + _DEPTHS.get(match[0], 0)):
+                return match.end()
         raise
 
 
-def _decoded(text: Any) -> bytes:
+def _decode_base64(text: Any) -> bytes:
     try:
         # Without the check, Python would skip the characters that it does not know, and return other data.
         return base64.b64decode("".join(text.split()), validate=True)

@@ -22,7 +22,7 @@ _MICROSECOND: Final = timedelta(microseconds=1)
 _ID_BITS: Final = 2**63 - 1
 _LAST_MS: Final = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // timedelta(milliseconds=1)
 _DEFAULT_TYPES: Final = ("application/json", "application/octet-stream")
-_OWN_ATTRIBUTES: Final = ("specversion", "id", "source", "type", "time", "datacontenttype", "partitionkey")
+_CORE_ATTRIBUTES: Final = ("specversion", "id", "source", "type", "time", "datacontenttype", "partitionkey")
 """The attributes that do not become headers."""
 _LEAP_SECOND: Final = re.compile(r"(?<=\d\d:\d\d:)60")
 
@@ -68,13 +68,15 @@ def record_of(
             raise Unreadable("its payload is stored elsewhere, and a local sink does not fetch large payloads")
         if event := _event_of(fields, data, headers):
             attributes, data, is_text = event
-            fields, key = _unwrap(attributes, headers), key or _text(attributes, "partitionkey")
+            fields, key = _unwrap(attributes, headers), key or _attribute_text(attributes, "partitionkey")
         elif "message_id" not in fields or "kind" not in fields:
             raise Foreign("it has no message_id, or no kind")
-        job = _take_job(headers)
+        job = _pop_job_header(headers)
         message_id, kind = UUID(fields["message_id"]), fields["kind"]
-        created = fields.get("created_at")
-        created_us = (datetime.fromisoformat(created) - _EPOCH) // _MICROSECOND if created else time.time_ns() // 1000
+        created_at = fields.get("created_at")
+        created_us = (
+            (datetime.fromisoformat(created_at) - _EPOCH) // _MICROSECOND if created_at else time.time_ns() // 1000
+        )
     except Malformed as error:
         raise Unreadable(f"it is no valid CloudEvent: {error}") from None
     except KeyError as error:
@@ -85,8 +87,8 @@ def record_of(
         raise Unreadable("its kind does not have 1 to 255 characters")
     payload, body = (data, None) if not (is_text or "body" in job) and is_json(data) else (None, data)
     # No row has this id. It is as unique and as stable as the `message_id`.
-    number = -(message_id.int & _ID_BITS)
-    values = (number, kind, job.get("key", key), payload, body, headers, message_id, 1, created_us, ())
+    numeric_id = -(message_id.int & _ID_BITS)
+    values = (numeric_id, kind, job.get("key", key), payload, body, headers, message_id, 1, created_us, ())
     return Record(tuple.__new__(Message, values), lease, position, 0, job.get("max_attempts"))
 
 
@@ -97,11 +99,11 @@ def plain_record(
 
     A foreign one is a job of `foreign_kind`, if there is such a kind. Any other has a `problem`, and its raw content.
     """
-    place, identity, key, data, headers, time_ms = plain
+    location, identity, key, data, headers, time_ms = plain
     is_foreign, now_us = isinstance(error, Foreign), time.time_ns() // 1000
     if not (is_foreign and foreign_kind):
-        message = Message(0, UNREADABLE, key, None, data, headers, uuid5(NAMESPACE_URL, place), 1, now_us)
-        return Record(message, lease, position, problem=f"{place} cannot be read: {error}", is_foreign=is_foreign)
+        message = Message(0, UNREADABLE, key, None, data, headers, uuid5(NAMESPACE_URL, location), 1, now_us)
+        return Record(message, lease, position, problem=f"{location} cannot be read: {error}", is_foreign=is_foreign)
     message_id = uuid5(NAMESPACE_URL, identity)
     payload, body = (data, None) if is_json(data) else (None, data)
     created_us = 1000 * time_ms if 0 < time_ms < _LAST_MS else now_us
@@ -161,12 +163,12 @@ def _has_version(data: bytes) -> bool:
 
 def _unwrap(attributes: dict[str, Any], headers: dict[str, Any]) -> dict[str, Any]:
     """Return the raw fields of an event, and add its extensions to `headers`."""
-    headers |= {name: value for name, value in attributes.items() if name not in _OWN_ATTRIBUTES}
+    headers |= {name: value for name, value in attributes.items() if name not in _CORE_ATTRIBUTES}
     if attributes.get("datacontenttype") not in (None, *_DEFAULT_TYPES):
         headers[CONTENT_TYPE] = attributes["datacontenttype"]
     # RFC 3339 allows small letters and leap seconds, and Python does not.
-    created = _LEAP_SECOND.sub("59", attributes.get("time", "").upper())
-    return {"message_id": _message_id_of(attributes), "kind": attributes["type"], "created_at": created}
+    created_at = _LEAP_SECOND.sub("59", attributes.get("time", "").upper())
+    return {"message_id": _message_id_of(attributes), "kind": attributes["type"], "created_at": created_at}
 
 
 def _message_id_of(attributes: dict[str, Any]) -> str:
@@ -174,20 +176,20 @@ def _message_id_of(attributes: dict[str, Any]) -> str:
 
     Handlers keep these ids to recognize duplicates, so the formula must never change.
     """
-    if not (given := _text(attributes, "id")):
+    if not (event_id := _attribute_text(attributes, "id")):
         raise Unreadable("it has no id")
     try:
-        return str(UUID(given))
+        return str(UUID(event_id))
     except ValueError:
-        return str(uuid5(NAMESPACE_URL, json.dumps([_text(attributes, "source"), given])))
+        return str(uuid5(NAMESPACE_URL, json.dumps([_attribute_text(attributes, "source"), event_id])))
 
 
-def _text(attributes: dict[str, Any], name: str) -> str | None:
+def _attribute_text(attributes: dict[str, Any], name: str) -> str | None:
     """Return an attribute as the text that it has in binary mode. Raises `ValueError` if it is no valid Unicode."""
     return header_text(attributes[name]).encode().decode() if name in attributes else None
 
 
-def _take_job(headers: dict[str, Any]) -> dict[str, Any]:
+def _pop_job_header(headers: dict[str, Any]) -> dict[str, Any]:
     """Remove the header `JOB` and return its content. Give the other headers their types back."""
     if JOB not in headers:
         return {}

@@ -48,7 +48,7 @@ class Transfer:
 
     def __init__(self, batch: Batch, seconds: float, *, ordered: bool) -> None:
         now = time.monotonic()
-        self._last_start = now + 0.4 * seconds
+        self._start_deadline = now + 0.4 * seconds
         self.answers_end = now + 0.8 * seconds
         """The `time.monotonic()` until which answers are awaited. The rest is for asking whether the broker lives."""
         self.end = now + seconds
@@ -58,14 +58,14 @@ class Transfer:
         self.suspects_server = False
         """True if a message failed as it would on a server that is cut off from its cluster."""
         self._batch = batch
-        self._begun = False
+        self._has_begun = False
 
     def may_publish(self) -> bool:
         """Return whether the claim is still held, and there is time left for the answers to further messages."""
-        return not self._batch.lost() and (not self._begun or time.monotonic() < self._last_start)
+        return not self._batch.lost() and (not self._has_begun or time.monotonic() < self._start_deadline)
 
     def publishing(self, messages: Iterable[Encoded]) -> None:
-        self._begun = True
+        self._has_begun = True
         self.in_flight.update({message.position: message for message in messages})
 
     def answered(self, message: Encoded, outcome: Outcome, place: str | None = None) -> None:
@@ -73,8 +73,10 @@ class Transfer:
         self.in_flight.pop(message.position, None)
         self.outcomes[message.position] = outcome
         if self._batch.receipts is not None and isinstance(outcome, Delivered):
-            original = self._batch.messages[message.position]
-            self._batch.receipts.by_id[original.id] = Receipt(message.destination, digest(original.data), place)
+            outbox_message = self._batch.messages[message.position]
+            self._batch.receipts.by_id[outbox_message.id] = Receipt(
+                message.destination, digest(outbox_message.data), place
+            )
 
     def doubt(self, messages: Iterable[Encoded]) -> None:
         """Record that these messages may have arrived, although they are not confirmed."""
@@ -83,10 +85,10 @@ class Transfer:
 
     def give_up(self) -> list[Encoded]:
         """Stop waiting for the messages in flight, and return them. They are in doubt, and have no outcome."""
-        unanswered = list(self.in_flight.values())
+        messages = list(self.in_flight.values())
         self.in_flight.clear()
-        self.doubt(unanswered)
-        return unanswered
+        self.doubt(messages)
+        return messages
 
     def defer_unanswered(self, reason: str) -> None:
         """Make the destinations of the messages in flight unavailable."""

@@ -34,14 +34,14 @@ class ConnectionLoop(EventLoop):
 
     async def _end(self, disconnect: Callable[[], Coroutine[Any, Any, None]]) -> None:
         try:
-            closing = asyncio.create_task(disconnect())
-            await asyncio.wait([closing], timeout=CLOSE_STEP_S)
+            close_task = asyncio.create_task(disconnect())
+            await asyncio.wait([close_task], timeout=CLOSE_STEP_S)
             self._shut_sockets_down()
-            await asyncio.wait([closing], timeout=CLOSE_STEP_S)
-            if others := asyncio.all_tasks() - {asyncio.current_task()}:
-                for task in others:
+            await asyncio.wait([close_task], timeout=CLOSE_STEP_S)
+            if other_tasks := asyncio.all_tasks() - {asyncio.current_task()}:
+                for task in other_tasks:
                     task.cancel()
-                await asyncio.wait(others, timeout=CLOSE_STEP_S)
+                await asyncio.wait(other_tasks, timeout=CLOSE_STEP_S)
         finally:
             self.close()
 

@@ -16,7 +16,7 @@ from sinks.wire import digits_kept, header_text, rfc3339
 PACKED: Final = "headers"
 """The header with a JSON object of the message's headers that cannot be sent under their own names."""
 
-_OURS: Final = frozenset({"message_id", "kind", "key", "created_at", CONTENT_TYPE, PACKED})
+_RESERVED_NAMES: Final = frozenset({"message_id", "kind", "key", "created_at", CONTENT_TYPE, PACKED})
 
 
 class Content(NamedTuple):
@@ -55,17 +55,21 @@ class ContentMaker:
         attributes = {f"ce-{name[3:]}": texts.pop(name) for name in list(texts) if name.startswith("ce_")}
         return Content(body or b"", content_type, attributes, self._headers(texts, content_type))
 
-    def _headers(self, given: Mapping[str, Any], content_type: str) -> dict[str, str]:
+    def _headers(self, message_headers: Mapping[str, Any], content_type: str) -> dict[str, str]:
         headers: dict[str, str] = {}
-        packed: dict[str, Any] = {}
-        for name, value in given.items():
-            text, lower = header_text(value), name.lower()
-            if lower == CONTENT_TYPE and text == content_type:
+        packed_headers: dict[str, Any] = {}
+        for name, value in message_headers.items():
+            text, lower_name = header_text(value), name.lower()
+            if lower_name == CONTENT_TYPE and text == content_type:
                 continue
-            if lower in _OURS or (self._events and lower.startswith("ce-")) or not self._fits(name, text):
-                packed[name] = value
+            if (
+                lower_name in _RESERVED_NAMES
+                or (self._events and lower_name.startswith("ce-"))
+                or not self._fits(name, text)
+            ):
+                packed_headers[name] = value
             else:
                 headers[name] = text
-        if packed:
-            headers[PACKED] = digits_kept(packed, ascii_only=True)
+        if packed_headers:
+            headers[PACKED] = digits_kept(packed_headers, ascii_only=True)
         return headers

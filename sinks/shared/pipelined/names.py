@@ -10,7 +10,7 @@ from sinks.base import Message
 from sinks.template import Template
 from sinks.wire import header_text
 
-MOST_KINDS: Final = 1000
+MAX_CACHED_KINDS: Final = 1000
 """The number of kinds up to which their names are remembered."""
 
 
@@ -32,15 +32,15 @@ class DottedTemplate:
         self._template = template
         self._sink = sink
         self._escape = escape
-        self._whole = re.fullmatch(r"\{[^{}]*\}", template.text) is not None
+        self._is_sole_placeholder = re.fullmatch(r"\{[^{}]*\}", template.text) is not None
         self._uses_key = "key" in template.places
-        self._uses_headers = any(place.startswith("header.") for place in template.places)
+        self._uses_headers = any(placeholder.startswith("header.") for placeholder in template.places)
         # Most templates depend on the kind alone, and a sink has few kinds.
         self._by_kind: dict[str, str] | None = {} if template.places <= {"kind", "sink"} else None
 
     def render(self, message: Message) -> str:
         """Return the message's name. Raises `TemplateError` as `Template.render` does."""
-        if self._by_kind is None or len(self._by_kind) >= MOST_KINDS:
+        if self._by_kind is None or len(self._by_kind) >= MAX_CACHED_KINDS:
             return self._render(message)
         if message.kind not in self._by_kind:
             self._by_kind[message.kind] = self._render(message)
@@ -49,14 +49,14 @@ class DottedTemplate:
     def _render(self, message: Message) -> str:
         key, headers = message.key, message.headers
         if self._uses_key and key is not None:
-            key = self._word(key)
+            key = self._escape_word(key)
         if self._uses_headers:
-            headers = {name: self._header(value) for name, value in headers.items()}
-        escaped = message._replace(kind=self._escape(message.kind), key=key, headers=headers)
-        return self._template.render(escaped, self._sink)
+            headers = {name: self._escape_header(value) for name, value in headers.items()}
+        escaped_message = message._replace(kind=self._escape(message.kind), key=key, headers=headers)
+        return self._template.render(escaped_message, self._sink)
 
-    def _header(self, value: Any) -> Any:
-        return self._word(header_text(value)) if isinstance(value, str | int | float) else value
+    def _escape_header(self, value: Any) -> Any:
+        return self._escape_word(header_text(value)) if isinstance(value, str | int | float) else value
 
-    def _word(self, text: str) -> str:
-        return self._escape(text) if self._whole else self._escape(text).replace(".", "%2E")
+    def _escape_word(self, text: str) -> str:
+        return self._escape(text) if self._is_sole_placeholder else self._escape(text).replace(".", "%2E")

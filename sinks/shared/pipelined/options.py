@@ -50,28 +50,28 @@ def parse_url(url: str, schemes: Mapping[str, Scheme]) -> Location:
     """Parse `scheme://login@host:port,host:port/path`, or several whole URLs that differ only in their hosts, joined by
     commas or semicolons. Raises `ValueError` for anything else; its text may quote the password.
     """
-    first, *others = [_parse_one(one, schemes) for one in re.split(r"\s*[,;]\s*(?=\w+://)", url.strip())]
-    shared = (first.tls, first.path, first.user, first.password)
-    if any((other.tls, other.path, other.user, other.password) != shared for other in others):
+    first, *others = [_parse_one(text, schemes) for text in re.split(r"\s*[,;]\s*(?=\w+://)", url.strip())]
+    common_parts = (first.tls, first.path, first.user, first.password)
+    if any((other.tls, other.path, other.user, other.password) != common_parts for other in others):
         raise ValueError("URLs that differ in more than their hosts")
-    return Location(tuple(address for one in (first, *others) for address in one.addresses), *shared)
+    return Location(tuple(address for location in (first, *others) for address in location.addresses), *common_parts)
 
 
 def _parse_one(url: str, schemes: Mapping[str, Scheme]) -> Location:
     # "/", "?" or "#" in a password that was not percent-encoded would end the host, and make the user's name one.
-    found = re.fullmatch(r"(\w+)://(?:([^/?#]*)@)?([^/?#@]+)(?:/([^?#@]*))?", url)
-    if found is None or found[1].lower() not in schemes:
+    match = re.fullmatch(r"(\w+)://(?:([^/?#]*)@)?([^/?#@]+)(?:/([^?#@]*))?", url)
+    if match is None or match[1].lower() not in schemes:
         raise ValueError("no URL")
-    scheme = schemes[found[1].lower()]
-    user, colon, password = (found[2] or "").partition(":")
+    scheme = schemes[match[1].lower()]
+    user, colon, password = (match[2] or "").partition(":")
     addresses = []
-    for text in found[3].split(","):
+    for text in match[3].split(","):
         parts = urlsplit(f"//{text.strip()}")
         if not parts.hostname or " " in parts.hostname:
             raise ValueError("no host")
         addresses.append(Address(parts.hostname, parts.port or scheme.port))
-    login = unquote(user) if found[2] else None, unquote(password) if colon else None
-    return Location(tuple(addresses), scheme.tls, unquote(found[4] or ""), *login)
+    login = unquote(user) if match[2] else None, unquote(password) if colon else None
+    return Location(tuple(addresses), scheme.tls, unquote(match[4] or ""), *login)
 
 
 class BrokerOptions(SinkOptions):
@@ -114,10 +114,10 @@ class BrokerOptions(SinkOptions):
             BadOption: a file cannot be used, or is given without TLS.
         """
         if not self.location.tls:
-            secure = next(name for name, scheme in self.schemes.items() if scheme.tls)
+            tls_scheme = next(name for name, scheme in self.schemes.items() if scheme.tls)
             for name in ("ca_file", "cert_file", "key_file"):
                 if getattr(self, name) is not None:
-                    raise BadOption(name, f"no such key unless the url begins with {secure}://")
+                    raise BadOption(name, f"no such key unless the url begins with {tls_scheme}://")
             return None
         if self.key_file and not self.cert_file:
             raise BadOption("key_file", "no such key without cert_file")

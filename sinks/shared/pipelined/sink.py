@@ -71,7 +71,7 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
         """Return the message at `position` of its batch in the broker's form. May raise `Unsendable`."""
 
     def open(self) -> None:
-        self._connected()
+        self._ensure_connected()
 
     def ask(self) -> bool:
         return self.call(lambda connection: connection.ping())
@@ -79,18 +79,18 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
     def send(self, batch: Batch) -> Sequence[Outcome]:
         transfer = Transfer(batch, self.config.send_timeout, ordered=self.config.ordered)
         outcomes = transfer.outcomes
-        encoded: dict[int, EncodedT] = {}
+        encoded_messages: dict[int, EncodedT] = {}
         for position in outcomes.undecided():
             try:
                 check_not_apart(batch.messages[position])
-                encoded[position] = self.encode(batch.messages[position], position)
+                encoded_messages[position] = self.encode(batch.messages[position], position)
             except Unsendable as error:
                 outcomes[position] = Reject(str(error))
             except UnicodeError:
                 outcomes[position] = Reject("a header has half of a surrogate pair, which UTF-8 cannot hold")
         try:
-            if encoded:
-                self.call(lambda connection: _publish(connection, encoded, transfer), transfer.end)
+            if encoded_messages:
+                self.call(lambda connection: _publish(connection, encoded_messages, transfer), transfer.end)
         except Paused as error:
             # Not `SinkUnavailable`, after which the relay would close the connection.
             transfer.give_up()
@@ -114,7 +114,7 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
             SinkUnavailable: the connection failed, or time ran out. It is closed then.
         """
         end = end or time.monotonic() + self.config.send_timeout
-        loop, connection = self._connected()
+        loop, connection = self._ensure_connected()
         try:
             return loop.submit(work(connection)).result(max(end - time.monotonic(), 0.0))
         except TimeoutError:
@@ -138,15 +138,15 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
         if len(self._addresses) > 1 and time.monotonic() - self._connected_at >= self.config.send_timeout / 2:
             self.close()
 
-    def _connected(self) -> tuple[ConnectionLoop, ConnectionT]:
+    def _ensure_connected(self) -> tuple[ConnectionLoop, ConnectionT]:
         if self._link is not None and self._link[1].failure is None:
             return self._link
         self.close()
-        is_patient, self._may_be_slow = self._may_be_slow, False
+        uses_full_timeout, self._may_be_slow = self._may_be_slow, False
         share_s, end = self.config.send_timeout / 2 / len(self._addresses), time.monotonic() + self.config.send_timeout
         reasons = []
         for address in list(self._addresses):
-            if (seconds := end - time.monotonic() if is_patient else share_s) <= 0:
+            if (seconds := end - time.monotonic() if uses_full_timeout else share_s) <= 0:
                 break
             self._addresses.rotate(-1)
             try:
@@ -160,7 +160,7 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
                 self._may_be_slow = False
                 return self._link
             except TimeoutError:
-                self._may_be_slow = not is_patient
+                self._may_be_slow = not uses_full_timeout
                 reasons.append(f"{address}: no answer within {seconds:.2g} s")
             except SinkUnavailable as error:
                 reasons.append(f"{address}: {error.reason}")
@@ -175,8 +175,10 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
         raise SinkUnavailable(reason, unknown=False)
 
 
-async def _publish(connection: Connection[EncodedT], encoded: Mapping[int, EncodedT], transfer: Transfer) -> None:
+async def _publish(
+    connection: Connection[EncodedT], encoded_messages: Mapping[int, EncodedT], transfer: Transfer
+) -> None:
     for wave in transfer.outcomes.waves():
         if not transfer.may_publish():
             return
-        await connection.publish([encoded[position] for position in wave], transfer)
+        await connection.publish([encoded_messages[position] for position in wave], transfer)

@@ -6,7 +6,7 @@ import re
 import pytest
 
 from sinks.contract.sources import BrokerLease
-from sinks.kafka.progress import MOST_RANGES, Progress
+from sinks.kafka.progress import MAX_RANGES, Progress
 from tests.harness.consuming import new_broker
 from tests.integration.consuming.members import Group, add, numbered, numbers, produce, take
 
@@ -61,7 +61,7 @@ def test_kafka_marks_what_a_crashed_member_had_also_for_the_next_but_one(request
 
 
 def test_ended_records_for_which_the_note_has_no_room_are_marked_and_earlier_releases_read_that_note():
-    progress, end = Progress(BrokerLease(0), 0, None), 2 * MOST_RANGES + 4
+    progress, end = Progress(BrokerLease(0), 0, None), 2 * MAX_RANGES + 4
     for offset in range(end):
         progress.take(offset)
     for offset in range(1, end, 2):

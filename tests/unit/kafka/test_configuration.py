@@ -104,5 +104,5 @@ def test_schema_with_data_contract_rules_is_not_used(monkeypatch):
     monkeypatch.setattr(SchemaRegistryClient, "get_version", lambda *_: found)
     sink = make(CLIENT, "orders", schema_registry=REGISTRY)
     reason = Facts("subject orders-value ... data contract rules")
-    assert sink._state(batch([message(1, payload=b'"a"')])).outcomes[0] == Defer(reason, "orders")
+    assert sink._new_batch_state(batch([message(1, payload=b'"a"')])).outcomes[0] == Defer(reason, "orders")
     sink.close()

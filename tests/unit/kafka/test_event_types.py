@@ -117,7 +117,7 @@ def encode(monkeypatch):
 
         monkeypatch.setattr(SchemaRegistryClient, "get_version", get_version)
         with closing(make(CLIENT, "orders", schema_registry={**REGISTRY, **keys})) as sink:
-            state = sink._state(batch(messages))
+            state = sink._new_batch_state(batch(messages))
             return [state.outcomes[at] or state.record(at) for at in range(len(messages))]
 
     return encode
