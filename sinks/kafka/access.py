@@ -73,12 +73,12 @@ class AccessChecker(Admin):
         """Return whether the sink may write with transactional ids that start with `prefix`; None if the ACLs cannot be
         read, or the sink's principal is unknown.
 
-        It reads the ACLs because a real attempt would register an id in the cluster.
+        The check reads the ACLs, because starting a real transaction would register an id in the cluster.
         """
         with as_outage():
             cluster = await_result(self._admin().describe_cluster(include_authorized_operations=True), deadline)
             operations = cluster.authorized_operations or ()
-            if AclOperation.CLUSTER_ACTION in operations:  # a super user, or a cluster without ACLs
+            if AclOperation.CLUSTER_ACTION in operations:  # The user is a superuser, or the cluster has no ACLs.
                 return True
             if AclOperation.DESCRIBE not in operations or self.principal is None:
                 return None

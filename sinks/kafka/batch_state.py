@@ -36,7 +36,9 @@ class Wave(NamedTuple):
 
 
 class BatchLimits(NamedTuple):
-    """The most bytes and messages that librdkafka is certain to put into one record batch of a partition."""
+    """The maximum number of bytes and messages that librdkafka is certain to put into one record batch of a
+    partition.
+    """
 
     bytes: int
     messages: int

@@ -61,7 +61,8 @@ class ClaimLog:
     def prepare(self, deadline: Deadline) -> None:
         """Fetch the topic's metadata, and create the topic if it is missing. Raises `SinkUnavailable` on failure.
 
-        Call it before the other methods. It logs a warning if the topic was replaced, or has unsuitable settings.
+        Call this method before the other methods. It logs a warning if the topic was replaced, or has unsuitable
+        settings.
         """
         previous_info, self._topic_info = self._topic_info, self._describe_or_create(deadline)
         self._tag = tag_of(self._topic_info.id)
@@ -170,7 +171,9 @@ class ClaimLog:
             return {keys[key]: committed for _, key, committed in commit_records}
 
     def _log_trimmed(self, tokens: Collection[UUID], first_offset: int) -> None:
-        """Warn once of each of these tokens without a record, if it may have had one before offset `first_offset`."""
+        """Warn once for each token whose commit record Kafka may have deleted, because the token points before
+        `first_offset`. The caller passes only tokens for which no record was found.
+        """
         for token in tokens:
             position = log_position(token)
             # A token that was made before the claim log's end was known has neither a tag nor an offset.
@@ -212,9 +215,7 @@ class ClaimLog:
             position = max(position, reached.offset)
 
     def _parse(self, message: Any) -> CommitRecord | None:
-        """Return the commit record in a Kafka record's value; None, with a one-time warning, if the value is not
-        one.
-        """
+        """Return the commit record in a Kafka record's value. If the value is invalid, warn once and return None."""
         try:
             return CommitRecord.from_text((message.value() or b"").decode())
         except ValueError:

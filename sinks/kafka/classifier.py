@@ -13,7 +13,7 @@ from sinks.kafka.topics import Admin, TopicCache
 from sinks.key_order import AFTER_FAILURE
 
 SMALLEST_BATCH_BYTES: Final = 10_000
-"""The floor, in bytes, when the sink lowers `batch.size` for a topic that refuses large record batches."""
+"""The lowest value to which the sink reduces `batch.size` for a topic that refuses large record batches."""
 BATCH_OVERHEAD_BYTES: Final = 1000
 """An upper bound of a record batch's own overhead, in bytes."""
 
@@ -41,8 +41,8 @@ class ReportClassifier:
 
     @property
     def limits(self) -> BatchLimits:
-        """The most bytes and messages of one record batch, by the producer options. The bytes shrink if `batch.size` is
-        lowered for a topic.
+        """The limits of one record batch under the current producer options. They follow any reduction of
+        `batch.size`.
         """
         max_bytes = min(int(self.options[name]) for name in ("batch.size", "message.max.bytes"))
         max_messages = min(int(self.options[name]) for name in ("batch.num.messages", "queue.buffering.max.messages"))
@@ -50,10 +50,11 @@ class ReportClassifier:
         return BatchLimits(max(1, min(max_bytes, queue_bytes) - BATCH_OVERHEAD_BYTES), max_messages)
 
     def count_partitions(self, state: BatchState, client: KafkaClient) -> None:
-        """Set `state.partitions`, if that may let an ordered batch leave in one wave and not in several.
+        """Fetch the topic's partition count into `state.partitions`, if an ordered batch exceeds one record batch.
 
-        The request also refreshes the count by which `client` partitions. Raises `SinkUnavailable` if no broker
-        responds.
+        Each partition gets its own record batch, so the count may show that the messages still fit into one wave. The
+        request also refreshes the metadata of `client`, so that its partitioner uses the same count. Raises
+        `SinkUnavailable` if no broker responds.
         """
         if not state.ordered or not str(self.options["partitioner"]).startswith("murmur2"):
             return

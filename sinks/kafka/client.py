@@ -156,12 +156,12 @@ class KafkaClient:
             if key in failed_keys:
                 continue
             report = partial(on_delivery, position)
-            # Positional arguments: keywords would cost another quarter of a microsecond.
+            # The arguments are positional, because keywords would cost another quarter of a microsecond per record.
             arguments = (topic, value, key, partition, report, None, timestamp, headers)
             while True:
                 try:
                     produce(*arguments)
-                except BufferError:  # A full queue is no failure, but a reason to wait for reports.
+                except BufferError:  # The local queue is full. Wait for delivery reports, which free it.
                     if deadline.over:
                         return reports
                     self._serve_callbacks(self.producer.flush, deadline.slice())
@@ -199,7 +199,7 @@ class KafkaClient:
 
     def _refused(self, error: Any) -> Refused:
         if error.name() == "_FATAL" and self.fatal is None:
-            self.fatal = error  # The cause was reported before, or comes with the next poll.
+            self.fatal = error  # librdkafka reports the underlying error separately, earlier or in the next poll.
         return Refused(error)
 
     def discard(self) -> None:

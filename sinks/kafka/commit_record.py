@@ -38,7 +38,7 @@ from zlib import crc32
 
 VERSION: Final = 8
 PARTITIONS: Final = 1 << 6
-"""The most partitions of the claim log that are used. A token has 6 bits for the partition."""
+"""The maximum number of claim log partitions that the relay uses. A token has 6 bits for the partition."""
 _BLOCK: Final = 1 << 12
 _BLOCKS: Final = 1 << 28
 _TAGS: Final = 1 << 12
@@ -103,7 +103,7 @@ NOTHING_SENT: Final = CommitRecord()
 
 
 class LogPosition(NamedTuple):
-    """The place in the claim log from which to read to find a claim's commit records."""
+    """The position in the claim log from which to read to find a claim's commit records."""
 
     partition: int
     offset: int
@@ -129,7 +129,7 @@ def identity_of(token: UUID) -> bytes:
 
 
 def log_position(token: UUID) -> LogPosition:
-    """Return the claim log position that is encoded in a token; `ANYWHERE` if it is no UUID of version 8."""
+    """Return the claim log position that is encoded in a token; `ANYWHERE` if it is not a version 8 UUID."""
     if token.version != VERSION:
         return ANYWHERE
     packed = int.from_bytes(token.bytes[8:]) // _COUNTS

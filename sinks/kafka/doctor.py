@@ -59,7 +59,7 @@ NOT_IN_SYNC: Final = _kind(
 ONE_COPY: Final = _kind(
     "kafka_one_copy",
     "advice",
-    "Kafka may acknowledge a message that only one broker has. If that broker loses it, nobody has it.",
+    "Kafka may acknowledge a message that only one broker has. If that broker loses its data, the message is lost.",
     "Use three replicas and min.insync.replicas = 2.",
     when="A topic has `min.insync.replicas = 1`. On a development broker, you can ignore this advice.",
 )

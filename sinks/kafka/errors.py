@@ -23,7 +23,7 @@ log = Events("sinks.kafka")
 
 LOG_INTERVAL_S: Final = 60.0
 _RECENT_FAILURE_S: Final = 40.0
-"""Seconds for which a failure counts as recent. librdkafka repeats one that lasts every 30 seconds."""
+"""Seconds for which a failure counts as recent. librdkafka logs a persistent failure again every 30 seconds."""
 _MAX_LINE_KINDS: Final = 1000
 
 

@@ -17,9 +17,9 @@ Partition = tuple[str, int]
 """A topic, and the id of one of its partitions."""
 
 MAX_CONCURRENT_GROUPS: Final = 8
-"""The most groups whose commits are read at the same time. Each needs connections of its own."""
+"""The maximum number of groups whose commits are read concurrently. Each group needs its own connections."""
 TYPE_TIMEOUT_S: Final = 3.0
-"""The seconds in which brokers must list their groups. The request also waits for a broker that is down."""
+"""The timeout for listing groups, in seconds. It is short because the request also waits for brokers that are down."""
 
 
 class Commit(NamedTuple):
@@ -27,11 +27,13 @@ class Commit(NamedTuple):
 
     offset: int
     has_epoch: bool
-    """True if it names the leader epoch of a record. Most consumers do that, and Kafka's tool for resets does not."""
+    """True if the commit includes the leader epoch of a record. Most consumers do that, and Kafka's tool for resets
+    does not.
+    """
 
 
 class Group(NamedTuple):
-    """A consumer group, as its coordinator has it now."""
+    """The current state of a consumer group, as its coordinator reports it."""
 
     commits: dict[Partition, Commit]
     members: list[str]
@@ -40,7 +42,7 @@ class Group(NamedTuple):
 
 
 class GroupReader:
-    """Requests of `timeout` seconds each. The methods raise `KafkaException` and `SinkUnavailable`.
+    """Reads consumer groups, allowing `timeout` seconds per request. Raises `KafkaException` and `SinkUnavailable`.
 
     `consumer` opens a consumer with a group's id, which does not join that group.
     """
@@ -58,15 +60,16 @@ class GroupReader:
         return sorted(group.group_id for group in listing.valid)
 
     def groups(self, group_names: Sequence[str], partitions: Collection[Partition]) -> dict[str, Group]:
-        """Return the `group_names` groups, or else all of them, with their commits in these partitions.
+        """Return the named groups, or all groups if none is named, with their commits in these partitions.
 
-        Only commands may call this. librdkafka can abort the process if a coordinator's connection fails during the
-        description, and no other request names the members in both of Kafka's group protocols.
+        Only CLI commands may call this method, never a running relay. librdkafka can abort the process if a
+        coordinator's connection fails during the description, and no other request names the members in both of Kafka's
+        group protocols.
         """
         names, groups = list(dict.fromkeys(group_names)) or self.names(), {}
         with ThreadPoolExecutor(MAX_CONCURRENT_GROUPS) as pool:
             commits = dict(zip(names, pool.map(lambda name: self._commits(name, partitions), names), strict=True))
-        # After the commits, so that a member which is still there has been there for them.
+        # Read the members after the commits. A member that is still present was then also present for those commits.
         futures = self._admin.describe_consumer_groups(names, request_timeout=self._timeout) if names else {}
         for name, future in futures.items():
             # Kafka refuses to describe a group that reads a topic which this user must not see.
@@ -126,7 +129,7 @@ class GroupReader:
         # Brokers that lack these requests have no share groups. A later client may lack the deprecated method.
         with suppress(KafkaException, AttributeError), warnings.catch_warnings():
             warnings.filterwarnings("ignore", "list_groups", DeprecationWarning)
-            # That version calls each group dead that does not use the classic protocol.
+            # The oldest request version reports any group as dead that does not use the classic protocol.
             if not any(group.state == "Dead" for group in self._admin.list_groups(name, timeout=timeout)):
                 return
             listing = self._admin.list_consumer_groups(request_timeout=timeout).result()

@@ -18,21 +18,21 @@ from sinks.kafka.progress import ended_ranges
 from sinks.kafka.reader import consumer_of, offsets_of
 
 READ_TIMEOUT_S: Final = 1.5
-"""The most seconds for reading the oldest records, and as many for the settings of the retention."""
+"""The timeout in seconds for reading the oldest records, and separately for reading the retention settings."""
 RETENTION_INTERVAL_S: Final = 600.0
 """The seconds between two requests for the settings of the retention."""
 DEFAULT_GROUP_RETENTION_S: Final = 7 * 86_400.0
 """The default of the broker's `offsets.retention.minutes`."""
 
 _MINIMAL_FETCH: Final = {"enable.partition.eof": True, "max.partition.fetch.bytes": 1024, "queued.min.messages": 1}
-"""A broker sends a partition's first batch even if it exceeds the limit."""
+"""Consumer options that fetch as little as possible. A broker still sends a partition's first record batch whole."""
 
 
 class GroupLag:
     """The backlog of one group. It keeps its connections until `close`, and never joins the group.
 
     Args:
-        options: those of the sink's producers.
+        options: the librdkafka options of the sink's producers.
         partitions: returns the partitions that the group reads.
     """
 
@@ -43,12 +43,14 @@ class GroupLag:
         self._clients = ExitStack()
         self._consumer: Any = None
         self._written_at: dict[tuple[Partition, int], float] = {}
-        """The time of the first record from an offset on, in seconds since 1970. A stalled group costs no reads."""
+        """The timestamp of the first record at or after each (partition, offset), in seconds since 1970. This cache
+        avoids reading the same record again while a group is stalled.
+        """
         self._retention: tuple[float | None, float | None] = None, None
         self._retention_due_at = 0.0
 
     def count(self) -> int:
-        """Return the number of offsets that the group has not ended."""
+        """Return the number of offsets that the group has not finished."""
         with as_outage():
             return sum(count for _, count in self._backlog()[0].values())
 
@@ -72,8 +74,8 @@ class GroupLag:
             self._clients.close()
 
     def _backlog(self) -> tuple[dict[Partition, tuple[int, int]], int]:
-        """Return each partition's first offset that is not ended, with the number of such offsets; and the number of
-        such offsets that Kafka has deleted.
+        """Return each partition's first unfinished offset and its number of unfinished offsets. Also return the total
+        number of unfinished offsets that Kafka has deleted.
         """
         if self._consumer is None:
             consumer_context = consumer_of({**self._options, **_MINIMAL_FETCH}, "read_committed", self._group)
@@ -81,7 +83,8 @@ class GroupLag:
         self._consumer.poll(0)  # With OAUTHBEARER this renews the token.
         if not (partitions := self._partitions(self._consumer)):
             return {}, 0
-        # In this order, a group that moves on meanwhile seems neither overtaken nor beyond the end.
+        # Read the first offsets, then the commits, then the ends. All three can advance meanwhile, so in another order
+        # a valid commit could appear to be outside its partition's range.
         firsts = self._offsets_at(partitions, OFFSET_BEGINNING)
         commits = self._consumer.committed([TopicPartition(*partition) for partition in partitions], self._timeout)
         offsets_of(commits)
@@ -129,8 +132,8 @@ class GroupLag:
         return times
 
     def _read_retention(self, topics: set[str]) -> tuple[float | None, float]:
-        """Return the seconds for which Kafka keeps records, and the offsets of a group without members. Without the
-        right `DescribeConfigs`, the first is None, and the second is Kafka's default.
+        """Return the retention of records, and the retention of an empty group's offsets, in seconds. Without the
+        permission `DescribeConfigs`, the first is None, and the second is Kafka's default.
         """
         admin = AdminClient({**self._options, "log_level": 2}, logger=library_log)
         admin.poll(0)
@@ -155,9 +158,7 @@ def _count_unfinished(start: int, end: int, finished_ranges: Sequence[tuple[int,
 def report_gap(
     consumer: Consumer, group: str, partition: Partition, expected_offset: int, offset: int, observer: Observer
 ) -> None:
-    """Report the loss, if a consumer's jump from the offset `expected_offset` to `offset` has skipped deleted
-    records.
-    """
+    """Report a loss if the consumer's jump from `expected_offset` to `offset` has skipped deleted records."""
     # Transactions and compaction leave gaps too, but not before the partition's first offset.
     first_offset = consumer.get_watermark_offsets(TopicPartition(*partition), cached=True)[0]
     if (lost_count := min(first_offset, offset) - expected_offset) > 0:

@@ -69,7 +69,7 @@ class LegacyClaimLog(ClaimLog):
         (response,) = consumer.offsets_for_times([query], max(0.1, deadline.left))
         if response.error is not None:
             raise SinkUnavailable(f"topic {self.topic}: {describe(response.error)}", unknown=False)
-        # A negative offset: no record has such a late timestamp.
+        # A negative offset means that all records are older than the requested timestamp.
         return response.offset if response.offset >= 0 else sys.maxsize
 
 

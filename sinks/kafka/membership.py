@@ -1,10 +1,11 @@
-"""The answers by which Kafka proves that a consumer is still a member of its group. Only they renew its leases.
+"""Confirms that a consumer is still a member of its group. Only such a *proof* from Kafka renews the consumer's leases.
 
-librdkafka hides the answers to its heartbeats. But Kafka takes a commit only from a member, so that is the usual proof.
+librdkafka does not expose the responses to its heartbeats. But Kafka accepts a commit only from a member, so a
+successful commit is the usual proof.
 
 In the classic protocol, no commit is answered while a member waits for the others to join a rebalance. If one of them
-has died, that takes a whole session. Kafka expels no member that waits so. The proof is then that Kafka lists the
-group as rebalancing, over another connection. The group's description would also name the members, but librdkafka
+has died, that takes a whole session. Kafka does not expel a member during this wait. The proof is then that Kafka lists
+the group as rebalancing, over another connection. The group's description would also name the members, but librdkafka
 aborts the process if the coordinator's connection fails during that request.
 """
 
@@ -29,9 +30,9 @@ SHORTEST_SESSION_S: Final = 6.0
 BROKER_SESSION_S: Final = 45.0
 """The default of the broker's `group.consumer.session.timeout.ms`."""
 HEARTBEAT_SHARE: Final = 1 / 6
-"""The part of that session that may pass between two heartbeats. By default it is a ninth."""
+"""The fraction of the session timeout that is allowed for the heartbeat interval. Kafka's default is a ninth."""
 PROOFS_PER_LEASE: Final = 6
-"""The fewest commits in the time of one lease."""
+"""The minimum number of commits per lease period, even if no offset has changed."""
 LISTING_INTERVAL_S: Final = 0.25
 
 _REBALANCING: Final = {ConsumerGroupState.PREPARING_REBALANCING, ConsumerGroupState.COMPLETING_REBALANCING}
@@ -42,11 +43,12 @@ def is_classic(options: Mapping[str, Any]) -> bool:
 
 
 def lease_s_of(options: Mapping[str, Any], requested_s: float) -> float:
-    """Return the seconds for which a proof holds. In the classic protocol, they are also the session's timeout."""
+    """Return the seconds for which a proof is valid. In the classic protocol, this is also the session timeout."""
     requested_s = max(requested_s, SHORTEST_SESSION_S)
     if is_classic(options):
         return min(float(options.get("session.timeout.ms", 1000 * requested_s)) / 1000, 1800)
-    # Here the broker chooses the timeout. It counts from the last heartbeat, which is older than the last commit.
+    # In the newer protocol, the broker chooses the timeout. The timeout runs from the last heartbeat, which precedes
+    # the last commit, so subtract one heartbeat interval.
     return min(requested_s, BROKER_SESSION_S) * (1 - HEARTBEAT_SHARE)
 
 
@@ -54,9 +56,10 @@ class Membership:
     """One client of a group, whose commits never block. Its callbacks run while its `consumer` is polled.
 
     Args:
-        options: the client's options, and `login` those of them that an admin client needs.
-        on_proof: gets the `time.monotonic()` until which no other member has this one's partitions.
-        on_refusal: gets a partition whose commit has failed, and the error.
+        options: the consumer's librdkafka options.
+        admin_options: the options with which an admin client connects.
+        on_proof: called with the `time.monotonic()` until which no other member can own this member's partitions.
+        on_refusal: called with a partition whose commit has failed, and the error.
     """
 
     def __init__(
@@ -71,9 +74,9 @@ class Membership:
         self._on_proof, self._on_refusal = on_proof, on_refusal
         self.consumer: Any = Consumer({**options, "on_commit": self._on_commit}, logger=library_log)
         self.pending_commits = 0
-        """The number of commits that are under way."""
+        """The number of commits that Kafka has not answered yet."""
         self._sent_at = 0.0
-        """A `time.monotonic()` that precedes all of them."""
+        """A `time.monotonic()` from before the oldest pending commit was sent."""
         self._proved_at = -math.inf
         self._has_left = False
         self._admin: AdminClient | None = None
@@ -94,7 +97,7 @@ class Membership:
             self._on_commit(error_of(error), offsets)
 
     def watch_rebalance(self) -> None:
-        """Ask whether the group is rebalancing while the commits prove nothing. It does not block."""
+        """If a proof by commit is overdue, ask Kafka whether the group is rebalancing. Does not block."""
         if self._listing is not None and self._listing.done():
             with suppress(KafkaException):
                 groups = self._listing.result().valid
@@ -114,7 +117,7 @@ class Membership:
                 self._listing = self._admin.list_consumer_groups(states=_REBALANCING, request_timeout=self._lease_s / 2)
 
     def leave(self, wait_s: float) -> None:
-        """Close the client once its commits are answered. Without a broker that takes long, so a thread does it."""
+        """Close the client in a thread, because closing waits for pending commits, which is slow without a broker."""
         self._has_left = True
         thread = threading.Thread(target=self._close, name="kafka source", daemon=True)
         thread.start()

@@ -56,7 +56,7 @@ class MskTokens(CredentialProvider):  # type: ignore[misc]
 def _new_session() -> Any:
     """Return a new botocore session, because a session reads the credentials file only once."""
     session = Session()
-    session.get_scoped_config()  # It raises if the named profile is missing, which the next line would hide.
+    session.get_scoped_config()  # This raises if the named profile is missing, which the next line would hide.
     profile = session.full_config["profiles"].setdefault(session.profile or "default", {})
     profile.setdefault("role_session_name", SESSION_NAME)
     return session

@@ -88,11 +88,11 @@ class KafkaOptions(SinkOptions):
     key_schema: ConnectSchema = None
     """With the Debezium envelope, the schema of a key that is not `varchar not null`. `relay compare` prints it."""
     value_schema: ConnectSchema = None
-    """The same for a payload column that is not a nullable `jsonb` or `bytea`."""
+    """The same as `key_schema`, for a payload column that is not a nullable `jsonb` or `bytea`."""
     tombstone_on_empty_payload: Annotated[bool, AfterValidator(_only_debezium)] = False
     """With the Debezium envelope, send a message with an empty body as a record without a value."""
     headers: Annotated[Mapping[str, Template], AfterValidator(_only_debezium)] = {}
-    """With the Debezium envelope, further headers of the record, by name. One named `id` replaces the usual one."""
+    """With the Debezium envelope, further headers of the record, by name. A header named `id` replaces the default."""
     header_types: Annotated[Mapping[str, ColumnType], AfterValidator(_only_debezium)] = {}
     """With the Debezium envelope, the types of the columns that `headers` uses, so that they are encoded as Debezium
     encodes them. See docs/sinks/envelopes.md.
@@ -239,7 +239,7 @@ def _defaults(config: SinkConfig[KafkaOptions]) -> dict[str, Any]:
         # The sink's own deadline comes first and purges all messages at once. librdkafka expires them one by one,
         # which would let a key's later message overtake. This timeout only matters if the process was suspended.
         "message.timeout.ms": round(timeout_ms * 1.5),
-        # Capped at librdkafka's maximums.
+        # These two timeouts are capped at librdkafka's maximums.
         "request.timeout.ms": min(timeout_ms, 900_000),
         "socket.timeout.ms": min(max(1000, timeout_ms), 300_000),
         "socket.connection.setup.timeout.ms": max(1000, timeout_ms),
@@ -253,11 +253,11 @@ def _defaults(config: SinkConfig[KafkaOptions]) -> dict[str, Any]:
         # Linger for the whole send, so that only the flush sends records: those for one partition then form one
         # record batch.
         options["linger.ms"] = min(timeout_ms, 900_000)
-        # By default twice linger.ms: messages without a key would stay on one partition for long.
+        # The default is twice linger.ms, which would now keep messages without a key on one partition for too long.
         options["sticky.partitioning.linger.ms"] = 2 * LINGER_MS
     if config.options.exactly_once:
-        # No send takes longer. After this time Kafka aborts a dead sender's transaction, which blocks
-        # read_committed consumers. So it must be well below a lease, which is at least twice `send_timeout`.
+        # The timeout slightly exceeds the longest send. A crashed sender's transaction blocks read_committed consumers
+        # until it times out, so the timeout must be well below a lease, which is at least twice `send_timeout`.
         options["transaction.timeout.ms"] = max(2000, round(timeout_ms * 1.1))
         options["linger.ms"] = LINGER_MS
         _fit_into_transaction(options)
@@ -314,10 +314,10 @@ def _unsafe_options(user_options: Mapping[str, Any], config: SinkConfig[KafkaOpt
         )
     idempotent = str(user_options.get("enable.idempotence", True)).lower() == "true"
     if (config.ordered or config.options.exactly_once) and not idempotent:
-        expected["enable.idempotence"] = "true, as without it a retry may pass other messages"
+        expected["enable.idempotence"] = "true, because otherwise a retry may reorder messages"
     if config.ordered:
         if user_options.get("partitioner") == "random":
-            expected["partitioner"] = 'one by key, such as "murmur2", as a key has no order over partitions'
+            expected["partitioner"] = 'one by key, such as "murmur2", because Kafka orders only within a partition'
         if "linger.ms" in user_options and not config.options.exactly_once:
             expected["linger.ms"] = "nothing: an ordered sink sets it, to send one record batch for each partition"
     return expected

@@ -1,12 +1,12 @@
-"""A consumer's progress in one partition, and the note that it commits beside the offset.
+"""A consumer's progress in one partition, and the *note* that it stores in the metadata of each offset commit.
 
-The committed offset is that of the first unfinished record. Kafka knows nothing else, so the note has the rest:
+The committed offset is that of the first unfinished record. The note tells the partition's next owner the rest:
 
-- which later records have ended. The next owner skips them, so one long job causes no flood of duplicates.
-- whether the owner was still at work. If so, it has crashed, and the next owner notes each fetch before it runs it. If
-  that one crashes too, the third knows the records that have been through two crashes.
-- below which offset an owner may have had records, without saying how they ended. An empty range after the ended ones
-  marks it, so that earlier releases can still read the note.
+- Which later records have finished. The next owner skips them, so one long job causes no flood of duplicates.
+- Whether the owner was still running. If its last note says so, it has crashed. The second owner then commits a note of
+  each fetch before running it. If that owner crashes too, the third knows which records were in both crashes.
+- The offset below which records may have run without a recorded outcome. This offset is encoded as an empty range after
+  the finished ranges, so that earlier releases can still read the note.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from typing import Final
 from sinks.contract.sources import BrokerLease
 
 MAX_RANGES: Final = 100
-"""The most ranges of ended records in a note. A broker takes 4,096 bytes by default."""
+"""The maximum number of finished ranges in a note. By default, a broker accepts 4,096 bytes of commit metadata."""
 
 _NOTE: Final = re.compile(r"outbox-relay at=(\d+) running=([01]) suspect=(\d+) ended=((?:\d+,\d+,?)*)")
 
 
 def ended_ranges(offset: int, note: str | None) -> list[tuple[int, int]]:
-    """Return the ranges of offsets, each without its end, that the note of a commit marks as ended."""
+    """Return the half-open ranges of offsets that a commit's note marks as finished."""
     if not (match := _NOTE.fullmatch(note or "")) or int(match[1]) != offset:
         return []
     bounds = list(accumulate(map(int, filter(None, match[4].split(","))), initial=offset))[1:]
@@ -33,7 +33,7 @@ def ended_ranges(offset: int, note: str | None) -> list[tuple[int, int]]:
 
 
 class Progress:
-    """One partition while this consumer owns it. It starts from the group's commit, which is negative without one."""
+    """The state of a partition that this consumer owns. `offset` is the group's commit, or else negative."""
 
     def __init__(self, lease: BrokerLease, offset: int, note: str | None) -> None:
         self.lease = lease
@@ -42,29 +42,29 @@ class Progress:
         self.unfinished: dict[int, None] = {}
         """The offsets of the records that were fetched and not acknowledged, in their order."""
         self.released = 0
-        """The number of unfinished records that were given back without having started."""
+        """The number of unfinished records that were released without having started."""
         self.committed: tuple[int, str] | None = None
         """The offset and the note that were last sent; None if Kafka has refused them."""
         self.is_new = True
         """True until the first record is fetched."""
         self.repeated_below = 0
-        """The records below this offset may have been with an earlier owner."""
+        """An earlier owner may already have run the records below this offset."""
         self.follows_crash = False
         self.doubtful_below: int | None = None
         """After a crash, the partition's end at the first fetch. The record that caused the crash lies below it."""
         self.suspect_below = 0
         """The records below this offset have been through two crashes."""
         self._finished_ranges: deque[tuple[int, int]] = deque()
-        """The ranges of offsets, each without its end, that an earlier owner has ended."""
+        """The half-open ranges of offsets that an earlier owner has finished."""
         match = _NOTE.fullmatch(note or "")
-        # A tool that resets the offset may keep the note.
+        # Ignore a note that was written for another offset: a tool that resets the offset may keep the old note.
         if match and int(match[1]) == offset:
             self.follows_crash, self.suspect_below = match[2] == "1", int(match[3])
             self._finished_ranges.extend(ranges := ended_ranges(offset, note))
             self.repeated_below = max((high for low, high in ranges if low == high), default=0)
 
     def take(self, offset: int) -> bool:
-        """Note a fetched record. Return False if an earlier owner has ended it."""
+        """Register a fetched record. Return False if an earlier owner has already finished it."""
         self.next = offset + 1
         ranges = self._finished_ranges
         while ranges and ranges[0][1] <= offset:

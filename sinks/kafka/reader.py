@@ -27,9 +27,9 @@ Offsets = dict[tuple[str, int], int]
 """Offsets by (topic, partition)."""
 
 MAX_RECORDS: Final = 1000
-"""The most records that one `consume` call returns."""
+"""The maximum number of records that one `consume` call returns."""
 TYPE_INTERVAL_S: Final = 5.0
-"""The seconds between two requests for the type of a group without commits. Every broker lists its groups for one."""
+"""The seconds between checks of whether a group without commits is a share group. Each check queries every broker."""
 ID_HEADERS: Final = {"raw": MESSAGE_ID, "debezium": "id", "cloudevents": "ce_id", "cloudevents-structured": "ce_id"}
 """For each envelope, the name of the record header that holds the `message_id`."""
 _STRUCTURED_ID: Final = re.compile(rb'\{"specversion":"1.0","id":"([^"]*)"')
@@ -43,15 +43,15 @@ def consumer_of(options: Mapping[str, Any], isolation: str, group: str, prefix: 
     `SinkUnavailable`, whose reason starts with `prefix`.
     """
     consumer_options = {
-        "group.id": group,  # librdkafka requires one
+        "group.id": group,  # librdkafka requires a group id.
         "isolation.level": isolation,
         "enable.auto.commit": False,
         "allow.auto.create.topics": False,
-        "auto.offset.reset": "earliest",  # if retention deleted the start offset, read the rest
+        "auto.offset.reset": "earliest",  # If retention has deleted the start offset, read the remaining records.
         "fetch.wait.max.ms": 20,
         "fetch.queue.backoff.ms": 20,
         "queued.max.messages.kbytes": 8192,
-        "log_level": 2,  # otherwise it warns about each producer option
+        "log_level": 2,  # Otherwise librdkafka warns about each producer option.
     }
     with as_outage(prefix), closing(Consumer({**options, **consumer_options}, logger=library_log)) as consumer:
         consumer.poll(0)  # With OAUTHBEARER this fetches the token.
@@ -89,7 +89,7 @@ class TopicReader:
         end.
         """
         options = self._config.options
-        # A sink that gives the header `id` another value can send the message's id under its own name.
+        # If the sink overrides Debezium's header `id`, it can send the message's id in a header `message_id` instead.
         header = MESSAGE_ID if MESSAGE_ID in options.headers else ID_HEADERS[options.envelope]
         with self._consumer("read_uncommitted") as consumer:
             ends = self._ends(consumer, topic)
@@ -241,7 +241,7 @@ class LagReader(TopicReader):
         if group not in self._consumers:
             self._consumers[group] = self._exit_stack.enter_context(self._consumer("read_uncommitted", group))
         consumer, topic = self._consumers[group], self._config.options.topic.constant or ""
-        consumer.poll(0)  # Serves its events, and renews a token.
+        consumer.poll(0)  # Serve the client's events. With OAUTHBEARER this also renews the token.
         if not (partitions := _partitions(consumer, topic, self._timeout)):
             return 0
         committed = self._committed(consumer, group, [(topic, number) for number in partitions])

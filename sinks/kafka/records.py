@@ -72,7 +72,7 @@ def to_record(
         headers.append((name, encoded))
         size += _HEADER_OVERHEAD + 4 * len(name) + len(encoded or b"")
     time_ms = created_us // 1000 if time_ms is None else time_ms
-    # A call of `KafkaRecord` takes twice as long.
+    # `tuple.__new__` is twice as fast as the constructor of `KafkaRecord`.
     return tuple.__new__(KafkaRecord, (topic, value, key, time_ms, headers, size, -1, None))
 
 

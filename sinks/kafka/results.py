@@ -81,7 +81,7 @@ class KafkaTracker(Tracker):
         for name in names:
             commit = self._snapshot.groups[name].commits.get(topic_partition)
             gaps = self._gaps(name, topic_partition) if "groups" in self._notes else None
-            # No check follows a partition while it has no leader, so `gaps` may end before the commit.
+            # Gaps are not updated while a partition has no leader, so `gaps` may end before the commit.
             if commit is None or commit.offset <= offset or (gaps and gaps.next <= offset):
                 return JobResult("unknown", f"not committed by group {name}")
             if gaps and (skip_reason := gaps.doubt(offset)):
@@ -102,7 +102,7 @@ class KafkaTracker(Tracker):
             for name in self._groups:
                 if not (groups[name].commits or groups[name].members):
                     reader.refuse_share_group(name)
-            # After the groups: no commit is then beyond the end, and no member has started later than at that end.
+            # Read the ranges after the groups, so that no commit and no member's starting offset lies beyond the end.
             return _Snapshot(groups, reader.ranges([partition for partition in has_leader if has_leader[partition]]))
 
     def _valid_commit(self, group: Group, partition: Partition) -> Commit | None:

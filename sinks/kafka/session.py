@@ -1,4 +1,4 @@
-"""Transactional producers, and the look-up of what earlier claims committed."""
+"""Transactional producers, and the look-up of the messages that earlier claims committed."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ class TransactionSession:
             try:
                 self._finish(FINISH_S)
             except KafkaException as error:
-                # Kafka ends it when the identity is taken over, or after transaction.timeout.ms.
+                # Kafka ends the transaction when the identity is taken over, or after transaction.timeout.ms.
                 log.info("transaction was not ended: %s", describe(error_of(error)), code="kafka_transaction_open")
         self.client.discard()
 
@@ -146,7 +146,7 @@ class ClaimHistory:
         A message that an earlier claim committed is set to `ARRIVED`, so it is not sent again. A message whose earlier
         claims cannot be looked up is deferred. Raises `SinkUnavailable` if no broker responds.
         """
-        # Rejected messages too: one whose record cannot be built now may have been sent before.
+        # Include rejected messages, because an earlier claim may have sent a message whose record cannot be built now.
         unsent_positions = [
             position for position, outcome in enumerate(state.outcomes) if not isinstance(outcome, (Delivered, Defer))
         ]
@@ -178,7 +178,7 @@ class ClaimHistory:
         with as_outage():
             self._claim_log.prepare(deadline)
             legacy_tokens = {token for token in tokens if is_legacy(token, self._claim_log)}
-            # Without waiting: an open transaction may belong to one of these claims, and is ended only below.
+            # Do not wait for open transactions. They may belong to these claims, which are revoked only below.
             records = self._claim_log.find(set(tokens) - legacy_tokens, deadline, wait=False)
             if legacy_tokens:
                 self._legacy.prepare(deadline)
@@ -187,7 +187,7 @@ class ClaimHistory:
                 record = records.get(token, NOTHING_SENT)
                 claim_log = self._legacy if token in legacy_tokens else self._claim_log
                 if not record.final and identity_of(token) == identity_of(state.batch.token):
-                    # Our own identity: opening this sender's session already ended its open transaction.
+                    # The claim is this sender's own, so opening the session has already ended its open transaction.
                     record = _find(claim_log, token, deadline)
                 elif not record.final:
                     record = self._revoke(claim_log, token, state.now_ms, deadline)

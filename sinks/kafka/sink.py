@@ -108,7 +108,8 @@ class KafkaSink(
 
     @classmethod
     def defaults(cls, options: KafkaOptions) -> Mapping[str, Any]:
-        # A batch is one request for each partition, and Kafka's CPU time goes by requests more than by records.
+        # Large batches are cheaper: a batch is one request per partition, and Kafka's CPU time depends more on requests
+        # than on records.
         return {"batch_messages": 5000, "overlap": True}
 
     @property
@@ -185,7 +186,7 @@ class KafkaSink(
         return self._reader().checkpoint()
 
     def tracker(self, ledger: str, notes: dict[str, Any]) -> Tracker:
-        # Otherwise any group, such as an archiver, could stand in for consumers that have never started.
+        # Require named groups. Otherwise the commits of any group, such as an archiver, would make jobs look finished.
         if self.sole_destination and not self.config.options.consumer_groups:
             raise BadOption("consumer_groups", "the groups that run the jobs")
         return KafkaTracker(lambda: self._reader().group_reader(), self.config.options, notes)
@@ -274,7 +275,7 @@ class KafkaSink(
         deadline = Deadline(self.config.send_timeout, batch.lost)
         if self._encoder is not None:
             self._encoder.begin_send()
-        # The database's clock: a wrong local clock must not make Kafka refuse a record, or delete it too early.
+        # Use the database's clock: a wrong local clock must not make Kafka refuse a record, or delete it too early.
         time_ms = batch.claimed_us // 1000 if self.config.options.timestamp == "sent" else None
         records: list[KafkaRecord | Reject | Defer] = []
         topic, envelope = self.config.options.topic, self._envelope
@@ -306,7 +307,7 @@ class KafkaSink(
 
 
 def _encode_record(encoder: RecordEncoder, message: Message, record: KafkaRecord) -> KafkaRecord | Defer:
-    """Return the record as `encoder` encodes it. If it has a reference, the stored value is encoded already."""
+    """Encode a record. If its value refers to a stored payload, which is already encoded, encode only its key."""
     if reference_of(message) is None:
         return encoder.encode(message, record)
     key_record = encoder.encode(message, record._replace(value=None))
@@ -340,7 +341,7 @@ class PlainSender:
     def __init__(self, classifier: ReportClassifier) -> None:
         self._classifier = classifier
         self._clients: dict[bool, KafkaClient] = {}
-        """The producers: under False the usual one, under True the one that gives each record its own record batch."""
+        """The producers, by the flag `alone`. The producer for True gives each record its own record batch."""
         self._batch_bytes = 0
 
     def open(self, deadline: Deadline) -> None:
@@ -383,7 +384,7 @@ class PlainSender:
                 lost_producers += 1
                 reason = describe(client.fatal)
                 self.close()
-                state.partitions = 1  # The next producer may learn another count.
+                state.partitions = 1  # The next producer may see a different partition count.
             elif state.progress() == progress_before:
                 break
         if state.outcomes.left():

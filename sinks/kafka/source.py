@@ -1,8 +1,8 @@
-"""Reads a Kafka sink's topics as a member of a consumer group. `progress.py` says what it commits, and
-`membership.py` how that renews the leases.
+"""Reads a Kafka sink's topics as a member of a consumer group. `progress.py` describes the content of the commits, and
+`membership.py` explains how commits renew the leases.
 
-librdkafka sends the heartbeats. While the consumer has no room, the partitions are paused and polled, so that a long
-job causes no rebalance.
+librdkafka sends the heartbeats. While the consumer has no free capacity, the partitions are paused and polled, so that
+a long job causes no rebalance.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from sinks.shared.envelopes.reading import Plain, Unreadable, plain_record, reco
 
 COMMIT_INTERVAL_S: Final = 0.1
 PAUSE_AFTER_S: Final = 1.0
-"""The seconds without room after which the partitions are paused. A pause discards librdkafka's prefetch."""
+"""The seconds without free capacity after which partitions are paused. A pause discards librdkafka's prefetch."""
 NO_ANSWER: Final = "the group's coordinator does not answer"
 
 _FIELDS: Final = frozenset({MESSAGE_ID, KIND, CREATED_AT})
@@ -61,15 +61,15 @@ class KafkaSource(Source):
         self._member: Membership | None = None
         self._consumer: Any = None
         self._progress: dict[Partition, Progress | None] = {}
-        """The assigned partitions. One has no progress until its first record."""
+        """The progress of each assigned partition; None until the partition is first read."""
         self._buffers: dict[Partition, list[Any]] = {}
-        """The messages that librdkafka has returned, and that no fetch has had room for yet."""
+        """The messages that librdkafka has returned, and that have not yet fitted into a fetch."""
         self._withheld: list[Record] | None = None
         """The records that wait until Kafka confirms a commit, whose note tells the next owner about a crash."""
         self._commit_error = NO_ANSWER
         self._error: str | None = None
         self._is_denied = False
-        """True if a topic may not be read. The client says that once, and only a record shows that it is over."""
+        """True if access to a topic is denied. librdkafka reports that once, so only a new record clears the flag."""
         self._is_paused = False
         self._polled_at = self._committed_at = 0.0
 
@@ -166,10 +166,11 @@ class KafkaSource(Source):
             "fetch.queue.backoff.ms": 10,
             "queued.max.messages.kbytes": 16_384,
             "queued.min.messages": 20_000,
-            "topic.metadata.refresh.interval.ms": 10_000,  # A new topic or partition is found this late.
+            # The consumer notices a new topic or partition within this interval.
+            "topic.metadata.refresh.interval.ms": 10_000,
             "max.poll.interval.ms": round(1000 * max(300, self._lease_s)),
         }
-        # With the newer protocol, the broker has these settings.
+        # With the newer group protocol, the broker controls these settings.
         classic_options = {
             "partition.assignment.strategy": "cooperative-sticky",
             "session.timeout.ms": round(1000 * self._lease_s),
@@ -181,7 +182,7 @@ class KafkaSource(Source):
             "auto.offset.reset": "earliest",
             "isolation.level": "read_committed",
             "allow.auto.create.topics": False,
-            "log_level": 2,  # Otherwise it warns about each producer option.
+            "log_level": 2,  # Otherwise librdkafka warns about each producer option.
             "error_cb": self._on_error,
         }
         options = {
@@ -206,7 +207,7 @@ class KafkaSource(Source):
         if member is not None:
             member.leave(wait_s)
 
-    # A client that is being closed also calls these three, from another thread. They ignore that client.
+    # A client that is being closed also runs these three callbacks, from another thread. They ignore that client.
 
     def _on_assign(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:
         if consumer is self._consumer:
@@ -219,7 +220,7 @@ class KafkaSource(Source):
                 progress.lease for partition in revoked_partitions if (progress := self._progress.get(partition))
             ]:
                 self._owner.wind_down(leases)
-            # The client gives the partitions up only once this is answered.
+            # librdkafka releases the partitions only after Kafka has answered this commit.
             self._commit(revoked_partitions, is_running=False)
             self._on_lost(consumer, partitions)
 
@@ -269,7 +270,7 @@ class KafkaSource(Source):
             consumer.resume(consumer.assignment())
             self._is_paused = False
         self._polled_at = time.monotonic()
-        # With a time-out, `consume` would wait for all that it is asked for.
+        # With a timeout, `consume` would wait for the full number of messages. `poll` returns at the first message.
         messages: list[Any] = consumer.consume(max(limit, 1), 0)
         if messages or not wait_s:
             return messages
@@ -291,7 +292,7 @@ class KafkaSource(Source):
             del self._buffers[partition]
 
     def _take_messages(self, limit: int) -> dict[Partition, list[Any]]:
-        """Take the next items, as far as their number and their size fit into one fetch."""
+        """Remove and return as many buffered messages as fit into one fetch, by number and by size."""
         messages_by_partition, bytes_left = {}, self._subscription.fetch_bytes
         for partition in list(self._buffers):
             if limit > 0 and bytes_left > 0:
@@ -323,7 +324,7 @@ class KafkaSource(Source):
         return records, needs_commit
 
     def _load_progress(self, partitions: Iterable[Partition]) -> bool:
-        """Read the notes of those partitions that have no progress yet. Return False if that must wait."""
+        """Load the commits of the partitions that have no progress yet. Return False if the caller must retry later."""
         if not (
             new_partitions := [
                 TopicPartition(*partition) for partition in partitions if self._progress[partition] is None
@@ -390,7 +391,8 @@ class KafkaSource(Source):
         if is_busy or time.monotonic() < self._committed_at + COMMIT_INTERVAL_S:
             return
         self._committed_at = time.monotonic()
-        # The client's position is also past transaction markers, which would count as lag for ever.
+        # Advance to the client's position, which is past any transaction markers. They would otherwise count as lag for
+        # ever.
         drained_partitions = [
             TopicPartition(*partition) for partition in self._progress if partition not in self._buffers
         ]
@@ -422,7 +424,7 @@ class KafkaSource(Source):
         )
 
     def _commit_now(self) -> None:
-        """Commit, and wait a little for the answer. The client's own wait has no time limit."""
+        """Commit, and wait briefly for the response. A synchronous commit is not used, because it has no timeout."""
         self._commit(self._progress, is_running=True)
         with suppress(KafkaException):  # Kafka answers this request after the commit.
             self._consumer.committed(
@@ -485,7 +487,7 @@ def _record_of(message: Any, foreign_kind: str | None, lease: BrokerLease, posit
     key, value = message.key(), message.value()
     try:
         raw_headers = message.headers() or ()
-    except (UnicodeDecodeError, SystemError):  # The client gives no header if a name is not UTF-8.
+    except (UnicodeDecodeError, SystemError):  # confluent-kafka returns no headers if any name is not UTF-8.
         raw_headers = ()
     for name, content in raw_headers:
         if name in _FIELDS:
@@ -507,6 +509,6 @@ def _record_of(message: Any, foreign_kind: str | None, lease: BrokerLease, posit
             message.timestamp()[1],
         )
         location = f"topic {topic}, partition {partition}, offset {offset}"
-        # The time tells the records of a topic from those of an earlier one with that name.
+        # The timestamp keeps the identity unique if the topic is recreated, and its offsets start again.
         plain = Plain(location, f"kafka:{topic}:{partition}:{offset}:{time_ms}", key, value or b"", headers, time_ms)
         return plain_record(error, plain, foreign_kind, lease, position)

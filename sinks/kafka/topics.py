@@ -26,8 +26,8 @@ from sinks.kafka.client import Deadline, KafkaClient, KafkaRecord
 from sinks.kafka.errors import as_outage, deferral, describe, error_of, library_log, log
 
 MAX_SINGLE_REQUESTS: Final = 20
-"""The most new or unavailable topics of one send whose metadata the producer requests one by one. The rest are
-described in one admin request, which auto-creates none: a thousand missing topics must not delay other messages.
+"""The maximum number of new or unavailable topics of one send whose metadata the producer requests one by one. The rest
+are described in one admin request, which auto-creates none: a thousand missing topics must not delay other messages.
 """
 MAX_CACHED: Final = 10_000
 RECOUNT_AFTER_IDLE_S: Final = 0.5
@@ -35,7 +35,7 @@ RECOUNT_AFTER_IDLE_S: Final = 0.5
 on a key's partition. librdkafka alone keeps the old number of partitions for five minutes.
 """
 RECOUNT_INTERVAL_S: Final = 5.0
-"""The seconds between two such requests of a sink that is never idle. Its topics share them."""
+"""The seconds between partition recounts of a busy sink. With N topics, each topic is recounted every N intervals."""
 _PRODUCERS_ONLY: Final = frozenset({"transactional.id", "transaction.timeout.ms", "enable.idempotence"})
 REPLICAS: Final = 3
 _REPLICATION_ERRORS: Final = frozenset(
@@ -154,7 +154,7 @@ class Admin:
                 futures = self._admin().list_offsets(query, request_timeout=_request_timeout(deadline))
                 offset = int(await_result(futures[topic_partition], deadline).offset)
                 if offset < 0:
-                    # Seen under load, without an error, soon after a topic was made.
+                    # Under load, Kafka can return a negative offset without an error for a newly created topic.
                     raise KafkaException(KafkaError(KafkaError.LEADER_NOT_AVAILABLE))
                 return offset
             except KafkaException as error:
@@ -189,7 +189,7 @@ class TopicCache:
         ever, or a topic has got more partitions. Raises `SinkUnavailable` if no broker responds.
         """
         topics, deadline = {record.topic for record in state.records if isinstance(record, KafkaRecord)}, state.deadline
-        # New topics first: one that was unavailable a moment ago probably still is.
+        # Check new topics first, because a topic that was unavailable a moment ago probably still is.
         topics_to_check = sorted(topics - self._available, key=self._unavailable.__contains__)
         topics_to_check += self._due_for_recount(topics & self._available) if state.ordered else ()
         old_counts = {topic: self._partitions[topic] for topic in topics_to_check if topic in self._partitions}
@@ -234,7 +234,7 @@ class TopicCache:
         """Ask Kafka about the topics of the messages without an outcome, and defer the messages whose topic denies
         writes.
 
-        It is for a failed transaction, whose reports do not name the denied topic. Raises `SinkUnavailable` if no
+        Call this after a failed transaction, whose reports do not name the denied topic. Raises `SinkUnavailable` if no
         broker responds.
         """
         topics = sorted({state.record(position).topic for position in state.outcomes.undecided()})
@@ -265,7 +265,7 @@ class TopicCache:
         self._counted_at.clear()
 
     def limit(self, topic: str) -> int | None:
-        """Return the topic's `max.message.bytes`, the most bytes of a record batch; None if it cannot be read. Either
+        """Return the topic's `max.message.bytes`, the maximum size of a record batch; None if it cannot be read. Either
         result is cached.
         """
         if topic not in self._limits:

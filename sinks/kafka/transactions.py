@@ -35,7 +35,7 @@ from sinks.kafka.session import ClaimHistory, CommitInDoubt, TransactionSession
 MAX_STALLED_TRANSACTIONS: Final = 3
 """The number of consecutive transactions without progress after which `send` leaves the rest to a later send."""
 POSITION_REFRESH_S: Final = 60.0
-"""Seconds between look-ups of the claim log's end offset, which new tokens carry as the place to start reading."""
+"""Seconds between look-ups of the claim log's end offset, which new tokens carry as their starting position."""
 
 
 class TransactionalSender:
@@ -141,14 +141,15 @@ class TransactionalSender:
         if not self._history.knows(token) or time.monotonic() >= self._refresh_at:
             self._refresh_position(deadline)
         if self._claim_log.forgotten(token):
-            # Not "revoked": perhaps nobody else holds these messages, and a lost claim would count as an attempt.
+            # Do not raise `ClaimRevoked`, because a lost claim counts as an attempt, and this claim may still be valid.
             reason = f"topic {self._claim_log.topic} was replaced, so it cannot hold the record of claim {token}"
             raise SinkUnavailable(reason, unknown=not self._history.knows(token))
         commit_record = self._history.own(token, deadline)
         if commit_record.closed:
             raise ClaimRevoked(f"claim {token} is revoked: a later claim holds its messages")
         if commit_record != NOTHING_SENT:
-            # Also those with an outcome: their schema may have changed, or become unavailable, since the commit.
+            # Override other outcomes too. A committed message may have been rejected or deferred in this send, because
+            # its schema has since changed or become unavailable.
             unsent_positions = [
                 position for position, outcome in enumerate(state.outcomes) if not isinstance(outcome, Delivered)
             ]

@@ -1,1 +1,1 @@
-"""What the sinks of several brokers share: the forms of a message, and the common code of similar brokers."""
+"""Code that several sinks share: message formats, and the base classes for similar brokers."""

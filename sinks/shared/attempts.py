@@ -1,4 +1,4 @@
-"""The attempts that a moved job had used in its table, and its limit there. They travel as two headers."""
+"""The two headers that carry an adopted job's attempt count and attempt limit from its original table."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, Final
 ATTEMPTS: Final = "native_attempts"
 """The header with the number of a job's attempts before its move."""
 MAX_ATTEMPTS: Final = "native_max_attempts"
-"""The header with the most attempts that a job may have in all, those before its move included."""
+"""The header with a job's maximum number of attempts, including the attempts before its move."""
 MOST_RUNS: Final = 2**31 - 1
 """The largest limit that is passed to a consumer."""
 
@@ -22,7 +22,7 @@ def attempt_headers(attempts: int, max_attempts: int | None) -> dict[str, int]:
 
 
 def runs_left(headers: Mapping[str, Any]) -> int | None:
-    """Return the most runs that a consumer may give a job, which is at least 1; None if the job has no limit."""
+    """Return how many more times a consumer may run a job, which is at least 1; None if the job has no limit."""
     max_attempts = headers.get(MAX_ATTEMPTS)
     if type(max_attempts) is not int or type(attempts := headers.get(ATTEMPTS)) is not int or attempts < 0:
         return None

@@ -23,7 +23,7 @@ class Gaps:
         return int(self.note["next"])
 
     def move(self, position: int, doubt: str = "") -> None:
-        """Note the group's next position. `doubt` is the reason why it may have skipped those that it has passed."""
+        """Record the group's next position. If the group may have skipped messages to get there, `doubt` says why."""
         # A group that goes back reads the positions again.
         gaps = [[start, min(end, position), reason] for start, end, reason in self.note["gaps"] if start < position]
         if doubt and position > self.next:

@@ -16,7 +16,7 @@ Naming = Literal["unchanged", "PascalCase", "camelCase", "snake_case", "kebab-ca
 
 NAMING_KEYS: Final = ("names", "naming", "name_separator", "name_prefix", "name_suffix")
 MOST_LISTED: Final = 20
-"""The most kinds that one warning names."""
+"""The maximum number of kinds that one warning lists."""
 
 _BETWEEN_NAMESPACES: Final = re.compile(r"[./:\\]+")
 _BETWEEN_WORDS: Final = re.compile(r"[\s_-]+")
@@ -33,7 +33,7 @@ class NamingOptions(SinkOptions):
     """The keys of a sink whose consumers find a job's code by its name. See docs/sinks/names.md."""
 
     names_ruby_classes: ClassVar[bool] = False
-    """True if the usual consumers take a name for that of a Ruby class."""
+    """True if the sink's usual consumers resolve a job's name as a Ruby class."""
 
     names: Annotated[dict[str, Annotated[str, Field(min_length=1)]], BeforeValidator(_check_flat)] = Field(default={})
     """The consumer's name for each of these kinds, such as `{ send_receipt = "Billing::Receipt" }`."""
@@ -54,7 +54,7 @@ class NamingOptions(SinkOptions):
 
 
 def name_warnings(options: SinkOptions, kinds: Iterable[str]) -> list[str]:
-    """Return a warning with its remedy if a sink needs Ruby classes, and gives some of these kinds other names."""
+    """Return a warning with its remedy if the sink needs Ruby class names, and some kinds map to invalid names."""
     if not (isinstance(options, NamingOptions) and options.names_ruby_classes):
         return []
     invalid_kinds = sorted({kind for kind in kinds if not is_ruby_class(options.name_of(kind))})
@@ -78,14 +78,17 @@ def is_ruby_class(name: str) -> bool:
 
 @lru_cache(maxsize=4096)
 def _apply_naming(kind: str, naming: Naming, separator: str, prefix: str, suffix: str) -> str:
-    # Jobs that name their real class share a sink with the others. A kind in capitals is rather an enum's value.
+    # Keep a kind that is already a class name, because such jobs may share the sink with others. An all-uppercase kind
+    # is more likely an enum value, so it is converted.
     if naming == "PascalCase" and is_ruby_class(kind) and not kind.isupper():
         return kind
     name = kind
     if naming != "unchanged":
         parts = [_convert_case(part, naming) for part in _BETWEEN_NAMESPACES.split(kind)]
         name = separator.join(filter(None, parts)) or kind
-    if not prefix[-1:].isalnum():  # A kind may have its module already, but `Apply` lacks the prefix `App`.
+    if not prefix[-1:].isalnum():
+        # Do not repeat a module prefix that the kind already has. A prefix without a separator is always added, because
+        # `App` matches `Apply` only by chance.
         name = name.removeprefix(prefix)
     return prefix + name.removesuffix(suffix) + suffix
 

@@ -1,1 +1,1 @@
-"""Amazon SNS, standard and FIFO topics, ten messages a call. What it shares with SQS is in `sinks.shared.aws`."""
+"""Amazon SNS, standard and FIFO topics, ten messages a call. The code shared with SQS is in `sinks.shared.aws`."""

@@ -16,7 +16,7 @@ DEFAULT_LIMIT: Final = 256 * 1024
 
 
 def size_limit(attributes: Mapping[str, str]) -> int:
-    """Return the most bytes of a message, and of a call, in a topic with these attributes."""
+    """Return the maximum size in bytes of a message, and of a call, in a topic with these attributes."""
     return int(attributes.get("MaximumMessageSize", DEFAULT_LIMIT))
 
 
@@ -53,6 +53,7 @@ class SnsClient(AwsClient):
 def _keep_encoded_form(request: AWSRequest, **_: Any) -> None:
     """Keep the body as botocore has encoded it. botocore encodes a form anew each time that its signer reads the body.
 
-    With payloads of 4 kB that triples the CPU time of a call, and the CPU limits the sink also if SNS is far away.
+    With payloads of 4 kB, the repeated encoding triples the CPU time of a call. CPU time limits the sink's throughput
+    even if the latency to SNS is high.
     """
     request.data = request.body

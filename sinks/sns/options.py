@@ -13,7 +13,7 @@ from sinks.template import Template
 
 TOPIC_FORM: Final = (
     "a topic's ARN, arn:aws:sns:REGION:ACCOUNT:NAME, whose name has 1 to 256 letters, digits, hyphens and underscores, "
-    "at the end .fifo or not"
+    "optionally ending in .fifo"
 )
 
 _ACCOUNT: Final = re.compile(r"arn:aws[a-z-]*:sns:([a-z0-9-]+):[0-9]{12}:")

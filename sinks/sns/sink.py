@@ -64,6 +64,6 @@ class SnsSink(AwsSink[SnsOptions, SnsClient], Examined, ForHandlers):
 
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
         if not backlog.destinations:
-            yield NOT_CHECKED.found("topics: messages choose theirs, and none waits")
+            yield NOT_CHECKED.found("topics: their names depend on the messages, and no message is waiting")
         for arn in backlog.destinations:
             yield from examine_topic(self._open(), self.config.options, arn, backlog)

@@ -1,4 +1,4 @@
-"""Amazon SQS, standard and FIFO queues, ten messages a call. What it shares with SNS is in `sinks.shared.aws`."""
+"""Amazon SQS, standard and FIFO queues, ten messages a call. The code shared with SNS is in `sinks.shared.aws`."""
 
 from sinks.basics.deprecation import moved
 

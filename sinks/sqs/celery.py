@@ -60,7 +60,7 @@ class TaskMaker(EntryMaker):
             json_types=options.json_types,
             content_types=options.content_types,
         )
-        # In an ordered sink, the later messages of its key would wait with it.
+        # An ordered sink does not hold back an early task, because the later messages of its key would wait too.
         if not self._config.ordered and (seconds := early_s(message, document["headers"])):
             raise NotYet(seconds)
         fields = self._fields(message, document["properties"], fifo=destination.endswith(".fifo"))
@@ -85,7 +85,8 @@ class TaskMaker(EntryMaker):
         queue = destination_of(message, url or queue_for_celery(name, prefix))
         if not is_queue(queue):
             raise Unsendable(f"queue: expected {QUEUE_FORMS}, got {quoted(queue)}")
-        if is_address(name):  # Only the workers' `predefined_queues` know the name of a URL.
+        if is_address(name):
+            # Use the task's queue name, because only the workers' `predefined_queues` map a URL to a name.
             name = CHOSEN_BY_TASK.render(message, self._config.name)
         return self._in_region(queue), destination_of(message, name)
 
@@ -99,7 +100,7 @@ class TaskMaker(EntryMaker):
         fields: dict[str, Any] = {}
         if task_options.message_attributes:
             fields["MessageAttributes"] = task_options.model_dump(exclude_none=True)["message_attributes"]
-        # As with kombu, the tasks that name no group are all in one, and so keep their order.
+        # As with kombu, tasks without a group share the group "default", and so keep their order.
         default_group = (
             "default" if fifo and not (self._options.group or message.key) else self._group_of(message, fifo)
         )
@@ -107,7 +108,8 @@ class TaskMaker(EntryMaker):
             fields["MessageGroupId"] = legal_group(group)
         delay = task_options.DelaySeconds if task_options.delay_seconds is None else task_options.delay_seconds
         if fifo:
-            # Not the message_id alone: a retry has that of its task, and SQS would drop the retry as a copy.
+            # Use the delivery tag, because a retry has the same message_id as its task, and SQS would drop it as a
+            # duplicate.
             fields["MessageDeduplicationId"] = legal_group(
                 task_options.MessageDeduplicationId or properties["delivery_tag"]
             )

@@ -43,7 +43,7 @@ class SqsClient(AwsClient):
         """Return the approximate numbers of a queue's messages. Raises `AwsError`."""
         url = self.destination(name).address
         attributes = self._query(self.boto.get_queue_attributes, QueueUrl=url, AttributeNames=_COUNTS)["Attributes"]
-        # Some emulators have only the first.
+        # Some emulators report only the first attribute.
         return QueueCounts(int(attributes[_COUNTS[0]]), *(int(attributes.get(name, 0)) for name in _COUNTS[1:]))
 
     def depth(self, name: str) -> int:

@@ -188,7 +188,8 @@ class _QueueChecks:
             yield DEAD_LETTERS.found(f"{summary}; a local sink needs {MIN_RECEIVES}", command)
         target = arn.rpartition(":")[2]
         try:
-            # SQS demands that it is in the account of its queue, whose URL differs by the name only.
+            # A dead-letter queue must be in the same account as its source queue, so their URLs differ only in the
+            # name.
             self._client.attributes(f"{self._url.rpartition('/')[0]}/{target}")
         except Refused as error:
             summary = f'the dead-letter queue "{target}" of queue "{self._name}"'

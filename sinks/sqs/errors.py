@@ -1,4 +1,4 @@
-"""The former place of `sinks.shared.aws.errors`."""
+"""The former location of `sinks.shared.aws.errors`."""
 
 from sinks.basics.deprecation import moved
 

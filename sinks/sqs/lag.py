@@ -13,7 +13,7 @@ from sinks.shared.aws.errors import AwsError
 from sinks.sqs.client import SqsClient
 
 SENT_AT: Final = "SentTimestamp"
-"""The attribute that a receive must ask for."""
+"""The attribute with the time at which a message was sent. SQS returns it only if a receive asks for it."""
 
 
 def measure(client: SqsClient, queue: str) -> Measurement:

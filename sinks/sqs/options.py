@@ -25,7 +25,7 @@ if not TYPE_CHECKING:
     __getattr__ = moved(__name__, {name: f"sinks.shared.aws.options:{name}" for name in ("LARGEST", *_MOVED)})
 
 QUEUE_FORMS: Final = (
-    "a queue's name (1 to 80 letters, digits, hyphens and underscores, at the end .fifo or not), its URL, or its ARN"
+    "a queue's name (1 to 80 letters, digits, hyphens and underscores, optionally ending in .fifo), its URL, or its ARN"
 )
 
 _NAME = re.compile(r"(?=.{1,80}\Z)[A-Za-z0-9_-]+(?:\.fifo)?")
@@ -96,7 +96,7 @@ class SqsOptions(NamingOptions, AwsOptions):
     def _only_for_celery(cls, value: object, info: ValidationInfo) -> object:
         is_set = value != cls.model_fields[str(info.field_name)].default
         if is_set and info.data.get("envelope", "celery") != "celery":
-            raise ValueError(f'no {info.field_name} but with envelope = "celery"')
+            raise ValueError(f'no {info.field_name} without envelope = "celery"')
         return value
 
     @field_validator("schedule", "attributes", "attribute_types")
@@ -149,7 +149,7 @@ def check_queue(config: SinkConfig[SqsOptions]) -> None:
 
 @lru_cache(maxsize=4096)
 def region_mismatch(queue: str, region: str | None) -> str | None:
-    """Return what was expected in place of a URL or ARN that a client for `region` cannot reach; None if it can.
+    """Return the "expected" text of an error if a client for `region` cannot reach this URL or ARN; else None.
 
     A request names only the queue's account and name, so SQS would take the queue of that name in the client's region.
     """

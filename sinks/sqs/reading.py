@@ -1,4 +1,4 @@
-"""Turns a received SQS message into a record, also if SNS has wrapped it in a notification."""
+"""Turns a received SQS message into a record, even if SNS has wrapped it in a notification."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _FIELDS: Final = ("message_id", "kind", "created_at")
 
 
 class _RawMessage(NamedTuple):
-    """What a writer has given to SQS or SNS, with the id and the time that it got there."""
+    """A message as its producer sent it to SQS or SNS, with the id and the timestamp that the service assigned."""
 
     id: str
     time_ms: int
@@ -36,7 +36,9 @@ class Reader(NamedTuple):
 
     queue: str
     groups_are_keys: bool
-    """True if the group of one of our messages is its key. Otherwise only the header of `for_handlers` has it."""
+    """True if the FIFO group of a relay's message is its key. Otherwise the key is only in the header that
+    `for_handlers` adds.
+    """
     foreign_kind: str | None
 
     def record_of(self, message: Mapping[str, Any], lease: BrokerLease) -> Record:
@@ -66,7 +68,7 @@ def _raw_message_of(message: Mapping[str, Any]) -> _RawMessage:
         name: attribute.get("StringValue") or text_of(attribute.get("BinaryValue"))
         for name, attribute in raw_attributes.items()
     }
-    # One of our messages may have a notification as its payload.
+    # Never unwrap a relay's own message, because its payload may itself be an SNS notification.
     if not claims_our_format(attributes) and '"TopicArn"' in body and (sns_message := _unwrap_notification(body)):
         return sns_message
     return _RawMessage(

@@ -1,4 +1,4 @@
-"""A queue's redrive policy, by which SQS gives a message up after some receives, whatever has ended them."""
+"""A queue's redrive policy: SQS dead-letters a message after a number of receives, regardless of their outcomes."""
 
 from __future__ import annotations
 
@@ -20,9 +20,10 @@ def max_receives_of(attributes: Mapping[str, str]) -> int | None:
 
 
 def crashes_of(receives: int, max_receives: int | None) -> int:
-    """Return the `Record.crashes` of a message that has come for the `receives`th time, of `max_receives`."""
-    # SQS also counts a message that a stopping consumer gives back. One such stop is allowed for.
+    """Estimate `Record.crashes` from a message's receive count and the queue's `maxReceiveCount`."""
+    # Subtract the current receive, and allow for one release by a stopping consumer, which SQS counts too.
     crashes = max(receives - 2, 0)
-    # The last receive is spare, because the first message that is stored may kill the process before the others are.
+    # Store a message one receive before the limit. The first stored message may crash the process before the others are
+    # stored, and those then need another receive.
     is_near_limit = max_receives is not None and receives >= max(max_receives - 1, 2)
     return max(crashes, _SUSPECT_CRASHES) if is_near_limit else crashes

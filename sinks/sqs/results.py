@@ -33,7 +33,7 @@ class _Counts(NamedTuple):
     """The numbers of messages of one queue at one check."""
 
     queued: int
-    """Those that are visible or in flight."""
+    """The messages that are visible or in flight."""
     delayed: int
     dead: int
     dead_in_flight: int
@@ -42,8 +42,12 @@ class _Counts(NamedTuple):
 class SqsTracker(Tracker):
     """The tracker of the SQS sink.
 
-    `notes` has for each queue: "dead", the last count of dead letters; "failed", their gain; "held", the recent counts
-    with their times; and the ids of the last jobs that are "uncounted_upto" and "emptied_upto".
+    `notes` has these keys for each queue:
+    - "dead": the last count of dead letters.
+    - "failed": the increase of that count.
+    - "held": the recent counts of queued messages, with their times.
+    - "uncounted_upto": the id of the last job that was sent before the dead letters were first counted.
+    - "emptied_upto": the id of the last job that was sent before dead letters were removed.
     """
 
     def __init__(self, client: Callable[[], SqsClient], queue: str | None, notes: dict[str, Any]) -> None:
@@ -74,7 +78,7 @@ class SqsTracker(Tracker):
         if destination in self._emptied_queues:
             note["emptied_upto"] = max(newest_id, note.get("emptied_upto", 0))
         failures, results = note["failed"], []
-        # An old count may be about none of the young jobs.
+        # A lagging count may include none of the recent jobs, so assume that all counted messages are older jobs.
         cleared_count = sum(job.age_s >= COUNT_LAG_S for job in jobs) - max(queued for _, queued in note["held"])
         for index, job in enumerate(jobs):
             newer_count = len(jobs) - index - 1
@@ -104,7 +108,7 @@ class SqsTracker(Tracker):
     def _count(self, queue: str) -> _Counts:
         if queue not in self._counts:
             try:
-                # In the direction in which messages move, so that one which moves meanwhile is not missed.
+                # Count the queue before its dead-letter queue, so that a message that moves meanwhile is not missed.
                 counts, dead_counts = self._client().counts(queue), self._dead_letters(queue)
             except AwsError as error:
                 raise SinkUnavailable(str(error), unknown=False) from error
@@ -117,6 +121,6 @@ class SqsTracker(Tracker):
         url = client.destination(queue).address
         if not (arn := json.loads(client.attributes(url).get("RedrivePolicy") or "{}").get("deadLetterTargetArn")):
             return 0, 0
-        # SQS demands that it is in the account of its queue, whose URL differs by the name only.
+        # A dead-letter queue must be in the same account as its source queue, so their URLs differ only in the name.
         counts = client.counts(f"{url.rpartition('/')[0]}/{arn.rpartition(':')[2]}")
         return counts.visible + counts.in_flight + counts.delayed, counts.in_flight

@@ -67,25 +67,28 @@ class SqsSink(AwsSink[SqsOptions, SqsClient], Measured, Tracked, Examined, Consu
 
     def check_window(self, wanted: Wanted) -> None:
         if not (wanted.queues or self.sole_destination):
-            raise BadOption("window.queues", "the queues to count, because messages choose theirs")
+            raise BadOption("window.queues", "the queues to count, because the queue depends on the message")
 
     def load(self, wanted: Wanted) -> Load:
         try:
             counts = [self._open().counts(name) for name in {*wanted.queues} or {self.sole_destination or ""}]
         except AwsError as error:
             raise SinkUnavailable(str(error), unknown=False) from error
-        # Messages that this sink has SQS hold back until their `run_at` must not stop those that are due now.
+        # Leave out the messages that SQS delays until their `run_at`. They would fill the window, and block due
+        # messages.
         schedules = self.config.options.schedule == "sqs"
         delayed_count = sum(count.delayed for count in counts if count.delay_s or not schedules)
         return Load(sum(count.visible + count.in_flight * wanted.unacked for count in counts) + delayed_count)
 
     def tracker(self, ledger: str, notes: dict[str, object]) -> Tracker:
         if str(self.config.options.envelope) == "celery":
-            raise BadOption("envelope", 'another than "celery", whose workers also delete the tasks that fail')
+            raise BadOption(
+                "envelope", 'an envelope other than "celery", whose workers also delete the tasks that fail'
+            )
         return SqsTracker(self._open, self.sole_destination, notes)
 
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
         if not backlog.destinations:
-            yield NOT_CHECKED.found("queues: messages choose theirs, and none waits")
+            yield NOT_CHECKED.found("queues: their names depend on the messages, and no message is waiting")
         for name in dict.fromkeys([*backlog.destinations, *backlog.consumed]):
             yield from examine_queue(self._open(), self.config, name, backlog)

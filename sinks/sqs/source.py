@@ -1,11 +1,12 @@
 """Reads an SQS queue. Threads make the calls, so that several are under way at once, and a long poll delays nothing.
 
-The messages of one response share a lease, which is their visibility timeout. A FIFO queue gives out nothing of a group
-while one of its messages is in flight, and then gives the group to any consumer. So in an ordered sink a stored failure
-stays in flight for `HANDOVER_S`. That gives every busy consumer the time to learn that its key waits.
+The messages of one response share a lease, which is their visibility timeout. A FIFO queue delivers no more of a group
+while one of its messages is in flight, and afterwards gives the group to any consumer. So when an ordered sink stores a
+failed message in the outbox, the message stays in flight for `HANDOVER_S`. That gives every busy consumer time to learn
+that the key's later messages must wait.
 
-A queue has no consumer groups, so a message that this consumer does not want may be another's. It is hidden for a
-while instead of deleted. SQS counts that like a receive that ended in a crash.
+A queue has no consumer groups, so a message that this consumer does not want may be meant for another consumer. Such a
+message is hidden for a while instead of deleted. SQS counts that like a receive that ended in a crash.
 """
 
 from __future__ import annotations
@@ -36,14 +37,14 @@ POLL_S: Final = 2
 """The seconds of a long poll. A stop waits for the poll, or its messages would stay hidden for a lease."""
 HANDOVER_S: Final = 2.0
 SHORTEST_LEASE_S: Final = 2 * POLL_S
-"""A lease counts from the start of a poll, so it must outlast that."""
+"""A lease counts from the start of a poll, so it must be longer than the poll."""
 LONGEST_LEASE_S: Final = 43_200
 RENEW_AGAIN_S: Final = 0.5
 """The seconds after a failed renewal until the next."""
 POLICY_INTERVAL_S: Final = 60.0
 """The seconds between two reads of the redrive policy."""
 LONGEST_HIDING_S: Final = 300
-"""The most seconds for which a message that was passed over is hidden."""
+"""The maximum number of seconds for which a message that was passed over is hidden."""
 
 _IDENTITY_OPTIONS: Final = ("profile_name", "aws_access_key_id")
 
@@ -75,14 +76,16 @@ class SqsSource(Source):
         self._url = ""
         self._threads: ThreadPoolExecutor | None = None
         self._calls: dict[Future[Any], Callable[[Any], None]] = {}
-        """The running requests, each with its callback. That gets the response, or None after a failure."""
+        """The running requests with their callbacks. A callback gets the response, or None after a failure."""
         self._batches: dict[BrokerLease, _InFlightBatch] = {}
         self._fetched_records: list[Record] = []
         self._to_delete: list[Record] = []
         self._delayed_deletes: deque[tuple[float, Record]] = deque()
-        """The stored failures of an ordered sink, each with the `time.monotonic()` from which it may be deleted."""
+        """The records to delete later, each with its `time.monotonic()`: an ordered sink's stored failures, and records
+        whose deletion has failed.
+        """
         self._to_release: list[tuple[Record, int]] = []
-        """The records to give back, each with the seconds for which it stays hidden."""
+        """The records to release, each with the seconds for which it stays hidden."""
         self._requested_count = self._receives = self._deletes = 0
         """The number of messages that the running receives ask for, and the numbers of running receives and deletes."""
         self._has_backlog = False
@@ -113,8 +116,8 @@ class SqsSource(Source):
             self._to_delete += records
 
     def pass_over(self, records: Sequence[Record]) -> Sequence[float]:
-        # The wait doubles slowly: the consumer that wants a message may miss it a few times by chance, while one that
-        # nobody wants must cost ever fewer calls.
+        # The delay doubles only every fourth receive, because the right consumer may miss a message a few times by
+        # chance. The delay must still grow, so that a message that nobody wants costs fewer and fewer calls.
         releases = [(record, min(2 ** (record.crashes // 4), LONGEST_HIDING_S)) for record in records]
         self._to_release += releases
         return [time.monotonic() + seconds for _, seconds in releases]
@@ -266,7 +269,7 @@ class SqsSource(Source):
         record.may_be_passed_over = self._filters_kinds
         return record
 
-    # Keeping and ending.
+    # Renewing, deleting and releasing.
 
     def _renew_leases(self) -> None:
         now = time.monotonic()
@@ -282,7 +285,7 @@ class SqsSource(Source):
         self, batch: _InFlightBatch, handles: list[str], started_at: float, response: Mapping[str, Any] | None
     ) -> None:
         renewed_handles = {handles[int(entry["Id"])] for entry in (response or {}).get("Successful", ())}
-        # An entry also fails if its message was deleted meanwhile, and that one needs no lease.
+        # Renewal also fails for a message that was deleted meanwhile, so check only the messages still in flight.
         if batch.handles <= renewed_handles:
             batch.lease.renew(max(batch.lease.until, started_at + BrokerLease.SHARE * self._lease_s))
         else:
@@ -291,7 +294,7 @@ class SqsSource(Source):
     def _delete_and_release(self, *, is_last: bool = False) -> None:
         while self._delayed_deletes and self._delayed_deletes[0][0] <= time.monotonic():
             self._to_delete.append(self._delayed_deletes.popleft()[1])
-        # A delete that is not full waits for the running ones, and fills up meanwhile.
+        # A partial batch waits until the running deletes have ended, so that it can fill up meanwhile.
         while len(self._to_delete) >= MAX_ENTRIES or (self._to_delete and (is_last or not self._deletes)):
             records, self._to_delete = self._to_delete[:MAX_ENTRIES], self._to_delete[MAX_ENTRIES:]
             self._deletes += 1

@@ -1,1 +1,3 @@
-"""`relay compare`: our records of some rows beside those that the present producer has written for them."""
+"""`relay compare` for Kafka: compares the records that the relay would send for sampled rows ("ours") with the records
+that the existing producer has sent for them ("theirs").
+"""

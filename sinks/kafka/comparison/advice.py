@@ -23,16 +23,16 @@ PARTITIONERS: Final[Mapping[str, Callable[[bytes, int], int]]] = {
     "fnv1a": fnv1a,
     "consistent": consistent,
 }
-"""librdkafka's partitioners that go by the key. They are also the usual ones of Java, Sarama and librdkafka."""
+"""librdkafka's partitioners that hash the key. They match the defaults of Java, Sarama and librdkafka respectively."""
 HEADER: Final = "header:"
 _SCHEMA: Final = re.compile(rb'\{"schema":(\{[^{}]*\}),"payload":')
 
 Changes = Mapping[str, Any]
-"""New values for keys of the sink."""
+"""New values for settings of the sink."""
 
 
 class SinkModel(NamedTuple):
-    """The way in which a sink would send."""
+    """The settings and functions that predict which records a sink would send."""
 
     options: KafkaOptions
     partitioner: str
@@ -54,14 +54,16 @@ def part_of(record: ConsumerRecord, code: str) -> Any:
 
 
 def partition_of(partitioner: str, key: bytes | None, partitions: int) -> int | None:
-    """Return the partition of a key; None if it is left to chance."""
+    """Return the partition of a key; None if the partitioner chooses at random."""
     function = PARTITIONERS.get(partitioner.removesuffix("_random"))
     is_random = key is None or (not key and partitioner == "consistent_random")
     return None if function is None or is_random else function(key or b"", partitions)
 
 
 def their_partitioner(pairs: Sequence[Pair], partitions: Mapping[str, int], our_partitioner: str) -> str | None:
-    """Return a partitioner that explains where all their keys are, or None. `our_partitioner` is tried first."""
+    """Return a partitioner that reproduces the partitions of all the existing producer's keyed records, or None.
+    `our_partitioner` is tried first.
+    """
     keyed_records = [pair.their_record for pair in pairs if pair.their_record.key]
     for name in (our_partitioner, *(f"{algorithm}_random" for algorithm in PARTITIONERS)):
         if all(
@@ -101,7 +103,9 @@ def columns_with(message: Message, text: str) -> Iterator[tuple[str, ColumnType]
 
 
 def changes_for(sink: SinkModel, code: str, pairs: Sequence[Pair], example: Pair) -> Changes:
-    """Return the settings with which all pairs agree in the part `code`, if there are any. `example` differs now."""
+    """Return the changes of settings that make the part `code` equal in all pairs; empty if none is found. `example` is
+    a pair in which that part differs.
+    """
     for changes in _candidate_changes(sink.options, code, pairs, example):
         try:
             if all(
@@ -124,7 +128,7 @@ def _candidate_changes(options: KafkaOptions, code: str, pairs: Sequence[Pair], 
     if code == "topic":
         yield from ({"topic": template} for template in _templates(message, their_record.topic))
     elif options.envelope != "debezium":
-        # That envelope would drop the other headers, so it fits only if their records have its header.
+        # The Debezium envelope drops all headers but `id`, so try it only if the producer's records have that header.
         if options.schema_registry is None and all(part_of(pair.their_record, f"{HEADER}id") for pair in pairs):
             debezium = options.model_copy(update={"envelope": "debezium"})
             further_changes = [{}, *_candidate_changes(debezium, code, pairs, example)]
@@ -132,13 +136,14 @@ def _candidate_changes(options: KafkaOptions, code: str, pairs: Sequence[Pair], 
     elif code.startswith(HEADER):
         name = code.removeprefix(HEADER)
         yield {"headers": {header: template for header, template in options.headers.items() if header != name}}
-        # A null column is a header without a value, which does not show where it comes from.
+        # A null column gives a header without a value, which cannot be traced to a column. Use a pair that has a value.
         for pair in [pair for pair in pairs if any(part_of(pair.their_record, code))][:1]:
             text = b"".join(filter(None, part_of(pair.their_record, code))).decode(errors="replace")
             yield from (
                 {"headers": {**options.headers, name: template}} for template in _templates(pair.row.message, text, 0)
             )
-            # Columns may have equal values, and another header may depend on the type that one has already.
+            # Several columns may have this value. Prefer the column with the header's name, and then columns without a
+            # configured type, because changing a type could break another header.
             columns = sorted(
                 columns_with(pair.row.message, text),
                 key=lambda column: (column[0] != name, column[0] in options.header_types),
@@ -167,9 +172,9 @@ def _is_schema(text: bytes) -> bool:
 
 
 def _templates(message: Message, text: str, max_literal: int = 249) -> Iterator[Template]:
-    """Yield templates that give `text` for this message, with at most `max_literal` of its characters.
+    """Yield templates that render as `text` for this message, with at most `max_literal` literal characters.
 
-    The literal part is printed, so it must be 0 for a text that may be a secret.
+    The report prints the template, so `max_literal` must be 0 if `text` may be a secret.
     """
 
     def escaped(literal: str) -> str:

@@ -1,8 +1,9 @@
-"""Finds the present producer's record of each row.
+"""Finds the record that the existing producer has sent for each sampled row.
 
-Any part of that record may differ from ours, also its id. So records are paired by *signatures*, the surest first. A
-wrong pair can only show a difference that does not exist: records that count as equal have the same bytes.
-Rows that are left over get the record of their key that shares most of their fields.
+Any part of that record may differ from ours, even its id. So records are paired by *signatures*, which are combinations
+of id, topic, key and value. The most reliable signature is tried first. A wrong pair can report a false difference, but
+not a false match, because records count as equal only if they have the same bytes. A row that is still unpaired gets
+the record that has its key and shares the most fields with it.
 """
 
 from __future__ import annotations
@@ -25,9 +26,9 @@ ID_NAME: Final = re.compile(r"(?i)((message|event|native|ce)[_.-]?)?id|.*uuid")
 DISTINCT_LENGTH: Final = 16
 """The length from which an id or a value does not occur in an unrelated record by chance."""
 MAX_LAYERS: Final = 4
-"""The most envelopes and quotations that are taken off a value."""
+"""The maximum number of envelopes and string encodings that are removed from a value."""
 CLOCK_SKEW_US: Final = 60_000_000
-"""The most by which a record's time may precede that of its row."""
+"""The maximum number of microseconds by which a record's timestamp may precede the creation of its row."""
 BY_KEY_AND_VALUE: Final = 4
 IN_OTHER_TOPIC: Final = 6
 BY_VALUE: Final = 7
@@ -36,7 +37,9 @@ WITHOUT_ID: Final = (BY_KEY_AND_VALUE, IN_OTHER_TOPIC, BY_VALUE, BY_FIELD)
 """The ranks of the signatures that have no id."""
 RAREST_FIELDS: Final = 5
 SPARE_CANDIDATES: Final = 10
-"""A similar record is sought by a row's `RAREST_FIELDS`, among this many candidates for each."""
+"""The number of candidates that are kept for a signature, beyond one for each row that has the signature. The search
+for a similar record also tries this many candidates for each of a row's rarest fields.
+"""
 
 _ENCODER: Final = json.JSONEncoder(sort_keys=True)
 _DECODER: Final = json.JSONDecoder(
@@ -45,7 +48,7 @@ _DECODER: Final = json.JSONDecoder(
 """Reads `10.00` as `10`, so that both have the same signatures."""
 
 Signature = tuple[Hashable, ...]
-"""Its first item is its rank. A lower one is surer."""
+"""A rank, followed by parts of a record. A lower rank identifies the record more reliably."""
 
 
 class ConsumerRecord(NamedTuple):
@@ -71,10 +74,11 @@ class Pair(NamedTuple):
 
 
 class Pairing:
-    """Collects the candidates for our records among those that are read. Its memory depends only on ours."""
+    """Collects the records from Kafka that may match a sampled row. Memory use depends only on the sample's size."""
 
     def __init__(self, samples: Sequence[tuple[SampleRow, ConsumerRecord]]) -> None:
-        # Equal records are paired from the last backwards. A row that still waits is the least likely to have one.
+        # Identical records are paired newest first. Rows that still wait come last, because the producer has probably
+        # not sent them.
         self._samples = samples = sorted(
             samples, key=lambda sample: (not sample[0].is_waiting, sample[0].position or ()), reverse=True
         )
@@ -90,7 +94,7 @@ class Pairing:
         self._serial_numbers = count()
 
     def add(self, record: ConsumerRecord) -> None:
-        """Note a record. Those of one partition must be added in their order."""
+        """Consider a record as a candidate. The records of a partition must be added in offset order."""
         candidate, signatures = (next(self._serial_numbers), record), list(_signatures(record))
         if (topics := self._latest_us.get(_normalized_key(record.key))) is not None:
             topics[record.topic] = max(topics.get(record.topic, 0), record.created_us or 0)
@@ -157,7 +161,7 @@ class Pairing:
         expects_similar = not pairs or any(pair.is_similar for pair in pairs.values())
         matches = []
         for index, (row, record) in enumerate(self._samples):
-            # A row that need not have a record would otherwise take that of an earlier event.
+            # Skip a row that may have no record, because it could be paired with the record of an earlier event.
             if index in pairs or not (
                 expects_similar or (row.is_recent and row.scope == "included" and not row.is_waiting)
             ):
@@ -202,7 +206,7 @@ def _may_pair(pair: Pair, rank: Hashable, confirmed_topics: Collection[str]) -> 
     """Return False for a record that can only be another row's, although it has the same value.
 
     Args:
-        confirmed_topics: our topics in which surer signatures have found records.
+        confirmed_topics: our topics in which more reliable signatures have already matched records.
     """
     row, our_record, their_record = pair[:3]
     if rank == BY_VALUE and our_record.topic in confirmed_topics and their_record.topic != our_record.topic:
@@ -252,13 +256,13 @@ def _decode_string(text: str) -> Any:
     if (value := parsed(text.encode(errors="surrogatepass"))) == text:
         with suppress(ValueError):
             decoded = parsed(base64.b64decode(text, validate=True))
-            # Many a short word is valid base64 too.
+            # Many short words are valid base64 by chance, so a short text is decoded only to an object or an array.
             return decoded if isinstance(decoded, dict | list) or len(text) >= DISTINCT_LENGTH else text
     return value
 
 
 def parsed(data: bytes | None) -> Any:
-    """Return the value of a JSON text. Other bytes become a text."""
+    """Parse the data as JSON. Data that is not JSON is returned as a string."""
     try:
         return _DECODER.decode(data.decode()) if data else None
     except (ValueError, RecursionError):

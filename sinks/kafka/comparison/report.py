@@ -1,4 +1,4 @@
-"""Reads the present producer's records, and groups their differences from ours."""
+"""Reads the existing producer's records, and groups their differences from ours."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ from sinks.kafka.records import RESERVED
 from sinks.shared.attempts import ATTEMPTS, MAX_ATTEMPTS
 
 MAX_NAMES: Final = 5
-"""The most fields or kinds that one line names."""
+"""The maximum number of fields or kinds that one line of the report lists."""
 MIN_TIMESTAMPS: Final = 10
-"""The number of records whose timestamps cannot all equal those of their rows by chance."""
+"""The minimum number of records needed to conclude that the producer takes its timestamps from the rows."""
 OUR_HEADERS: Final = RESERVED | {"adopted_from", "native_id", "queue", ATTEMPTS, MAX_ATTEMPTS}
 """The headers that the relay adds by itself. No consumer can have relied on their absence."""
 DEBEZIUM_HEADER_PREFIX: Final = "__debezium.context."
-"""The beginning of the headers that describe Debezium's own process."""
+"""The prefix of the headers that describe Debezium's own process."""
 MAX_SHOWN_CHARACTERS: Final = 2000
 FALLBACK_ADVICE: Final = {
     "topic": "set the sink's topic, which is a template",
@@ -104,7 +104,7 @@ def compare(
     *,
     with_values: bool,
 ) -> Comparison:
-    """Do what `Comparable.compare` says."""
+    """Implement `Comparable.compare` for Kafka."""
     result, samples = Comparison(), []
     rejections: list[tuple[SampleRow, str]] = []
     for row in rows:
@@ -156,19 +156,21 @@ def _has_our_headers(pair: Pair) -> bool:
 
 
 def _may_be_ours(pair: Pair, *, is_debezium: bool) -> bool:
-    """Return whether a relay may have written their record. The Debezium envelope leaves no mark of its own."""
+    """Return whether the record in Kafka may come from a relay instead of the existing producer. With the Debezium
+    envelope, no header identifies a relay's records.
+    """
     is_suspect = (is_debezium or pair.row.may_be_relayed) and not pair.row.is_waiting
     return "adopted_from" in dict(pair.their_record.headers) or (is_suspect and _has_our_headers(pair))
 
 
 def _add_missing(result: Comparison, search: Search, sink: SinkModel) -> None:
-    """Report the rows without a record: as a difference, or as a limit if no record can be expected."""
+    """Report the rows without a record as differences, or as not checked if their records are too old to be found."""
     groups: defaultdict[tuple[str, bool], list[SampleRow]] = defaultdict(list)
     for row, cause in search.causes(sink):
         is_too_old = cause == "expired" or (cause == "unread" and not row.is_recent)
         if row.scope == "included" or not search.pairs:
             groups[cause, is_too_old and not row.is_waiting].append(row)
-        # Without a time, a row that the producer has yet to send can look like an old one.
+        # Without a creation time, a row that the producer has yet to send can look like an old row.
         result.may_change |= row.scope == "included" and row.is_recent and not (is_too_old and row.message.created_us)
     for (cause, is_uncheckable), rows in groups.items():
         kinds = sorted({row.message.kind for row in rows})
@@ -185,7 +187,7 @@ def _add_missing(result: Comparison, search: Search, sink: SinkModel) -> None:
 
 
 def _order_checks(pairs: Sequence[Pair]) -> Iterator[tuple[Pair, bool]]:
-    """Yield each record that follows another of its key, and whether the relay could send it before that one."""
+    """Yield each pair whose key has a previous record, and whether the relay could swap the two records."""
     by_key: defaultdict[Any, list[tuple[Pair, Position]]] = defaultdict(list)
     for pair in sorted(pairs, key=lambda pair: pair.first_offset or 0):
         record, position = pair.their_record, pair.row.position
@@ -241,7 +243,7 @@ def _part_differences(sink: SinkModel, pairs: Sequence[Pair], *, with_values: bo
                     else difference.advice or FALLBACK_ADVICE[HEADER if part.startswith(HEADER) else part]
                 )
                 if part.startswith(HEADER) and "envelope" not in changes:
-                    # All headers share one setting, so the advice for the next must include this one.
+                    # All headers share one setting, so the advice for the next header must include this change.
                     sink = sink._replace(options=sink.options.model_copy(update=changes))
             if with_values or part == "topic":
                 difference.ours, difference.theirs = (
@@ -300,7 +302,9 @@ def _describe_difference(code: str, unequal_pairs: Sequence[Pair]) -> Difference
 def _partition_differences(
     sink: SinkModel, pairs: Sequence[Pair], partitions: Mapping[str, int]
 ) -> Iterator[Difference]:
-    """Yield the difference of partitions, as if we sent to their topics."""
+    """Yield a difference if the relay would choose other partitions, assuming that it sends to the producer's
+    topics.
+    """
     our_partitions = [
         partition_of(sink.partitioner, pair.our_record.key, partitions[pair.their_record.topic]) for pair in pairs
     ]

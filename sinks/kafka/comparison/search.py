@@ -13,9 +13,11 @@ from sinks.kafka.comparison.pairing import CLOCK_SKEW_US, ConsumerRecord, Pair, 
 from sinks.kafka.reader import TopicReader
 
 INITIAL_DEPTH: Final = 2000
-"""The fewest offsets that are first read from each partition. Each further pass reads ten times as many."""
+"""The first pass reads at least this many offsets per partition, if `max_records` allows. Each further pass reads up to
+ten times as many.
+"""
 MAX_SIMILAR_TOPICS: Final = 10
-"""The number of topics whose names extend ours that are searched for missing records, within one topic's limit."""
+"""The maximum number of similarly named topics to search for missing records. They share one `max_records`."""
 
 
 def _extends(name: str, topic: str) -> bool:
@@ -24,7 +26,7 @@ def _extends(name: str, topic: str) -> bool:
 
 
 class Search:
-    """Reads at most about `max_records` from the end of each topic. `ours` has the newest row first."""
+    """Reads at most about `max_records` from the end of each topic. `samples` has the newest row first."""
 
     def __init__(
         self, reader: TopicReader, samples: Sequence[tuple[SampleRow, ConsumerRecord]], max_records: int
@@ -35,12 +37,14 @@ class Search:
         self.pairs: list[Pair] = []
         self.topics: list[str] = []
         self._gap_causes: dict[tuple[str, int], str] = {}
-        """The partitions whose first records are "unread" or "expired"."""
+        """The reason why each partition's earliest records were not seen: "unread", "expired", or empty if all were
+        seen.
+        """
         self._first_us: dict[tuple[str, int], int] = {}
         """The time of the first record that was read from each partition."""
 
     def run(self, topics: Sequence[str]) -> None:
-        """Read our topics and these, and then similar ones while records are missing."""
+        """Read the sink's topics and `topics`. While records are missing, also read topics with similar names."""
         named_topics = sorted({*topics, *(record.topic for _, record in self._samples)} & self.partitions.keys())
         for topic in named_topics:
             self._read(topic, self._max_records, for_all_rows=topic in topics)
@@ -55,7 +59,7 @@ class Search:
             try:
                 self._read(topic, self._max_records // MAX_SIMILAR_TOPICS, for_all_rows=True)
             except SinkUnavailable:
-                continue  # This client need not be allowed to read it.
+                continue  # The topic is only a guess, and this client may not be allowed to read it.
             if not self.missing():
                 break
         self.topics = [
@@ -84,7 +88,8 @@ class Search:
                     ConsumerRecord(topic, message.key(), message.value(), message.headers() or (), *metadata)
                 )
             self.pairs = self._pairing.pairs()
-            # A record that only resembles its row may belong to another one, unless that is true of most.
+            # A record that only resembles its row may belong to another row, so keep searching for a better match. If
+            # at least half of the pairs are like that, no better match is expected.
             weak_matches = [(pair.row, pair.our_record) for pair in self.pairs if pair.is_similar]
             unresolved_samples = [*self.missing(), *(weak_matches if 2 * len(weak_matches) < len(self.pairs) else ())]
             times = [
@@ -128,7 +133,7 @@ class Search:
             partitions = [
                 (topic, number) for number in range(self.partitions[topic]) if our_partition in (None, number)
             ]
-            # Without times, a record can only be out of reach if its row is older than those that were found.
+            # Without timestamps, assume that a record is in a gap only if its row is older than the paired rows.
             gaps = {
                 self._gap_causes.get(partition)
                 for partition in partitions

@@ -9,14 +9,14 @@ from decimal import Decimal
 from typing import Any, Final
 
 MAX_DEPTH: Final = 20
-"""The nesting below which a value is treated as a whole."""
+"""The maximum nesting depth to descend into. A deeper value is treated as a whole."""
 _FIELD_NAME: Final = re.compile(r"[A-Za-z_@$][A-Za-z_-]{0,40}\d?")
 """Matches the names that may be printed. Others may be data, such as the keys of a map by customer."""
 _ABSENT: Final = object()
 
 
 def _canonical_number(text: str) -> tuple[str]:
-    """Return a number in one spelling, with all its digits. Unlike 1, the tuple does not equal `true`."""
+    """Return a number in a canonical form, without rounding. The result is a tuple because Python's 1 equals True."""
     sign, digits, exponent = Decimal(text).as_tuple()
     mantissa = "".join(map(str, digits)).rstrip("0")
     return (f"{'-' * sign}{mantissa}e{int(exponent) + len(digits) - len(mantissa)}" if mantissa else "0",)

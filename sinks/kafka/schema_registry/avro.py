@@ -38,8 +38,8 @@ class AvroCodec:
         self.sole_field = _sole_field(self._root)
 
     def named(self, name: str) -> AvroCodec:
-        """Return the codec in which one union has no other record than `name`. That union is the schema itself, or a
-        field of it. The name may also be that of the schema's own record.
+        """Return a codec whose union is narrowed to the record `name`. That union is the schema itself, or one of its
+        fields. If the schema is a record called `name`, return this codec.
         """
         root, fields = self._root, _fields(self._root)
         if isinstance(root, dict) and root["type"] == "record" and values.is_called(root["name"], name):
@@ -72,7 +72,7 @@ def _sole_field(schema: Any) -> str | None:
 
 
 def _branches_named(union: list[Type], name: str) -> list[Type]:
-    """Return the union's branch with this full name, or else all whose name ends so."""
+    """Return the union's branch with this full name, or else all branches whose full name ends with `name`."""
     exact_matches = [branch for branch in union if name_of(branch) == name]
     return exact_matches or [branch for branch in union if values.is_called(name_of(branch), name)]
 
@@ -136,7 +136,7 @@ class _Conversion:
             try:
                 record[field["name"]] = self._convert_child(field["name"], field["type"], value[key])
             except Ambiguous as error:
-                ambiguous = ambiguous or error  # It matters only if the rest fits this record.
+                ambiguous = ambiguous or error  # Report the ambiguity only if the other fields fit this record.
         if len(used_keys) < len(value) and not self._ignore_unknown:
             raise values.unknown_field(next(name for name in value if name not in used_keys))
         if ambiguous:
@@ -148,7 +148,7 @@ class _Conversion:
             return self._choose_branch(union, value)
         key = id(union), id(value)
         if key not in self._unions:
-            # Strictly first, so that a union takes the branch that keeps all fields.
+            # Try without dropping unknown fields first, so that a branch that keeps all fields is preferred.
             result = self._strict._convert_union(union, value) if self._strict else None
             self._unions[key] = (
                 self._choose_branch(union, value) if result is None or type(result) is Mismatch else result
@@ -156,12 +156,13 @@ class _Conversion:
         return self._unions[key]
 
     def _choose_branch(self, union: list[Type], value: Any) -> Branch | Mismatch:
-        """Convert a value by the one branch that it means, or return why there is none."""
+        """Convert a value with the union's matching branch. Return a `Mismatch` if none matches, or several do."""
         matches: list[tuple[Type, Any, Any]] = []
         mismatches = []
         for branch, content in _interpretations(union, value):
             if matches and not isinstance(value, dict) and branch["type"] != matches[0][0]["type"]:
-                continue  # A number or a string is the same in each type. Only two enums or two fixed are rivals.
+                # A scalar means the same in each type that fits, so only two enums or two fixed types are ambiguous.
+                continue
             try:
                 matches.append((branch, content, self.convert(branch, content)))
             except Ambiguous as ambiguous:
@@ -169,7 +170,8 @@ class _Conversion:
             except Mismatch as mismatch:
                 mismatches.append(mismatch)
         if len(matches) > 1 and isinstance(value, dict):
-            # The wrapper of a named type wins, or nothing could name that type beside a map.
+            # Prefer to read {"Name": value} as the wrapper of a named type. Otherwise a payload could not select that
+            # type in a union that also has a map.
             matches = [
                 candidate for candidate in matches if candidate[1] is not value and candidate[0]["type"] in NAMED
             ] or matches
@@ -230,7 +232,7 @@ def _key_of(field: dict[str, Any], value: dict[str, Any]) -> str | None:
 
 
 def _accepted_keys(schema: Type, value: dict[str, Any]) -> set[str]:
-    """Return the keys of a JSON object that a record or a map has a place for."""
+    """Return the keys of a JSON object that a record or a map can store."""
     if schema["type"] == "map":
         return set(value)
     return {key for field in schema["fields"] if (key := _key_of(field, value)) is not None}
@@ -341,7 +343,8 @@ def _convert_logical(schema: Type, value: Any) -> int | bytes | str | None:
         if remainder:
             raise Mismatch(f"the time is more precise than {logical}: truncate it when you write it")
     number = values.integer(value, INT32 if kind == "int" else INT64)
-    # A consumer fails on a time beyond the day, unless it ignores the logical type for being on the wrong type.
+    # Consumers fail on a time of 24 hours or more. But they ignore a logical type that annotates the wrong underlying
+    # type, so only the two valid combinations are checked.
     is_time = (kind, logical) in {("int", "time-millis"), ("long", "time-micros")}
     return values.integer(number, range(86_400 * 10**9 // _NANOS[unit])) if is_time else number
 

@@ -25,7 +25,7 @@ _STRING_OR_COMMENT: Final = re.compile(r'("(?:[^"\\]|\\.)*")|//[^\n]*|/\*.*?\*/'
 
 
 def read(resolved: ResolvedSchema) -> Any:
-    """Return a schema as a graph, in which a named type has its full name, and stands in each place that uses it."""
+    """Return a schema as a graph, in which named types have full names and each reference is replaced by its type."""
     reader = _Reader()
     for reference in resolved.references.values():
         reader.define(_parse_json(str(reference.schema_str)), "")
@@ -93,7 +93,7 @@ def name_of(schema: Type) -> str:
 
 
 def writer_name(schema: Type) -> str:
-    """Return the name of a type in `writer_schema`. With a dot, fastavro puts no name into an enclosing namespace."""
+    """Return a type's name in `writer_schema`. The dotted prefix stops fastavro from adding an enclosing namespace."""
     return f"_.{schema['name']}" if schema["type"] in NAMED else str(schema["type"])
 
 
@@ -114,9 +114,9 @@ def writer_schema(root: Any) -> Any:
             fields = [{"name": field["name"], "type": simplify(field["type"])} for field in schema["fields"]]
             return {"type": kind, "name": name, "fields": fields}
         if kind == "enum":
-            # fastavro refuses the symbols of other alphabets, so a symbol's name is its position.
+            # fastavro refuses non-ASCII symbols. Only a symbol's index is encoded, so the index serves as its name.
             return {"type": kind, "name": name, "symbols": [f"_{index}" for index in range(len(schema["symbols"]))]}
         return {"type": kind, "name": name, "size": schema["size"]}
 
-    # As the only field of a record, which adds no bytes: fastavro keeps the named types only with a record.
+    # fastavro keeps named types only if the root is a record, so wrap the schema in one. That adds no bytes.
     return parse_schema({"type": "record", "name": "root", "fields": [{"name": "value", "type": simplify(root)}]})

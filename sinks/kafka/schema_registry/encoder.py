@@ -1,11 +1,12 @@
 """Replaces the JSON in a record's value and key with its encoding, by the schemas of the sink's subjects.
 
-A payload is rejected only by a schema that was fetched during the same send. A writer may already use a version that is
-newer than the cached one, and if the registry cannot be asked about that, the message waits.
+A cached schema never rejects a payload, because the writer may already use a newer version. On a mismatch, the encoder
+fetches the schema again, once per send. If the registry is unavailable, the message is deferred.
 
-The Java libraries are the reference for Avro and Protobuf, because registries and most consumers use them. The
-serializers of confluent-kafka would parse each schema again, and add only a header. A payload that fits two event types
-is rejected, because a guess could make a consumer act on the wrong event.
+The Avro and Protobuf codecs follow the behaviour of the Java libraries, which registries and most consumers use. The
+serializers of confluent-kafka are not used: they would parse each schema again, only to add the wire format's header.
+
+A payload that fits two event types is rejected, because a guess could make a consumer act on the wrong event.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class Codec(Protocol):
     """The name of the schema's only field; None unless it is a record with exactly one. A plain key is put into it."""
 
     def named(self, name: str) -> Codec:
-        """Return the codec for one of the schema's types, by a `record_name`. Raises `Mismatch` if it has none such."""
+        """Return the codec for the schema's type `name`. Raises `Mismatch` if the schema has no such type."""
 
     def encode(self, text: bytes) -> bytes:
         """Encode JSON `text` in Confluent's wire format.
@@ -75,8 +76,8 @@ class _CachedSchema:
 class _Subjects:
     """The template `text` that names the registry subjects for either record keys or record values.
 
-    `version` is the version to use, or None for the latest. `names` is the option `record_name`. `topic` is the sink's
-    topic template, and `sink` its name.
+    `version` is the version to use, or None for the latest. `record_names` is the option `record_name`. `topic` is the
+    sink's topic template, and `sink` its name.
     """
 
     def __init__(
@@ -130,6 +131,7 @@ class RecordEncoder:
         it. Call it before each send. Until the next call, each subject is fetched at most once.
         """
         self._fetch_errors: dict[tuple[str, int | None], SchemaUnavailable | None] = {}
+        """The result of each fetch of this send, by subject and version: its error, or None for a success."""
         self._outage: RegistryDown | None = None
         self._spent_s = 0.0
 
@@ -167,7 +169,7 @@ class RecordEncoder:
             if subjects
         ]
         if destination.startswith(WAITING_SUBJECT):
-            # It may be the subject of keys, to which `version` does not apply.
+            # The option `version` applies only to values. If this could be a key subject, check the latest version.
             cache_keys = [
                 (
                     destination.removeprefix(WAITING_SUBJECT),

@@ -45,7 +45,8 @@ class JsonSchemaCodec:
     def encode(self, text: bytes) -> bytes:
         value = values.parse(text)
         try:
-            with patterns.as_ecmascript(), localcontext(prec=2 * values.MAX_DIGITS):  # for `multipleOf`
+            with patterns.as_ecmascript(), localcontext(prec=2 * values.MAX_DIGITS):
+                # `multipleOf` needs the higher precision to divide long numbers exactly.
                 error = best_match(self._validator.iter_errors(value))
         except Unresolvable as unresolvable:
             raise SchemaUnavailable(f"the schema's $ref {unresolvable.ref} is not among its references") from None
@@ -57,7 +58,7 @@ class JsonSchemaCodec:
 
 
 def _references(resolved: ResolvedSchema, root: Resource[Any], draft: Specification[Any]) -> Registry[Any]:
-    """Return what a `$ref` may name: the schema's registered references, and nothing that must be downloaded.
+    """Return a registry that resolves a `$ref` to the schema's registered references. It never downloads a schema.
 
     A reference's name is the text of a `$ref`, so it is relative to the address of the document that uses it.
     """

@@ -11,7 +11,7 @@ from pydantic import BaseModel, ConfigDict, Field, PositiveInt, field_validator
 from sinks.template import Template
 
 WAITING_SUBJECT: Final = "subject "
-"""The prefix of a destination that is a subject for which messages wait. No topic's name has a space."""
+"""The prefix that marks a deferred destination as a subject. Its space rules out a clash with a topic name."""
 
 _TOPIC_OR_BRACE = re.compile(r"\{\{|\}\}|\{topic\}")
 
@@ -37,11 +37,11 @@ class RegistryOptions(BaseModel):
     key_subject: str | None = None
     """The template of the subject for record keys, usually `"{topic}-key"`. Without it, keys are sent as UTF-8 text."""
     record_name: str | dict[str, str] | None = None
-    """The Avro record or Protobuf message that a payload is, if its schema has several: a template, or a table of names
-    by `kind`. An empty name, or a kind that the table lacks, names none.
+    """The Avro record or Protobuf message that encodes a payload, if the schema has several. Give a template, or a
+    table of names by `kind`. An empty name, or a kind that the table lacks, selects no type.
     """
     key_record_name: str | None = None
-    """The Avro record or Protobuf message that a key is, as a template."""
+    """The template for the name of the Avro record or Protobuf message that encodes a key."""
     unknown_fields: Literal["reject", "ignore"] = "reject"
     """For a payload field that an Avro or Protobuf schema lacks: `reject` makes the message dead, `ignore` drops the
     field.

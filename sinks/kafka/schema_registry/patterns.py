@@ -52,7 +52,7 @@ def _respell(match: re.Match[str]) -> str:
 
 
 FORMAT_CHECKER: Final = FormatChecker(formats=())
-"""For the check of a schema: it compiles each pattern, and checks no other format."""
+"""The format checker for validating a schema itself. It compiles each pattern, and checks no other format."""
 FORMAT_CHECKER.checks("regex")(lambda pattern: not isinstance(pattern, str) or bool(compiled(pattern)))
 
 

@@ -41,7 +41,9 @@ class ProtobufCodec:
             name for name, indexes in self._indexes.items() if len(indexes) == 1 and name not in contained_types
         ]
         self._alternatives = [self._class_of(name) for name in other_names]
-        """The classes of the other messages that an unnamed payload may mean: those that are no part of the first."""
+        """The classes that a payload without a record name could also mean: the top-level message types that the first
+        type does not contain.
+        """
 
     def _class_of(self, name: str) -> Any:
         return message_factory.GetMessageClass(self._pool.FindMessageTypeByName(name))
@@ -178,7 +180,8 @@ class ProtobufCodec:
             case "google.protobuf.Value":
                 kind = {bool: "bool", str: "string", dict: "struct", list: "list"}.get(type(value), "number")
                 self._set_field(message, descriptor.fields_by_name[f"{kind}_value"], value)
-                # Here the schema's author did not choose a float, and such a number is mostly an id.
+                # A `Value` stores every number as a double. A large integer is usually an id, which must not be
+                # rounded.
                 if type(value) is int and not values.keeps_digits(value, message.number_value):
                     raise Mismatch("a Value would round the integer: write it as a string")
             case "google.protobuf.Any":
@@ -204,7 +207,7 @@ class ProtobufCodec:
         packed_message = message_factory.GetMessageClass(descriptor)()
         is_wrapped = descriptor.file.package == "google.protobuf" and fields.keys() == {"value"}
         self._fill(packed_message, fields["value"] if is_wrapped else fields)
-        # Without a slash, consumers cannot unpack it.
+        # Consumers cannot unpack an `Any` whose type URL has no slash.
         message.type_url = url if "/" in url else f"type.googleapis.com/{url}"
         message.value = packed_message.SerializeToString(deterministic=True)
 

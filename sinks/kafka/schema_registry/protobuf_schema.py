@@ -18,8 +18,9 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSe
 
 from sinks.kafka.schema_registry.registry import ResolvedSchema, SchemaUnavailable
 
-import_module("grpc_tools")  # Only a subprocess uses it, but a missing extra must show in the configuration check.
-import_module("confluent_kafka.schema_registry.protobuf")  # It adds Confluent's standard files to the default pool.
+# Only a subprocess uses grpc_tools. Importing it here lets the configuration check report a missing extra.
+import_module("grpc_tools")
+import_module("confluent_kafka.schema_registry.protobuf")  # This adds Confluent's standard files to the default pool.
 
 COMPILE_TIMEOUT_S: Final = 10.0
 _ROOT_FILE: Final = "outbox-relay-subject.proto"
@@ -31,8 +32,8 @@ _MAP_ENTRY: Final = re.compile(r"\boption\s+map_entry\s*=\s*true\b")
 
 
 def read(resolved: ResolvedSchema) -> tuple[Any, dict[str, tuple[int, ...]]]:
-    """Return a descriptor pool with a schema's types, and the messages that a record can be, in the file's order. Each
-    full name has its indexes in the file, by which the wire format names it. Raises `SchemaUnavailable`.
+    """Return a descriptor pool with the schema's types, and the index path of each message type by full name, in the
+    file's order. The wire format identifies a type by that path. Raises `SchemaUnavailable`.
     """
     files: dict[str, Any] = {}
     for name, schema in [*resolved.references.items(), (_ROOT_FILE, resolved.schema)]:
@@ -42,7 +43,8 @@ def read(resolved: ResolvedSchema) -> tuple[Any, dict[str, tuple[int, ...]]]:
         pool.Add(file)
     root = files[_ROOT_FILE]
     if not root.message_type and len(root.dependency) == len(root.public_dependency) == 1:
-        root = files[root.dependency[0]]  # Confluent takes a file with nothing but `import public` for that file.
+        # Confluent treats a file that has only an `import public` as the imported file.
+        root = files[root.dependency[0]]
     if not root.message_type:
         raise SchemaUnavailable("the Protobuf schema defines no message")
     messages = _messages(root.message_type, root.package, ())
@@ -74,8 +76,8 @@ def _add_file(files: dict[str, Any], name: str, text: str) -> None:
             text += f'\nimport "{_META_FILE}";'  # Confluent knows its own options without the import.
         for dependency in _STANDARD_IMPORT.findall(text):
             _add_standard_file(files, dependency)
-        # A registry spells out the maps of a schema that a client registered, with an option that protoc refuses in
-        # source. So another option stands in for it.
+        # A registry may expand a map into an entry type with the option `map_entry`, which protoc refuses in source.
+        # Compile with another option as a marker, from which `_restore_maps` sets `map_entry` again.
         file = _compile(_MAP_ENTRY.sub("option no_standard_descriptor_accessor = true", text), files)
         _restore_maps(file)
     file.name = name
@@ -99,7 +101,7 @@ def _add_standard_file(files: dict[str, Any], name: str) -> None:
             pool.FindFileContainingSymbol("confluent.type.Decimal") if is_decimal else pool.FindFileByName(name)
         )
     except KeyError:
-        return  # Whoever needs the file reports that it is missing.
+        return  # Compiling or loading the importing schema will report the missing file.
     for dependency in descriptor.dependencies:
         _add_standard_file(files, dependency.name)
     files[name] = FileDescriptorProto.FromString(descriptor.serialized_pb)
@@ -114,7 +116,7 @@ def _compile(source: str, imports: dict[str, Any]) -> Any:
         folder = Path(name)
         (folder / _ROOT_FILE).write_text(source, encoding="utf-8")
         (folder / "imports").write_bytes(FileDescriptorSet(file=imports.values()).SerializeToString())
-        # In a process of its own, because protoc writes its errors to standard error.
+        # Run protoc in a subprocess, because it writes its errors to standard error.
         script = "import sys; from grpc_tools import protoc; sys.exit(protoc.main(sys.argv))"
         arguments = ["--proto_path=.", "--descriptor_set_in=imports", "--descriptor_set_out=result", _ROOT_FILE]
         command = [sys.executable, "-P", "-c", script, *arguments]
@@ -126,9 +128,9 @@ def _compile(source: str, imports: dict[str, Any]) -> Any:
 
 
 def _restore_maps(file: Any) -> None:
-    """Arrange the entry types of a compiled file's maps as Confluent's consumers do, and undo their disguise."""
+    """Order a compiled file's map entry types as Confluent's consumers do, and restore their option `map_entry`."""
     for _, _, message in _messages(file.message_type, "", ()):
-        # Those that protoc made come last, so that they do not change the indexes of other nested messages.
+        # The entry types that protoc generated come last, to preserve the indexes of other nested messages.
         message.nested_type.sort(key=lambda nested: nested.options.map_entry)
         if message.options.no_standard_descriptor_accessor and [field.name for field in message.field] == [
             "key",

@@ -73,8 +73,9 @@ class Registry:
     def _add_references(
         self, resolved: ResolvedSchema, subject: str, parent: RegisteredSchema, deadline: Deadline
     ) -> None:
-        """Add the references of `parent`, which was fetched as `subject`, and theirs."""
-        # A reference that names no context is in its parent's. The response has the true one if `subject` is an alias.
+        """Recursively add the references of `parent`, which was fetched as `subject`."""
+        # A reference without a context inherits its parent's context. Prefer the subject in the registry's response,
+        # because `subject` may be an alias from another context.
         context = _CONTEXT.match(parent.subject or "") or _CONTEXT.match(subject)
         for reference in parent.schema.references or ():
             name = str(reference.subject)
@@ -104,7 +105,9 @@ class Registry:
         return registered_schema
 
     def _limit_connection_age(self) -> None:
-        """Close a client whose connection has been busy for `MAX_AGE_S`. An idle one stays, with its OAuth token."""
+        """Close the client after `MAX_AGE_S` of continuous use. An idle client reconnects by itself, so it stays open
+        and keeps its OAuth token.
+        """
         now = time.monotonic()
         if now - self._used_at > IDLE_S:
             self._connected_at = now

@@ -20,7 +20,7 @@ INT32: Final = range(-(2**31), 2**31)
 INT64: Final = range(-(2**63), 2**63)
 NANOS_PER_SECOND: Final = 10**9
 MAX_DIGITS: Final = 1000
-"""The most digits that a decimal number may have before or after the point. `1e999999999` must not fill the memory."""
+"""The maximum number of digits before or after the point. `1e999999999` must not fill the memory."""
 
 _NUMBER: Final = re.compile(r"[+-]?[0-9]+(\.[0-9]+)?([eE][+-]?[0-9]{1,9})?")
 _NON_FINITE: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
@@ -38,8 +38,8 @@ class Mismatch(Exception):
         super().__init__(problem)
         self.problem = problem
         self.path = path
-        """The place of the value in the payload: field names and array indexes, from the root. `*` replaces a map key
-        or another name that may be payload data.
+        """The location of the value in the payload: field names and array indexes, from the root. `*` replaces a map
+        key or another name that may be payload data.
         """
 
     def inside(self, step: str | int) -> Mismatch:
@@ -165,7 +165,7 @@ def floating(value: Any, bits: int) -> float:
 
 
 def keeps_digits(value: int | Decimal, nearest: float) -> bool:
-    """Return whether the float `nearest` has every digit that was written in `value`, as 32 bits have those of 0.1."""
+    """Return whether the float `nearest` preserves every digit written in `value`. A 32-bit float does so for 0.1."""
     digits = len(bytes(Decimal(value).as_tuple().digits).rstrip(b"\0"))
     return value in (Decimal(repr(nearest)), Decimal(f"{nearest:.{max(digits - 1, 0)}e}"))
 

@@ -21,7 +21,7 @@ STORED_SIZE: Final = "ExtendedPayloadSize"
 """The attribute by which Amazon's extended clients know that the body is a reference."""
 _RESERVED_NAMES = frozenset({"message_id", "kind", "created_at", ENCODING, PACKED})
 MOST_NAMED: Final = MAX_ATTRIBUTES - len(_RESERVED_NAMES)
-"""The number of headers for which every message has room."""
+"""The number of attributes that are always available for headers, after the relay's own attributes."""
 
 ILLEGAL: Final = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 """Matches a character that XML 1.0 forbids, and therefore SQS too."""
@@ -39,10 +39,10 @@ def add_headers(
 ) -> None:
     """Add `headers`, except the one named `skip`, to `texts`, which maps SQS attribute names to their values.
 
-    A header becomes an attribute of its own if SQS allows its name and value, the name is not the relay's, and the
-    limit of ten leaves room. Those in `named` get room first, and a moved job's attempts last. The others go together
-    into the attribute `headers`, as a JSON object. Raises `Unsendable` if one in `named` has a character that SQS
-    forbids.
+    A header becomes a separate attribute if SQS allows its name and value, the name is not reserved, and the limit of
+    ten is not reached. The headers in `named` have the highest priority, and a moved job's attempt headers the lowest.
+    The remaining headers are packed into the attribute `headers`, as a JSON object. Raises `Unsendable` if a header in
+    `named` has a character that SQS forbids.
     """
     separate_headers: dict[str, str] = {}
     packed_headers: dict[str, Any] = {}

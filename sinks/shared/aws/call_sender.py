@@ -1,7 +1,7 @@
-"""Makes one call of the scheduler to AWS. Each message gets its result from its own entry in a response.
+"""Sends the messages of one scheduler `Call` to AWS. Each message gets its result from its own entry in a response.
 
-That is usually one request. It is several, one after another, if the entries do not fit together, or if AWS refuses
-them together for their content.
+A call is usually one request. It becomes several consecutive requests if its entries exceed the size limit together, or
+if AWS refuses the whole request because of its content.
 """
 
 from __future__ import annotations
@@ -36,18 +36,18 @@ from sinks.shared.aws.errors import (
     too_large,
 )
 
-log = Events("sinks.sqs")  # The name that log filters know.
+log = Events("sinks.sqs")  # SNS logs under this name too, because existing log filters use it.
 
 
 class CallSender:
-    """The work on one call. One thread calls `run`, and another may call `abandon` meanwhile."""
+    """Sends one call. One thread calls `run`, and another may call `abandon` meanwhile."""
 
     def __init__(self, call: Call, maker: EntryMaker, client: AwsClient, timeout: float) -> None:
         self.call = call
         self.client = client
         self._maker = maker
         self._timeout = timeout
-        # A request needs time for its response, so none starts in the second half of the time.
+        # A request needs time for its response, so no request starts in the second half of the timeout.
         self._start_deadline = time.monotonic() + timeout / 2
         self._destination_name = call.destination or ""
         self._results: list[Result | None] = [None] * len(call.messages)
@@ -67,7 +67,7 @@ class CallSender:
         return [result or self._unsent_result or NO_TIME for result in self._results]
 
     def abandon(self) -> list[Result]:
-        """Let no further request leave, and return the results although `run` has not ended."""
+        """Prevent further requests, and return the results without waiting for `run` to end."""
         self._is_abandoned.set()
         unsent_result: Result = failed(SinkUnavailable("no look-up or credentials in time", unknown=False))
         results = list(self._results)
@@ -101,7 +101,8 @@ class CallSender:
                 return
             request = requests.popleft()
             if not self._send(request):
-                requests.extendleft([entry] for entry in reversed(request))  # That shows which entry is at fault.
+                # Resend each entry separately, to find the invalid entry.
+                requests.extendleft([entry] for entry in reversed(request))
 
     def _split_requests(self, entries: list[Entry]) -> Iterator[list[Entry]]:
         request: list[Entry] = []
@@ -129,7 +130,8 @@ class CallSender:
             if not (isinstance(error, Refused) and error.cause is Cause.CONTENT):
                 result = self._unsent_result = self._result_of_error(error)
             elif len(request) > 1:
-                if is_about_size(error):  # Otherwise every later call would be refused too, and then sent one by one.
+                if is_about_size(error):
+                    # Lower the size limit. Otherwise AWS would refuse later calls too, and each would have to be split.
                     half_size = sum(entry.size for entry in request) // 2
                     self.client.call_limits[self._destination_name] = min(
                         self.client.call_limit(self._destination_name), half_size
@@ -177,7 +179,7 @@ class CallSender:
         if is_internal_failure(failure):
             self._mark_in_doubt([entry])
             return Doubt(outcome.reason, outage=outcome)
-        self._unsent_result = outcome  # As if the whole request had been refused.
+        self._unsent_result = outcome  # Defer the unsent messages too, as if the whole request had been refused.
         self.client.concurrency[self._destination_name].throttled()
         return outcome
 
@@ -190,7 +192,7 @@ class CallSender:
             self.client.concurrency[self._destination_name].throttled()
         self.has_bad_credentials |= error.cause is Cause.AUTH
         outcome = deferral(error, self._destination_name)
-        if error.cause is Cause.UNAVAILABLE:  # It may have failed after it had taken the messages.
+        if error.cause is Cause.UNAVAILABLE:  # AWS may have stored the messages before it failed.
             return self._ambiguous_failure(self._in_flight, AwsError(outcome.reason))
         return outcome
 
@@ -198,7 +200,8 @@ class CallSender:
         self._mark_in_doubt(request)
         reason = str(error) if isinstance(error, AwsError) else describe(type(error).__name__, str(error))
         outage = failed(SinkUnavailable(reason, unknown=True))
-        # A later retry would let the next messages of a FIFO group overtake these, unless their key holds them back.
+        # Report an outage for a FIFO destination. A retry with backoff would let later messages of the group overtake
+        # these messages, unless the sink is ordered by key.
         return outage if self._destination_name.endswith(".fifo") else Doubt(reason, outage=outage)
 
     def _store_receipt(self, entry: Entry, aws_id: str) -> None:

@@ -41,7 +41,7 @@ _CREDENTIAL_OPTIONS = ("aws_access_key_id", "aws_secret_access_key", "aws_sessio
 _abandoned: ContextVar[threading.Event] = ContextVar("abandoned")
 
 if logging.getLogger("botocore").level == logging.NOTSET:
-    # At DEBUG it would write whole requests: payloads never go into logs.
+    # At DEBUG, botocore logs whole requests, and payloads must never appear in logs.
     logging.getLogger("botocore").setLevel(logging.INFO)
 
 
@@ -51,7 +51,7 @@ class Destination(NamedTuple):
     address: str
     """The queue's URL, or the topic's ARN."""
     limit: int
-    """The most bytes of one message, and also of all messages of one call together."""
+    """The maximum size in bytes of one message, and also of all messages of one call together."""
     until: float
     """The monotonic time at which this cache entry expires."""
 
@@ -80,7 +80,7 @@ class AwsClient(ABC):
         try:
             self.session = _new_session(client.pop("profile_name", None), keys)
             client["region_name"] = region_of(config)
-            # Two clients, because a time-out belongs to a client, and a send may wait longer than a look-up.
+            # Use two clients, because time-outs are set per client, and a send may wait longer than a look-up.
             self.boto = self.session.client(self.service, config=boto_config(config, user_config), **client)
             self._sender = self.session.client(self.service, config=sending_config(config, user_config), **client)
         except (boto.BotoCoreError, ValueError) as error:
@@ -92,7 +92,7 @@ class AwsClient(ABC):
         self._size_limit = options.size_limit
         self._destinations: dict[str, Destination] = {}
         self.call_limits: dict[str, int] = {}
-        """The most bytes of a call with several messages, for each destination whose own limit is in doubt."""
+        """The maximum bytes of a call with several messages, for each destination whose real limit is uncertain."""
         self.concurrency: defaultdict[str, ConcurrencyLimit] = defaultdict(lambda: ConcurrencyLimit(options.in_flight))
         self._lookup_locks: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
 
@@ -105,7 +105,7 @@ class AwsClient(ABC):
             return self._look_up(name) if destination is None or destination.until < time.monotonic() else destination
 
     def call_limit(self, name: str) -> int:
-        """Return the most bytes of a request with several messages, as far as that is known."""
+        """Return the maximum size in bytes of a request with several messages, as far as that is known."""
         destination = self._destinations.get(name)
         return min(sys.maxsize if destination is None else destination.limit, self.call_limits.get(name, sys.maxsize))
 
@@ -154,7 +154,7 @@ class AwsClient(ABC):
         try:
             address = self._address_of(name)
             limit = self._size_limit or self._limit_of(name, address)
-        except KeyError as error:  # from botocore or from us, if another server answers with 200
+        except KeyError as error:  # A server that is not AWS has responded with 200, so an expected field is missing.
             raise NotSent(FOREIGN_RESPONSE) from error
         destination = Destination(address, limit, time.monotonic() + LOOKUP_TTL_S)
         self._destinations[name] = destination
@@ -164,9 +164,9 @@ class AwsClient(ABC):
         try:
             limit = self._read_limit(address)
         except Refused as error:
-            # A sender may lack the permission to read attributes, and an emulator may not know this one.
+            # A sender may lack the permission to read attributes, and an emulator may not know this attribute.
             if error.cause in (Cause.DENIED, Cause.CONTENT, Cause.OTHER):
-                # A larger message goes alone, so that AWS decides whether it is too large.
+                # A message above the usual limit is sent alone, so that AWS decides whether it is too large.
                 self.call_limits.setdefault(name, self.usual_limit)
                 return LARGEST
             raise
@@ -192,7 +192,7 @@ def _new_session(profile: str | None, keys: Mapping[str, str | None]) -> Any:
     hooks = None if default_session is None else copy.copy(default_session.events)
     core_session = botocore.session.Session(event_hooks=hooks, include_builtin_handlers=hooks is None)
     session = boto3.session.Session(botocore_session=core_session, profile_name=profile, **keys)
-    # Only now: each boto3 session adds a search path to the loader that it finds, and this one is shared.
+    # Register the shared loader last. Otherwise every new boto3 session would add another search path to it.
     core_session.register_component("data_loader", _model_loader())
     return session
 
@@ -209,5 +209,5 @@ def _refuse_if_abandoned(**_: Any) -> None:
 
 @cache
 def _model_loader() -> Any:
-    """Return a shared loader of service models. With its own, each worker's client would take 0.1 s and 8 MB more."""
+    """Return a shared loader of service models. A separate loader would cost each worker 0.1 s and 8 MB."""
     return botocore.session.Session().get_component("data_loader")

@@ -1,5 +1,5 @@
-"""Encodes a message as an entry of `SendMessageBatch` or `PublishBatch`, within SQS's limits. They hold for SNS too,
-which drops a message that a subscribed queue refuses. docs/sinks/sqs.md lists an entry's parts.
+"""Encodes a message as an entry of `SendMessageBatch` or `PublishBatch`, within SQS's limits. These limits apply to SNS
+too, because SNS drops a message that a subscribed queue refuses. docs/sinks/sqs.md lists an entry's parts.
 
 Emulators accept much that AWS refuses, so this module enforces the limits. AWS has documented both refusing an
 illegal character and silently replacing it, so none is sent.
@@ -31,7 +31,7 @@ log = Events("sinks.aws")
 
 _GROUP_ID = re.compile(r"[!-~]{1,128}")
 _LEGAL_ASCII: Final = bytes(code for code in range(128) if not ILLEGAL.match(chr(code)))
-"""Most payloads have no other bytes, and that is far quicker to check than `ILLEGAL`."""
+"""The ASCII bytes that SQS allows. Most payloads have no others, which is far quicker to check than `ILLEGAL`."""
 
 POINTER: Final = "software.amazon.payloadoffloading.PayloadS3Pointer"
 """The first element of the body with which Amazon's extended clients refer to an object."""
@@ -103,7 +103,7 @@ class EntryMaker(ABC):
         attributes, size = self._attributes(content, is_base64, stored_size)
         fields: dict[str, Any] = {self.body_field: body, "MessageAttributes": attributes}
         if fifo:
-            # AWS would drop a replay as a copy of the original for five minutes.
+            # A replay needs a new id. Otherwise AWS would drop it as a duplicate within five minutes of the original.
             replay = replay_of(message)
             fields["MessageDeduplicationId"] = f"{message.message_id}.{replay}" if replay else str(message.message_id)
         group = self._group_of(message, fifo)
@@ -120,7 +120,8 @@ class EntryMaker(ABC):
         if self._envelope is None:
             return message
         event, options = self._envelope.wrap(message).as_message(message), self._config.options
-        # The envelope has moved some headers into the body, and turned the others into text.
+        # Restore the headers that must be attributes or keep their types. The envelope has moved some headers into the
+        # body, and turned the others into text.
         names = [*options.attributes, *(event.headers if options.attribute_types == "typed" else ())]
         originals = {name: message.headers[name] for name in names if name in message.headers and name != CONTENT_TYPE}
         return event._replace(headers={**event.headers, **originals})
@@ -136,7 +137,8 @@ class EntryMaker(ABC):
         try:
             return legal_group(template.render(message, self._config.name))
         except TemplateError:
-            # The message lacks a value, such as its key, so it needs no order. In its own group it blocks no other.
+            # The message lacks a value for the template, such as its key, so it needs no order. In a group of its own,
+            # it cannot block other messages.
             return str(message.message_id) if fifo else None
 
     def _attributes(self, message: Message, is_base64: bool, stored_size: int | None) -> tuple[dict[str, Any], int]:

@@ -172,7 +172,7 @@ def aws_errors() -> Iterator[None]:
     except _NOT_SENT as error:
         raise NotSent(describe(str(error))) from error
     except ResponseParserError as error:
-        # Its text quotes the response, and an error page may quote the request.
+        # Omit the error's text. It quotes the response, and an error page may in turn quote the payload.
         raise Unanswered(FOREIGN_RESPONSE) from error
     except _UNANSWERED as error:
         raise Unanswered(describe(str(error))) from error

@@ -134,8 +134,8 @@ def sending_config(config: SinkConfig[AwsOptions], user_config: Config | Mapping
     """Return botocore's `Config` for sends: a read time-out of `send_timeout` and no parameter validation,
     overridden by `user_config`, the user's `client.config`. Retries are always off.
     """
-    # An answer is worth waiting for as long as its batch lasts: without it the messages are sent again.
-    # `entries.py` has checked the entries already, and botocore's check would put values into its error texts.
+    # Wait for a response as long as the batch may take, because without a response the messages are sent again.
+    # Validation is off because `entries.py` has checked the entries, and botocore would put values into its errors.
     return _merge_config(config, user_config, read_timeout=config.send_timeout, parameter_validation=False)
 
 
@@ -148,5 +148,5 @@ def _merge_config(
     overrides = Config(**user_config) if isinstance(user_config, Mapping) else user_config or Config()
     if not isinstance(overrides, Config):
         raise TypeError(f"expected a table of botocore.config.Config's options, got {user_config!r}")
-    # The mode too: "adaptive", from the environment or a profile, would make calls sleep after throttling.
+    # Override the retry mode too. The environment or a profile may set "adaptive", which sleeps after throttling.
     return base_config.merge(overrides).merge(Config(retries={"total_max_attempts": 1, "mode": "standard"}))

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 
 class ConcurrencyLimit:
-    """The adaptive limit of one destination's calls in flight, from 1 to `maximum`. Throttling halves it. From
-    then on, a limit of N needs about N successful calls to grow
-    by one.
+    """The adaptive limit of one destination's calls in flight, from 1 to `maximum`. Throttling halves the limit. From
+    then on, a limit of N needs about N successful calls to grow by one.
     """
 
     def __init__(self, maximum: int) -> None:

@@ -19,7 +19,7 @@ from sinks.wire import DUE_AT, digits_kept, due_at, replay_of
 
 _BODY: Final = b'[%b,%b,{"callbacks":null,"errbacks":null,"chain":null,"chord":null}]'
 _CLOCK_SKEW_S: Final = 5
-"""The most seconds until a task's `eta` with which it counts as due. They allow for a difference between clocks."""
+"""A task counts as due this many seconds before its `eta`, to allow for clock skew."""
 _LAST_ETA_S: Final = datetime(9999, 12, 29, tzinfo=UTC).timestamp()
 """The latest time that a worker can convert to its time zone, in seconds since 1970."""
 
@@ -107,7 +107,7 @@ def named(message: Message, options: NamingOptions) -> Message:
 
 
 def to_task(message: Message, task_id: str, json_types: Collection[str]) -> Task:
-    """Return the message as a task whose name is its kind. `json_types` is the sink's option `json_types`.
+    """Return the message as a task whose name is its kind. `json_types` is the sink's option.
 
     Raises:
         Unsendable: a Celery worker could not read the task.
@@ -121,7 +121,7 @@ def to_task(message: Message, task_id: str, json_types: Collection[str]) -> Task
         fixed_headers[REPLAY] = str(replay)
     defaults = {"lang": "py", "root_id": task_id, "retries": 0}
     if runs_left(message.headers):
-        # A task's limit is in the worker's code, so the message can only count the earlier attempts against it.
+        # The retry limit is in the worker's code. The message can only set `retries`, so that earlier attempts count.
         attempts = message.headers[ATTEMPTS]
         defaults |= {"retries": attempts, ATTEMPTS: attempts, MAX_ATTEMPTS: message.headers[MAX_ATTEMPTS]}
     return Task(
@@ -142,7 +142,8 @@ def with_due_time(message: Message, headers: dict[str, Any]) -> dict[str, Any]:
 def early_s(message: Message, headers: Mapping[str, Any]) -> float:
     """Return the seconds for which a task should still wait in the outbox: 0 if it is due soon, or handed over.
 
-    In a worker it would use up the prefetch limit of a quorum queue, or outlast the visibility timeout of SQS.
+    A task that waited in a worker would use up the prefetch limit of a quorum queue, or outlast the visibility timeout
+    of SQS.
     """
     seconds = _eta_s(headers) - datetime.now(UTC).timestamp()
     return seconds if seconds > _CLOCK_SKEW_S and DUE_AT not in message.headers else 0.0
@@ -197,7 +198,7 @@ def _body(message: Message, json_types: Collection[str], *, whole: bool) -> byte
     """Return the task's body, `[args, kwargs, embed]`, with the payload spliced in as text.
 
     An object becomes `kwargs`, an array `args`, anything else the only argument; with `whole`, the payload is the body
-    already. Raises `Unsendable` if a Celery worker could not read it. `json_types` is the option `json_types`.
+    already. Raises `Unsendable` if a Celery worker could not read it. `json_types` is the sink's option.
     """
     payload = message.payload
     if payload is None:

@@ -63,7 +63,7 @@ def decode(text: bytes, json_types: Collection[str] | None, location: str) -> An
         raise Unsendable(f"Python cannot read {location}: it is nested more than {MAX_DEPTH} levels deep")
     may_have_types = b"__type__" in text or b"\\u00" in text
     try:
-        # Not as bytes, for which Python would also accept UTF-16.
+        # Decode the text first, because `json.loads` would also accept bytes in UTF-16.
         return json.loads(
             text.decode(), object_hook=partial(_typed_value, json_types, location) if may_have_types else None
         )

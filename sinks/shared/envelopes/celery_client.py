@@ -35,8 +35,9 @@ def _check_content_types(types: tuple[str, ...]) -> tuple[str, ...]:
 
 
 ContentTypes = Annotated[tuple[str, ...], AfterValidator(_check_content_types)]
-"""The type of the option `content_types`: what a task's body may be besides JSON. The default is nothing else, so that
-a writer cannot make a worker load a pickle."""
+"""The type of the option `content_types`, which lists the formats that a task's body may have besides JSON. It is empty
+by default, so that a writer cannot make a worker load a pickle.
+"""
 
 
 class ClientHeader(BaseModel):
@@ -49,7 +50,7 @@ class ClientHeader(BaseModel):
     headers: str
     """The task's headers as JSON text, because `jsonb` would reorder them."""
     properties: str
-    """Its AMQP properties, likewise."""
+    """The task's AMQP properties, also as JSON text."""
     content_type: str = JSON
     content_encoding: str = Field(default="utf-8", pattern=r"^[A-Za-z0-9_.-]{1,40}$")
     exchange: str = ""
@@ -61,7 +62,7 @@ class ClientHeader(BaseModel):
     prefix: str | None = None
     """The application's `global_keyprefix` on Redis, or its `queue_name_prefix` on SQS."""
     list_suffix: str = Field(default="", pattern=r"^([^\r\n]{0,8}[0-9])?$")
-    """Redis: what follows the queue's name in the key of the list for the task's priority."""
+    """Redis: the suffix of the queue's key that selects the list for the task's priority."""
     broadcast: bool = False
     """Redis: the header `queue` names a Pub/Sub topic."""
     literal_db: bool = False
@@ -103,7 +104,7 @@ def client_header(message: Message) -> ClientHeader | None:
 def client_task(
     message: Message, header: ClientHeader, json_types: Collection[str], content_types: Collection[str] = ()
 ) -> ClientTask:
-    """Return the task as its client would have sent it. `json_types` is the sink's option `json_types`.
+    """Return the task as its client would have sent it. `json_types` is the sink's option.
 
     Raises:
         Unsendable: a Celery worker could not read the task, or it is neither JSON nor of one of `content_types`.
@@ -129,7 +130,7 @@ def _body(message: Message, header: ClientHeader, content_types: Collection[str]
             raise Unsendable(
                 f"the task's content type is {quoted(header.content_type)}: add it to the sink's content_types"
             )
-        return message.data  # Unchecked: decoding it might run the writer's code in the relay.
+        return message.data  # The body is not checked, because decoding it might run the writer's code in the relay.
     # With another encoding, a worker would read another text than the one that is checked here.
     if header.content_encoding.lower() not in ("utf-8", "utf8", "binary", "ascii", "us-ascii"):
         raise Unsendable('header "celery.content_encoding": expected utf-8 for JSON')

@@ -29,12 +29,12 @@ _STRING_ATTRIBUTES: Final = TRACE | {"subject", "dataschema"}
 _RESERVED_NAMES = frozenset({"specversion", "id", "source", "type", "time", "datacontenttype", "data", "partitionkey"})
 # The specification asks for at most 20 characters, and some readers insist.
 _NAME = re.compile(r"[a-z0-9]{1,20}")
-# Control characters and what Unicode calls noncharacters.
+# CloudEvents forbids control characters and Unicode noncharacters in strings.
 _NONCHARACTERS = "".join(chr(plane + last) for plane in range(0, 0x110000, 0x10000) for last in (0xFFFE, 0xFFFF))
 _ILLEGAL = re.compile(f"[\x00-\x1f\x7f-\x9f\ufdd0-\ufdef{_NONCHARACTERS}]")
 _URI_REFERENCE = re.compile(r"(?:[A-Za-z0-9._~:/?#\[\]@!$&'()*+,;=-]|%[0-9A-Fa-f]{2})+")
 _ABSOLUTE_URI = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:.*")
-# A reader takes what begins with application/cloudevents for a structured event.
+# Exclude application/cloudevents, because a reader would mistake such a payload for a structured event.
 _MEDIA_TYPE = re.compile(r"(?!(?i:application/cloudevents))[\w!#$&^.+-]+/[\w!#$&^.+-]+(?:\s*;[ -~]*)?", re.ASCII)
 JSON_TYPE: Final = re.compile(r"[^;]*[/+](?i:json)\s*(?:;.*)?")
 
@@ -45,7 +45,7 @@ def _check_source(source: str | None, info: ValidationInfo) -> str | None:
     if not _URI_REFERENCE.fullmatch(source):
         raise ValueError('a URI reference that is not empty, such as "https://example.com/shop" or "/shop"')
     if not info.data.get("envelope", "cloudevents").startswith("cloudevents"):
-        raise ValueError("no source but with an envelope of CloudEvents")
+        raise ValueError("no source without an envelope of CloudEvents")
     return source
 
 
@@ -55,7 +55,7 @@ Source = Annotated[str | None, AfterValidator(_check_source)]
 
 def check_structured(envelope: object) -> object:
     """Refuse the envelopes that need a binding to the broker's headers."""
-    if envelope in ("cloudevents", "debezium"):  # No set: the value may be a list or a table.
+    if envelope in ("cloudevents", "debezium"):  # A set would fail on an unhashable value, such as a list.
         raise ValueError('"raw" or "cloudevents-structured", as this broker has no binding for the others')
     return envelope
 
@@ -97,7 +97,7 @@ class CloudEvents:
         content_type = attributes.pop("datacontenttype")
         headers = [(f"ce_{name}", header_text(content)) for name, content in attributes.items()] + broker_headers
         if tombstone:
-            # In binary mode, too: there is no value that could hold a document.
+            # A tombstone always uses binary mode, because it has no value that could hold the JSON document.
             return Enveloped(key, None, headers)
         return Enveloped(key, message.data, [(CONTENT_TYPE, content_type), *headers])
 
@@ -131,7 +131,7 @@ def _json_event(attributes: Mapping[str, Any], message: Message) -> bytes:
 
 
 def content_type_of(message: Message) -> str:
-    """Return the message's header `content-type` if it suits its data; else that of JSON, or of any bytes."""
+    """Return the message's header `content-type` if it suits the data; else the default for JSON or binary data."""
     content_type = next((content for name, content in message.headers.items() if name.lower() == CONTENT_TYPE), None)
     default = "application/json" if message.body is None else "application/octet-stream"
     if not isinstance(content_type, str) or not _MEDIA_TYPE.fullmatch(content_type):

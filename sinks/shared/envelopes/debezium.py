@@ -29,7 +29,7 @@ Converter = Literal["string", "json", "json-schema"]
 TOPIC: Final = Template("outbox.event.{header.aggregatetype}")
 """The topic that Debezium's event router uses by default (its setting `route.topic.replacement`)."""
 
-# The columns as Debezium's documentation lays the table out: all but the payload are "not null".
+# These schemas match the table in Debezium's documentation, where only the payload column is nullable.
 _KEY_SCHEMA = '{"type":"string","optional":false}'
 _JSON_SCHEMA = '{"type":"string","optional":true,"name":"io.debezium.data.Json","version":1}'
 _BYTES_SCHEMA = '{"type":"bytes","optional":true}'
@@ -76,7 +76,8 @@ class Debezium:
     def _render(self, template: Template, message: Message) -> str | None:
         try:
             text = "".join(piece for piece, _ in template.pieces(message, self.sink))
-            # An empty text is null unless its column has a type, so that existing sinks keep their records.
+            # An empty text becomes null unless `header_types` lists its column, so that the records of sinks without
+            # that setting do not change.
             return text if text or any(f"header.{name}" in template.places for name in self.header_types) else None
         except TemplateError:
             return None

@@ -23,7 +23,7 @@ _RELAY_PREFIX: Final = '{"specversion":"1.0","id":"'
 
 
 class Malformed(Exception):
-    """A document is no CloudEvent. The text gives the reason, and nothing of the document."""
+    """A document is not a CloudEvent. The error gives the reason, and never quotes the document."""
 
 
 class Event(NamedTuple):
@@ -40,7 +40,7 @@ def _refuse_constant(constant: str) -> NoReturn:
 
 
 _CHECKER: Final = json.JSONDecoder(parse_int=len, parse_float=len, parse_constant=_refuse_constant)
-"""Accepts what PostgreSQL's type `json` does: numbers of any length, and no NaN."""
+"""A decoder that accepts the same texts as PostgreSQL's type `json`: numbers of any length, and no NaN."""
 
 
 def is_json(data: bytes) -> bool:
@@ -74,7 +74,7 @@ def read_event(document: bytes) -> Event:
         str(attributes.get("datacontenttype") or "application/json")
     ):
         return Event(attributes, json.loads(stripped_data).encode(), is_text=True)
-    # Our sinks add no spaces, so those around the data belong to the payload.
+    # The relay adds no whitespace, so in its own events any whitespace around the data belongs to the payload.
     return Event(attributes, (data if text.startswith(_RELAY_PREFIX) else stripped_data).encode())
 
 
@@ -106,7 +106,7 @@ def _end_of_value(text: str, start: int) -> int:
 
 def _decode_base64(text: Any) -> bytes:
     try:
-        # Without the check, Python would skip the characters that it does not know, and return other data.
+        # Without `validate`, Python would skip invalid characters and return wrong data.
         return base64.b64decode("".join(text.split()), validate=True)
     except (ValueError, AttributeError):
         raise Malformed("its data is not in base64") from None

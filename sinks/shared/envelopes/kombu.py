@@ -30,7 +30,7 @@ def document_of(
 
     `keeps_route` is False if the sink has chosen that queue in place of the task's own.
     """
-    # A worker sends a retry there, and puts back there what it has not run when it stops.
+    # A Celery worker uses this route for retries, and to requeue the tasks that it has not run when it stops.
     route = {"exchange": "", "routing_key": queue}
     properties: dict[str, Any]
     if client is None:
@@ -48,11 +48,12 @@ def document_of(
         "content-encoding": client.content_encoding if client else "utf-8",
         "content-type": client.content_type if client else JSON,
         "headers": headers,
-        # Workers keep what they hold under this tag, and two rows may have one message_id.
+        # Workers track unacknowledged tasks by the delivery tag. It includes the row's id, because two rows may share a
+        # message_id.
         "properties": {**properties, "body_encoding": "base64", "delivery_tag": f"{message.message_id}-{message.id}"},
     }
 
 
 def text_of(document: dict[str, Any], client: ClientHeader | None) -> bytes:
-    """Return a document as JSON. That of a task of Celery's client has the bytes that kombu would write."""
+    """Return a document as JSON. For a task that Celery's client built, the bytes are the same as kombu's."""
     return (json.dumps(document) if client else digits_kept(document)).encode()

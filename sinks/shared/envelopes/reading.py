@@ -32,21 +32,23 @@ class Unreadable(Exception):
 
 
 class Foreign(Unreadable):
-    """A record does not even claim to be one of the two."""
+    """A record has none of the marks of a relay's message or of a CloudEvent."""
 
 
 class Plain(NamedTuple):
     """A record as its broker has it."""
 
     place: str
-    """Where an operator finds it."""
+    """The record's location in the broker, as text for an operator."""
     identity: str
-    """A text that only this record has, at each delivery. Handlers keep the ids made of it, so it must never change."""
+    """A unique text that is the same at each delivery of the record. The `message_id` is derived from it, and handlers
+    store that id, so the format must never change.
+    """
     key: str | None
     data: bytes
     headers: dict[str, Any]
     time_ms: int
-    """The time at which it was written, in milliseconds since 1970; 0 or less if the broker does not tell."""
+    """The record's creation time, in milliseconds since 1970; 0 or less if the broker does not report it."""
 
 
 def claims_our_format(fields: dict[str, Any]) -> bool:
@@ -86,7 +88,7 @@ def record_of(
     if not (isinstance(kind, str) and 0 < len(kind) <= 255):
         raise Unreadable("its kind does not have 1 to 255 characters")
     payload, body = (data, None) if not (is_text or "body" in job) and is_json(data) else (None, data)
-    # No row has this id. It is as unique and as stable as the `message_id`.
+    # The id is negative so that it matches no outbox row. It is as unique and as stable as the `message_id`.
     numeric_id = -(message_id.int & _ID_BITS)
     values = (numeric_id, kind, job.get("key", key), payload, body, headers, message_id, 1, created_us, ())
     return Record(tuple.__new__(Message, values), lease, position, 0, job.get("max_attempts"))
@@ -95,9 +97,10 @@ def record_of(
 def plain_record(
     error: Unreadable, plain: Plain, foreign_kind: str | None, lease: BrokerLease, position: Any
 ) -> Record:
-    """Return the record of what `record_of` has refused.
+    """Return a `Record` for a broker's record that `record_of` has refused.
 
-    A foreign one is a job of `foreign_kind`, if there is such a kind. Any other has a `problem`, and its raw content.
+    A foreign record becomes a job of `foreign_kind`, if that is set. Any other record gets a `problem`, and keeps its
+    raw content.
     """
     location, identity, key, data, headers, time_ms = plain
     is_foreign, now_us = isinstance(error, Foreign), time.time_ns() // 1000
@@ -129,14 +132,15 @@ def _event_of(fields: dict[str, Any], data: bytes, headers: dict[str, Any]) -> E
     The record decides and not the configuration, because a log keeps the records from before a change of envelope.
     """
     if len(fields) == 3:
-        # Redis and SQS have the raw fields beside our events. A writer's own event has another id, and is a payload.
+        # On Redis and SQS, the relay sends all three raw fields together with its CloudEvents. An event whose id is not
+        # the `message_id` was built by the writer, so it is a payload and stays wrapped.
         if headers.get(CONTENT_TYPE) != JSON_EVENT:
             return None
         if not data.startswith(b'{"specversion":"1.0","id":"%b"' % fields["message_id"].encode()):
             return None
         del headers[CONTENT_TYPE]
         return read_event(data)
-    # Of several spellings, the one in small letters is the greatest.
+    # If the header occurs in several spellings, `max` picks the lowercase name.
     type_header = max((name for name in headers if name.lower() == CONTENT_TYPE), default=CONTENT_TYPE)
     content_type = headers.get(type_header)
     is_structured = str(content_type).partition(";")[0].strip().lower() == "application/cloudevents+json"
@@ -147,7 +151,7 @@ def _event_of(fields: dict[str, Any], data: bytes, headers: dict[str, Any]) -> E
             return Event({**attributes, "datacontenttype": headers.pop(type_header, None)}, data)
     elif claims_our_format(fields) and content_type != JSON_EVENT:
         return None
-    # SQS and Redis have no binding that would make a producer send the content type.
+    # Also inspect the data, because no CloudEvents binding makes producers send a content type on SQS or Redis.
     if not (is_structured or (b'"specversion"' in data and _has_version(data))):
         return None
     headers.pop(type_header, None)
@@ -166,13 +170,14 @@ def _unwrap(attributes: dict[str, Any], headers: dict[str, Any]) -> dict[str, An
     headers |= {name: value for name, value in attributes.items() if name not in _CORE_ATTRIBUTES}
     if attributes.get("datacontenttype") not in (None, *_DEFAULT_TYPES):
         headers[CONTENT_TYPE] = attributes["datacontenttype"]
-    # RFC 3339 allows small letters and leap seconds, and Python does not.
+    # RFC 3339 allows lowercase letters and leap seconds, and Python does not.
     created_at = _LEAP_SECOND.sub("59", attributes.get("time", "").upper())
     return {"message_id": _message_id_of(attributes), "kind": attributes["type"], "created_at": created_at}
 
 
 def _message_id_of(attributes: dict[str, Any]) -> str:
-    """Return an event's id if it is a UUID. Any other is unique only within its source, so both give the UUID.
+    """Return an event's id if it is a UUID. Otherwise derive a UUID from the source and the id, because an id is unique
+    only within its source.
 
     Handlers keep these ids to recognize duplicates, so the formula must never change.
     """
@@ -185,12 +190,12 @@ def _message_id_of(attributes: dict[str, Any]) -> str:
 
 
 def _attribute_text(attributes: dict[str, Any], name: str) -> str | None:
-    """Return an attribute as the text that it has in binary mode. Raises `ValueError` if it is no valid Unicode."""
+    """Return an attribute as the text that it has in binary mode. Raises `ValueError` if it is not valid Unicode."""
     return header_text(attributes[name]).encode().decode() if name in attributes else None
 
 
 def _pop_job_header(headers: dict[str, Any]) -> dict[str, Any]:
-    """Remove the header `JOB` and return its content. Give the other headers their types back."""
+    """Remove the header `JOB` and return its content. Restore the JSON types of the other headers."""
     if JOB not in headers:
         return {}
     job: dict[str, Any] = json.loads(headers.pop(JOB))

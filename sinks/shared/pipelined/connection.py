@@ -1,4 +1,4 @@
-"""What `PipelinedSink` needs from a broker's connection, and the state of a batch that the two share."""
+"""The interface between `PipelinedSink` and a broker's connection, and the batch state that the two share."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from sinks.key_order import BatchOutcomes
 from sinks.receipts import Receipt, digest
 
 SLICE: Final = 100
-"""The messages that are encoded for the wire between two writes to the socket."""
+"""The number of messages that are encoded for the wire between two writes to the socket."""
 
 
 class Encoded(Protocol):
@@ -40,7 +40,9 @@ async def in_slices(messages: Sequence[EncodedT]) -> AsyncIterator[Sequence[Enco
 
 
 class Paused(Exception):
-    """The broker takes no messages for now, and will say on this connection when it does again. The text says why."""
+    """The broker has paused publishing, and will announce the end on this connection. The error's text is the
+    reason.
+    """
 
 
 class Transfer:
@@ -50,7 +52,7 @@ class Transfer:
         now = time.monotonic()
         self._start_deadline = now + 0.4 * seconds
         self.answers_end = now + 0.8 * seconds
-        """The `time.monotonic()` until which answers are awaited. The rest is for asking whether the broker lives."""
+        """The `time.monotonic()` until which answers are awaited. The remaining time is for pinging the broker."""
         self.end = now + seconds
         self.outcomes = BatchOutcomes(batch.messages, ordered=ordered)
         self.in_flight: dict[int, Encoded] = {}
@@ -100,7 +102,7 @@ class Transfer:
 class Connection(ABC, Generic[EncodedT]):
     """One connection to one server. It is never reopened, and its coroutines run in one `ConnectionLoop`.
 
-    They raise `SinkUnavailable` once it has failed.
+    The coroutines raise `SinkUnavailable` once the connection has failed.
     """
 
     def __init__(self) -> None:
@@ -116,7 +118,7 @@ class Connection(ABC, Generic[EncodedT]):
     async def publish(self, wave: Sequence[EncodedT], transfer: Transfer) -> None:
         """Publish messages that need no order among them, and record the answers in `transfer`.
 
-        It leaves a message without an outcome only once `transfer.may_publish` is false. It may raise `Paused`.
+        A message may be left without an outcome only once `transfer.may_publish` is false. May raise `Paused`.
         """
 
     @abstractmethod

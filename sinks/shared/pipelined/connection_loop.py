@@ -46,10 +46,10 @@ class ConnectionLoop(EventLoop):
             self.close()
 
     def _shut_sockets_down(self) -> None:
-        """Make the client library see a lost connection. Neither pika nor nats-py can drop one whose peer is silent."""
+        """Shut the sockets down, because neither pika nor nats-py can drop a connection whose peer is silent."""
         for key in self._selector.get_map().values():
             with suppress(OSError), socket.socket(fileno=os.dup(key.fd)) as copy:
-                if copy.family in (socket.AF_INET, socket.AF_INET6):  # Not the pair by which the loop is woken.
+                if copy.family in (socket.AF_INET, socket.AF_INET6):  # Skip the socket pair that wakes the loop.
                     copy.shutdown(socket.SHUT_RDWR)
 
 

@@ -1,4 +1,6 @@
-"""Renders routing keys and subjects, in which a dot separates words, so that a writer's text stays in its place."""
+"""Renders routing keys and subjects. Dots separate their words, so values are escaped to keep them from adding
+words.
+"""
 
 from __future__ import annotations
 
@@ -11,11 +13,11 @@ from sinks.template import Template
 from sinks.wire import header_text
 
 MAX_CACHED_KINDS: Final = 1000
-"""The number of kinds up to which their names are remembered."""
+"""The maximum number of kinds whose rendered names are cached."""
 
 
 def examples(template: Template, sink: str) -> list[str]:
-    """Return names that any message can get from a template. If one is invalid, the configuration is at fault."""
+    """Return sample names that depend only on the template. If a sample is invalid, the configuration is at fault."""
     without_empty_defaults = re.sub(r"\{(?:key|header\.[^{}:]+):\}", "", template.text)
     return [template.example(sink), without_empty_defaults and Template(without_empty_defaults).example(sink)]
 

@@ -58,7 +58,7 @@ def parse_url(url: str, schemes: Mapping[str, Scheme]) -> Location:
 
 
 def _parse_one(url: str, schemes: Mapping[str, Scheme]) -> Location:
-    # "/", "?" or "#" in a password that was not percent-encoded would end the host, and make the user's name one.
+    # Refuse an unencoded "/", "?" or "#" in a password. A URL parser would stop there, and read the user as the host.
     match = re.fullmatch(r"(\w+)://(?:([^/?#]*)@)?([^/?#@]+)(?:/([^?#@]*))?", url)
     if match is None or match[1].lower() not in schemes:
         raise ValueError("no URL")

@@ -1,7 +1,8 @@
 """The base class of sinks that publish a batch in waves.
 
-A broker may refuse one message and take the next, as when a full queue has just got room. So with `order = "key"` a
-wave has at most one message of each key, and the next begins when all are answered. Without order, a batch is one wave.
+A broker may refuse one message and take the next, as when a full queue has just freed some capacity. So with
+`order = "key"` a wave has at most one message of each key, and the next begins when all are answered. Without order, a
+batch is one wave.
 
 AMQP transactions do not help, because they are not atomic. The header `Nats-Expected-Last-Msg-Id` works only for a
 stream's sole publisher. Revisit this for the atomic batches of NATS.
@@ -44,7 +45,7 @@ ConnectionT = TypeVar("ConnectionT", bound=Connection[Any])
 
 
 class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
-    """A sink with one `Connection` to any of the servers in its `url`. A failed one is replaced at the next call."""
+    """A sink with one `Connection` to any of the servers in its `url`. After a failure, the next call reconnects."""
 
     def __init__(self, config: SinkConfig[OptionsT]) -> None:
         """Check the options and the files that they name, without connecting."""
@@ -55,7 +56,7 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
         self._link: tuple[ConnectionLoop, ConnectionT] | None = None
         self._connected_at = 0.0
         self._may_be_slow = False
-        """True if no server could be connected last time, and one ran out of its share of the time. A handshake takes
+        """True if the last attempt reached no server, and a server exceeded its share of the timeout. A handshake takes
         several round trips, so the next attempt lets one server use all of `send_timeout`.
         """
         addresses = config.options.location.addresses
@@ -92,7 +93,8 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
             if encoded_messages:
                 self.call(lambda connection: _publish(connection, encoded_messages, transfer), transfer.end)
         except Paused as error:
-            # Not `SinkUnavailable`, after which the relay would close the connection.
+            # Do not raise `SinkUnavailable`. The relay would close the connection, on which the broker will end the
+            # pause.
             transfer.give_up()
             return outcomes.complete(Defer(str(error)))
         except SinkUnavailable as error:
@@ -108,10 +110,10 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
         """Connect if need be, and run `work` on the connection.
 
         Args:
-            end: the `time.monotonic()` by which it must have ended; by default `send_timeout` from now.
+            end: the `time.monotonic()` by which `work` must have ended; by default `send_timeout` from now.
 
         Raises:
-            SinkUnavailable: the connection failed, or time ran out. It is closed then.
+            SinkUnavailable: the connection failed, or time ran out. The connection is then closed.
         """
         end = end or time.monotonic() + self.config.send_timeout
         loop, connection = self._ensure_connected()
@@ -130,10 +132,10 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
             link[0].end(link[1].close)
 
     def _leave_server(self) -> None:
-        """Close the connection, so that the next one goes to another server. One that is cut off from its cluster still
-        answers pings, for as long as the partition lasts.
+        """Close the connection, so that the next one goes to another server. A server that is cut off from its cluster
+        still answers pings, for as long as the partition lasts.
 
-        A young connection is kept, or a missing stream would cost a connection for each batch.
+        A recently opened connection is kept. Otherwise a missing stream would cause a reconnect for each batch.
         """
         if len(self._addresses) > 1 and time.monotonic() - self._connected_at >= self.config.send_timeout / 2:
             self.close()
