@@ -196,8 +196,12 @@ class Scheduler:
             overdue = {origin for origin in feed.origins if _is_overdue(origin, now)}
             for jobs in self._calls.values() if overdue and feed.behind else ():
                 for job in jobs:
-                    if job.origin in overdue:
+                    if job.origin in overdue and job.next is not None:
                         self._give_back_followers(job, None)
+                        # The lane may continue among the waiting jobs of a later origin, which must not overtake.
+                        destination = self._destination(job.destination)
+                        if destination.capacity.keeps_order:
+                            destination.is_halted = True
             for one in list(self._destinations.values()):
                 if not one.capacity.has_rivals and one.capacity != (capacity := self._capacity(one.name)):
                     one.capacity, self._startable[one] = capacity, None

@@ -285,3 +285,15 @@ def test_a_job_that_is_transferred_is_collected_by_its_new_feed_alone(ends_first
         sink.end()
     assert [(one.message.id, one.outcome) for one in sink.scheduler.collect(other, early=True)] == [(7, DELIVERED)]
     assert (sink.outcomes(), sink.running, call.origin) == ([None, None], [], origin)
+
+
+def test_a_later_claim_does_not_overtake_the_overdue_rest_of_a_fifo_group():
+    sink = ByHand(Capacity(5, 3, has_rivals=True, keeps_order=True))
+    group = [message(number, kind="a", key="group") for number in range(3)]
+    earlier_claim = sink.add(group[:2])
+    sink.add(group[2:])
+    earlier_claim.start_by = 0.0
+    given_back = sink.scheduler.collect(sink.feed)
+    sink.end()
+    assert sink.running == []
+    assert [job.message.id for job in given_back] == [1, 2]
