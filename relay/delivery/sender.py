@@ -22,7 +22,7 @@ from relay.runtime.outage_retries import Backoff
 from relay.runtime.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from sinks.base import Batch, Defer, Outcome, Retry, Sink, SinkUnavailable
-from sinks.contract.concurrency import Concurrent
+from sinks.contract.concurrency import SMALL_SEND_BYTES, Concurrent
 
 
 class SendResult(NamedTuple):
@@ -125,7 +125,7 @@ class Sender:
             except SinkUnavailable as error:
                 # The batch may be too large for the link, and would then time out again.
                 has_timed_out = time.monotonic() - started > self._settings.send_timeout / 2
-                if is_too_large := has_timed_out and len(batch.messages) > PROBE_MESSAGES:
+                if is_too_large := has_timed_out and _is_worth_splitting(batch):
                     self.timer.timed_out(len(batch.messages))
                 if not self.sink.fenced:
                     if error.unknown and batch.receipts is not None and not batch.receipts.in_doubt:
@@ -231,3 +231,8 @@ class Sender:
             self.worked()
         self._open = self._shared.could_open = True
         return True
+
+
+def _is_worth_splitting(batch: Batch) -> bool:
+    sizes = [len(message.data) for message in batch.messages]
+    return len(sizes) > PROBE_MESSAGES or (len(sizes) > 1 and sum(sizes) > SMALL_SEND_BYTES)

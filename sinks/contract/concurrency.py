@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import math
 import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import Context
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from sinks.base import Cancellation, Defer, Message, Outcome, SinkUnavailable
 from sinks.receipts import Receipts
+
+SMALL_SEND_BYTES: Final = 64 * 2**10
+"""If a send of at most this size times out, the link's bandwidth is not considered to be the cause."""
 
 
 class Capacity(NamedTuple):
@@ -34,6 +38,8 @@ class Capacity(NamedTuple):
     """True if the destination needs its lanes in order although the sink is unordered. A call then takes several
     messages of a lane, a failure does not stop the lane, and no message is parked as a surplus.
     """
+    timeout_s: float = math.inf
+    """The time limit of a call over the network. After a timeout, the destination gets fewer bytes at once."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -65,7 +65,8 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
 
     def capacity(self, destination: str | None = None) -> Capacity:
         in_flight = self.config.options.in_flight
-        return Capacity(in_flight * len(self._targets), in_flight, has_rivals=len(self._targets) > 1)
+        targets = len(self._targets)
+        return Capacity(in_flight * targets, in_flight, has_rivals=targets > 1, timeout_s=self.config.send_timeout)
 
     def fingerprint(self) -> str:
         # Without paths, which may be secrets.

@@ -1,6 +1,7 @@
 """Receivers and links that fail now and then, and quick jobs that are fetched ahead, each through a whole relay."""
 
 import json
+import secrets
 import threading
 import time
 from collections import Counter
@@ -9,6 +10,7 @@ from itertools import count
 import pytest
 
 from tests.faults.test_uneven_receivers import HANDLER, PATIENT, write
+from tests.harness.consuming import new_broker, new_proxy
 from tests.servers.base import wait_until
 from tests.servers.proxy import Direction, FaultProxy
 from tests.servers.sqs_answers import Failures, Fault
@@ -61,6 +63,39 @@ def test_a_batch_that_is_too_large_for_the_link_is_not_sent_again_at_that_size(o
             outbox.wait_until_empty(timeout=100)
         assert proxy.forwarded(Direction.TO_SERVER) < 2.5 * 300 * 4300
     assert redis_client.xlen("main") == 300
+
+
+@pytest.mark.parametrize("broker_name", ["redis", "kafka", "sqs"])
+def test_a_few_large_messages_get_through_a_narrow_link(request, outbox, broker_name):
+    """One message takes a quarter of the timeout, and all of them fit into one probe."""
+    broker = new_broker(request, broker_name, ordered=False)
+    proxy, through_proxy = new_proxy(request, broker)
+    proxy.slow(Direction.TO_SERVER, rate=50_000)
+    outbox.configure({"main": broker.sink | through_proxy}, send_timeout="2s", lease="30s")
+    for _ in range(9):
+        outbox.insert(key="same partition", payload=json.dumps(secrets.token_urlsafe(19_000)))
+    with outbox.relay():
+        outbox.wait_until_empty(timeout=60)
+    assert outbox.count(table="dead") == 0
+
+
+def test_large_requests_that_time_out_together_are_sent_one_by_one(outbox, receiver):
+    arrivals = []
+
+    def answer(request):
+        # Requests that share the link are too slow for the timeout.
+        arrivals.append(arrived_at := time.monotonic())
+        time.sleep(0.3)
+        if sum(other > arrived_at - 0.3 for other in arrivals) > 1:
+            time.sleep(2)
+        return 204
+
+    receiver.answer = answer
+    outbox.configure({"main": {"type": "http", "url": receiver.url}}, send_timeout="2s", lease="30s")
+    outbox.insert(4, payload=json.dumps("x" * 500_000))
+    with outbox.relay():
+        outbox.wait_until_empty(timeout=60)
+    assert outbox.count(table="dead") == 0
 
 
 @pytest.fixture

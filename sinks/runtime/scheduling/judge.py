@@ -33,6 +33,8 @@ class RecentCalls:
     accepted_end: float = -math.inf
     failures: int = 0
     """The number of calls since the last accepted one that may have failed through the destination's fault."""
+    byte_limit: float = math.inf
+    """The most bytes that the destination's running calls may have together. A single message may exceed it."""
 
 
 class _FailureTimes(NamedTuple):

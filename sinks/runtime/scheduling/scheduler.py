@@ -18,7 +18,7 @@ from itertools import takewhile
 from typing import Final
 
 from sinks.base import DELIVERED, Defer, Message, Outcome
-from sinks.contract.concurrency import Call, Capacity, Concurrent, Doubt, Origin, Result
+from sinks.contract.concurrency import SMALL_SEND_BYTES, Call, Capacity, Concurrent, Doubt, Failed, Origin, Result
 from sinks.key_order import AFTER_FAILURE
 from sinks.runtime.scheduling.jobs import (
     CANCELLED,
@@ -62,6 +62,7 @@ class _Destination:
     """The jobs that need only a slot."""
     running: int = 0
     """The number of its slots that are in use."""
+    running_bytes: int = 0
     doubted: list[ScheduledCall] = field(default_factory=list)
     """The failed calls that wait until the destination's other calls show whether it is down. They keep their slots, so
     that an outage costs only one round of calls.
@@ -77,6 +78,24 @@ class _Destination:
     full_since: float = math.inf
     """The `time.monotonic()` since which it has been short of slots; infinite if it is not."""
     pace: _Pace = field(default_factory=_Pace)
+
+    @property
+    def is_full(self) -> bool:
+        """True if its own limits allow no further call."""
+        if self.running >= self.capacity.calls_each:
+            return True
+        next_bytes = len(self.waiting[0].message.data) if self.waiting else self.message_bytes
+        return self.running > 0 and self.running_bytes + next_bytes > self.recent.byte_limit
+
+    def adapt_byte_limit(self, call: ScheduledCall, *, is_accepted: bool) -> None:
+        """Adapt `byte_limit` to a call that has just ended. On a narrow link, concurrent calls can all time out."""
+        recent, is_slow = self.recent, call.ended - call.started > self.capacity.timeout_s / 2
+        if is_accepted:
+            recent.byte_limit += call.size / (50 if is_slow else 4)
+        elif is_slow and self.running_bytes > max(SMALL_SEND_BYTES, len(call.messages[0].data)):
+            # If a later call has succeeded, the link is not the cause.
+            if recent.accepted_start < call.started and isinstance(call.results[0], Doubt | Failed):
+                recent.byte_limit = min(recent.byte_limit, max(SMALL_SEND_BYTES, self.running_bytes / 4))
 
 
 class Scheduler:
@@ -344,7 +363,7 @@ class Scheduler:
         calls = []
         while self._startable:
             one = min(self._startable, key=_rank) if len(self._startable) > 1 else next(iter(self._startable))
-            if one.is_halted or not one.waiting or one.running >= one.capacity.calls_each:
+            if one.is_halted or not one.waiting or one.is_full:
                 del self._startable[one]
             elif self._is_crowded_out(one):
                 break
@@ -374,6 +393,7 @@ class Scheduler:
     def _count_slot(self, call: ScheduledCall, one: _Destination, change: int) -> None:
         """Add a call to the load with a `change` of 1, or take it off with -1."""
         one.running += change
+        one.running_bytes += change * call.size
         self._slots += 0 if one.capacity.is_apart else change
         self._running += change * len(call.messages)
         self._running_bytes += change * call.size
@@ -392,12 +412,13 @@ class Scheduler:
     def _fill(self, jobs: list[ScheduledJob], one: _Destination, size: int) -> int:
         """Add further jobs to the first of a call, as far as they fit. Return the bytes of all."""
         capacity = one.capacity
+        most_bytes = min(capacity.call_bytes, one.recent.byte_limit - one.running_bytes)
         while len(jobs) < capacity.messages:
             follower = jobs[-1].next if capacity.keeps_order else None
             job = follower or (one.waiting[0] if one.waiting else None)
             if job is None or job.origin is not jobs[0].origin or job.destination != one.name:
                 break
-            if size + len(job.message.data) > capacity.call_bytes or job.outcome is not None:
+            if size + len(job.message.data) > most_bytes or job.outcome is not None:
                 break
             if follower is None:
                 one.waiting.popleft()
@@ -437,6 +458,7 @@ class Scheduler:
             call.ended, call.results = now, results
             if is_accepted := DELIVERED in results:
                 self._judge.accepted(one.recent, call.started, now)
+            one.adapt_byte_limit(call, is_accepted=is_accepted)
             if not is_accepted and any(isinstance(result, Doubt) and result.outage for result in results):
                 one.recent.failures += 1
                 one.doubted.append(call)
@@ -556,7 +578,7 @@ class Scheduler:
         """Note since when each destination is short of slots, and forget the idle ones."""
         for one in list(self._destinations.values()):
             capacity = one.capacity
-            if one.running and (one.running >= capacity.calls_each or self._is_crowded_out(one)):
+            if one.running and (one.is_full or self._is_crowded_out(one)):
                 if capacity.has_rivals and not capacity.keeps_order:
                     one.full_since = min(one.full_since, now)
             elif not (one.running or one.waiting or one.is_halted or one.pace.count(now)):
@@ -566,7 +588,8 @@ class Scheduler:
 
     def _room_of(self, one: _Destination, now: float) -> int:
         free = 0 if self._is_crowded_out(one) else (one.capacity.calls_each - one.running) * one.capacity.messages
-        fitting = (self._most_bytes - self._running_bytes) / max(one.message_bytes, 1)
+        free_bytes = min(self._most_bytes - self._running_bytes, one.recent.byte_limit - one.running_bytes)
+        fitting = free_bytes / max(one.message_bytes, 1)
         # An idle destination has room for at least one job, because only the end of a call unparks more.
         return int(max(min(free + one.pace.count(now), fitting), not one.running)) - len(one.waiting)
 

@@ -72,8 +72,8 @@ class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, Client
             limit = client.concurrency.get(destination)
             calls_each = min(calls_each, limit.calls if limit else in_flight)
             call_bytes = client.call_limit(destination)
-        keeps_order = self._keeps_order(destination)
-        return Capacity(in_flight, calls_each, MAX_ENTRIES, call_bytes, reserved, has_rivals, keeps_order=keeps_order)
+        limits = (in_flight, calls_each, MAX_ENTRIES, call_bytes, reserved, has_rivals)
+        return Capacity(*limits, keeps_order=self._keeps_order(destination), timeout_s=self.config.send_timeout)
 
     @property
     def _endpoint(self) -> str:
