@@ -34,6 +34,8 @@ LAST_LOCKING: Final = 42
 """The last version that changes `relay.claims`, `relay.stuck_keys`, `relay.dead` or `relay.sinks` under a lock that
 blocks relays. An upgrade that includes it locks them all first. Any other upgrade lets others read them.
 """
+ONLY_FUNCTIONS: Final = frozenset({47})
+"""The versions that only replace functions of relays. An upgrade that consists of these locks no table."""
 LAST_SCANNING: Final = 24
 """The last version that reads the whole outbox inside the migration's transaction, while writers wait."""
 BLOCKING_WARNING: Final = (
@@ -215,11 +217,12 @@ def steps(files: Sequence[Migration]) -> dict[str, str]:
     """
     is_upgrade = bool(files) and files[0].version > 1
     parts = {"refuse_debezium": str(statement("database/migrate/refuse_debezium"))} if files and not is_upgrade else {}
-    if is_upgrade:
+    if is_upgrade and any(file.version not in ONLY_FUNCTIONS for file in files):
         locks_all = files[0].version <= LAST_LOCKING
         parts = {"end_autovacuum": statement("database/migrate/end_autovacuum"), "lock_outbox": _lock_outbox(locks_all)}
         if locks_all:
             parts["lock_sinks"] = statement("database/migrate/lock_sinks")
+    if is_upgrade:
         parts |= {"earlier_owners": repair_owners(), "become_owner": statement("database/migrate/become_owner")}
     for file in files:
         if is_upgrade and file.version in BEFORE:

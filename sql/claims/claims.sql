@@ -90,11 +90,17 @@ select coalesce(sum(coalesce((r.sinks -> %(sink)s ->> 'workers')::integer, 1)), 
   from relay.relays r
  where case when r.sinks ? %(sink)s and r.sinks -> %(sink)s ->> 'waits' is null and not r.circuits ? %(sink)s then {process/process/is_live} end
 
+-- name: lock_claims
+-- A transaction that uses the outbox before it writes a claim must begin with this table lock: see lock_outbox in
+-- database/migrate.sql. Unlike LOCK TABLE, a query can be part of another statement, which saves a round trip.
+select from relay.claims where false for key share
+
 -- name: lock_shards
 -- Lock shards until the transaction ends, as relay.take_shards does. The start time identifies the server.
 select shard, pg_try_advisory_xact_lock(hashtext('relay shard of ' || %(sink)s), shard) as is_locked,
        date_part('epoch', pg_postmaster_start_time())
   from unnest(%(shards)s::integer[]) as shard
+ where not exists ({claims/claims/lock_claims})
 
 -- name: read_head
 -- The kind, the key's size and the key of a message that was claimed without its data. A key that is too long is left out.

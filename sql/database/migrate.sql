@@ -209,61 +209,27 @@ select 'this database uses Citus, which is not supported: an outbox on the coord
 set local relay.beside_debezium = on
 
 -- name: lock_outbox
--- A writer holds the outbox while its triggers read other tables. An upgrade that locked one of those first would deadlock with it.
+-- An upgrade takes its locks in the same order as relays do, so a relay that waits for the upgrade holds nothing that the upgrade needs.
 --
--- The loop makes relays wait, in a way that delays no writer, so that only writers are left to wait for at the outbox. Every claim and
--- every settle writes to relay.claims, and this lock queues. But a relay may lock the outbox first, and then keeps it while it waits for
--- us. So whenever one does, all waiting relays are let through once. A busy relay then comes back with a settle, which holds nothing yet.
+-- 1. The cut-over lock of each adoption, with which every transfer from an adopted table begins.
+-- 2. relay.claims, with which every claim and every settle begins.
+-- 3. The outbox. Only this lock blocks writers, so its timeout is short. A writer holds the outbox while its triggers read other tables,
+--    so those must come later.
 --
--- That works only if all relays wait with a claim. Otherwise, those that claim and those that settle swap places in every round, and
--- the loop never ends. Two pauses bring them into step. Each is half of the wait for the lock, which is about the duration of a settle.
+-- The first two waits are limited too, because other relays queue behind an upgrade that waits for a frozen relay.
+-- Before schema 47, a claim could lock the outbox first. Step 3 then times out, and the upgrade must be retried.
 do $lock$
-declare
-  v_until constant timestamptz := clock_timestamp() + interval '10 s';
-  v_round integer := 0;
-  v_began timestamptz;
-  v_pause interval := '0';
 begin
-  loop
-    v_round := v_round + 1;
-    v_began := clock_timestamp();
-    begin
-      perform set_config('lock_timeout', '1s', true);
-      lock table relay.claims in exclusive mode;
-      v_pause := (clock_timestamp() - v_began) / 2;
-      -- Statements that were under way may be about to wait too.
-      for v_look in 1 .. 3 loop
-        perform pg_sleep(0.002);
-        if exists (with locks as materialized (
-                     select l.pid, l.granted from pg_locks l join pg_class c on c.oid = l.relation
-                      where l.database = (select oid from pg_database where datname = current_database())
-                        and c.relnamespace = 'relay'::regnamespace and l.pid <> pg_backend_pid())
-                   select from locks l group by l.pid having bool_or(l.granted) and not bool_and(l.granted)) then
-          -- Wait for the relay that settled last to queue its next claim too.
-          if v_look = 1 then
-            perform pg_sleep_for(v_pause);
-          end if;
-          raise lock_not_available;
-        end if;
-        if v_look = 1 and {with_tables} then
-          perform set_config('lock_timeout', '50ms', true);
-          lock table relay.claims, relay.stuck_keys, relay.dead in access exclusive mode;
-        end if;
-      end loop;
-      exit;
-    exception
-      when lock_not_available or deadlock_detected then
-        if clock_timestamp() > v_until then
-          raise;
-        end if;
-    end;
-    -- Let the relays that were claiming reach their settle, while the others are still in theirs.
-    if mod(v_round, 2) = 0 then
-      perform pg_sleep_for(v_pause);
-    end if;
-  end loop;
-  -- This must follow the last look at once. During a round trip to the client, another relay would lock the outbox.
+  perform set_config('lock_timeout', '5s', true);
+  -- The oldest schemas lack the column `adoptions`.
+  perform pg_advisory_xact_lock(hashtext('relay cutover of ' || adoption.name), 0)
+     from (select distinct jsonb_object_keys(nullif(to_jsonb(r) -> 'adoptions', 'null')) from relay.relays r order by 1) adoption (name);
+  perform set_config('lock_timeout', '2s', true);
+  lock table relay.claims in exclusive mode;
   perform set_config('lock_timeout', '{outbox_wait_s}s', true);
+  if {with_tables} then
+    lock table relay.claims, relay.stuck_keys, relay.dead in access exclusive mode;
+  end if;
   lock table relay.outbox in access exclusive mode;
 end
 $lock$

@@ -144,6 +144,9 @@ begin
   if current_setting('transaction_read_only')::boolean then
     raise exception using errcode = 'read_only_sql_transaction', message = 'cannot claim messages in a read-only transaction';
   end if;
+  -- This must be the first lock: see lock_outbox in database/migrate.sql.
+  -- Whoever pauses the sink also sees by this lock that a claim is under way, and waits for it.
+  lock table relay.claims in row exclusive mode;
   -- A try is repeated if other workers took all its rows first.
   for v_try in 1 .. 10 loop
     exit when settled ->> 'ended' = 'false';
@@ -163,8 +166,7 @@ begin
         message = 'relay.take_rows: expected isolation level read committed, got ' || current_setting('transaction_isolation');
     end if;
 
-    -- 2. Read which messages are in claims. Whoever pauses the sink sees by the lock that a claim is under way, and waits for it.
-    lock table relay.claims in row exclusive mode;
+    -- 2. Read which messages are in claims.
     with claims as materialized (
       select c.token, c.ids from relay.open_claims(server, since, older_xids) c where c.sink = sink collate "C"
     )
@@ -272,7 +274,7 @@ as $$
 declare
   v_at constant timestamptz := clock_timestamp();
   v_server constant float8 := date_part('epoch', pg_postmaster_start_time());
-  v_last_id constant bigint := coalesce(pg_sequence_last_value('relay.outbox_id_seq'), 0);
+  v_last_id bigint;
   v_free smallint[] := only_shards;
   v_has_turns boolean;
   v_next integer := 1;
@@ -284,6 +286,9 @@ begin
   if current_setting('transaction_read_only')::boolean then
     raise exception using errcode = 'read_only_sql_transaction', message = 'cannot claim messages in a read-only transaction';
   end if;
+  -- This must be the first lock: see lock_outbox in database/migrate.sql.
+  lock table relay.claims in row exclusive mode;
+  v_last_id := coalesce(pg_sequence_last_value('relay.outbox_id_seq'), 0);
   if watermarks_of <> v_server or v_last_id < any (watermarks) then
     watermarks := '{}';
   end if;

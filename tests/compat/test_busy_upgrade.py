@@ -1,11 +1,12 @@
 """`relay migrate` gets its locks beside relays that never rest."""
 
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 
 import pytest
 
+from relay.database.migrations import Migration, migrations, newest_version, script
 from tests.compat.deployment import Deployment
-from tests.compat.releases import LOCKED, MIGRATED, TREE, install
+from tests.compat.releases import LOCKED, TREE, install
 from tests.servers.base import wait_until
 from tests.servers.proxy import FaultProxy
 
@@ -23,25 +24,69 @@ create trigger slow after delete on relay.outbox for each statement execute func
 """
 # A relay that takes a while from a settle to its next claim falls out of step with the others.
 ROUND_TRIP_S = 0.01
+BRIDGED_BACKLOG = """
+create table jobs (id bigserial primary key, kind text not null default 'bridged.made', payload jsonb not null);
+insert into jobs (payload) select '[]' from generate_series(1, 20000)
+"""
+SLOW_TRANSFERS = """
+create trigger slow_transfer after insert on relay.outbox for each statement execute function public.slow()
+"""
+ADOPTION = {"library": "table", "table": "jobs", "sink": "bridged", "kind": "kind", "batch_messages": 20}
+BEFORE_LOCK_ORDER = 46
 
 
-@pytest.mark.parametrize("schema", [LOCKED, MIGRATED, *(pytest.param(one, marks=pytest.mark.long) for one in (25, 37))])
-def test_an_upgrade_beside_busy_relays(schema, database_url, redis_url, redis_client, tmp_path):
-    release = install(schema)
-    deployment = Deployment(release, database_url, tmp_path)
+@pytest.fixture
+def sinks(redis_url, redis_client):
     sink = {"type": "redis-stream", "url": redis_url, "workers": 2, "batch_messages": 20, "lease": "60s"}
-    deployment.configure({"plain": sink, "ordered": {**sink, "order": "key", "shards": 16}})
-    deployment.must(release, "migrate")
-    deployment.must(release, "apply")
-    deployment.sql(f"{FILL}; {SLOW_SETTLES}")
+    return {"plain": sink, "ordered": {**sink, "order": "key", "shards": 16}}
+
+
+@contextmanager
+def busy_relays(deployment, versions, *statements):
+    deployment.must(deployment.release, "migrate")
+    deployment.must(deployment.release, "apply")
+    deployment.sql(";".join([FILL, SLOW_SETTLES, *statements]))
     with ExitStack() as stack:
-        proxy = stack.enter_context(FaultProxy.before(database_url, ROUND_TRIP_S))
-        deployment.environment["RELAY_DATABASE_URL"] = proxy.url(database_url)
-        relays = [stack.enter_context(deployment.relay(release)) for _ in range(4)]
-        wait_until(lambda: deployment.count("claims") >= 10, timeout=120)
-        print(deployment.must(TREE, "migrate").stderr)
-        left = deployment.count("outbox")
-        wait_until(lambda: 0 < deployment.count("outbox") < left, timeout=60, what="the relays going on")
+        proxy = stack.enter_context(FaultProxy.before(deployment.url, ROUND_TRIP_S))
+        deployment.environment["RELAY_DATABASE_URL"] = proxy.url(deployment.url)
+        relays = [stack.enter_context(deployment.relay(version)) for version in versions]
+        wait_until(lambda: deployment.count("claims") >= 2.5 * len(relays), timeout=120)
+        yield
         for relay in relays:
             relay.kill()
     assert deployment.count("dead") == 0
+
+
+def wait_for_progress(deployment, backlog):
+    def size():
+        return deployment.sql(f"select count(*) from {backlog}")[0][0]
+
+    before = size()
+    wait_until(lambda: 0 < size() < before, timeout=60, interval=0.3, what="the relays going on")
+
+
+@pytest.mark.parametrize("upgrades", [2, pytest.param(20, marks=pytest.mark.long)])
+def test_an_upgrade_gets_its_locks_at_the_first_attempt(upgrades, sinks, database_url, tmp_path):
+    """The script never retries. Relays of an earlier release inherit the lock order from the database's functions."""
+    release = install(BEFORE_LOCK_ORDER)
+    deployment = Deployment(release, database_url, tmp_path)
+    deployment.sql(BRIDGED_BACKLOG)
+    deployment.configure(sinks | {"bridged": sinks["plain"]}, adopt={"jobs": ADOPTION})
+    with busy_relays(deployment, [release] * 2, SLOW_TRANSFERS):
+        files = migrations()[BEFORE_LOCK_ORDER:]
+        for version in range(newest_version() + 1, newest_version() + 1 + upgrades):
+            files.append(Migration(version, "later", f"alter table relay.outbox add column later_{version} integer;"))
+        for file in files:
+            deployment.sql(script([file]))
+            wait_for_progress(deployment, "jobs")
+            wait_for_progress(deployment, "relay.outbox where sink <> 'bridged'")
+
+
+@pytest.mark.parametrize("schema", [LOCKED, *(pytest.param(schema, marks=pytest.mark.long) for schema in (25, 37, 45))])
+def test_an_upgrade_from_a_schema_without_the_lock_order_gets_through(schema, sinks, database_url, tmp_path):
+    release = install(schema)
+    deployment = Deployment(release, database_url, tmp_path)
+    deployment.configure(sinks)
+    with busy_relays(deployment, [release] * 4):
+        print(deployment.must(TREE, "migrate").stderr)
+        wait_for_progress(deployment, "relay.outbox")

@@ -88,6 +88,7 @@ class Takeovers:
             return
         try:
             with suppress(_Unclaimable), self._database.transaction() as conn:
+                conn.execute(statement("claims/claims/lock_claims"))
                 jobs = self._store(conn, [job for job in takeover.calls if not job.record.lease.is_lost()])
                 takeover.asked_at = time.monotonic()
                 takeover.claim, takeover.taken = self._claim(conn, jobs)

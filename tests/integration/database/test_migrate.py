@@ -19,10 +19,12 @@ from psycopg.conninfo import make_conninfo
 from psycopg.sql import SQL, Identifier
 
 from relay.basics.statements import folder, statement
+from relay.config.load import load
 from relay.database import schema
 from relay.database.connection import Database
 from relay.database.migrations import Migration, migrations, script
 from relay.errors import RelayError, SchemaMismatch
+from relay.process.worker import new_queue
 from tests.harness.command import SINKS, Command
 from tests.harness.facts import Facts
 from tests.harness.observer import observed_writer
@@ -307,7 +309,7 @@ def test_writers_lose_a_tenth_of_their_time_at_most_while_a_migration_waits(
 def test_a_distant_migration_gets_its_locks_beside_a_relay_that_polls(
     relay_database_url: str, second_file: Migration
 ) -> None:
-    """A claim locks the outbox before `relay.claims`, and several of them fit into one round trip of the migration."""
+    """Before schema 47, a claim locked the outbox first. Several claims fit into one round trip of the migration."""
     stop = threading.Event()
 
     def poll() -> None:
@@ -323,6 +325,46 @@ def test_a_distant_migration_gets_its_locks_beside_a_relay_that_polls(
         finally:
             stop.set()
         polling.result()
+
+
+@pytest.mark.parametrize("priority", [None, "high"])
+@pytest.mark.parametrize("order", ["none", "key"])
+def test_a_claim_that_waits_for_an_upgrade_does_not_hold_the_outbox(outbox, order, priority):
+    outbox.configure(type="memory", order=order, batch_messages=2)
+    outbox.insert(20, key="a", priority=priority)
+    settings = load(None, outbox.environment).sinks["main"]
+    with closing(Database(outbox.url, name="claimer")) as database, ThreadPoolExecutor(1) as pool:
+        queue = new_queue(database, settings, "a worker")
+        queue.release(queue.claim(2, uuid4()), unknown=False, reason=None)  # This tells the queue about priorities.
+        with session(outbox.url) as upgrade, session(outbox.url) as observer, upgrade.transaction():
+            upgrade.execute("lock table relay.outbox in share update exclusive mode")
+            upgrade.execute("lock table relay.claims in exclusive mode")
+            claim = pool.submit(queue.claim, 2, uuid4())
+            wait_until(lambda: waits_for_a_lock(observer, "claimer"))
+            upgrade.execute("lock table relay.outbox nowait")
+        assert claim.result(timeout=30).rows
+
+
+@pytest.mark.parametrize(
+    "held_lock",
+    [
+        "lock relay.claims in row exclusive mode",
+        "select pg_advisory_xact_lock_shared(hashtext('relay cutover of a'), 0)",
+    ],
+    ids=["settle", "transfer"],
+)
+def test_an_upgrade_that_waits_for_a_frozen_relay_blocks_no_writer_and_gives_up(
+    relay_database_url, second_file, held_lock
+):
+    with session(relay_database_url) as frozen, session(relay_database_url) as writer, ThreadPoolExecutor(1) as pool:
+        writer.execute("""insert into relay.relays (worker, adoptions) values ('frozen', '{"a": {}}')""")
+        with closing(Database(relay_database_url, name="relay migrate")) as database, frozen.transaction():
+            frozen.execute(held_lock)
+            migration = pool.submit(schema.migrate, database, time_limit=0.1)
+            wait_until(lambda: migration.done() or waits_for_a_lock(writer, "relay migrate"))
+            writer.execute("begin; lock relay.outbox in row exclusive mode nowait; commit")
+            with pytest.raises(RelayError):
+                migration.result(timeout=30)
 
 
 def test_a_lock_that_is_never_free_ends_in_one_error_that_names_its_holder(
