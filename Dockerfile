@@ -61,6 +61,7 @@ USER 10001:10001
 EXPOSE 8080
 
 # Whether the process works, not whether its brokers do: a restart would heal nothing there.
-HEALTHCHECK --interval=10s --timeout=5s --start-period=5s CMD ["healthcheck"]
+# Under a small CPU limit, starting the check takes seconds, and starting the relay can take over a minute.
+HEALTHCHECK --interval=10s --timeout=30s --start-period=2m CMD ["healthcheck"]
 ENTRYPOINT ["entrypoint"]
 CMD ["sh", "-c", "exec relay run --http 0.0.0.0:${HEALTH_PORT:-8080}"]

@@ -9,8 +9,8 @@
 # With Prometheus (port 9090) and Grafana (port 3000): docker compose --profile monitoring up
 
 x-relay: &relay
+  # Compose names an image after each service. Parallel builds of one shared name can fail.
   build: .
-  image: outbox-relay
   environment: &environment
     POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:-app}
   volumes: ["./docker/relay.toml:/app/relay.toml:ro"]
@@ -46,8 +46,8 @@ services:
       # Healthy as long as one of its sinks can deliver.
       test: ["CMD", "healthcheck", "/readyz"]
       interval: 5s
-      timeout: 5s
-      start_period: 10s
+      timeout: 30s
+      start_period: 2m
     ports: ["127.0.0.1:8080:8080"]
     stop_grace_period: 15s
     restart: unless-stopped
@@ -71,8 +71,8 @@ services:
     healthcheck:
       test: ["CMD", "healthcheck", "/healthz"]
       interval: 5s
-      timeout: 5s
-      start_period: 10s
+      timeout: 30s
+      start_period: 2m
     ports: ["127.0.0.1:8090:8090"]
     restart: unless-stopped
 

@@ -33,7 +33,10 @@ def warn_of_small_container(settings: Settings, only: Collection[str], processes
     batches = sum(sink.workers * sink.batch_bytes for sink in sinks) + sum(one.batch_bytes for one in adoptions)
     # The rule has room for one largest message, which usually covers the second batches of `overlap` too.
     overlapping = sum(sink.batch_bytes for sink in sinks if sink.most_workers > sink.workers)
-    largest = max([overlapping, *(sink.message_bytes for sink in sinks), *(one.message_bytes for one in adoptions)])
+    # That message is read alone, so it takes the place of a batch.
+    excesses = [sink.message_bytes - sink.batch_bytes for sink in sinks]
+    excesses += [adoption.message_bytes - adoption.batch_bytes for adoption in adoptions]
+    largest = max([overlapping, *excesses])
     for_batches = processes * (IDLE_BYTES + COPIES * batches)
     needed, limit = for_batches + COPIES * largest, min(_memory_limits(root), default=None)
     if limit is None or needed <= limit:

@@ -71,6 +71,26 @@ def test_compose_starts_things_in_order(compose: dict[str, Any]) -> None:
         assert services[name]["cap_drop"] == ["ALL"]
 
 
+def test_no_two_services_build_the_same_image(compose):
+    images = [service.get("image", name) for name, service in compose["services"].items() if "build" in service]
+    assert len(images) == len(set(images)) > 0
+
+
+def test_the_entrypoint_of_a_windows_clone_starts(tools, tmp_path):
+    checkout = ["checkout-index", f"--prefix={tmp_path}/clone/", "docker/entrypoint"]
+    subprocess.run(["git", "-C", ROOT, "-c", "core.autocrlf=true", *checkout], check=True)
+    tools.add("tini", "true")
+    assert tools.run(["CMD", f"{tmp_path}/clone/docker/entrypoint", "run"], {}) == 0
+
+
+def test_the_commands_with_which_a_release_tries_its_image(database_url, tmp_path):
+    workflow = (ROOT / ".github" / "workflows" / "release.yml").read_text().replace("\\\n", "")
+    words = shlex.split(re.findall(r"docker run .*", workflow)[0])
+    environment = dict(word.split("=", 1) for word in words if word.startswith("RELAY_"))
+    environment |= {"RELAY_DATABASE_URL": database_url, "PATH": f"{Path(sys.executable).parent}:/usr/bin:/bin"}
+    subprocess.run(words[-3:], env=environment, cwd=tmp_path, timeout=100, check=True)
+
+
 def test_what_is_mounted_exists(compose: dict[str, Any]) -> None:
     mounts = [mount for service in compose["services"].values() for mount in service.get("volumes", ())]
     files = {Path(mount["source"]) for mount in mounts if mount["type"] == "bind"}

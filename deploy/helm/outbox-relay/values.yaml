@@ -61,7 +61,7 @@ workers: []
 
 # Ignored with autoscaling.
 replicas: 2
-# The memory limit fits one worker with the default byte limits. See: relay docs operations/deploy.md#how-much-memory
+# The memory limit fits one worker and one adoption with the default byte limits. See: relay docs operations/deploy.md#how-much-memory
 resources:
   requests: { cpu: 100m, memory: 256Mi }
   limits: { memory: 512Mi }

@@ -35,7 +35,7 @@ def warnings(folder, text=MEMORY, only=(), processes=1, group="0::/", limits=Non
 )
 def test_the_defaults_do_not_fit_into_256_mib_and_the_advice_does(tmp_path, group, limits):
     (line,) = warnings(tmp_path, group=group, limits=limits)
-    assert (line["code"], line["limit"], line["needed"]) == ("memory_too_small", "256.0 MiB", "508.0 MiB")
+    assert (line["code"], line["limit"], line["needed"]) == ("memory_too_small", "256.0 MiB", "484.0 MiB")
     assert line["event"] == Facts("message_bytes ... 22MiB")
     assert warnings(tmp_path, MEMORY + 'message_bytes = "22MiB"', group=group, limits=limits) == []
 
@@ -57,11 +57,12 @@ def test_a_system_without_control_groups_is_no_problem(tmp_path):
 @pytest.mark.parametrize(
     ("more", "only", "processes", "needed"),
     [
-        ('workers = 8\nbatch_bytes = "16MiB"', (), 1, "1.2 GiB"),
-        ("", (), 2, "632.0 MiB"),
-        ('[sinks.b]\ntype = "memory"', (), 1, "532.0 MiB"),
-        ('[sinks.b]\ntype = "memory"', ("b",), 1, None),
-        ('[adopt.jobs]\nlibrary = "river"\nsink = "orders"\nmessage_bytes = "100MiB"', (), 1, "748.0 MiB"),
+        ('workers = 8\nbatch_bytes = "16MiB"', (), 1, "1.1 GiB"),
+        ("", (), 2, "608.0 MiB"),
+        ('[sinks.b]\ntype = "memory"\nworkers = 2', (), 1, "532.0 MiB"),
+        ('[sinks.b]\ntype = "memory"\nworkers = 2', ("b",), 1, None),
+        ('[adopt.jobs]\nlibrary = "river"\nsink = "orders"', (), 1, None),
+        ('[adopt.jobs]\nlibrary = "river"\nsink = "orders"\nmessage_bytes = "100MiB"', (), 1, "724.0 MiB"),
     ],
 )
 def test_all_that_the_relay_serves_counts(tmp_path, more, only, processes, needed):
