@@ -27,6 +27,8 @@ SAMPLE_ROWS: Final = 16_000
 MIN_HOT_MESSAGES: Final = 10
 MOST: Final = 0.7
 """The fraction of the time, of the slots or of a sample from which one cause dominates."""
+MANY_FAILURES: Final = 0.2
+"""The fraction of failed messages from which no other cause is considered, because retries distort all measurements."""
 BUSY_CPU: Final = 0.6
 """The fraction of a core from which a process is the limit. Even then, it waits for round trips in between."""
 STARVED_CPU: Final = 0.2
@@ -86,6 +88,10 @@ def judge(loads: Sequence[Load], top: TopKey | None, limit: LimitState | None) -
     if not loads:
         return _unknown("No relay has reported recent work for the sink")
     total = Load.model_construct(None, **{name: sum(getattr(one, name) for one in loads) for name in Load.model_fields})
+    if total.failed > MANY_FAILURES * total.tried > 0:
+        evidence = f"{total.failed / total.tried:.0%} of the recent attempts failed"
+        remedy = "Fix these failures first. To see their errors: relay messages list"
+        return Bottleneck(cause="failing_sends", evidence=evidence, remedy=remedy)
     if limited := _rate_limit(total, len(loads), limit):
         return limited
     cpu, working_s = total.cpu_s / len(loads), total.send_s + total.database_s
@@ -114,10 +120,8 @@ def judge(loads: Sequence[Load], top: TopKey | None, limit: LimitState | None) -
         remedy = "Add relays, or raise the sink's concurrency. To find jobs that hang: relay messages list --running"
         return Bottleneck(cause="too_few_relays", evidence=evidence, remedy=remedy)
     if in_sink and not total.runs_jobs and total.send_s >= total.sends * slow_s + total.messages * MESSAGE_S:
-        setting = "in_flight" if total.slots or total.is_fifo else "workers"
-        remedy = f"Speed up the receiver. If it can take more requests at once, raise the sink's {setting}"
-        if setting == "workers":
-            remedy += ". An ordered sink needs a shard for each worker: relay reshard"
+        # The times do not tell latency from a lack of bandwidth, where more concurrency would only cause timeouts.
+        remedy = "Check the receiver's load, and the latency and bandwidth of the link: relay docs troubleshooting"
         return Bottleneck(cause="slow_receiver", evidence=times, remedy=remedy)
     usage = f"{times}. Each relay process uses {cpu:.0%} of a core"
     if is_busy and cpu >= BUSY_CPU:

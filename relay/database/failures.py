@@ -38,6 +38,8 @@ _BAD_VALUE: Final = re.compile(
 )
 # The refusals of PostgreSQL and PgBouncer at a limit of connections. A failed attempt to connect has no SQLSTATE.
 _FULL: Final = re.compile(r"too many (connections|clients)|remaining connection slots|no more connections allowed")
+_TLS: Final = re.compile(r"SSL error|support SSL|certificate |private key ")
+_NO_SERVER: Final = re.compile(r"Connection refused|No such file or directory")
 # A trigger's function has no arguments. A line of an error's context names it with its schema, in any language.
 _FOREIGN_TRIGGER: Final = re.compile(r'PL/pgSQL[^.\n]* (?!relay\.)((?:"[^"]+"|\w+)\.(?:"[^"]+"|\w+)\(\))')
 
@@ -100,7 +102,9 @@ def not_connected(error: psycopg.Error, needs: Role, origin: str | None) -> Rela
         return found
     if "no password supplied" in text:
         remedy = f"set PGPASSWORD, or add the password to {origin}"
-    elif "FATAL" not in text:
+    elif "FATAL" not in text and _TLS.search(text):
+        remedy = f"check sslmode, sslrootcert, sslcert and sslkey in {origin}"
+    elif "FATAL" not in text and _NO_SERVER.search(text):
         remedy = f"start PostgreSQL there, or correct {origin}"
     elif 'database "' in text and "does not exist" in text:
         remedy = f"create that database, or correct {origin}"

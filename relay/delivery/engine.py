@@ -28,6 +28,7 @@ from relay.rate_limits.limiter import Limiter
 from relay.runtime.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from sinks.base import Outcome, Retry, Sink
+from sinks.contract.concurrency import count_failures
 
 
 class Engine(ABC):
@@ -120,6 +121,7 @@ class Engine(ABC):
         sent = self._sender.send_whole(active, decided, has_backlog=self.queue.has_backlog)
         if sent.error is None:
             self._metrics.took("send", self.name, started)
+        self._metrics.steps.add(self.name, tried=len(sent.answers), failed=count_failures(sent.answers))
         sent.outcomes = self._recovery.pooled(sent)
         self._settler.settle(sent, self._room)
 

@@ -68,5 +68,5 @@ class LoadMeter(MaintenanceJob):
         if not any(rate for name, rate in rates.items() if name != "cpu_s"):
             return None
         keeps_order = settings.ordered or sink.is_fifo or any(one.behind for one in readings)
-        facts = {"keeps_order": keeps_order, "is_fifo": sink.is_fifo, "runs_jobs": settings.runs_jobs}
+        facts = {"keeps_order": keeps_order, "runs_jobs": settings.runs_jobs}
         return {name: round(rate, 4) for name, rate in rates.items()} | facts | {"slots": last.slots}

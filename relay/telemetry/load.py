@@ -15,6 +15,10 @@ class Load(BaseModel):
     """
 
     messages: float = 0.0
+    tried: float = 0.0
+    """The messages that were given to the sink."""
+    failed: float = 0.0
+    """Those of them that failed, whether or not that used up an attempt."""
     sends: float = 0.0
     send_s: float = 0.0
     queries: float = 0.0
@@ -29,8 +33,6 @@ class Load(BaseModel):
     busy_slots: float = 0.0
     keeps_order: bool = False
     """True if a key's messages wait for each other. A FIFO queue needs that even in an unordered sink."""
-    is_fifo: bool = False
-    """True for such a sink if it sends batches. It then scales by `in_flight`, and not by `workers`."""
     runs_jobs: bool = False
 
 

@@ -157,6 +157,8 @@ class Metrics:
         for call in calls:
             durations.observe(call.ended - call.started)
         self.steps.add(sink, sends=len(calls), send_s=sum(call.ended - call.started for call in calls))
+        tried = sum(len(call.messages) for call in calls)
+        self.steps.add(sink, tried=tried, failed=sum(call.failures for call in calls))
         for call in calls if type(self.traces) is not Traces else ():
             seconds, ago = call.ended - call.started, time.monotonic() - call.ended
             call.origin.context.copy().run(self.traces.step, "send", seconds, ago)

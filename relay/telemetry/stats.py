@@ -29,6 +29,7 @@ STALE_S: Final = 60.0
 """Seconds after which a snapshot is stale, which means that no relay collects stats."""
 MAX_POINTS: Final = 360
 CAUSES: Final = {
+    "failing_sends": "failing sends or jobs",
     "hot_key": "one hot key",
     "slow_receiver": "a slow broker or receiver",
     "rate_limit": "its rate limit or window",

@@ -10,7 +10,7 @@ from contextvars import Context
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from sinks.base import Cancellation, Defer, Message, Outcome, SinkUnavailable
+from sinks.base import DELIVERED, Cancellation, Defer, Message, Outcome, Reject, Retry, SinkUnavailable
 from sinks.receipts import Receipts
 
 SMALL_SEND_BYTES: Final = 64 * 2**10
@@ -69,6 +69,15 @@ def failed(error: BaseException) -> Failed:
 
 
 Result = Outcome | Doubt
+
+
+def count_failures(results: Sequence[Result]) -> int:
+    """Return how many of a sink's results are failures. A message that only waits, such as a snoozed job, is none."""
+    return sum(
+        result.counted if isinstance(result, Retry) else isinstance(result, Doubt | Defer | Reject)
+        for result in results
+        if result is not DELIVERED
+    )
 
 
 @dataclass(slots=True, eq=False)

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from sinks.base import SinkUnavailable
 from sinks.kafka.errors import library_log
+from sinks.kafka.oauth import TokenCallback
 
 _VAGUE: Final = re.compile(r"\((_TIMED_OUT|_MSG_TIMED_OUT|_TRANSPORT|_RESOLVE|_ALL_BROKERS_DOWN)\)|no answer")
 _UNREACHABLE: Final = re.compile(
@@ -20,7 +21,7 @@ _UNREACHABLE: Final = re.compile(
     r"(?P<cause>(?:Connect to|Failed to resolve|Connection setup timed out).*?) \(after "
 )
 _REMEDIES: Final = {
-    r"not valid in current SASL state": "this listener has no SASL: correct security.protocol or the port",
+    r"not valid in current SASL state": "if this listener has no SASL, correct security.protocol or the port",
     r"Unsupported SASL mechanism": "correct sasl.mechanism",
     r"Disconnected.* in state SSL_HANDSHAKE": "if this listener has no TLS, correct security.protocol or the port",
     # A listener that requires SASL answers the first request, and disconnects at the next one.
@@ -44,6 +45,9 @@ def naming_unreachable_listener(options: Mapping[str, Any]) -> Iterator[None]:
 
 
 def _explain(reason: str, options: Mapping[str, Any]) -> str:
+    # Without a token, logins fail with errors that look like a wrong protocol.
+    if isinstance(tokens := options.get("oauth_cb"), TokenCallback) and (cause := tokens.failure):
+        return reason if cause in reason else f"{cause}; {reason}"
     if _VAGUE.search(reason) and (failure := library_log.last_failure(str(options["client.id"]))):
         found = _UNREACHABLE.search(failure)
         if found and found["address"] not in bootstrap_addresses(options):

@@ -23,21 +23,24 @@ class TokenCallback:
         self._fetch = fetch
         self._config = config
         self._works = False
+        self.failure: str | None = None
+        """The error of the last fetch; None if it succeeded."""
 
     def __call__(self, config: str | None) -> Any:
         self._works = False
         try:
             token = self._fetch(config)
         except Exception as error:  # The function is the operator's, and may raise anything.
-            reason = f"oauth_cb failed: {type(error).__name__}: {error}"[:LONGEST_ERROR]
+            self.failure = reason = f"oauth_cb failed: {type(error).__name__}: {error}"[:LONGEST_ERROR]
             raise SinkUnavailable(reason, unknown=False) from error
         match token:
             case tuple((str(), int() | float(), *_)):
-                self._works = True
+                self._works, self.failure = True, None
                 return token
             case _:
                 expected = "a tuple of the token as text and its expiry in seconds since 1970"
-                raise SinkUnavailable(f"oauth_cb: expected {expected}, got {type(token).__name__}", unknown=False)
+                self.failure = reason = f"oauth_cb: expected {expected}, got {type(token).__name__}"
+                raise SinkUnavailable(reason, unknown=False)
 
     def load(self) -> None:
         """Fetch a token unless the last fetch succeeded. Raises `SinkUnavailable` with the function's error."""

@@ -62,6 +62,7 @@ class ScheduledCall(Call):
     started: float
     ended: float = 0.0
     results: Sequence[Result] = ()
+    failures: int = 0
     is_cancelled: bool = False
 
 

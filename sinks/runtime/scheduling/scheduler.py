@@ -18,7 +18,17 @@ from itertools import takewhile
 from typing import Final
 
 from sinks.base import DELIVERED, Defer, Message, Outcome
-from sinks.contract.concurrency import SMALL_SEND_BYTES, Call, Capacity, Concurrent, Doubt, Failed, Origin, Result
+from sinks.contract.concurrency import (
+    SMALL_SEND_BYTES,
+    Call,
+    Capacity,
+    Concurrent,
+    Doubt,
+    Failed,
+    Origin,
+    Result,
+    count_failures,
+)
 from sinks.key_order import AFTER_FAILURE
 from sinks.runtime.scheduling.jobs import (
     CANCELLED,
@@ -92,10 +102,12 @@ class _Destination:
         recent, is_slow = self.recent, call.ended - call.started > self.capacity.timeout_s / 2
         if is_accepted:
             recent.byte_limit += call.size / (50 if is_slow else 4)
-        elif is_slow and self.running_bytes > max(SMALL_SEND_BYTES, len(call.messages[0].data)):
-            # If a later call has succeeded, the link is not the cause.
-            if recent.accepted_start < call.started and isinstance(call.results[0], Doubt | Failed):
-                recent.byte_limit = min(recent.byte_limit, max(SMALL_SEND_BYTES, self.running_bytes / 4))
+            return
+        has_timed_out = is_slow and any(isinstance(result, Doubt | Failed) for result in call.results)
+        can_send_less = self.running_bytes > max(SMALL_SEND_BYTES, len(call.messages[0].data))
+        # If a later call has succeeded, the link is not the cause.
+        if has_timed_out and can_send_less and recent.accepted_start <= call.started:
+            recent.byte_limit = min(recent.byte_limit, max(SMALL_SEND_BYTES, self.running_bytes / 4))
 
 
 class Scheduler:
@@ -498,6 +510,7 @@ class Scheduler:
             job.feed.ended.append(job)
             if job.next is not None:
                 self._enqueue(self._follower(job, goes_on=job.outcome == DELIVERED or one.capacity.keeps_order))
+        call.failures = count_failures(call.results) if delivered < len(jobs) else 0
         call.results = ()
         self._pace.add(delivered, call.ended - call.started, call.ended)
         if one.capacity.has_rivals:

@@ -7,14 +7,17 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from relay.config.load import load
+from relay.database.connection import Database
+from relay.errors import DatabaseUnavailable
 from release.schema_script import schema_script
 from sinks.base import SinkUnavailable
 from sinks.doctor import Backlog
 from tests.harness.facts import Facts
 from tests.integration.doctor.system import System
 from tests.servers import postgres
+from tests.servers.aws_iam import Iam, Rds
 from tests.servers.base import LOCALHOST, free_port, wait_until
-from tests.servers.certificates import certificate
+from tests.servers.certificates import certificate, new_certificates
 from tests.servers.kafka import new_cluster, new_name
 from tests.servers.redis import DEFAULT_VERSION, run_redis
 from tests.servers.sqs_stub import CLIENT
@@ -93,6 +96,18 @@ def test_kafka_connection(kafka, tls_address, mistake):
     }[mistake]
     for step in (opening, examining):
         assert_named(cause, [step], type="kafka", topic="orders", client=client | {"client.id": new_name()})
+
+
+@pytest.mark.parametrize("mistake", ["no TLS", "CA", "missing file"])
+def test_a_tls_failure_of_postgresql_names_the_tls_settings(database_url, tmp_path, mistake):
+    other_ca = new_certificates(tmp_path).ca_file
+    with Rds(Iam(), database_url, tmp_path) as tls_proxy:
+        url = database_url if mistake == "no TLS" else tls_proxy.url()
+        ca_file = str(tmp_path / "missing.pem") if mistake == "missing file" else other_ca
+        database = Database(make_conninfo(url, sslmode="verify-full", sslrootcert=ca_file), origin="RELAY_DATABASE_URL")
+        with closing(database), pytest.raises(DatabaseUnavailable) as raised:
+            database.connection()
+    assert str(raised.value) == Facts("sslmode ... sslrootcert ... RELAY_DATABASE_URL")
 
 
 def test_redis_connection(tls_address):

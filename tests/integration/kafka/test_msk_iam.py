@@ -82,6 +82,25 @@ def test_token_for_another_region_is_an_outage(iam, cluster):
     assert not raised.value.unknown
 
 
+def test_a_token_function_that_begins_to_fail_is_named(iam, cluster):
+    tokens, outage, refusals = msk_iam.MskTokens(aws_iam.REGION), [], []
+
+    def fetch(config):
+        if outage:
+            refusals.append(config)
+            raise ConnectionError("no identity provider")
+        return tokens(config)[0], time.time() + 2
+
+    login = client(cluster.brokers[0].sasl_port) | {"sasl.mechanism": "OAUTHBEARER", "oauth_cb": fetch}
+    with opened(login, cluster.new_topic(), timeout=30) as sink:
+        outage.append(True)
+        wait_until(lambda: refusals)
+        sink.close()  # The next send needs a new login.
+        with pytest.raises(SinkUnavailable, match="no identity provider") as raised:
+            sink.send(batch([message(1)]))
+    assert "security.protocol" not in raised.value.reason
+
+
 def test_missing_credentials_are_named(use_key):
     use_key(None)
     with pytest.raises(SinkUnavailable, match="no AWS credentials for aws_iam_region"):

@@ -1,12 +1,14 @@
 """A sink that is behind says why. Each bottleneck is staged by a sleep, so a slower machine finds the same one."""
 
 import json
+import random
 from contextlib import closing
 
 import pytest
 
 from relay.admin.bottlenecks import TopKey, diagnose, judge
 from relay.database.connection import Database
+from relay.telemetry import stats
 from relay.telemetry.load import Load
 from relay.telemetry.stats_collector import StatsCollector
 from tests.harness.dashboard import words
@@ -73,6 +75,27 @@ def test_each_bottleneck_is_named(outbox, sqs_stub):
         assert (len(logged), "idle" in dict(logged)) == (len(set(logged)), False)
         assert "hunter2" not in str(relay.events())
         relay.kill()
+
+
+def test_frequent_failures_are_named_before_any_other_cause(outbox, receiver):
+    def is_reported_by(command):
+        return outbox.run_relay(command).stdout.count(stats.CAUSES["failing_sends"])
+
+    chance = random.Random(0)
+    receiver.answer = lambda request: 500 if chance.random() < 0.7 else 204
+    outbox.configure({"main": {"type": "http", "url": receiver.url, "order": "key"}})
+    outbox.patch_relays(QUICK_REPORTS)
+    outbox.sql(BACKLOG.replace("n::text", "mod(n, 30)::text"), "main", None, 6000)
+    with outbox.relay() as relay:
+        wait_until(lambda: "failing_sends" in [event["cause"] for event in relay.events("sink_behind")], timeout=60)
+        wait_until(lambda: is_reported_by("status"), timeout=60, interval=1)
+        assert {event["cause"] for event in relay.events("sink_behind")} <= {"failing_sends", "unknown"}
+        relay.kill()
+
+
+def test_slow_sends_alone_are_no_reason_to_add_workers():
+    bottleneck = judge([Load(messages=1.3, sends=0.16, send_s=0.99, queries=0.16, database_s=0.01)], None, None)
+    assert (bottleneck.cause, "workers" in bottleneck.remedy) == ("slow_receiver", False)
 
 
 def test_the_commands_and_the_dashboard_show_the_cause_and_the_trend(stage, outbox):
