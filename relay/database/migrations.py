@@ -46,6 +46,8 @@ FIRST_PARTS: Final = ("end_autovacuum", "lock_outbox")
 """The first parts of an upgrade. They may take seconds, but block writers for at most `OUTBOX_WAIT_S` of that time."""
 OUTBOX_WAIT_S: Final = 0.2
 """The `lock_timeout` with which `database/migrate/lock_outbox` waits for the outbox, in seconds."""
+FIRST_CLAIM_FUNCTIONS: Final = 33
+"""The first schema version whose relays claim through database functions."""
 FIRST_UNMARKED: Final = 8
 """The first schema version whose relays do not mark the rows that they claim. An upgrade from an earlier one installs
 guards, so that old and new relays can run side by side.
@@ -220,6 +222,9 @@ def steps(files: Sequence[Migration]) -> dict[str, str]:
     if is_upgrade and any(file.version not in ONLY_FUNCTIONS for file in files):
         locks_all = files[0].version <= LAST_LOCKING
         parts = {"end_autovacuum": statement("database/migrate/end_autovacuum"), "lock_outbox": _lock_outbox(locks_all)}
+        if files[0].version <= FIRST_CLAIM_FUNCTIONS:
+            fallback = statement("database/migrate/lock_outbox_before_0033")
+            parts["lock_outbox"] = fallback.format(outbox_wait_s=OUTBOX_WAIT_S)
         if locks_all:
             parts["lock_sinks"] = statement("database/migrate/lock_sinks")
     if is_upgrade:

@@ -234,6 +234,67 @@ begin
 end
 $lock$
 
+-- name: lock_outbox_before_0033
+-- Replaces lock_outbox for schemas without claim functions. Their relays send every claim as a separate transaction that locks the outbox
+-- first, so no lock order works while they have a backlog.
+--
+-- The loop makes relays wait, in a way that delays no writer, so that only writers are left to wait for at the outbox. Every claim and
+-- every settle writes to relay.claims, and this lock queues. But a relay may lock the outbox first, and then keeps it while it waits for
+-- us. So whenever one does, all waiting relays are let through once. A busy relay then comes back with a settle, which holds nothing yet.
+--
+-- That works only if all relays wait with a claim. Otherwise, those that claim and those that settle swap places in every round, and
+-- the loop never ends. Two pauses bring them into step. Each is half of the wait for the lock, which is about the duration of a settle.
+do $lock$
+declare
+  v_until constant timestamptz := clock_timestamp() + interval '10 s';
+  v_round integer := 0;
+  v_began timestamptz;
+  v_pause interval := '0';
+begin
+  loop
+    v_round := v_round + 1;
+    v_began := clock_timestamp();
+    begin
+      perform set_config('lock_timeout', '1s', true);
+      lock table relay.claims in exclusive mode;
+      v_pause := (clock_timestamp() - v_began) / 2;
+      -- Statements that were under way may be about to wait too.
+      for v_look in 1 .. 3 loop
+        perform pg_sleep(0.002);
+        if exists (with locks as materialized (
+                     select l.pid, l.granted from pg_locks l join pg_class c on c.oid = l.relation
+                      where l.database = (select oid from pg_database where datname = current_database())
+                        and c.relnamespace = 'relay'::regnamespace and l.pid <> pg_backend_pid())
+                   select from locks l group by l.pid having bool_or(l.granted) and not bool_and(l.granted)) then
+          -- Wait for the relay that settled last to queue its next claim too.
+          if v_look = 1 then
+            perform pg_sleep_for(v_pause);
+          end if;
+          raise lock_not_available;
+        end if;
+        if v_look = 1 then
+          perform set_config('lock_timeout', '50ms', true);
+          lock table relay.claims, relay.stuck_keys, relay.dead in access exclusive mode;
+        end if;
+      end loop;
+      exit;
+    exception
+      when lock_not_available or deadlock_detected then
+        if clock_timestamp() > v_until then
+          raise;
+        end if;
+    end;
+    -- Let the relays that were claiming reach their settle, while the others are still in theirs.
+    if mod(v_round, 2) = 0 then
+      perform pg_sleep_for(v_pause);
+    end if;
+  end loop;
+  -- This must follow the last look at once. During a round trip to the client, another relay would lock the outbox.
+  perform set_config('lock_timeout', '{outbox_wait_s}s', true);
+  lock table relay.outbox in access exclusive mode;
+end
+$lock$
+
 -- name: lock_sinks
 -- After lock_outbox. A claim of shards locks relay.sinks before the outbox, and a writer after it, so no order avoids both.
 -- Such a claim now waits for this transaction. It has waited longer, so the check for deadlocks ends the claim, which its
