@@ -65,18 +65,22 @@ def test_a_batch_that_is_too_large_for_the_link_is_not_sent_again_at_that_size(o
     assert redis_client.xlen("main") == 300
 
 
-@pytest.mark.parametrize("broker_name", ["redis", "kafka", "sqs"])
-def test_a_few_large_messages_get_through_a_narrow_link(request, outbox, broker_name):
-    """One message takes a quarter of the timeout, and all of them fit into one probe."""
+@pytest.mark.parametrize(
+    ("broker_name", "messages"), [("redis", 9), ("sqs", 20), pytest.param("kafka", 9, marks=pytest.mark.long)]
+)
+def test_a_few_large_messages_get_through_a_narrow_link(request, outbox, broker_name, messages):
+    """One message takes a quarter of the timeout, so even a probe is too large."""
     broker = new_broker(request, broker_name, ordered=False)
     proxy, through_proxy = new_proxy(request, broker)
     proxy.slow(Direction.TO_SERVER, rate=50_000)
     outbox.configure({"main": broker.sink | through_proxy}, send_timeout="2s", lease="30s")
-    for _ in range(9):
+    bytes_before = proxy.forwarded(Direction.TO_SERVER)
+    for _ in range(messages):
         outbox.insert(key="same partition", payload=json.dumps(secrets.token_urlsafe(19_000)))
     with outbox.relay():
-        outbox.wait_until_empty(timeout=60)
+        outbox.wait_until_empty(timeout=100)
     assert outbox.count(table="dead") == 0
+    assert proxy.forwarded(Direction.TO_SERVER) - bytes_before < 5 * messages * 25_000
 
 
 def test_large_requests_that_time_out_together_are_sent_one_by_one(outbox, receiver):
@@ -92,10 +96,11 @@ def test_large_requests_that_time_out_together_are_sent_one_by_one(outbox, recei
 
     receiver.answer = answer
     outbox.configure({"main": {"type": "http", "url": receiver.url}}, send_timeout="2s", lease="30s")
-    outbox.insert(4, payload=json.dumps("x" * 500_000))
+    outbox.insert(12, payload=json.dumps("x" * 500_000))
     with outbox.relay():
-        outbox.wait_until_empty(timeout=60)
+        outbox.wait_until_empty(timeout=100)
     assert outbox.count(table="dead") == 0
+    assert len(arrivals) < 4 * 12
 
 
 @pytest.fixture
