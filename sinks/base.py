@@ -167,8 +167,8 @@ class Batch:
             warnings.warn(text, DeprecationWarning, stacklevel=2)
             cancellation = Cancellation(lost or cancellation.lost, stopping or cancellation.stopping)
         values = (token, messages, claimed_us, settled, withdrawn, cancellation, receipts, withheld)
-        for one, value in zip(fields(self), values, strict=True):
-            object.__setattr__(self, one.name, value)
+        for batch_field, value in zip(fields(self), values, strict=True):
+            object.__setattr__(self, batch_field.name, value)
 
     def lost(self) -> bool:
         """Return True once another relay may own the messages. A sink that sends in several steps checks this before
@@ -206,13 +206,13 @@ def _alias_schedule_ahead(sink_class: type) -> None:
 
     The method is copied, since forwarding both ways would recurse when an override calls `super()`.
     """
-    new, old = "schedule_ahead_s", "hand_over_s"
-    nearest = next(vars(base) for base in sink_class.__mro__ if new in vars(base) or old in vars(base))
-    if old not in nearest:
-        setattr(sink_class, old, nearest[new])
-    elif new not in nearest:
-        is_method = callable(getattr(sink_class, old))
-        setattr(sink_class, new, nearest[old] if is_method else classmethod(_schedule_ahead_from_number))
+    new_name, old_name = "schedule_ahead_s", "hand_over_s"
+    namespace = next(vars(base) for base in sink_class.__mro__ if new_name in vars(base) or old_name in vars(base))
+    if old_name not in namespace:
+        setattr(sink_class, old_name, namespace[new_name])
+    elif new_name not in namespace:
+        is_method = callable(getattr(sink_class, old_name))
+        setattr(sink_class, new_name, namespace[old_name] if is_method else classmethod(_schedule_ahead_from_number))
 
 
 def _schedule_ahead_from_number(sink_class: Any, options: Any) -> int | None:

@@ -37,7 +37,7 @@ class BatchOutcomes:
         self._messages = messages
         self._ordered = ordered
         self._outcomes: list[Outcome | None] = [None] * len(messages)
-        self._failed: dict[str, int] = {}
+        self._first_failure_by_key: dict[str, int] = {}
         """The position of each key's first undelivered message."""
 
     def __getitem__(self, position: int) -> Outcome | None:
@@ -51,12 +51,12 @@ class BatchOutcomes:
         key = self._messages[position].key
         if not self._ordered or key is None or isinstance(outcome, Delivered):
             return
-        if self._failed.get(key, position + 1) <= position:
+        if self._first_failure_by_key.get(key, position + 1) <= position:
             return
-        self._failed[key] = position
-        for later in self._positions[key]:
-            if later > position and self._outcomes[later] is None:
-                self._outcomes[later] = AFTER_FAILURE
+        self._first_failure_by_key[key] = position
+        for later_position in self._positions_by_key[key]:
+            if later_position > position and self._outcomes[later_position] is None:
+                self._outcomes[later_position] = AFTER_FAILURE
 
     def delivered(self, positions: Iterable[int]) -> None:
         """Set the outcomes at these positions to `DELIVERED`."""
@@ -73,13 +73,13 @@ class BatchOutcomes:
         group. Set the outcomes of a group before taking the next, or stop.
         """
         waves: defaultdict[int, list[int]] = defaultdict(list)
-        earlier: dict[str, int] = {}
+        last_wave_by_key: dict[str, int] = {}
         for position in self.undecided():
             key = self._messages[position].key
-            number = 0
+            wave_index = 0
             if self._ordered and key is not None:
-                number = earlier[key] = earlier.get(key, -1) + 1
-            waves[number].append(position)
+                wave_index = last_wave_by_key[key] = last_wave_by_key.get(key, -1) + 1
+            waves[wave_index].append(position)
         for wave in waves.values():
             if undecided := [position for position in wave if self._outcomes[position] is None]:
                 yield undecided
@@ -98,10 +98,10 @@ class BatchOutcomes:
         return [outcome or rest for outcome in self._outcomes]
 
     @cached_property
-    def _positions(self) -> dict[str, list[int]]:
+    def _positions_by_key(self) -> dict[str, list[int]]:
         """The positions of each key's messages."""
-        found: dict[str, list[int]] = {}
+        positions: dict[str, list[int]] = {}
         for position, message in enumerate(self._messages):
             if message.key is not None:
-                found.setdefault(message.key, []).append(position)
-        return found
+                positions.setdefault(message.key, []).append(position)
+        return positions

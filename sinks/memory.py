@@ -51,8 +51,10 @@ class MemorySink(Sink[MemoryOptions], Examined):
         hook = _hooks.get(self.config.name)
         outcomes = [DELIVERED] * len(batch.messages) if hook is None else self._decide(hook, batch.messages)
         if self.config.options.keep:
-            taken = [m for m, outcome in zip(batch.messages, outcomes, strict=True) if isinstance(outcome, Delivered)]
-            _delivered[self.config.name].extend(taken)
+            delivered_messages = [
+                m for m, outcome in zip(batch.messages, outcomes, strict=True) if isinstance(outcome, Delivered)
+            ]
+            _delivered[self.config.name].extend(delivered_messages)
         return outcomes
 
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:

@@ -17,7 +17,7 @@ from typing import Annotated, Final
 from pydantic import BeforeValidator, PlainSerializer
 
 from sinks.basics.durations import DAY as _DAY
-from sinks.basics.durations import LONGEST, NUMBER, SECONDS, parse_duration, parse_number, trimmed
+from sinks.basics.durations import LONGEST, NUMBER, SECONDS_PER_UNIT, parse_duration, parse_number, trimmed
 
 __all__ = [
     "LARGEST",
@@ -38,7 +38,7 @@ __all__ = [
 LARGEST: Final = 2**31 - 1
 """The largest count or size, so that every number fits PostgreSQL's `integer`."""
 
-_BYTES: Final = {
+_BYTES_PER_UNIT: Final = {
     **dict.fromkeys(("", "b", "byte", "bytes"), Decimal(1)),
     **{
         name: Decimal(base**power)
@@ -62,22 +62,22 @@ def ambiguity(value: object, *, max_days: int = LONGEST // _DAY) -> str | None:
     may be meant as a date (`20260701`) or, if it is at most `max_days`, as days.
     """
     text = trimmed(value)
-    found = re.fullmatch(rf"({NUMBER}) ?(M?)", text)
-    if found is None or not (number := parse_number(found[1])):
+    match = re.fullmatch(rf"({NUMBER}) ?(M?)", text)
+    if match is None or not (number := parse_number(match[1])):
         return None
 
     def reading(unit: str, spelling: str) -> str:
         return f"{number:,f} {unit}{'s' * (number != 1)} (write {spelling})"
 
-    if found[2]:
+    if match[2]:
         return f'"{text}" means {reading("minute", f"{number:f}m")}, not {reading("month", f"{number * 30:f}d")}'
-    if date := _date(text):
-        other = f"a date (write {date:%Y-%m-%d})"
+    if date := _parse_compact_date(text):
+        alternative = f"a date (write {date:%Y-%m-%d})"
     elif number <= max_days:
-        other = reading("day", f"{number:f}d")
+        alternative = reading("day", f"{number:f}d")
     else:
         return None
-    return f'"{text}" means {reading("second", f"{number:f}s")}, not {other}'
+    return f'"{text}" means {reading("second", f"{number:f}s")}, not {alternative}'
 
 
 def parse_size(value: object) -> int:
@@ -86,11 +86,11 @@ def parse_size(value: object) -> int:
     Raises:
         ValueError: not a whole number of bytes between 1 and `LARGEST`; the text says what was expected.
     """
-    found = _SIZE.fullmatch(trimmed(value).lower())
-    if found is None or found[2] not in _BYTES:
+    match = _SIZE.fullmatch(trimmed(value).lower())
+    if match is None or match[2] not in _BYTES_PER_UNIT:
         raise ValueError('a size such as "256KiB", "4MiB", "1MB" or a number of bytes')
-    unit = _BYTES[found[2]]
-    size = parse_number(found[1]) * unit
+    unit = _BYTES_PER_UNIT[match[2]]
+    size = parse_number(match[1]) * unit
     if not 1 <= size <= LARGEST or (unit == 1 and size % 1 != 0):
         raise ValueError(f"a size of 1 to {LARGEST} whole bytes")
     return round(size)
@@ -101,7 +101,7 @@ def format_duration(seconds: float) -> str:
 
     `parse_duration` reads it back.
     """
-    return _spell(Decimal(repr(seconds)), ("d", "h", "m", "s", "ms"), SECONDS, smallest="s")
+    return _format_exact(Decimal(repr(seconds)), ("d", "h", "m", "s", "ms"), SECONDS_PER_UNIT, fallback_unit="s")
 
 
 def format_size(size: int) -> str:
@@ -109,7 +109,7 @@ def format_size(size: int) -> str:
 
     `parse_size` reads it back.
     """
-    return _spell(Decimal(size), ("GiB", "MiB", "KiB", "GB", "MB", "KB"), _BYTES, smallest="B")
+    return _format_exact(Decimal(size), ("GiB", "MiB", "KiB", "GB", "MB", "KB"), _BYTES_PER_UNIT, fallback_unit="B")
 
 
 def about_duration(seconds: float) -> str:
@@ -123,18 +123,18 @@ def about_duration(seconds: float) -> str:
 def about_size(size: int) -> str:
     """Format a rounded size: 1572864 is `"1.5 MiB"`."""
     for name in ("GiB", "MiB", "KiB"):
-        if size >= _BYTES[name.lower()]:
-            return f"{size / _BYTES[name.lower()]:.1f} {name}"
+        if size >= _BYTES_PER_UNIT[name.lower()]:
+            return f"{size / _BYTES_PER_UNIT[name.lower()]:.1f} {name}"
     return f"{size} bytes"
 
 
-def _date(text: str) -> datetime | None:
+def _parse_compact_date(text: str) -> datetime | None:
     """Return the date that the digits `text` spell, if any. With under eight digits, it must be within ten years."""
     this_year = datetime.now(UTC).year
     years = range(1970, 2100) if len(text) == 8 else range(this_year - 10, this_year + 11)
-    for form in _DATE_FORMATS.get(len(text), ()):
+    for date_format in _DATE_FORMATS.get(len(text), ()):
         try:
-            date = datetime.strptime(text, form).replace(tzinfo=UTC)
+            date = datetime.strptime(text, date_format).replace(tzinfo=UTC)
         except ValueError:
             continue
         if date.year in years:
@@ -142,11 +142,11 @@ def _date(text: str) -> datetime | None:
     return None
 
 
-def _spell(amount: Decimal, names: tuple[str, ...], units: Mapping[str, Decimal], smallest: str) -> str:
+def _format_exact(amount: Decimal, names: tuple[str, ...], units: Mapping[str, Decimal], fallback_unit: str) -> str:
     for name in names:
         if amount % units[name.lower()] == 0:
             return f"{amount / units[name.lower()]:.0f}{name}"
-    return f"{amount:f}{smallest}"
+    return f"{amount:f}{fallback_unit}"
 
 
 Seconds = Annotated[float, BeforeValidator(parse_duration), PlainSerializer(format_duration)]

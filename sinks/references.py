@@ -34,8 +34,8 @@ class Reference(str):
 
 def reference_of(message: Message) -> Reference | None:
     """Return the reference to a message's body; None if the body is not stored."""
-    found = message.headers.get(REFERENCE)
-    return found if isinstance(found, Reference) else None
+    header = message.headers.get(REFERENCE)
+    return header if isinstance(header, Reference) else None
 
 
 class Referring(ABC):
@@ -58,6 +58,6 @@ class Referring(ABC):
     def with_reference(self, message: Message, reference: Reference) -> Message:
         """Return the message to send once its body is stored. By default it has the header `REFERENCE`."""
         # Not empty: that would delete a key from a compacted topic, and tell a person nothing.
-        note = json.dumps({REFERENCE: reference}).encode()
-        payload, body = (None, note) if message.payload is None else (note, None)
+        stub = json.dumps({REFERENCE: reference}).encode()
+        payload, body = (None, stub) if message.payload is None else (stub, None)
         return message._replace(payload=payload, body=body, headers={**message.headers, REFERENCE: reference})

@@ -58,11 +58,11 @@ class Template:
     def example(self, sink: str = "x") -> str:
         """Return the text with the default, or else `x`, for each placeholder. If that is no valid name, the fault is
         in the configuration, and no message should die of it."""
-        blank = Message(0, "x", None, None, None, {}, UUID(int=0), 1, 0)
+        blank_message = Message(0, "x", None, None, None, {}, UUID(int=0), 1, 0)
 
         def fill(part: Placeholder) -> str:
             try:
-                return part(blank, sink) or "x"
+                return part(blank_message, sink) or "x"
             except TemplateError:
                 return "x"
 
@@ -110,10 +110,12 @@ class Template:
 
     @classmethod
     def __get_pydantic_core_schema__(cls, source: Any, handler: GetCoreSchemaHandler) -> CoreSchema:
-        parsed = core_schema.no_info_after_validator_function(cls, core_schema.str_schema(strict=True))
+        from_text = core_schema.no_info_after_validator_function(cls, core_schema.str_schema(strict=True))
         return core_schema.json_or_python_schema(
-            json_schema=parsed,
-            python_schema=core_schema.union_schema([core_schema.is_instance_schema(cls), parsed], mode="left_to_right"),
+            json_schema=from_text,
+            python_schema=core_schema.union_schema(
+                [core_schema.is_instance_schema(cls), from_text], mode="left_to_right"
+            ),
             serialization=core_schema.to_string_ser_schema(when_used="always"),
         )
 
@@ -124,25 +126,27 @@ def _parse(text: str) -> list[str | Placeholder]:
         if piece["stray"]:
             raise ValueError("a template whose braces come in pairs (a brace itself is written twice)")
         if piece["place"] is not None:
-            parts += [_place(piece["place"]), ""]
+            parts += [_parse_placeholder(piece["place"]), ""]
         else:
             parts[-1] = f"{parts[-1]}{piece['text'] or piece['brace'][0]}"
     return [part for part in parts if part]
 
 
-def _place(source: str) -> Placeholder:
-    name, colon, after = source.partition(":")
-    default = after if colon else None
+def _parse_placeholder(source: str) -> Placeholder:
+    name, colon, default_text = source.partition(":")
+    default = default_text if colon else None
     if name == "key":
-        return _optional("key", source, default, lambda message: message.key)
+        return _placeholder_with_default("key", source, default, lambda message: message.key)
     if name.startswith("header.") and name != "header.":
         header = name.removeprefix("header.")
         if header == "queue" and default is not None:
-            return _optional('header "queue"', source, default, _queue_of)
-        return _optional(f'header "{header}"', source, default, lambda message: message.headers.get(header))
-    if source not in _FIXED:
+            return _placeholder_with_default('header "queue"', source, default, _queue_of)
+        return _placeholder_with_default(
+            f'header "{header}"', source, default, lambda message: message.headers.get(header)
+        )
+    if source not in _SIMPLE_PLACEHOLDERS:
         raise ValueError(f"a template with {PLACES}; there is no {{{source}}}")
-    return _FIXED[source]
+    return _SIMPLE_PLACEHOLDERS[source]
 
 
 def _queue_of(message: Message) -> Any:
@@ -150,24 +154,26 @@ def _queue_of(message: Message) -> Any:
     return None if queue == "" else queue
 
 
-_FIXED: dict[str, Placeholder] = {
+_SIMPLE_PLACEHOLDERS: dict[str, Placeholder] = {
     "kind": lambda message, sink: message.kind,
     "sink": lambda message, sink: sink,
     "message_id": lambda message, sink: str(message.message_id),
 }
 
 
-def _optional(what: str, source: str, default: str | None, value: Callable[[Message], Any]) -> Placeholder:
-    def text(message: Message, sink: str) -> str:
-        found = value(message)
-        if isinstance(found, str):
-            return found
-        if found is None:
+def _placeholder_with_default(
+    label: str, source: str, default: str | None, get_value: Callable[[Message], Any]
+) -> Placeholder:
+    def render(message: Message, sink: str) -> str:
+        value = get_value(message)
+        if isinstance(value, str):
+            return value
+        if value is None:
             if default is None:
-                raise TemplateError(f"{what} is missing, and {{{source}}} has no default")
+                raise TemplateError(f"{label} is missing, and {{{source}}} has no default")
             return default
-        if isinstance(found, (int, float)):
-            return digits_kept(found)
-        raise TemplateError(f"{what} is not a text, as {{{source}}} needs it, but {type(found).__name__}")
+        if isinstance(value, (int, float)):
+            return digits_kept(value)
+        raise TemplateError(f"{label} is not a text, as {{{source}}} needs it, but {type(value).__name__}")
 
-    return text
+    return render

@@ -54,7 +54,7 @@ def quoted(name: str) -> str:
 
 
 _STRING: Final = re.compile(rb'"(?:[^"\\]|\\.)*"')
-_NO_BRACKETS: Final = bytes(set(range(256)) - set(b"[]{}"))
+_NON_BRACKET_BYTES: Final = bytes(set(range(256)) - set(b"[]{}"))
 
 
 def without_strings(text: bytes) -> bytes:
@@ -64,7 +64,7 @@ def without_strings(text: bytes) -> bytes:
 
 def nesting_depth(text: bytes) -> int:
     """Return the number of levels of arrays and objects in JSON text, without parsing it."""
-    brackets = without_strings(text).translate(None, _NO_BRACKETS)
+    brackets = without_strings(text).translate(None, _NON_BRACKET_BYTES)
     return max(accumulate(1 if bracket in b"[{" else -1 for bracket in brackets), default=0)
 
 
@@ -86,9 +86,9 @@ consumers."""
 def due_at(headers: Mapping[str, Any]) -> float | None:
     """Return a message's due time in seconds since 1970, or None for now. Raises `Unsendable` if the header is no
     number."""
-    at = headers.get(DUE_AT)
-    if at is None or is_number(at):
-        return at
+    timestamp = headers.get(DUE_AT)
+    if timestamp is None or is_number(timestamp):
+        return timestamp
     raise Unsendable(f'header "{DUE_AT}" must be a number of seconds since 1970')
 
 
@@ -115,11 +115,11 @@ def rfc3339(microseconds: int) -> str:
 
 def rfc3339_bytes(microseconds: int) -> bytes:
     """As `rfc3339`, in ASCII."""
-    return _second(microseconds // 1_000_000) % (microseconds % 1_000_000)
+    return _timestamp_format(microseconds // 1_000_000) % (microseconds % 1_000_000)
 
 
 @lru_cache(maxsize=1024)
-def _second(second: int) -> bytes:
+def _timestamp_format(second: int) -> bytes:
     """Return a format string for the microseconds of this second. The messages of a batch share few seconds."""
     return datetime.fromtimestamp(second, UTC).isoformat()[:19].encode() + b".%06dZ"
 

@@ -8,19 +8,19 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 
-def moved(module: str, places: Mapping[str, str]) -> Callable[[str], Any]:
+def moved(module: str, new_locations: Mapping[str, str]) -> Callable[[str], Any]:
     """Return a module `__getattr__` that imports a moved name on first use, with a `DeprecationWarning`.
 
     Args:
         module: the name of that module.
-        places: the new location of each former name, as `module:name`.
+        new_locations: the new location of each former name, as `module:name`.
     """
 
     def find(name: str) -> Any:
-        if name not in places:
+        if name not in new_locations:
             raise AttributeError(f"module {module!r} has no attribute {name!r}")
-        now = places[name].replace(":", ".")
-        warnings.warn(f"{module}.{name} is deprecated: use {now}", DeprecationWarning, stacklevel=2)
-        return pkgutil.resolve_name(places[name])
+        new_name = new_locations[name].replace(":", ".")
+        warnings.warn(f"{module}.{name} is deprecated: use {new_name}", DeprecationWarning, stacklevel=2)
+        return pkgutil.resolve_name(new_locations[name])
 
     return find

@@ -18,7 +18,7 @@ NUMBER: Final = r"(?:[1-9][0-9]{0,2}(?:[,_][0-9]{3})+|[0-9]+)(?:\.[0-9]+)?|\.[0-
 
 _MAX_CHARACTERS: Final = 1_000
 _MINUTE, _HOUR, DAY, _YEAR = 60, 3_600, 86_400, 365 * 86_400
-SECONDS: Final = {
+SECONDS_PER_UNIT: Final = {
     name: Decimal(seconds)
     for seconds, names in {
         "0.000001": "us µs μs usec microsecond microseconds",
@@ -32,7 +32,7 @@ SECONDS: Final = {
     }.items()
     for name in names.split()
 }
-_PLAIN: Final = re.compile(NUMBER)
+_BARE_NUMBER: Final = re.compile(NUMBER)
 # The point before a unit is Ruby's: `7.days`.
 _TERM: Final = re.compile(rf"({NUMBER})[ .]?([^\W\d_]+),? ?(?:and )?")
 _CLOCK: Final = re.compile(r"([0-9]+):([0-5][0-9]):([0-5][0-9](?:\.[0-9]+)?)")
@@ -53,7 +53,13 @@ def parse_duration(value: object) -> float:
     text = trimmed(value).lower()
     if _MONTHS.search(text):
         raise ValueError('a duration without months, whose length varies: write days, such as "30d"')
-    seconds = parse_number(text) if _PLAIN.fullmatch(text) else _iso_8601(text) if text[:1] == "p" else _sum(text)
+    seconds = (
+        parse_number(text)
+        if _BARE_NUMBER.fullmatch(text)
+        else _parse_iso_8601(text)
+        if text[:1] == "p"
+        else _sum_terms(text)
+    )
     if seconds is None:
         raise ValueError('a duration such as "500ms", "30s", "10m", "1h", "7d" or a number of seconds')
     if seconds > LONGEST:
@@ -68,21 +74,21 @@ def trimmed(value: object) -> str:
     return format(Decimal(repr(value)), "f") if isinstance(value, (int, float)) and not isinstance(value, bool) else ""
 
 
-def _sum(text: str) -> Decimal | None:
+def _sum_terms(text: str) -> Decimal | None:
     """Return the seconds of terms with falling units, such as `1h 30m` or `2 days, 1:30:00`. None if malformed."""
-    seconds, previous, at = Decimal(0), Decimal("Infinity"), 0
-    while at < len(text):
-        if previous >= DAY and (clock := _CLOCK.fullmatch(text, at)):
+    seconds, previous_unit, offset = Decimal(0), Decimal("Infinity"), 0
+    while offset < len(text):
+        if previous_unit >= DAY and (clock := _CLOCK.fullmatch(text, offset)):
             return seconds + Decimal(clock[1]) * _HOUR + Decimal(clock[2]) * _MINUTE + Decimal(clock[3])
-        term = _TERM.match(text, at)
-        unit = SECONDS.get(term[2]) if term else None
-        if term is None or unit is None or unit >= previous:
+        term = _TERM.match(text, offset)
+        unit = SECONDS_PER_UNIT.get(term[2]) if term else None
+        if term is None or unit is None or unit >= previous_unit:
             return None
-        seconds, previous, at = seconds + parse_number(term[1]) * unit, unit, term.end()
+        seconds, previous_unit, offset = seconds + parse_number(term[1]) * unit, unit, term.end()
     return seconds if text else None
 
 
-def _iso_8601(text: str) -> Decimal | None:
+def _parse_iso_8601(text: str) -> Decimal | None:
     from pydantic import TypeAdapter
 
     try:

@@ -16,22 +16,22 @@ def matches(pattern: str, name: str) -> bool:
 def overlap(first: str, second: str) -> bool:
     """Return whether some name matches both patterns."""
     # Each pair has the lengths of two beginnings that can stand for the same text.
-    reached = {(0, 0)}
-    for one in range(len(first) + 1):
-        for other in range(len(second) + 1):
-            if (one, other) in reached:
-                marks = first[one : one + 1], second[other : other + 1]
-                if "*" in marks:
-                    reached |= {(one + 1, other), (one, other + 1)}
-                elif marks[0] == marks[1] or "?" in marks:
-                    reached.add((one + 1, other + 1))
-    return (len(first), len(second)) in reached
+    matching_prefixes = {(0, 0)}
+    for i in range(len(first) + 1):
+        for j in range(len(second) + 1):
+            if (i, j) in matching_prefixes:
+                characters = first[i : i + 1], second[j : j + 1]
+                if "*" in characters:
+                    matching_prefixes |= {(i + 1, j), (i, j + 1)}
+                elif characters[0] == characters[1] or "?" in characters:
+                    matching_prefixes.add((i + 1, j + 1))
+    return (len(first), len(second)) in matching_prefixes
 
 
 def like(pattern: str) -> str:
     """Translate a kind pattern with `*` and `?` into a pattern for SQL's LIKE."""
-    for mark in ("\\", "%", "_"):
-        pattern = pattern.replace(mark, f"\\{mark}")
+    for character in ("\\", "%", "_"):
+        pattern = pattern.replace(character, f"\\{character}")
     return pattern.replace("*", "%").replace("?", "_")
 
 

@@ -21,15 +21,15 @@ from queue import SimpleQueue
 from types import FrameType
 from typing import Final, cast
 
-from sinks.local.endings import DONE, Ending, Failures
+from sinks.local.endings import DONE, Failures, RunResult
 from sinks.local.event_loop import ChildLoop
 from sinks.local.execution import Execution
-from sinks.local.frames import is_ours, packages_of
+from sinks.local.frames import is_relay_frame, packages_of
 from sinks.local.handlers import Application, Handler, NotImportable
 from sinks.local.last_stack import write_on_request
 from sinks.local.lifecycle import start_application
 from sinks.local.options import LocalOptions
-from sinks.local.process import Abandon, Stop, Work, dump_ending
+from sinks.local.process import Abandon, Stop, Work, dump_result
 from sinks.local.queries import cancel_all, query_of
 from sinks.local.tracing import IS_TESTED, stack_from, stacks, this_thread
 from sinks.runtime.hosting import signals
@@ -48,15 +48,15 @@ class ChildProgram:
         self._connection = connection
         self._inbox: SimpleQueue[tuple[Work, Execution] | None] = SimpleQueue()
         self._execution: Execution | None = None
-        self._main = this_thread()
+        self._main_thread = this_thread()
         self._packages = frozenset[str]()
 
     def run(self) -> None:
         """Import the application. Then run each message that the parent sends and reply, until it sends None."""
         # The relay decides what a stop signal means, so the running handler goes on. SIG_IGN would not do: programs
         # that a handler starts would inherit it.
-        for number in (signal.SIGINT, signal.SIGTERM):
-            signals.handle(number, lambda number, frame: STOP_SIGNAL.note())
+        for signum in (signal.SIGINT, signal.SIGTERM):
+            signals.handle(signum, lambda signum, frame: STOP_SIGNAL.note())
         try:
             options: LocalOptions = self._connection.recv()
         except (EOFError, OSError):
@@ -71,19 +71,21 @@ class ChildProgram:
                 hint = f", after the monkey patches of {library}: {REMEDY}" if library else ""
                 self._send(json.dumps([f"{error}{hint}", error.trace(options)]).encode())
                 return
-            signals.handle(INTERRUPT_SIGNAL, lambda number, frame: self._on_interrupt(frame))
-            self._send(json.dumps({kind: one.limits for kind, one in application.handlers.by_kind.items()}).encode())
+            signals.handle(INTERRUPT_SIGNAL, lambda signum, frame: self._on_interrupt(frame))
+            self._send(
+                json.dumps({kind: handler.limits for kind, handler in application.handlers.by_kind.items()}).encode()
+            )
             failures = Failures(application.hooks, loop.wait, options, application.handlers)
-            while (received := self._inbox.get()) is not None:
-                work, execution = received
-                self._send(dump_ending(copy_context().run(self._run, application, failures, work, execution)))
+            while (queued_job := self._inbox.get()) is not None:
+                work, execution = queued_job
+                self._send(dump_result(copy_context().run(self._run, application, failures, work, execution)))
                 if execution.must_stop and execution.programs.threads:
                     self._abandon()  # A thread of the stopped job could still commit.
-                del received, work, execution  # An idle child must not keep a payload alive.
+                del queued_job, work, execution  # An idle child must not keep a payload alive.
             for on_stop in WATCHER.at_exit.values():
                 on_stop()
 
-    def _run(self, application: Application, failures: Failures, work: Work, execution: Execution) -> Ending:
+    def _run(self, application: Application, failures: Failures, work: Work, execution: Execution) -> RunResult:
         if (error := cast(BaseException | None, work.failure)) is None:
             # The parent sends only kinds that this child has listed.
             handler = cast(Handler, application.handlers.handler(work.message.kind))
@@ -93,13 +95,15 @@ class ChildProgram:
         conclude = partial(failures.conclude, error, work.message, execution.stop_outcome)
         if execution.interrupter is None or not failures.hooks:
             return conclude()
-        with ThreadPoolExecutor(1) as other:  # In this thread, a hook could commit what the job has left half done.
-            return other.submit(copy_context().run, conclude).result()
+        with ThreadPoolExecutor(
+            1
+        ) as hook_executor:  # In this thread, a hook could commit what the job has left half done.
+            return hook_executor.submit(copy_context().run, conclude).result()
 
     def _wake(self, execution: Execution) -> None:
         """Signal a job that has reached no safe place in time. That harms no other job: the child is then replaced."""
         if not IS_TESTED or (execution.interrupter is not None and execution.interrupter.waited_s() >= TICK_S / 2):
-            signal.pthread_kill(self._main.ident, INTERRUPT_SIGNAL)
+            signal.pthread_kill(self._main_thread.ident, INTERRUPT_SIGNAL)
 
     def _on_interrupt(self, frame: FrameType | None) -> None:
         # A query is cancelled instead, so that the job's cleanup can still use the connection.
@@ -121,16 +125,16 @@ class ChildProgram:
                     execution.stop(stop.outcome, by_force=stop.by_force)
                     if not self._connection.poll(TICK_S):
                         continue
-                if (received := self._connection.recv()) is None:
+                if (request := self._connection.recv()) is None:
                     break
-                if isinstance(received, Abandon):
+                if isinstance(request, Abandon):
                     self._abandon()
-                elif isinstance(received, Stop):
-                    stop = received
+                elif isinstance(request, Stop):
+                    stop = request
                 else:
-                    stop, self._execution = None, Execution(received.message, packages=self._packages)
-                    self._inbox.put((received, self._execution))
-                received = execution = None
+                    stop, self._execution = None, Execution(request.message, packages=self._packages)
+                    self._inbox.put((request, self._execution))
+                request = execution = None
             if stop is not None and stop.outcome is not None:
                 cancel_all(KILL_DELAY_S)  # The job may have left threads behind.
             self._inbox.put(None)
@@ -147,8 +151,10 @@ class ChildProgram:
         """
         try:
             # Make the job sleep at its next step, so that it cannot begin another query.
-            stack = stacks(self._main.ident)[self._main.ident]
-            self._main.watch([one for one in stack if not is_ours(one)], lambda *step: time.sleep(2 * KILL_DELAY_S))
+            stack = stacks(self._main_thread.ident)[self._main_thread.ident]
+            self._main_thread.watch(
+                [frame for frame in stack if not is_relay_frame(frame)], lambda *step: time.sleep(2 * KILL_DELAY_S)
+            )
             cancel_all(KILL_DELAY_S)
         finally:
             _kill_process_group()

@@ -28,13 +28,13 @@ class Declarations:
     def rewrite(self, call: Call) -> Rewrite | None:
         """Return the outcome of a message that must be written again before it runs; None if it may run."""
         message, config = call.messages[0], self._config
-        if (limits := self._limits.handler(message.kind)) is None or (declared := limits.declared) is None:
+        if (limits := self._limits.handler(message.kind)) is None or (job_options := limits.declared) is None:
             return None
-        if declared and config.options.consume is not None:
-            declared = {name: value for name, value in declared.items() if name in AFTER_BROKER}
-        if declared and (options := missing(declared, config.name, message.key, message.headers)):
+        if job_options and config.options.consume is not None:
+            job_options = {name: value for name, value in job_options.items() if name in AFTER_BROKER}
+        if job_options and (options := missing(job_options, config.name, message.key, message.headers)):
             return Rewrite(options={**options, "is_marked": True})
-        if limits.max_attempts is not None and _needs_own_limit(call, limits.max_attempts):
+        if limits.max_attempts is not None and _must_store_max_attempts(call, limits.max_attempts):
             # A crash may have used up attempts of a message that never started.
             return Rewrite(options={"max_attempts": max(limits.max_attempts, message.attempts)})
         if message.key is not None and not self._has_warned_of_key:
@@ -44,11 +44,11 @@ class Declarations:
         return None
 
 
-def _needs_own_limit(call: Call, max_attempts: int) -> bool:
+def _must_store_max_attempts(call: Call, max_attempts: int) -> bool:
     """Return whether the sink's `max_attempts` and the job's disagree on whether this attempt is the last.
 
     After a crash, another relay knows only the row, so that needs the job's limit. A broker's message has no row.
     """
     message, origin = call.messages[0], call.origin
-    is_judged_otherwise = (message.attempts >= max_attempts) != (message.attempts >= origin.max_attempts)
-    return is_judged_otherwise and message.id > 0 and message.id not in origin.own_max_attempts
+    limits_disagree = (message.attempts >= max_attempts) != (message.attempts >= origin.max_attempts)
+    return limits_disagree and message.id > 0 and message.id not in origin.own_max_attempts

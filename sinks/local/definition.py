@@ -16,7 +16,7 @@ from sinks.local.arguments.plan import ALL, TYPED, Plan, named_in, parse_exactly
 from sinks.local.message import JobFailure, Message, Reject
 from sinks.local.running import RUNNING, Running
 
-_parse: Final = json.JSONDecoder().decode
+_parse_json: Final = json.JSONDecoder().decode
 
 
 class Misfit(JobFailure):
@@ -72,18 +72,18 @@ class JobDefinition:
         self.limits = limits
         self.signature = signature(function)
         self.plan = Plan(function, self.signature)
-        self._inner = unwrap(function)
+        self._unwrapped_function = unwrap(function)
 
     def run(self, message: Message) -> Any:
         """Call the function. A JSON object gives the arguments by name, and an array by position."""
-        by_position, by_name = self._read(message)
+        args, kwargs = self._parse_arguments(message)
         try:
-            result = self.function(*by_position, **by_name)
+            result = self.function(*args, **kwargs)
         except TypeError as error:
-            self._explain(error, by_position, by_name)
+            self._raise_if_signature_mismatch(error, args, kwargs)
             raise
-        if self._inner is not self.function and iscoroutine(result):
-            return self._await_wrapper(result, by_position, by_name)
+        if self._unwrapped_function is not self.function and iscoroutine(result):
+            return self._await_wrapper(result, args, kwargs)
         return result
 
     def handle(self, message: Message) -> Any:
@@ -94,83 +94,91 @@ class JobDefinition:
             result = self.run(message)
         finally:
             RUNNING.reset(token)
-        return _await_as(running, result) if iscoroutine(result) else result
+        return _await_as_current_job(running, result) if iscoroutine(result) else result
 
     def arguments(self, message: Message) -> dict[str, Any]:
         """Return what `run` would pass to the function, by name. Raises `Reject` or `JobFailure` for a wrong form."""
-        by_position, by_name = self._read(message)
-        return dict(zip(self.signature.parameters, by_position, strict=False), **by_name)
+        args, kwargs = self._parse_arguments(message)
+        return dict(zip(self.signature.parameters, args, strict=False), **kwargs)
 
-    def _read(self, message: Message) -> tuple[Sequence[Any], Mapping[str, Any]]:
+    def _parse_arguments(self, message: Message) -> tuple[Sequence[Any], Mapping[str, Any]]:
         if message.body is not None:
             raise Reject("expected a JSON payload with the job's arguments, got bytes")
         is_typed = TYPED in message.headers if self.typed is None else self.typed
         # Parse anew: the job may change its arguments, and that must not change `message.payload`. It is also faster.
-        payload = (parse_exactly if is_typed else _parse)(message.data.decode())
-        by_position: Sequence[Any]
-        by_position, by_name = (
-            ((), payload) if type(payload) is dict else (payload if type(payload) is list else [payload], {})
-        )
+        payload = (parse_exactly if is_typed else _parse_json)(message.data.decode())
+        args: Sequence[Any]
+        args, kwargs = ((), payload) if type(payload) is dict else (payload if type(payload) is list else [payload], {})
         if is_typed:
-            by_position, by_name = self._restore(by_position, by_name, message.headers.get(TYPED))
-        return by_position, by_name
+            args, kwargs = self._restore_types(args, kwargs, message.headers.get(TYPED))
+        return args, kwargs
 
-    def _restore(
-        self, by_position: Sequence[Any], by_name: Mapping[str, Any], header: Any
+    def _restore_types(
+        self, args: Sequence[Any], kwargs: Mapping[str, Any], header: Any
     ) -> tuple[list[Any], dict[str, Any]]:
         """Return the arguments with their types, as far as the job or the header `TYPED` asks for them."""
-        names = [one.name for one in self.signature.parameters.values() if one.kind is Parameter.POSITIONAL_OR_KEYWORD]
-        written = named_in(header, [*names, *by_name])
+        names = [
+            parameter.name
+            for parameter in self.signature.parameters.values()
+            if parameter.kind is Parameter.POSITIONAL_OR_KEYWORD
+        ]
+        notes_by_name = named_in(header, [*names, *kwargs])
 
         def restore(name: str, raw: Any) -> Any:
             try:
-                if name in written and (written[name] or not self.typed):  # See `header_of`.
-                    return self.plan.restore(name, raw, written[name])
+                if name in notes_by_name and (notes_by_name[name] or not self.typed):  # See `header_of`.
+                    return self.plan.restore(name, raw, notes_by_name[name])
                 return self.plan.decode(name, raw) if self.typed or header == ALL else PLAIN.decode(raw)
             except Mismatch as error:
                 reason = f"{MISFIT}: {error.path}: {error}"
                 # The writer has checked the form of what it converted, so it must have another version of the job.
-                if error.is_other_version or (name in written and not error.is_refusal):
+                if error.is_other_version or (name in notes_by_name and not error.is_refusal):
                     raise Misfit(reason, crc32(reason.encode())) from None
                 raise JobFailure(reason) from None
 
-        first = [restore(name, raw) for name, raw in zip(names, by_position, strict=False)]
-        rest = PLAIN.decode(list(by_position[len(first) :]))
-        return first + rest, {name: restore(name, raw) for name, raw in by_name.items()}
+        declared_args = [restore(name, raw) for name, raw in zip(names, args, strict=False)]
+        extra_args = PLAIN.decode(list(args[len(declared_args) :]))
+        return declared_args + extra_args, {name: restore(name, raw) for name, raw in kwargs.items()}
 
     async def _await_wrapper(
-        self, work: Coroutine[Any, Any, Any], by_position: Sequence[Any], by_name: Mapping[str, Any]
+        self, coroutine: Coroutine[Any, Any, Any], args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> Any:
         try:
-            return await work
+            return await coroutine
         except TypeError as error:
-            self._explain(error, by_position, by_name)
+            self._raise_if_signature_mismatch(error, args, kwargs)
             raise
 
-    def _explain(self, error: TypeError, by_position: Sequence[Any], by_name: Mapping[str, Any]) -> None:
+    def _raise_if_signature_mismatch(self, error: TypeError, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
         """Raise `Misfit` if the function never began, because the arguments do not fit it.
 
         That is not checked before the call, because a decorator may add or take arguments.
         """
         frames = [frame.f_code for frame, _ in walk_tb(error.__traceback__)]
-        if len(frames) > 1 and getattr(self._inner, "__code__", frames[1]) in frames:
+        if len(frames) > 1 and getattr(self._unwrapped_function, "__code__", frames[1]) in frames:
             return
-        parameters = [one for one in self.signature.parameters.values() if one.kind != Parameter.VAR_KEYWORD]
-        names = [one.name for one in parameters]
-        required = [one.name for one in parameters[len(by_position) :] if one.default is Parameter.empty]
-        missing = [name for name in required if name not in by_name]
-        unknown = sorted(by_name.keys() - names) if len(names) == len(self.signature.parameters) else []
+        parameters = [
+            parameter for parameter in self.signature.parameters.values() if parameter.kind != Parameter.VAR_KEYWORD
+        ]
+        names = [parameter.name for parameter in parameters]
+        required_names = [
+            parameter.name for parameter in parameters[len(args) :] if parameter.default is Parameter.empty
+        ]
+        missing_names = [name for name in required_names if name not in kwargs]
+        unknown_names = sorted(kwargs.keys() - names) if len(names) == len(self.signature.parameters) else []
         # An unknown name is part of the payload, so only their number is given.
-        surplus = len(unknown) + len(by_position[len(names) :])
-        faults = [f"{', '.join(missing)} missing"] * bool(missing) + [f"{surplus} unknown"] * bool(surplus)
-        if faults or len(frames) == 1:
-            reason = f"{MISFIT} ({', '.join(names)}): {'; '.join(faults) or 'wrong form'}"
-            raise Misfit(reason, crc32(ascii((reason, unknown)).encode())) from None
+        extra_count = len(unknown_names) + len(args[len(names) :])
+        problems = [f"{', '.join(missing_names)} missing"] * bool(missing_names) + [f"{extra_count} unknown"] * bool(
+            extra_count
+        )
+        if problems or len(frames) == 1:
+            reason = f"{MISFIT} ({', '.join(names)}): {'; '.join(problems) or 'wrong form'}"
+            raise Misfit(reason, crc32(ascii((reason, unknown_names)).encode())) from None
 
 
-async def _await_as(running: Running, work: Coroutine[Any, Any, Any]) -> Any:
+async def _await_as_current_job(running: Running, coroutine: Coroutine[Any, Any, Any]) -> Any:
     token = RUNNING.set(running)
     try:
-        return await work
+        return await coroutine
     finally:
         RUNNING.reset(token)

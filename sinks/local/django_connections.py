@@ -26,13 +26,13 @@ from sinks.local.tenants import active_tenants, restore_tenants
 
 P = ParamSpec("P")
 T = TypeVar("T")
-_DB: Final = "django.db"
+_DB_MODULE: Final = "django.db"
 """Django may be installed but not used. Until the application imports `django.db`, the only cost for a job is a look-up
 of this name in `sys.modules`.
 """
 
 
-def with_sound_connections(
+def with_healthy_connections(
     function: Callable[..., Any], *, is_async: bool = False, keeps_tenant: bool = False
 ) -> Callable[..., Any]:
     """Return a handler or hook that gets no lost connection, and leaves none that is too old or in a transaction.
@@ -43,22 +43,24 @@ def with_sound_connections(
         return function
 
     def call(*arguments: object) -> Any:
-        result = function(*arguments) if is_async else _call(function, *arguments, keeps_tenant=keeps_tenant)
-        if result is None or _DB not in sys.modules or not isawaitable(result):
+        result = (
+            function(*arguments) if is_async else _call_with_checks(function, *arguments, keeps_tenant=keeps_tenant)
+        )
+        if result is None or _DB_MODULE not in sys.modules or not isawaitable(result):
             return result
-        return _ORM_THREAD.around(result)
+        return _ORM_THREAD.run_with_checks(result)
 
     return call
 
 
 def default_executor() -> ThreadPoolExecutor:
     """Return the threads for an event loop's `asyncio.to_thread`, each of which may get a connection of its own."""
-    return (_Threads if _has_django() else ThreadPoolExecutor)(thread_name_prefix="asyncio")
+    return (_ConnectionCheckingExecutor if _has_django() else ThreadPoolExecutor)(thread_name_prefix="asyncio")
 
 
 def check_pooled_connections() -> None:
     """Check each connection that Django takes from its pool. Django itself does so only with `CONN_HEALTH_CHECKS`."""
-    if _DB in sys.modules:
+    if _DB_MODULE in sys.modules:
         import_module("django.db.backends.signals").connection_created.connect(_replace_if_lost)
 
 
@@ -74,59 +76,59 @@ def _pool(connection: Any) -> Any:
     return getattr(connection, "pool", None) if connection.vendor == "postgresql" else None
 
 
-class _Threads(ThreadPoolExecutor):
+class _ConnectionCheckingExecutor(ThreadPoolExecutor):
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        return super().submit(_call, partial(fn, *args, **kwargs))
+        return super().submit(_call_with_checks, partial(fn, *args, **kwargs))
 
 
 class _OrmThread:
     """The one thread in which `sync_to_async`, and so `aget`, runs the queries of all async functions of a process."""
 
     def __init__(self) -> None:
-        self._users = 0
-        self._queued: set[bool] = set()
-        """The `may_close` argument of each call of `_review` that is queued for the thread and has not started. One
+        self._running_jobs = 0
+        self._queued_checks: set[bool] = set()
+        """The `may_close` argument of each call of `_check_connections` that is queued for the thread and has not started. One
         queued call for each value is enough, however many jobs ask for a check of the connections.
         """
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def around(self, work: Awaitable[T]) -> T:
-        self._queue_review()
-        self._users += 1
+    async def run_with_checks(self, work: Awaitable[T]) -> T:
+        self._queue_check()
+        self._running_jobs += 1
         try:
-            if self._queued:
+            if self._queued_checks:
                 await _let_tasks_start(work)
             return await work
         finally:
-            self._users -= 1
-            self._queue_review()
+            self._running_jobs -= 1
+            self._queue_check()
 
-    def _queue_review(self) -> None:
+    def _queue_check(self) -> None:
         # All async jobs share this thread's connections. Closing a working connection would end a cursor that another
         # job has open, for example in `aiterator`. So that is allowed only while no async job runs.
-        may_close = not self._users
-        if may_close not in self._queued and _handler() is not None:
-            self._queued.add(may_close)
-            review = sys.modules["asgiref.sync"].sync_to_async(self._review)(may_close)
+        may_close = not self._running_jobs
+        if may_close not in self._queued_checks and _connection_handler() is not None:
+            self._queued_checks.add(may_close)
+            check = sys.modules["asgiref.sync"].sync_to_async(self._check_connections)(may_close)
             # The thread runs its calls in the order of their arrival. So the check runs before the job's queries, and
             # the job need not await the check.
-            task = asyncio.create_task(review, context=Context())
+            task = asyncio.create_task(check, context=Context())
             self._tasks.add(task)
-            task.add_done_callback(partial(self._forget, may_close))
+            task.add_done_callback(partial(self._on_check_done, may_close))
 
-    def _review(self, may_close: bool) -> None:
-        self._queued.discard(may_close)
-        in_transaction = _review(may_close=may_close)
+    def _check_connections(self, may_close: bool) -> None:
+        self._queued_checks.discard(may_close)
+        in_transaction = _check_connections(may_close=may_close)
         if may_close:
             _discard(in_transaction)
             restore_tenants({})
 
-    def _forget(self, may_close: bool, task: asyncio.Task[None]) -> None:
+    def _on_check_done(self, may_close: bool, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         # The check may never have run: a job may cancel all asyncio tasks, and the thread refuses work while Python
         # exits. Forget such a check, so that the next job can queue a new one.
         if task.cancelled() or task.exception():
-            self._queued.discard(may_close)
+            self._queued_checks.discard(may_close)
 
 
 async def _let_tasks_start(work: Awaitable[Any]) -> None:
@@ -145,25 +147,25 @@ async def _let_tasks_start(work: Awaitable[Any]) -> None:
 _ORM_THREAD: Final = _OrmThread()
 
 
-def _call(function: Callable[..., T], *arguments: object, keeps_tenant: bool = False) -> T:
-    of_caller, tenants = (_review(), active_tenants()) if _DB in sys.modules else ([], {})
+def _call_with_checks(function: Callable[..., T], *arguments: object, keeps_tenant: bool = False) -> T:
+    caller_transactions, tenants = (_check_connections(), active_tenants()) if _DB_MODULE in sys.modules else ([], {})
     try:
         return function(*arguments)
     finally:
-        if _DB in sys.modules:
+        if _DB_MODULE in sys.modules:
             # The function has ended, so a late interrupt must not change its outcome.
             with suppress(Interrupted):
-                _discard(set(_review()).difference(of_caller))
+                _discard(set(_check_connections()).difference(caller_transactions))
                 if not keeps_tenant:
                     restore_tenants(tenants)
 
 
-def _review(*, may_close: bool = True) -> list[str]:
+def _check_connections(*, may_close: bool = True) -> list[str]:
     """Close this thread's broken and old connections, and have the others checked before their next use.
 
     Returns the aliases of those that are inside `atomic`, which are left alone.
     """
-    if (handler := _handler()) is None:
+    if (handler := _connection_handler()) is None:
         return []
     in_transaction = []
     for connection in handler.all(initialized_only=True):
@@ -190,15 +192,15 @@ def _discard(aliases: Collection[str]) -> None:
     that transaction, and their changes would never be committed.
     """
     for alias in aliases:
-        handler = _handler()
+        handler = _connection_handler()
         with suppress(Exception):
             handler[alias].close()
         del handler[alias]  # Django never reopens a connection that was closed inside `atomic`.
 
 
-def _handler() -> Any:
+def _connection_handler() -> Any:
     """Return `django.db.connections`; None until the application has used it."""
-    handler = getattr(sys.modules.get(_DB), "connections", None)
+    handler = getattr(sys.modules.get(_DB_MODULE), "connections", None)
     return handler if handler is not None and "settings" in vars(handler) else None
 
 

@@ -39,23 +39,23 @@ def _examine(reference: str) -> Iterator[Finding]:
     module, _, function = reference.partition(":")
     name = function.partition(".")[0]
 
-    def fault(text: str) -> Finding:
+    def not_found(text: str) -> Finding:
         return HANDLER_NOT_FOUND.found(f"{reference}: {text}")
 
     if (spec := find_module(module)) is None and module not in sys.modules:
-        yield fault(f"there is no module {module} in {os.getcwd()} or on Python's path")
+        yield not_found(f"there is no module {module} in {os.getcwd()} or on Python's path")
     if spec is None or not (file := spec.origin or "").endswith(".py"):
         return
     try:
         source = decode_source(Path(file).read_bytes())
         names = list(symtable(source, file, "exec").get_identifiers())
     except (SyntaxError, ValueError, OSError) as error:
-        yield fault(f"{type(error).__name__}: {error}")
+        yield not_found(f"{type(error).__name__}: {error}")
         return
     if not name and "import" not in source:
-        yield fault(NO_JOBS)
-    elif name and name not in names and any(words in source for words in ("import *", "__getattr__", "globals()")):
+        yield not_found(NO_JOBS)
+    elif name and name not in names and any(marker in source for marker in ("import *", "__getattr__", "globals()")):
         yield NOT_CHECKED.found(f"{reference}: {file} gets some of its names only when it runs")
     elif name and name not in names:
-        nearest = "".join(f' (the nearest is "{one}")' for one in get_close_matches(name, names, 1))
-        yield fault(f"{file} defines no {name}{nearest}")
+        suggestion = "".join(f' (the nearest is "{match}")' for match in get_close_matches(name, names, 1))
+        yield not_found(f"{file} defines no {name}{suggestion}")

@@ -27,10 +27,10 @@ MAX_LOGGED_KINDS: Final = 100
 
 SIGNALLED: Final = base.Retry("stopped: it failed right after its relay's stop signal", counted=False)
 
-_missing: set[str] = set()
+_logged_missing_kinds: set[str] = set()
 
 
-class Ending(NamedTuple):
+class RunResult(NamedTuple):
     """The result of one run."""
 
     outcome: base.Outcome
@@ -38,11 +38,11 @@ class Ending(NamedTuple):
     """The text for the log, if the job has failed in a way that it did not ask for."""
 
 
-DONE: Final = Ending(base.DELIVERED)
+DONE: Final = RunResult(base.DELIVERED)
 
 
 class Failures(NamedTuple):
-    """The hooks and options with which a sink turns a job's exception into an `Ending`."""
+    """The hooks and options with which a sink turns a job's exception into an `RunResult`."""
 
     hooks: Mapping[str, Callable[..., Any]]
     wait: Wait
@@ -50,55 +50,60 @@ class Failures(NamedTuple):
     handlers: HandlerMap[Handler] | None = None
     """None in a relay whose jobs run in child processes, because it does not import the application."""
 
-    def conclude(self, error: BaseException, message: Message, stop_outcome: base.Outcome | None = None) -> Ending:
+    def conclude(self, error: BaseException, message: Message, stop_outcome: base.Outcome | None = None) -> RunResult:
         """Call the hooks, and return the ending of a run that has raised `error`. This clears the error's frames.
 
         Args:
             stop_outcome: the outcome of a job that was stopped. Only the job's own `Reject` overrides it.
         """
         try:
-            if stop_outcome is None and _request_in(error) is None and STOP_SIGNAL.explains(error):
-                return Ending(SIGNALLED, self._for_log(error))
-            if stop_outcome is None or isinstance(_request_in(error), Reject):
+            if stop_outcome is None and _outcome_request(error) is None and STOP_SIGNAL.explains(error):
+                return RunResult(SIGNALLED, self._format_for_log(error))
+            if stop_outcome is None or isinstance(_outcome_request(error), Reject):
                 return self._conclude(error, message)
             if _is_counted(stop_outcome):
                 return self._conclude(_timed_out(stop_outcome.reason, error), message)
-            return Ending(stop_outcome)
+            return RunResult(stop_outcome)
         except BaseException as fault:  # noqa: BLE001 - each attribute of the exception may be the application's code
-            kind = base.Reject if self._is_fatal(error, message.kind) else base.Retry
-            return Ending(kind(type(error).__name__), after_fault(fault).traceback)
+            outcome_class = base.Reject if self._is_fatal(error, message.kind) else base.Retry
+            return RunResult(outcome_class(type(error).__name__), internal_error_result(fault).traceback)
         finally:
             end_span(message)
             with suppress(BaseException):
                 release_frames(error)
 
-    def _conclude(self, error: BaseException, message: Message) -> Ending:
+    def _conclude(self, error: BaseException, message: Message) -> RunResult:
         if isinstance(error, Misfit) and not self._rejects_misfits(message.kind):
             # Defer to a made-up destination, so that only payloads with this mismatch are parked, and not their kind.
-            return Ending(base.Defer(str(error), f"{message.kind} (arguments {error.group:08x})"))
-        request = _request_in(error)
+            return RunResult(base.Defer(str(error), f"{message.kind} (arguments {error.group:08x})"))
+        request = _outcome_request(error)
         outcome = _requested_outcome(request or error, message.kind)
         # `raise Retry(…) from error` reports that error to the log and the hooks. A plain `raise Retry(…)` does not.
-        unexpected = error if request is None or outcome is None else request.__cause__
+        unexpected_error = error if request is None or outcome is None else request.__cause__
         if outcome is None:
             outcome = (base.Reject if self._is_fatal(error, message.kind) else base.Retry)(describe_error(error))
         if isinstance(outcome, base.Reject) or _is_counted(outcome):
             outcome = self._with_tracebacks(outcome, error)
-        tracebacks = [] if unexpected is None else [self._for_log(error)]
+        tracebacks = [] if unexpected_error is None else [self._format_for_log(error)]
         is_dead = isinstance(outcome, base.Reject) or (message.is_last_attempt and _is_counted(outcome))
-        for key, reported in (("on_error", unexpected), ("on_dead", (request or error) if is_dead else None)):
-            if reported is None or key not in self.hooks:
+        for hook_name, hook_argument in (
+            ("on_error", unexpected_error),
+            ("on_dead", (request or error) if is_dead else None),
+        ):
+            if hook_argument is None or hook_name not in self.hooks:
                 continue
-            if (second := call_hook(self.hooks[key], self.wait, reported, message)) is not None:
-                outcome = replace(outcome, reason=f"{outcome.reason}; {key} failed too: {describe_error(second)}")
-                tracebacks.append(f"{key} failed too. {self._for_log(second)}")
-                release_frames(second)
+            if (hook_error := call_hook(self.hooks[hook_name], self.wait, hook_argument, message)) is not None:
+                outcome = replace(
+                    outcome, reason=f"{outcome.reason}; {hook_name} failed too: {describe_error(hook_error)}"
+                )
+                tracebacks.append(f"{hook_name} failed too. {self._format_for_log(hook_error)}")
+                release_frames(hook_error)
         if isinstance(outcome, base.Retry | base.Reject) and outcome.traceback is not None:
             # A span cannot be erased later, so it gets the error's text only with `log_error_text`.
             with_text = outcome.traceback_with_text if self.options.log_error_text else None
             fail_span(message, outcome.reason, type(error).__name__, with_text or outcome.traceback)
         release_frames(error)
-        return Ending(outcome, "\n\n".join(tracebacks) or None)
+        return RunResult(outcome, "\n\n".join(tracebacks) or None)
 
     def _is_fatal(self, error: BaseException, kind: str) -> bool:
         handler = None if self.handlers is None else self.handlers.handler(kind)
@@ -110,33 +115,37 @@ class Failures(NamedTuple):
         return handler is not None and JobFailure in handler.reject_on
 
     def _with_tracebacks(self, outcome: base.Retry | base.Reject, error: BaseException) -> base.Retry | base.Reject:
-        bare = format_error(error, with_text=False)
-        whole = format_error(error, with_text=True) if self.options.store_error_text else bare
-        return replace(outcome, traceback=bare, traceback_with_text=None if whole == bare else whole)
+        without_text = format_error(error, with_text=False)
+        full_traceback = format_error(error, with_text=True) if self.options.store_error_text else without_text
+        return replace(
+            outcome,
+            traceback=without_text,
+            traceback_with_text=None if full_traceback == without_text else full_traceback,
+        )
 
-    def _for_log(self, error: BaseException) -> str:
+    def _format_for_log(self, error: BaseException) -> str:
         has_text = self.options.log_error_text or isinstance(error, JobFailure)
         hint = "" if has_text else "\n(log_error_text = true adds the exception's text)"
         return format_error(error, with_text=self.options.log_error_text) + hint
 
 
-def after_fault(error: BaseException) -> Ending:
+def internal_error_result(error: BaseException) -> RunResult:
     """Return the ending of a run after an exception outside its handler."""
     reason = f"{type(error).__name__} outside the job's function"
-    return Ending(base.Retry(reason), "".join([*format_tb(error.__traceback__), reason]))
+    return RunResult(base.Retry(reason), "".join([*format_tb(error.__traceback__), reason]))
 
 
-def not_started(error: Exception) -> Ending:
+def not_started(error: Exception) -> RunResult:
     """Return the ending of a job for which there is no thread or process."""
-    return Ending(base.Defer(error.reason if isinstance(error, base.SinkUnavailable) else f"not started: {error}"))
+    return RunResult(base.Defer(error.reason if isinstance(error, base.SinkUnavailable) else f"not started: {error}"))
 
 
-def no_handler(kind: str) -> Ending:
+def no_handler(kind: str) -> RunResult:
     """Return the ending of a message whose kind has no handler, and log that kind once."""
-    if kind not in _missing and len(_missing) < MAX_LOGGED_KINDS:
-        _missing.add(kind)
+    if kind not in _logged_missing_kinds and len(_logged_missing_kinds) < MAX_LOGGED_KINDS:
+        _logged_missing_kinds.add(kind)
         log.warning("no handler for kind %s", kind, code="handler_missing")
-    return Ending(base.Defer(NO_HANDLER, kind))
+    return RunResult(base.Defer(NO_HANDLER, kind))
 
 
 def _timed_out(reason: str, error: BaseException) -> TimedOut:
@@ -151,13 +160,13 @@ def _is_one_of(error: BaseException, classes: tuple[type[BaseException], ...]) -
     """Return whether an exception, or else each member of its group, is of one of these classes."""
     if issubclass(type(error), classes):
         return True
-    return isinstance(error, BaseExceptionGroup) and all(_is_one_of(one, classes) for one in error.exceptions)
+    return isinstance(error, BaseExceptionGroup) and all(_is_one_of(member, classes) for member in error.exceptions)
 
 
-def _request_in(error: BaseException) -> BaseException | None:
+def _outcome_request(error: BaseException) -> BaseException | None:
     """Return the exception that asks for an outcome. A `TaskGroup` wraps it in a group, which must have no others."""
     if isinstance(error, BaseExceptionGroup):
-        requests = [_request_in(one) for one in error.exceptions]
+        requests = [_outcome_request(member) for member in error.exceptions]
         return None if None in requests else requests[0]
     return error if isinstance(error, Retry | Snooze | Reject | Defer) else None
 
@@ -170,17 +179,17 @@ def _requested_outcome(error: BaseException, kind: str) -> base.Retry | base.Rej
     """Return the outcome that an exception of `sinks.local` asks for; None for any other exception."""
     try:
         if isinstance(error, Retry | Snooze):
-            return base.Retry(_text(error.reason), float(error.after), counted=isinstance(error, Retry))
+            return base.Retry(_plain_str(error.reason), float(error.after), counted=isinstance(error, Retry))
         if isinstance(error, Reject):
-            return base.Reject(_text(error.reason))
+            return base.Reject(_plain_str(error.reason))
         if isinstance(error, Defer):
-            return base.Defer(_text(error.reason), kind)
+            return base.Defer(_plain_str(error.reason), kind)
     except Exception:  # noqa: BLE001 - a subclass of the application's may lack what ours set
         text = "handler for kind %s raised a %s whose reason cannot be read"
         log.warning(text, kind, type(error).__name__, code="handler_error_unreadable")
     return None
 
 
-def _text(reason: object) -> str:
+def _plain_str(reason: object) -> str:
     """Return a reason as a plain `str`. The application may pass any object, such as its own exception."""
     return "".join(str(reason))

@@ -73,12 +73,12 @@ def _other_loop_suspended() -> Iterator[None]:
 
     Playwright's synchronous API leaves that mark between its calls, and needs it again for the next one.
     """
-    other = asyncio._get_running_loop()
+    other_loop = asyncio._get_running_loop()
     asyncio._set_running_loop(None)
     try:
         yield
     finally:
-        asyncio._set_running_loop(other)
+        asyncio._set_running_loop(other_loop)
 
 
 class ChildLoop:
@@ -110,12 +110,12 @@ def call_hook(hook: Callable[..., Any], wait: Wait, *arguments: object) -> BaseE
     """Call a plain or async function, and return its exception or None."""
     try:
         result = hook(*arguments)
-        return wait(_raised_by(result)) if isawaitable(result) else None
+        return wait(_capture_exception(result)) if isawaitable(result) else None
     except BaseException as error:  # noqa: BLE001 - sys.exit() in a hook must not end the relay
         return error
 
 
-async def _raised_by(work: Awaitable[Any]) -> BaseException | None:
+async def _capture_exception(work: Awaitable[Any]) -> BaseException | None:
     try:
         await work
     except BaseException as error:  # noqa: BLE001 - some exceptions would end the event loop

@@ -26,7 +26,7 @@ FINISH_S: Final = 1.0
 """The seconds that a stopped job has to return, if it may just have committed. An interrupt would repeat its work."""
 LOST: Final = Retry("stopped: its lease was lost", counted=False)
 
-_NOTHING: Final = object()
+_NO_RESULT: Final = object()
 
 
 @dataclass(slots=True, eq=False)
@@ -67,10 +67,14 @@ class Execution(Running):
                 self.task.get_loop().call_soon_threadsafe(self._cancel_task)
             self.must_stop = self.programs.is_ending = True
             if self._thread is not None and self._wake is not None and not self.is_interrupted:
-                earlier, base = self.interrupter, Execution.run.__code__
-                self.interrupter = interrupter = earlier or Interrupter(self._thread, base, self._error, self.packages)
+                existing_interrupter, base = self.interrupter, Execution.run.__code__
+                self.interrupter = interrupter = existing_interrupter or Interrupter(
+                    self._thread, base, self._next_interrupt, self.packages
+                )
                 interrupter.advance()
-                if not (earlier or interrupter.may_have_committed) or not (interrupter.is_spared or self._may_finish()):
+                if not (existing_interrupter or interrupter.may_have_committed) or not (
+                    interrupter.is_postponed or self._may_finish()
+                ):
                     self._wake()
         for helper in list(self.programs.threads.values()):
             if not helper.is_cleanup:
@@ -82,14 +86,21 @@ class Execution(Running):
             if self.task is None or not self.must_stop or (base := getattr(task.get_coro(), "cr_frame", None)) is None:
                 return
             if self.interrupter is None or self.interrupter.base is not base:
-                self.interrupter = Interrupter(thread, base, partial(self._error, task), self.packages)
+                self.interrupter = Interrupter(thread, base, partial(self._next_interrupt, task), self.packages)
             if not self.is_interrupted:
                 self.interrupter.advance()
 
     def end_queries(self) -> bool:
         """Cancel all of the job's queries, even those of its cleanup. Return True while one still runs."""
         interrupters = [helper.interrupter for helper in list(self.programs.threads.values())]
-        return sum(one.advance(is_overdue=True) for one in (*interrupters, self.interrupter) if one is not None) > 0
+        return (
+            sum(
+                interrupter.advance(is_overdue=True)
+                for interrupter in (*interrupters, self.interrupter)
+                if interrupter is not None
+            )
+            > 0
+        )
 
     def raise_if_due(self) -> None:
         """Raise `Interrupted` if the handler runs and has to stop. It is for a signal handler in the job's thread."""
@@ -107,25 +118,25 @@ class Execution(Running):
         PROGRAMS.set(self.programs)
         if is_traced := TRACEPARENT in self.message.headers:
             start_span(self.message)
-        result, self._wake = _NOTHING, wake
+        result, self._wake = _NO_RESULT, wake
         try:
             try:
-                self._enter(this_thread(), None)
+                self._set_running_in(this_thread(), None)
                 result = handler(self.message)
             finally:
-                self._enter(None, None)
+                self._set_running_in(None, None)
             if result is not None and not isawaitable(result):
                 _refuse_unstarted(result)
         except BaseException as error:  # noqa: BLE001 - sys.exit() in a job must not end the relay
-            self._enter(None, None)  # A signal may have interrupted the `_enter` above.
-            if result is _NOTHING or not isinstance(error, Interrupted):
-                return self._missed(Interrupted, error) or error
+            self._set_running_in(None, None)  # A signal may have interrupted the `_set_running_in` above.
+            if result is _NO_RESULT or not isinstance(error, Interrupted):
+                return self._missed_interrupt(Interrupted, error) or error
         if result is not None and isawaitable(result):
             return wait(self.run_async(lambda _: result))
-        missed = self._missed(Interrupted) if self.must_stop else None
-        if is_traced and missed is None:  # The span of a failure ends after its hooks.
+        interrupt = self._missed_interrupt(Interrupted) if self.must_stop else None
+        if is_traced and interrupt is None:  # The span of a failure ends after its hooks.
             end_span(self.message)
-        return missed
+        return interrupt
 
     async def run_async(
         self, handler: Callable[[Message], Awaitable[Any]], task: asyncio.Task[Any] | None = None
@@ -137,22 +148,22 @@ class Execution(Running):
             start_span(self.message)
         try:
             try:
-                self._enter(None, task or asyncio.current_task())
+                self._set_running_in(None, task or asyncio.current_task())
                 result = await handler(self.message)
             finally:
-                self._enter(None, None)
+                self._set_running_in(None, None)
                 if self.must_stop:
                     await wait_for_asyncpg()
             if result is not None:
                 _refuse_unstarted(result)
         except BaseException as error:  # noqa: BLE001 - some exceptions would end the event loop
-            return self._missed(asyncio.CancelledError, error) or error
-        missed = self._missed(asyncio.CancelledError) if self.must_stop else None
-        if is_traced and missed is None:
+            return self._missed_interrupt(asyncio.CancelledError, error) or error
+        interrupt = self._missed_interrupt(asyncio.CancelledError) if self.must_stop else None
+        if is_traced and interrupt is None:
             end_span(self.message)
-        return missed
+        return interrupt
 
-    def _enter(self, thread: TracedThread | None, task: asyncio.Task[Any] | None) -> None:
+    def _set_running_in(self, thread: TracedThread | None, task: asyncio.Task[Any] | None) -> None:
         """Note where the handler runs from now on. With neither a thread nor a task, it has ended."""
         with self._lock:
             if self.must_stop:
@@ -167,7 +178,7 @@ class Execution(Running):
             self.is_interrupted = True
             self.task.cancel()
 
-    def _error(self, task: asyncio.Task[Any] | None = None) -> BaseException | None:
+    def _next_interrupt(self, task: asyncio.Task[Any] | None = None) -> BaseException | None:
         """Return the interrupt for the job's thread, or for one of its tasks; None if it must not get one now."""
         if self.is_interrupted or self._may_finish():
             return None
@@ -176,23 +187,25 @@ class Execution(Running):
 
     def _may_finish(self) -> bool:
         """Return whether the job is within its `FINISH_S`. It gets none after a cancel or a lost lease."""
-        if self.interrupter is None or not self.interrupter.may_have_committed or self._is_cut_short():
+        if self.interrupter is None or not self.interrupter.may_have_committed or self._has_aborted_work():
             return False
         self._finish_by = min(self._finish_by, (now := time.monotonic()) + FINISH_S)
         return now < self._finish_by and isinstance(self.stop_outcome, Retry) and self.stop_outcome != LOST
 
-    def _is_cut_short(self) -> bool:
+    def _has_aborted_work(self) -> bool:
         """Return whether the relay has ended a query or a program of the job."""
         has_failed_query = self.interrupter is not None and self.interrupter.queries.has_failed_query
-        return has_failed_query or self.programs.has_ended_one
+        return has_failed_query or self.programs.has_signalled_any
 
-    def _missed(self, kind: type[BaseException], error: BaseException | None = None) -> BaseException | None:
+    def _missed_interrupt(
+        self, interrupt_class: type[BaseException], error: BaseException | None = None
+    ) -> BaseException | None:
         """Return an interrupt for a job whose query or program was cut short, and that has not ended with one; else
         None. Neither its return nor its `error` counts. Any other job that returns has done its work.
         """
-        if self.interrupter is None or not self._is_cut_short() or (error is not None and self.is_interrupted):
+        if self.interrupter is None or not self._has_aborted_work() or (error is not None and self.is_interrupted):
             return None
-        return kind().with_traceback(self.interrupter.traceback if error is None else error.__traceback__)
+        return interrupt_class().with_traceback(self.interrupter.traceback if error is None else error.__traceback__)
 
 
 def _refuse_unstarted(result: object) -> None:

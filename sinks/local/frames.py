@@ -10,12 +10,12 @@ from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Final
 
-from sinks.local.places import places_of
+from sinks.local.places import safe_points_of
 
 if TYPE_CHECKING:
     from sinks.local.options import LocalOptions
 
-SHARING: Final = tuple(
+SHARED_STATE_MODULES: Final = tuple(
     f"{name}."
     for name in (
         *("logging", "importlib", "_frozen_importlib", "_frozen_importlib_external", "zipimport"),
@@ -33,9 +33,9 @@ SHARING: Final = tuple(
 )
 """The modules whose locks or pools all jobs use. No job is interrupted inside one, so list none that wraps jobs."""
 
-_OURS: Final = tuple(f"{Path(__file__).parents[2] / name}{os.sep}" for name in ("sinks", "relay"))
-_STANDARD: Final = ("<", sysconfig.get_path("stdlib") + os.sep)
-_INSTALLED: Final = (f"{os.sep}site-packages{os.sep}", f"{os.sep}dist-packages{os.sep}")
+_RELAY_PATHS: Final = tuple(f"{Path(__file__).parents[2] / name}{os.sep}" for name in ("sinks", "relay"))
+_STDLIB_PATHS: Final = ("<", sysconfig.get_path("stdlib") + os.sep)
+_SITE_PACKAGES: Final = (f"{os.sep}site-packages{os.sep}", f"{os.sep}dist-packages{os.sep}")
 
 
 def packages_of(options: LocalOptions) -> frozenset[str]:
@@ -48,20 +48,20 @@ def module_of(frame: FrameType) -> str:
     return str(frame.f_globals.get("__name__"))
 
 
-def is_ours(frame: FrameType) -> bool:
-    return frame.f_code.co_filename.startswith(_OURS)
+def is_relay_frame(frame: FrameType) -> bool:
+    return frame.f_code.co_filename.startswith(_RELAY_PATHS)
 
 
 def is_application(frame: FrameType, packages: Collection[str] = ()) -> bool:
     """Return whether a frame's code is in one of the application's `packages`, or else is not installed."""
     file = frame.f_code.co_filename
-    is_library = file.startswith(_STANDARD) or any(folder in file for folder in _INSTALLED)
-    return not is_ours(frame) and (not is_library or module_of(frame).partition(".")[0] in packages)
+    is_library = file.startswith(_STDLIB_PATHS) or any(folder in file for folder in _SITE_PACKAGES)
+    return not is_relay_frame(frame) and (not is_library or module_of(frame).partition(".")[0] in packages)
 
 
-def is_sharing(stack: Iterable[FrameType]) -> bool:
+def uses_shared_state(stack: Iterable[FrameType]) -> bool:
     """Return whether a stack may be in the middle of changing what other jobs use too."""
-    return any(f"{module_of(frame)}.".startswith(SHARING) for frame in stack)
+    return any(f"{module_of(frame)}.".startswith(SHARED_STATE_MODULES) for frame in stack)
 
 
 def is_finalizing(stack: Iterable[FrameType]) -> bool:
@@ -70,7 +70,7 @@ def is_finalizing(stack: Iterable[FrameType]) -> bool:
         code = frame.f_code
         # A weak reference's callback gets that reference, which is dead by then.
         arguments = (frame.f_locals.get(name) for name in code.co_varnames[: code.co_argcount])
-        if code.co_name == "__del__" or any(issubclass(type(one), weakref.ref) and one() is None for one in arguments):  # type: ignore[misc]
+        if code.co_name == "__del__" or any(issubclass(type(arg), weakref.ref) and arg() is None for arg in arguments):  # type: ignore[misc]
             return True
     return False
 
@@ -78,8 +78,8 @@ def is_finalizing(stack: Iterable[FrameType]) -> bool:
 def may_commit(frame: FrameType, offset: int, packages: Collection[str]) -> bool:
     """Return whether a frame may commit a transaction at this offset, as at the end of the application's `with`."""
     # A decorator such as `@transaction.atomic` has its `with` block in contextlib.
-    is_own = is_application(frame, packages) or module_of(frame) == "contextlib"
-    return frame.f_code.co_name == "commit" or (is_own and offset in places_of(frame.f_code).cleanup)
+    is_app_code = is_application(frame, packages) or module_of(frame) == "contextlib"
+    return frame.f_code.co_name == "commit" or (is_app_code and offset in safe_points_of(frame.f_code).cleanup)
 
 
 def is_cleaning_up(stack: Sequence[FrameType], offset: int | None = None) -> bool:
@@ -90,6 +90,6 @@ def is_cleaning_up(stack: Sequence[FrameType], offset: int | None = None) -> boo
     """
     return any(
         frame.f_code.co_name in ("__enter__", "__aenter__")
-        or (frame.f_lasti if depth or offset is None else offset) in places_of(frame.f_code).cleanup
+        or (frame.f_lasti if depth or offset is None else offset) in safe_points_of(frame.f_code).cleanup
         for depth, frame in enumerate(stack)
     )

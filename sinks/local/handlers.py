@@ -49,8 +49,8 @@ class HandlerMap(Generic[T]):
         """Returns the entry of a kind; None if nothing matches."""
 
     def _find(self, kind: str) -> T | None:
-        exact = self.by_kind.get(kind)
-        return exact or next((entry for pattern, entry in self._patterns if matches(pattern, kind)), None)
+        exact_entry = self.by_kind.get(kind)
+        return exact_entry or next((entry for pattern, entry in self._patterns if matches(pattern, kind)), None)
 
 
 class Application(NamedTuple):
@@ -68,35 +68,38 @@ def load(options: LocalOptions) -> Application:
         NotImportable: an import fails, or gives something that could never run a message.
     """
     START_FOLDER.add_to_import_path()
-    hooks = {key: _function(f"{key} {name}", _imported(key, name), HOOKS[key]) for key, name in options.hooks().items()}
-    handlers = {one.kind: _of_job(one) for one in _jobs(options.jobs)}
+    hooks = {
+        key: _validate_function(f"{key} {name}", _import_object(key, name), HOOKS[key])
+        for key, name in options.hooks().items()
+    }
+    handlers = {job.kind: _handler_for_job(job) for job in _import_jobs(options.jobs)}
     for kind, name in options.handlers.items():
-        if isinstance(found := _imported("handler", name), JobDefinition):
-            handlers[kind] = _of_job(found)
+        if isinstance(target := _import_object("handler", name), JobDefinition):
+            handlers[kind] = _handler_for_job(target)
         else:
-            handlers[kind] = Handler(_function(f"handler {name}", found, 1), iscoroutinefunction(found))
+            handlers[kind] = Handler(_validate_function(f"handler {name}", target, 1), iscoroutinefunction(target))
     return Application(HandlerMap(handlers), hooks)
 
 
-def _of_job(job: JobDefinition) -> Handler:
+def _handler_for_job(job: JobDefinition) -> Handler:
     limits = job.limits._replace(backoff=job.backoff, has_reject_on=bool(job.reject_on))
     return Handler(job.run, iscoroutinefunction(job.function), limits, reject_on=job.reject_on)
 
 
-def _jobs(modules: tuple[str, ...]) -> Iterator[JobDefinition]:
+def _import_jobs(modules: tuple[str, ...]) -> Iterator[JobDefinition]:
     for name in modules:
         # `isinstance` would evaluate lazy objects, such as Django's settings and Flask's proxies.
-        values = list(vars(_imported("jobs", name)).values())
-        found = [one for one in values if issubclass(type(one), JobDefinition)]
-        for inner in (vars(one).get("__wrapped__") for one in values if type(one) is FunctionType):
-            if isinstance(inner, JobDefinition) and inner not in found:
-                raise NotImportable(f"jobs {name}: expected @job above the other decorators of {inner.kind}")
-        if not found:
+        values = list(vars(_import_object("jobs", name)).values())
+        jobs = [value for value in values if issubclass(type(value), JobDefinition)]
+        for wrapped_job in (vars(value).get("__wrapped__") for value in values if type(value) is FunctionType):
+            if isinstance(wrapped_job, JobDefinition) and wrapped_job not in jobs:
+                raise NotImportable(f"jobs {name}: expected @job above the other decorators of {wrapped_job.kind}")
+        if not jobs:
             raise NotImportable(f"jobs {name}: {NO_JOBS}")
-        yield from found
+        yield from jobs
 
 
-def _imported(key: str, name: str) -> Any:
+def _import_object(key: str, name: str) -> Any:
     try:
         return pkgutil.resolve_name(name if ":" in name else f"{name}:")
     except BaseException as error:
@@ -109,21 +112,21 @@ def _imported(key: str, name: str) -> Any:
         ) from error
 
 
-def _function(name: str, found: Any, arguments: int) -> Callable[..., Any]:
-    """Return `found`, which must be a function that takes so many positional arguments."""
-    if not callable(found):
-        raise NotImportable(f"{name}: expected a function, got {type(found).__name__}")
-    function: Callable[..., Any] = found
+def _validate_function(name: str, target: Any, argument_count: int) -> Callable[..., Any]:
+    """Return `target`, which must be a function that takes so many positional arguments."""
+    if not callable(target):
+        raise NotImportable(f"{name}: expected a function, got {type(target).__name__}")
+    function: Callable[..., Any] = target
     if isgeneratorfunction(function) or isasyncgenfunction(function):
         raise NotImportable(f"{name}: expected a function without yield: a generator would never run")
     try:
         # A decorator may supply arguments, so the signature of what it wraps says nothing.
-        taken = signature(function, follow_wrapped=False)
+        function_signature = signature(function, follow_wrapped=False)
     except (TypeError, ValueError):  # Some built-in functions have none.
         return function
     try:
-        taken.bind(*[None] * arguments)
+        function_signature.bind(*[None] * argument_count)
     except TypeError as error:
-        wanted = ("no arguments", "the message", "the error and the message")[arguments]
-        raise NotImportable(f"{name}: expected a function that takes {wanted}: {error}") from None
+        expected_arguments = ("no arguments", "the message", "the error and the message")[argument_count]
+        raise NotImportable(f"{name}: expected a function that takes {expected_arguments}: {error}") from None
     return function

@@ -11,7 +11,7 @@ from functools import partial
 
 from sinks import base
 from sinks.contract.concurrency import Call
-from sinks.local.endings import Ending, no_handler, not_started
+from sinks.local.endings import RunResult, no_handler, not_started
 from sinks.local.message import JobFailure, Message, ProcessDied, TimedOut
 from sinks.local.process import Abandon, ChildProcess, Stop, Work
 from sinks.local.runs import Report, Run, Runner
@@ -46,20 +46,20 @@ class InChild(Run):
         if (limits := child.limits.handler(kind)) is None:
             return partial(self.end, no_handler(kind))
         if self._stop_outcome is not None:
-            return partial(self.end, Ending(self._stop_outcome))
+            return partial(self.end, RunResult(self._stop_outcome))
         self._start_clock(limits)
         message = self._message()
         try:
-            ending = self._send(child, Work(message))
+            result = self._send(child, Work(message))
         except ProcessDied as error:
-            ending = self._after_death(child, message, str(error))
+            result = self._handle_child_death(child, message, str(error))
         except Exception as error:  # noqa: BLE001 - such as a lack of memory for the message
-            ending = Ending(base.Retry(describe_error(error)))
-        if (self._last_stop is not None and self._last_stop.outcome is not None) or child.is_used_up:
+            result = RunResult(base.Retry(describe_error(error)))
+        if (self._last_stop is not None and self._last_stop.outcome is not None) or child.has_reached_job_limit:
             child.close()
-        return partial(self.end, ending)
+        return partial(self.end, result)
 
-    def _send(self, child: ChildProcess, work: Work) -> Ending:
+    def _send(self, child: ChildProcess, work: Work) -> RunResult:
         self._child = child
         try:
             return child.run(work, partial(setattr, self, "_is_sent", work.failure is None))
@@ -67,7 +67,7 @@ class InChild(Run):
             with self._lock:
                 self._child, self._is_sent, self._is_abandoned = None, False, False
 
-    def _after_death(self, child: ChildProcess, message: Message, reason: str) -> Ending:
+    def _handle_child_death(self, child: ChildProcess, message: Message, reason: str) -> RunResult:
         """Return the ending of a job whose child is gone. A new child calls the hooks and applies `reject_on`."""
         options, stop_outcome = self._runner.options, self._stop_outcome
         if isinstance(stop_outcome, base.Retry) and stop_outcome.counted:
@@ -75,7 +75,7 @@ class InChild(Run):
         elif stop_outcome is None:
             failure = ProcessDied(reason)
         else:
-            return Ending(stop_outcome)
+            return RunResult(stop_outcome)
         if options.on_error or self._limits.has_reject_on or (options.on_dead and message.is_last_attempt):
             with suppress(base.SinkUnavailable, ProcessDied, OSError):
                 child.prepare()
@@ -97,7 +97,7 @@ class InChild(Run):
                 self._child.stop(Abandon())
             return self._is_abandoned
 
-    def _overrun(self) -> None:
+    def _on_cleanup_timeout(self) -> None:
         if not self.end_queries() or time.monotonic() >= self._cleanup_deadline() + KILL_DELAY_S:
             self.kill()
 

@@ -46,7 +46,7 @@ class InRelay(Run):
         return execution
 
     def check(self, now: float, phase: Phase) -> None:
-        block, execution = shared_loop().watch.look(now) if self._is_on_loop() else None, self._execution
+        block, execution = shared_loop().watch.detect_block(now) if self._is_on_loop() else None, self._execution
         is_culprit = block is not None and execution is not None and block.culprit is execution
         if block is not None and not is_culprit:
             # The time for which another job blocks the loop does not count towards this job's timeout.
@@ -76,16 +76,16 @@ class InRelay(Run):
         if self._execution is not None:
             self._execution.programs.signal(signal.SIGKILL)
 
-    def _overrun(self) -> None:
-        if self not in (stuck := self._runner.stuck_jobs):
+    def _on_cleanup_timeout(self) -> None:
+        if self not in (stuck_jobs := self._runner.stuck_jobs):
             self.kill()
-            stuck[self] = None
+            stuck_jobs[self] = None
             if WATCHER.runs.get(self._identity) is self:
                 log.warning("job does not stop, and keeps its message", code="handler_stuck", **self._log_fields())
             else:  # The job has ended just now.
-                stuck.pop(self, None)
+                stuck_jobs.pop(self, None)
         # Only `concurrency` stuck jobs release their slots, which limits the threads. With more, `/livez` fails.
-        if self in list(stuck)[: self._runner.options.concurrency]:
+        if self in list(stuck_jobs)[: self._runner.options.concurrency]:
             self.call.release_slot()
         self.end_queries()
 
@@ -93,10 +93,10 @@ class InRelay(Run):
         """Wait for the programs of an interrupted job, and call the hooks. Both may block."""
         if execution.must_stop:
             execution.programs.end(self._cleanup_deadline())
-        ending = DONE if error is None else failures.conclude(error, execution.message, execution.stop_outcome)
-        return partial(self.end, ending)
+        result = DONE if error is None else failures.conclude(error, execution.message, execution.stop_outcome)
+        return partial(self.end, result)
 
-    def _conclude_elsewhere(self, work: Work, execution: Execution, error: BaseException | None) -> None:
+    def _conclude_in_pool(self, work: Work, execution: Execution, error: BaseException | None) -> None:
         """Have another thread of the pool do `work`, which concludes the run. Without one, the hooks are left out."""
         try:
             self._runner.threads.run(partial(copy_context().run, work), self.fail)
@@ -129,19 +129,21 @@ class InThread(InRelay):
         execution.interrupter = None  # It refers to the job's frames.
         if error is not None:
             wake()  # The job may have started a program since the last check.
-        self._conclude_elsewhere(
-            partial(self._conclude_after, threading.current_thread(), execution, error), execution, error
+        self._conclude_in_pool(
+            partial(self._conclude_after_join, threading.current_thread(), execution, error), execution, error
         )
         return lambda: None
 
-    def _conclude_after(self, retired: threading.Thread, execution: Execution, error: BaseException | None) -> Report:
+    def _conclude_after_join(
+        self, retired_thread: threading.Thread, execution: Execution, error: BaseException | None
+    ) -> Report:
         """Conclude the run of a stopped job, after its thread has ended."""
-        free_leftovers(retired, error)
+        free_leftovers(retired_thread, error)
         return self._conclude(execution, error, self._runner.failures)
 
     def _wake(self, native_id: int, programs: Programs) -> None:
         """Terminate the job's programs. A thread that waits for one cannot be interrupted until it has ended."""
-        programs.add_of_thread(native_id, time.monotonic() - self._deadline + self._timeout_s())
+        programs.add_started_by_thread(native_id, time.monotonic() - self._deadline + self._timeout_s())
         programs.signal(signal.SIGTERM)
 
 
@@ -151,13 +153,13 @@ class InTask(InRelay):
     _task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        self._events = shared_loop()
-        self._events.call(self._create_task)
+        self._event_loop = shared_loop()
+        self._event_loop.call(self._create_task)
 
     def _create_task(self) -> None:
         # A new context, or the job would see the variables of the previous job, whose end has started this one.
         try:
-            self._task = self._events.loop.create_task(self._run(), context=Context())
+            self._task = self._event_loop.loop.create_task(self._run(), context=Context())
         except BaseException as error:  # noqa: BLE001 - an application may have set the loop's task factory
             self.fail(error)
 
@@ -171,7 +173,7 @@ class InTask(InRelay):
     def check(self, now: float, phase: Phase) -> None:
         # If another job cancels all tasks, a task that has not begun never runs, and cannot report its own end.
         if (task := self._task) is not None and task.cancelled() and self._execution is None:
-            self._events.call(partial(self._done, self._new_execution(), asyncio.CancelledError()))
+            self._event_loop.call(partial(self._done, self._new_execution(), asyncio.CancelledError()))
         super().check(now, phase)
 
     def _done(self, execution: Execution, error: BaseException | None) -> None:
@@ -182,7 +184,7 @@ class InTask(InRelay):
         if execution.must_stop:
             execution.programs.signal(signal.SIGTERM)
         if execution.must_stop or failures.hooks:
-            self._conclude_elsewhere(partial(self._conclude, execution, error, failures), execution, error)
+            self._conclude_in_pool(partial(self._conclude, execution, error, failures), execution, error)
         else:
             self._conclude(execution, error, failures)()
 

@@ -14,8 +14,15 @@ from collections.abc import Callable, Collection
 from types import CodeType, FrameType, TracebackType
 from typing import Final
 
-from sinks.local.frames import is_application, is_cleaning_up, is_finalizing, is_ours, is_sharing, may_commit
-from sinks.local.places import places_of
+from sinks.local.frames import (
+    is_application,
+    is_cleaning_up,
+    is_finalizing,
+    is_relay_frame,
+    may_commit,
+    uses_shared_state,
+)
+from sinks.local.places import safe_points_of
 from sinks.local.queries import Canceller, query_of
 from sinks.local.tracing import IS_TESTED, TracedThread, stack_from, stacks
 
@@ -39,20 +46,20 @@ class Interrupter:
         error: Callable[[], BaseException | None] | None = None,
         packages: Collection[str] = (),
     ) -> None:
-        self._thread, self.base, self._error, self._packages = thread, base, error, packages
+        self._thread, self.base, self._make_interrupt, self._packages = thread, base, error, packages
         self.queries = Canceller()
         self.may_have_committed = False
         """True if the thread was in a commit at the stop, or has left a `with` block since, without an exception."""
-        self.is_spared = False
+        self.is_postponed = False
         """True if the last `advance` found the thread in a query, or in cleanup that must not be disturbed."""
         self.traceback: TracebackType | None = None
         """The stack of the work at the first `advance`."""
         self._is_closed = not IS_TESTED
         self._is_overdue = self._began_in_cleanup = False
-        self._seen: dict[FrameType, float] = {}
+        self._first_seen: dict[FrameType, float] = {}
         """The frames of the latest stack, each with the `time.monotonic()` at which it was first seen."""
         self._cleanup_since = self._waits_since = math.inf
-        self._calls = 0
+        self._library_calls = 0
         self._lock = threading.Lock()
 
     def advance(self, *, is_overdue: bool = False) -> bool:
@@ -66,33 +73,33 @@ class Interrupter:
                 return False
             now, in_cleanup = time.monotonic(), is_cleaning_up(stack)
             self._is_overdue |= is_overdue
-            if is_first := not self._seen:
-                if is_cleaning_up(list(filter(is_ours, stack))):  # The handler may have ended in time.
+            if is_first := not self._first_seen:
+                if is_cleaning_up(list(filter(is_relay_frame, stack))):  # The handler may have ended in time.
                     return False
                 self._began_in_cleanup = in_cleanup
                 self._note_commit(stack)
                 for frame in stack:
                     self.traceback = TracebackType(self.traceback, frame, frame.f_lasti, frame.f_lineno or 0)
-            self._seen = {frame: self._seen.get(frame, now) for frame in stack}
-            may_disturb, query = self._may_disturb(in_cleanup=in_cleanup), query_of(stack)
-            if self._error is not None or query is not None:
-                self._thread.watch([frame for frame in stack if not is_ours(frame)], self._step)
+            self._first_seen = {frame: self._first_seen.get(frame, now) for frame in stack}
+            may_interrupt, query = self._may_interrupt(in_cleanup=in_cleanup), query_of(stack)
+            if self._make_interrupt is not None or query is not None:
+                self._thread.watch([frame for frame in stack if not is_relay_frame(frame)], self._step)
             if is_first:  # The thread has run unwatched since its stack was read, and may have begun to commit.
                 self._note_commit(self.stack())
-            if query is not None and (may_disturb or is_overdue):
+            if query is not None and (may_interrupt or is_overdue):
                 self.queries.cancel(query, self.stack)
-            self.is_spared = query is not None or not may_disturb
+            self.is_postponed = query is not None or not may_interrupt
             now = time.monotonic()  # The thread could not stop at a safe place before it was watched.
-            self._waits_since = now if self.is_spared else min(self._waits_since, now)
+            self._waits_since = now if self.is_postponed else min(self._waits_since, now)
             return query is not None
 
     def close(self) -> None:
         """Leave the thread alone from now on. The thread calls this before it does other work."""
         with self._lock:
             self._is_closed = True
-            if self._seen:
+            if self._first_seen:
                 self._thread.unwatch(self._step)
-                self._seen = {}
+                self._first_seen = {}
 
     def waited_s(self) -> float:
         """Return the seconds since the first `advance`, or since the thread was last spared."""
@@ -112,7 +119,7 @@ class Interrupter:
         if any(may_commit(frame, frame.f_lasti, self._packages) for frame in stack):
             self.may_have_committed = True
 
-    def _may_disturb(self, *, in_cleanup: bool) -> bool:
+    def _may_interrupt(self, *, in_cleanup: bool) -> bool:
         """Return whether to interrupt now. Cleanup that began after the stop gets its full time."""
         if not in_cleanup:
             self._cleanup_since, self._began_in_cleanup = math.inf, False
@@ -122,32 +129,36 @@ class Interrupter:
 
     def _step(self, frame: FrameType, offset: int) -> None:
         self.queries.step(frame, offset)
-        is_call = offset in places_of(frame.f_code).calls
+        is_call = offset in safe_points_of(frame.f_code).calls
         if is_call and sys.exception() is None and may_commit(frame, offset, self._packages):
             self.may_have_committed = True
-        if self._error is not None and self._is_safe(frame, offset) and (error := self._error()) is not None:
-            self._error = None
+        if (
+            self._make_interrupt is not None
+            and self._is_safe(frame, offset)
+            and (error := self._make_interrupt()) is not None
+        ):
+            self._make_interrupt = None
             self._thread.unwatch(self._step)
             raise error
 
     def _is_safe(self, frame: FrameType, offset: int) -> bool:
-        places = places_of(frame.f_code)
+        points = safe_points_of(frame.f_code)
         if is_application(frame, self._packages):
-            is_place = offset in places.calls or offset in places.loops or offset in places.clauses
-        elif offset in places.loops:
-            is_place = time.monotonic() >= self._seen.get(frame, math.inf) + PATIENCE_S
+            is_safe_point = offset in points.calls or offset in points.loops or offset in points.clauses
+        elif offset in points.loops:
+            is_safe_point = time.monotonic() >= self._first_seen.get(frame, math.inf) + PATIENCE_S
         else:
-            self._calls += 1
-            is_place = offset in places.calls and self._calls > PATIENCE_CALLS
-        if not is_place or not (stack := self._above_base(stack_from(frame))):
+            self._library_calls += 1
+            is_safe_point = offset in points.calls and self._library_calls > PATIENCE_CALLS
+        if not is_safe_point or not (stack := self._above_base(stack_from(frame))):
             return False
-        if is_sharing(stack):
-            self._calls = 0
+        if uses_shared_state(stack):
+            self._library_calls = 0
             return False
         # At an `except` clause, judge by the place in the `try` block that has raised the exception.
-        raised = sys.exc_info()[2] if offset in places.clauses else None
-        in_cleanup = is_cleaning_up(stack, raised.tb_lasti if raised else offset)
+        traceback = sys.exc_info()[2] if offset in points.clauses else None
+        in_cleanup = is_cleaning_up(stack, traceback.tb_lasti if traceback else offset)
         # Cleanup is interrupted only in a loop, so that it gets to release what it holds.
-        if not self._may_disturb(in_cleanup=in_cleanup) or (in_cleanup and offset not in places.loops):
+        if not self._may_interrupt(in_cleanup=in_cleanup) or (in_cleanup and offset not in points.loops):
             return False
         return not is_finalizing(stack)

@@ -13,11 +13,11 @@ log = Events("sinks.local")
 
 def log_end(outcome: base.Outcome, seconds: float, is_last_attempt: bool, **fields: Any) -> None:
     """Log the end of a job that has run for so many seconds. `fields` name the job and its attempt."""
-    name = _name_of(outcome, is_last_attempt)
+    name = _outcome_label(outcome, is_last_attempt)
     log.info("job ended", code="job_ended", **fields, outcome=name, duration_seconds=round(seconds, 6))
 
 
-def _name_of(outcome: base.Outcome, is_last_attempt: bool) -> str:
+def _outcome_label(outcome: base.Outcome, is_last_attempt: bool) -> str:
     match outcome:
         case base.Delivered():
             return "done"

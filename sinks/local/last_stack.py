@@ -14,7 +14,7 @@ from typing import Final
 
 SIGNAL: Final = signal.SIGWINCH
 """A signal that a process without a terminal has no other use for."""
-MOST_BYTES: Final = 2**16
+MAX_BYTES: Final = 2**16
 _FRAME: Final = re.compile(r'^  File "(.*)", line (\d+) in (.*)$', re.MULTILINE)
 
 Stack = list[tuple[str, int, str]]
@@ -43,7 +43,7 @@ def request(pid: int) -> None:
 def read(pipe: int) -> Stack:
     """Return the stack that the child has written last; an empty one if it has written none."""
     try:
-        text = os.read(pipe, MOST_BYTES).decode(errors="replace").rpartition("Stack (")[2]
+        text = os.read(pipe, MAX_BYTES).decode(errors="replace").rpartition("Stack (")[2]
     except BlockingIOError:
         return []
     return [(file, int(line), function) for file, line, function in reversed(_FRAME.findall(text))]

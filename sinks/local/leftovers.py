@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from sinks.local.tracebacks import chain_of
 
-_collecting: Final = threading.Lock()
+_gc_lock: Final = threading.Lock()
 _collected_at = -math.inf
 """The `time.monotonic()` at which the latest collection began."""
 
@@ -26,11 +26,11 @@ def free_leftovers(thread: threading.Thread, error: BaseException | None) -> Non
     """Wait for the end of a job's thread. Then free what that thread, and the frames of the job's `error`, refer to."""
     global _collected_at  # noqa: PLW0603
     thread.join()
-    for one in () if error is None else chain_of(error):
-        _close_responses(one)
-        clear_frames(one.__traceback__)
+    for chained_error in () if error is None else chain_of(error):
+        _close_responses(chained_error)
+        clear_frames(chained_error.__traceback__)
     freed_at = time.monotonic()
-    with _collecting:  # Jobs often time out together, and one collection serves them all.
+    with _gc_lock:  # Jobs often time out together, and one collection serves them all.
         if _collected_at <= freed_at:
             _collected_at = time.monotonic()
             gc.collect()

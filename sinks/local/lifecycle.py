@@ -9,7 +9,7 @@ from functools import lru_cache, partial
 from typing import Any
 
 from sinks.basics.events import Events
-from sinks.local.django_connections import check_pooled_connections, with_sound_connections
+from sinks.local.django_connections import check_pooled_connections, with_healthy_connections
 from sinks.local.django_setup import django_set_up
 from sinks.local.event_loop import Wait, call_hook
 from sinks.local.handlers import Application, HandlerMap, NotImportable, load
@@ -19,7 +19,7 @@ from sinks.runtime.hosting.watcher import WATCHER
 
 log = Events("sinks.local")
 
-_started: set[str] = set()
+_completed_start_hooks: set[str] = set()
 """The hooks that have run. Workers, sinks and reloads in one process share them."""
 
 
@@ -32,14 +32,16 @@ def start_application(options: LocalOptions, wait: Wait) -> Application:
     with suppress(AttributeError, ValueError):  # The application may have replaced or closed the stream.
         sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]  # A crash would lose what jobs print.
     with django_set_up():
-        application = _hosted(load(options))
-        if options.on_start is not None and options.on_start not in _started:
+        application = _with_connection_checks(load(options))
+        if options.on_start is not None and options.on_start not in _completed_start_hooks:
             if (error := call_hook(application.hooks["on_start"], wait)) is not None:
                 raise NotImportable(f"on_start {options.on_start}: {describe_error(error)}") from error
-            _started.add(options.on_start)
+            _completed_start_hooks.add(options.on_start)
     check_pooled_connections()
     if options.on_stop is not None:
-        WATCHER.at_exit[options.on_stop] = partial(_stop, application.hooks["on_stop"], wait, options.log_error_text)
+        WATCHER.at_exit[options.on_stop] = partial(
+            _call_on_stop, application.hooks["on_stop"], wait, options.log_error_text
+        )
     return application
 
 
@@ -50,18 +52,18 @@ def log_import_failure(reason: str, trace: str | None) -> None:
         log.warning("jobs cannot be started", code="import_failed", reason=reason, exception=trace)
 
 
-def _hosted(application: Application) -> Application:
+def _with_connection_checks(application: Application) -> Application:
     """Wrap the functions so that they get working Django connections. `run_jobs` leaves those to the test."""
     handlers = {
-        kind: one._replace(run=with_sound_connections(one.run, is_async=one.is_async))
-        for kind, one in application.handlers.by_kind.items()
+        kind: handler._replace(run=with_healthy_connections(handler.run, is_async=handler.is_async))
+        for kind, handler in application.handlers.by_kind.items()
     }
     hooks = {
-        key: with_sound_connections(hook, keeps_tenant=key == "on_start") for key, hook in application.hooks.items()
+        key: with_healthy_connections(hook, keeps_tenant=key == "on_start") for key, hook in application.hooks.items()
     }
     return Application(HandlerMap(handlers), hooks)
 
 
-def _stop(hook: Callable[[], Any], wait: Wait, with_text: bool) -> None:
+def _call_on_stop(hook: Callable[[], Any], wait: Wait, with_text: bool) -> None:
     if (error := call_hook(hook, wait)) is not None:
         log.warning("on_stop failed: %s", format_error(error, with_text=with_text), code="hook_failed")

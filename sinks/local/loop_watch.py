@@ -17,9 +17,9 @@ from sinks.runtime.hosting.watcher import TICK_S, WATCHER
 
 log = Events("sinks.local")
 
-LONG_S: Final = 0.5
+LOG_AFTER_S: Final = 0.5
 """The seconds after which a block is logged."""
-QUIET_S: Final = 60.0
+LOG_INTERVAL_S: Final = 60.0
 """The seconds for which the same kind and place are not logged again."""
 
 
@@ -29,7 +29,7 @@ class Block(NamedTuple):
     since: float
     """The start of the block, as a `time.monotonic()`."""
     lost_s: float
-    """The seconds that the block has cost the other jobs since the last `look`."""
+    """The seconds that the block has cost the other jobs since the last `detect_block`."""
     task: asyncio.Task[Any] | None
     culprit: Running | None
     """The job that started the blocking task. That job may have ended since."""
@@ -40,49 +40,51 @@ class LoopWatch:
 
     thread: TracedThread
 
-    def __init__(self, events: EventLoop) -> None:
+    def __init__(self, event_loop: EventLoop) -> None:
         self.block: Block | None = None
-        self._events = events
-        self._looked_at = -math.inf
+        self._event_loop = event_loop
+        self._checked_at = -math.inf
         self._task: asyncio.Task[Any] | None = None
-        self._is_answered = False
-        self._logged: dict[tuple[str | None, str], float] = {}
-        events.call(self._answer)
+        self._has_heartbeat = False
+        self._logged_at: dict[tuple[str | None, str], float] = {}
+        event_loop.call(self._heartbeat)
 
-    def look(self, now: float) -> Block | None:
+    def detect_block(self, now: float) -> Block | None:
         """Return the current block, as of the watcher's check at `now`."""
-        if now == self._looked_at:
+        if now == self._checked_at:
             return self.block
-        task, lost_s = asyncio.current_task(self._events.loop), now - WATCHER.previous_check
-        is_same = not self._is_answered and task is self._task and self._looked_at == WATCHER.previous_check
+        task, lost_s = asyncio.current_task(self._event_loop.loop), now - WATCHER.previous_check
+        is_stalled = not self._has_heartbeat and task is self._task and self._checked_at == WATCHER.previous_check
         # A call that keeps the GIL blocks the watcher too.
-        if not (is_same or lost_s > LONG_S):
+        if not (is_stalled or lost_s > LOG_AFTER_S):
             self.block = None
-        elif is_same and self.block is not None:
+        elif is_stalled and self.block is not None:
             self.block = self.block._replace(lost_s=lost_s)
         else:  # Add one tick, because the block's end will fall between two checks.
             self.block = Block(now - lost_s, lost_s + TICK_S, task, _job_of(task))
-        self._looked_at, self._task = now, task
-        if self.block is not None and now - self.block.since >= LONG_S and (is_same or task is not None):
+        self._checked_at, self._task = now, task
+        if self.block is not None and now - self.block.since >= LOG_AFTER_S and (is_stalled or task is not None):
             self._log(self.block, now)
-        if self._is_answered:
-            self._is_answered = False
-            self._events.call(self._answer)
+        if self._has_heartbeat:
+            self._has_heartbeat = False
+            self._event_loop.call(self._heartbeat)
         return self.block
 
-    def _answer(self) -> None:
-        self.thread, self._is_answered = this_thread(), True
+    def _heartbeat(self) -> None:
+        self.thread, self._has_heartbeat = this_thread(), True
 
     def _log(self, block: Block, now: float) -> None:
-        stack = stacks(self._events.ident).get(self._events.ident, [])
-        if not stack or asyncio.current_task(self._events.loop) is not block.task:
+        stack = stacks(self._event_loop.ident).get(self._event_loop.ident, [])
+        if not stack or asyncio.current_task(self._event_loop.loop) is not block.task:
             return
         frame = next(filter(is_application, stack), stack[0])
         message = block.culprit.message if block.culprit else None
         key = (message.kind if message else None, frame.f_code.co_filename + frame.f_code.co_name)
-        self._logged = {one: at for one, at in self._logged.items() if at > now - QUIET_S}
-        if key not in self._logged:
-            self._logged[key] = now
+        self._logged_at = {
+            log_key: logged_at for log_key, logged_at in self._logged_at.items() if logged_at > now - LOG_INTERVAL_S
+        }
+        if key not in self._logged_at:
+            self._logged_at[key] = now
             fields: dict[str, Any] = {"place": f"{frame.f_code.co_filename}:{frame.f_lineno}"}
             if message is not None:
                 fields |= {"kind": message.kind, "id": message.id, "message_id": str(message.message_id)}
@@ -91,4 +93,4 @@ class LoopWatch:
 
 def _job_of(task: asyncio.Task[Any] | None) -> Running | None:
     # `Task.get_context` needs Python 3.12.
-    return next((one.get(RUNNING) for one in gc.get_referents(task) if isinstance(one, Context)), None)
+    return next((referent.get(RUNNING) for referent in gc.get_referents(task) if isinstance(referent, Context)), None)

@@ -75,22 +75,22 @@ class LocalOptions(base.SinkOptions):
 
     @field_validator(*HOOKS)
     @classmethod
-    def _reference(cls, name: str | None) -> str | None:
+    def _check_hook(cls, name: str | None) -> str | None:
         if name is not None and not REFERENCE.fullmatch(name):
             raise ValueError('"module:function", such as "shop.jobs:report_error"')
         return name
 
     @field_validator("jobs")
     @classmethod
-    def _modules(cls, modules: tuple[str, ...]) -> tuple[str, ...]:
+    def _check_modules(cls, modules: tuple[str, ...]) -> tuple[str, ...]:
         if not all(MODULE.fullmatch(name) and not name.endswith(".py") for name in modules):
             raise ValueError('a list of modules as Python imports them, such as ["shop.jobs"] for shop/jobs.py')
         return modules
 
     @field_validator("handlers")
     @classmethod
-    def _references(cls, handlers: dict[str, str], known: ValidationInfo) -> dict[str, str]:
-        if not handlers and known.data.get("jobs") == ():
+    def _check_handlers(cls, handlers: dict[str, str], info: ValidationInfo) -> dict[str, str]:
+        if not handlers and info.data.get("jobs") == ():
             raise ValueError(
                 'a table such as { "Kind" = "module:name" }, or else the key jobs = ["module"] (a queue needs neither, '
                 "if it has no consume, and other local sinks have them and agree on their hooks)"
@@ -102,19 +102,19 @@ class LocalOptions(base.SinkOptions):
 
     @field_validator("store_error_text")
     @classmethod
-    def _as_for_the_log(cls, is_stored: bool | None, known: ValidationInfo) -> bool:
-        return bool(known.data.get("log_error_text")) if is_stored is None else is_stored
+    def _default_to_log_error_text(cls, is_stored: bool | None, info: ValidationInfo) -> bool:
+        return bool(info.data.get("log_error_text")) if is_stored is None else is_stored
 
     @field_validator("jobs_per_process")
     @classmethod
-    def _needs_processes(cls, jobs: int | None, known: ValidationInfo) -> int | None:
-        if jobs is not None and known.data.get("executor") == "thread":
+    def _needs_processes(cls, jobs: int | None, info: ValidationInfo) -> int | None:
+        if jobs is not None and info.data.get("executor") == "thread":
             raise ValueError('this key only beside executor = "process"')
         return jobs
 
     @field_validator("timeout", "cleanup_timeout")
     @classmethod
-    def _in_bounds(cls, seconds: float) -> float:
+    def _check_timeout(cls, seconds: float) -> float:
         if not 0 < seconds <= MAX_TIMEOUT_S:
             raise ValueError("a duration above zero and up to 30 days")
         return seconds

@@ -17,7 +17,7 @@ _JUMPS: Final = frozenset(["JUMP_FORWARD", "JUMP_BACKWARD", "JUMP_BACKWARD_NO_IN
 _EXITS: Final = frozenset(["RETURN_VALUE", "RETURN_CONST", "RERAISE", "RAISE_VARARGS"])
 
 
-class Places(NamedTuple):
+class SafePoints(NamedTuple):
     """Offsets of a function's instructions."""
 
     calls: frozenset[int]
@@ -35,98 +35,109 @@ class Places(NamedTuple):
 
 
 @lru_cache(maxsize=1024)
-def places_of(code: CodeType) -> Places:
-    listed = list(dis.get_instructions(code))
-    ends = [one.offset for one in listed[1:]] + [len(code.co_code)]
-    flow = _Flow({one.offset: one for one in listed}, {one.offset: end for one, end in zip(listed, ends, strict=True)})
-    calls = frozenset(one.offset for one in listed if one.opname in _CALLS)
+def safe_points_of(code: CodeType) -> SafePoints:
+    instructions = list(dis.get_instructions(code))
+    ends = [instr.offset for instr in instructions[1:]] + [len(code.co_code)]
+    flow = _ControlFlow(
+        {instr.offset: instr for instr in instructions},
+        {instr.offset: end for instr, end in zip(instructions, ends, strict=True)},
+    )
+    calls = frozenset(instr.offset for instr in instructions if instr.opname in _CALLS)
     loops, clauses = frozenset(flow.loops()), frozenset(flow.clauses())
     # A calling frame may point into the cache entries behind its instruction.
-    cleanup = frozenset(one for start in {*flow.handlers(), *_exits(listed)} for one in range(start, flow.after[start]))
-    handlers = frozenset(one.offset for one in listed if one.opname == "PUSH_EXC_INFO")
-    return Places(calls, loops, clauses, cleanup, calls | loops | clauses | handlers, handlers)
+    cleanup = frozenset(
+        offset
+        for start in {*flow.handlers(), *_with_exit_offsets(instructions)}
+        for offset in range(start, flow.next_offset[start])
+    )
+    handlers = frozenset(instr.offset for instr in instructions if instr.opname == "PUSH_EXC_INFO")
+    return SafePoints(calls, loops, clauses, cleanup, calls | loops | clauses | handlers, handlers)
 
 
 @lru_cache(maxsize=1024)
-def ways_on(code: CodeType, offset: int) -> frozenset[int]:
+def resume_offsets(code: CodeType, offset: int) -> frozenset[int]:
     """Return the offsets at which a function that waits in the instruction at `offset` goes on."""
-    listed = list(dis.get_instructions(code))
-    current = [one for one in listed if one.offset <= offset][-1:]
+    instructions = list(dis.get_instructions(code))
+    current = [instr for instr in instructions if instr.offset <= offset][-1:]
     # The end of a `for` loop skips up to two instructions at its target.
-    targets = [one.argval + skipped for one in current if one.opcode in dis.hasjrel for skipped in (0, 2, 4)]
-    return places_of(code).handlers.union(targets, [one.offset for one in listed if one.offset > offset][:1])
+    targets = [instr.argval + skipped for instr in current if instr.opcode in dis.hasjrel for skipped in (0, 2, 4)]
+    return safe_points_of(code).handlers.union(
+        targets, [instr.offset for instr in instructions if instr.offset > offset][:1]
+    )
 
 
-class _Flow(NamedTuple):
+class _ControlFlow(NamedTuple):
     """A function's instructions, and the offset behind each."""
 
-    at: Mapping[int, dis.Instruction]
-    after: Mapping[int, int]
+    by_offset: Mapping[int, dis.Instruction]
+    next_offset: Mapping[int, int]
 
-    def reach(self, starts: Collection[int], until: str = "") -> set[int]:
+    def reachable_from(self, starts: Collection[int], until: str = "") -> set[int]:
         """Return what can run after `starts` without an exception, up to an instruction with the name `until`."""
-        seen, left = set(), list(starts)
-        while left:
-            if (offset := left.pop()) in seen or offset not in self.at:
+        seen, pending = set(), list(starts)
+        while pending:
+            if (offset := pending.pop()) in seen or offset not in self.by_offset:
                 continue
             seen.add(offset)
-            one = self.at[offset]
-            if one.opcode in dis.hasjrel:
-                left.append(one.argval)
-            if one.opname not in _JUMPS | _EXITS and one.opname != until:
-                left.append(self.after[offset])
+            instr = self.by_offset[offset]
+            if instr.opcode in dis.hasjrel:
+                pending.append(instr.argval)
+            if instr.opname not in _JUMPS | _EXITS and instr.opname != until:
+                pending.append(self.next_offset[offset])
         return seen
 
     def handlers(self) -> Iterator[int]:
         """Yield all that handles an exception, and the copies of `finally` blocks that run without one."""
-        starts = [one.offset for one in self.at.values() if one.opname == "PUSH_EXC_INFO"]
-        inside = self.reach(starts, until="POP_EXCEPT")
-        sources = {(one.opname, one.positions) for one in map(self.at.__getitem__, inside)}
-        for one in self.at.values():
-            is_copy = one.positions is not None and one.positions.lineno and (one.opname, one.positions) in sources
-            if one.offset in inside or is_copy:
-                yield one.offset
+        starts = [instr.offset for instr in self.by_offset.values() if instr.opname == "PUSH_EXC_INFO"]
+        handler_offsets = self.reachable_from(starts, until="POP_EXCEPT")
+        sources = {(instr.opname, instr.positions) for instr in map(self.by_offset.__getitem__, handler_offsets)}
+        for instr in self.by_offset.values():
+            is_copy = (
+                instr.positions is not None and instr.positions.lineno and (instr.opname, instr.positions) in sources
+            )
+            if instr.offset in handler_offsets or is_copy:
+                yield instr.offset
 
     def loops(self) -> Iterator[int]:
-        for one in self.at.values():
-            is_backward = "JUMP_BACKWARD" in one.opname and one.opname != "JUMP_BACKWARD_NO_INTERRUPT"
+        for instr in self.by_offset.values():
+            is_backward = "JUMP_BACKWARD" in instr.opname and instr.opname != "JUMP_BACKWARD_NO_INTERRUPT"
             # A handler may jump backward too, to whatever follows its `try`.
-            if is_backward and one.offset in self.reach([head := one.argval]):
+            if is_backward and instr.offset in self.reachable_from([head := instr.argval]):
                 # Python leaves some jumps, and some instructions that do nothing, outside all handlers.
-                while self.at[head].opname == "NOP":
-                    head = self.after[head]
+                while self.by_offset[head].opname == "NOP":
+                    head = self.next_offset[head]
                 yield head
 
     def clauses(self) -> Iterator[int]:
         """Yield the first test of each `try` that has no clause which would catch an interrupt."""
-        for start in self.at.values():
-            offset, tests = self.after[start.offset], []
+        for start in self.by_offset.values():
+            offset, tests = self.next_offset[start.offset], []
             while start.opname == "PUSH_EXC_INFO" and (test := self._test_of_clause(offset)) is not None:
                 tests.append(test)
-                while self.at[test].opcode not in dis.hasjrel:
-                    test = self.after[test]
-                offset = self.at[test].argval
-            if tests and self.at[offset].opname == "RERAISE":
+                while self.by_offset[test].opcode not in dis.hasjrel:
+                    test = self.next_offset[test]
+                offset = self.by_offset[test].argval
+            if tests and self.by_offset[offset].opname == "RERAISE":
                 yield tests[0]
 
     def _test_of_clause(self, offset: int) -> int | None:
         """Return the test of the clause that starts here; None if it catches everything, or there is none."""
-        while (one := self.at[offset]).opname.startswith(("LOAD_", "BUILD_TUPLE", "EXTENDED_ARG")):
-            if one.argval == "BaseException":
+        while (instr := self.by_offset[offset]).opname.startswith(("LOAD_", "BUILD_TUPLE", "EXTENDED_ARG")):
+            if instr.argval == "BaseException":
                 return None
-            offset = self.after[offset]
-        return offset if one.opname == "CHECK_EXC_MATCH" else None
+            offset = self.next_offset[offset]
+        return offset if instr.opname == "CHECK_EXC_MATCH" else None
 
 
-def _exits(listed: list[dis.Instruction]) -> Iterator[int]:
+def _with_exit_offsets(instructions: list[dis.Instruction]) -> Iterator[int]:
     """Yield the calls of `__exit__(None, None, None)`, and what awaits those of `__aexit__`."""
-    nones, is_exit = 0, False
-    for one in listed:
-        is_none = one.opname.startswith("LOAD_") and one.argrepr == "None"  # The name depends on Python's version.
-        if one.opname in ("PRECALL", "CALL"):
-            is_exit = is_exit or nones >= 3
-        elif not is_none and one.opname not in ("GET_AWAITABLE", "PUSH_NULL", "SEND"):
+    none_count, is_exit = 0, False
+    for instr in instructions:
+        is_none = instr.opname.startswith("LOAD_") and instr.argrepr == "None"  # The name depends on Python's version.
+        if instr.opname in ("PRECALL", "CALL"):
+            is_exit = is_exit or none_count >= 3
+        elif not is_none and instr.opname not in ("GET_AWAITABLE", "PUSH_NULL", "SEND"):
             is_exit = False
         if is_exit:
-            yield one.offset
-        nones = nones + 1 if is_none else 0
+            yield instr.offset
+        none_count = none_count + 1 if is_none else 0

@@ -19,7 +19,7 @@ from sinks.base import Defer, Delivered, Outcome, Reject, Retry, SinkUnavailable
 from sinks.basics.start_folder import START_FOLDER
 from sinks.local import last_stack
 from sinks.local.definition import Limits
-from sinks.local.endings import DONE, Ending
+from sinks.local.endings import DONE, RunResult
 from sinks.local.handlers import HandlerMap
 from sinks.local.lifecycle import log_import_failure
 from sinks.local.message import JobFailure, Message, ProcessDied
@@ -30,13 +30,13 @@ START_TIMEOUT_S: Final = 3600.0
 EXIT_TIMEOUT_S: Final = 2.0
 _ROOT: Final = str(Path(__file__).resolve().parents[2])
 # An application's own folder named `sinks` must not shadow our package, wherever it is on the path.
-_CHILD: Final = """import sys; sys.path.insert(0, sys.argv.pop(1)); import sinks; del sys.path[0]
+_CHILD_BOOTSTRAP: Final = """import sys; sys.path.insert(0, sys.argv.pop(1)); import sinks; del sys.path[0]
 import runpy; runpy.run_module("sinks.local.child", run_name="__main__")"""
 
 POLL_INTERVAL_S: Final = 0.5
 """Seconds between checks that the child is alive. A process that it forked may keep the socket open after its death."""
 
-_OUTCOMES: Final[dict[str, type[Outcome]]] = {kind.__name__: kind for kind in (Retry, Reject, Defer)}
+_OUTCOMES: Final[dict[str, type[Outcome]]] = {cls.__name__: cls for cls in (Retry, Reject, Defer)}
 
 
 class Work(NamedTuple):
@@ -58,21 +58,21 @@ class Abandon:
     """Tells a child to cancel its queries, and then to kill itself."""
 
 
-def dump_ending(ending: Ending) -> bytes:
+def dump_result(result: RunResult) -> bytes:
     """Encode an ending as JSON. Unlike a pickle, that brings none of the application's objects into the relay."""
-    return json.dumps([type(ending.outcome).__name__, asdict(ending.outcome), ending.traceback]).encode()
+    return json.dumps([type(result.outcome).__name__, asdict(result.outcome), result.traceback]).encode()
 
 
-def load_ending(answer: bytes) -> Ending:
-    """Decode `dump_ending`'s JSON. Raises `ValueError` if it is invalid."""
+def load_result(reply: bytes) -> RunResult:
+    """Decode `dump_result`'s JSON. Raises `ValueError` if it is invalid."""
     try:
-        name, fields, traceback = json.loads(answer)
-        return DONE if name == Delivered.__name__ else Ending(_OUTCOMES[name](**fields), traceback)
+        name, fields, traceback = json.loads(reply)
+        return DONE if name == Delivered.__name__ else RunResult(_OUTCOMES[name](**fields), traceback)
     except (KeyError, TypeError) as error:
         raise ValueError("no outcome") from error
 
 
-class _Spawned(NamedTuple):
+class _ProcessHandle(NamedTuple):
     process: subprocess.Popen[bytes]
     connection: Connection
     stack_pipe: int
@@ -102,8 +102,8 @@ class ChildProcess:
 
     def __init__(self, options: LocalOptions) -> None:
         self._options = options
-        self._child: _Spawned | None = None
-        self._jobs = 0
+        self._child: _ProcessHandle | None = None
+        self._job_count = 0
         """The number of jobs that the child has run."""
         self.limits = HandlerMap[Limits]({})
         """The kinds that the child can run."""
@@ -111,31 +111,31 @@ class ChildProcess:
         """The stack of the last child at the moment when its job was stopped by force."""
 
     @property
-    def is_used_up(self) -> bool:
-        return self._jobs == self._options.jobs_per_process
+    def has_reached_job_limit(self) -> bool:
+        return self._job_count == self._options.jobs_per_process
 
-    def prepare(self) -> _Spawned:
+    def prepare(self) -> _ProcessHandle:
         """Return a child that has imported the handlers, and start one if needed. Raises `SinkUnavailable`."""
         if self._child is not None and self._child.process.poll() is not None:
             self._discard(self._child)
         if self._child is None:
-            self._child, self._jobs = self._start(), 0
+            self._child, self._job_count = self._start(), 0
         return self._child
 
-    def run(self, work: Work, on_sent: Callable[[], None]) -> Ending:
+    def run(self, work: Work, on_sent: Callable[[], None]) -> RunResult:
         """Run a job in the prepared child, and call `on_sent` once `stop` can reach the job.
 
         Raises:
             ProcessDied: the child has ended, or has given an invalid answer.
         """
-        child = cast(_Spawned, self._child)
-        self._jobs += 1
+        child = cast(_ProcessHandle, self._child)
+        self._job_count += 1
         try:
             child.connection.send(work)
             on_sent()
             if not child.wait_for_reply(float("inf")):
                 raise EOFError
-            return load_ending(child.connection.recv_bytes())
+            return load_result(child.connection.recv_bytes())
         except (EOFError, OSError):
             raise ProcessDied(f"its process {self._discard(child)}") from None
         except ValueError:
@@ -164,29 +164,29 @@ class ChildProcess:
                 child.process.wait(exit_timeout_s(self._options))
             self._discard(child, 0.0)
 
-    def _start(self) -> _Spawned:
-        ours, theirs = socket.socketpair()
-        for end in (ours, theirs):
+    def _start(self) -> _ProcessHandle:
+        parent_socket, child_socket = socket.socketpair()
+        for end in (parent_socket, child_socket):
             end.setblocking(True)  # An application may have called `socket.setdefaulttimeout`.
-        stack_pipe, their_pipe = last_stack.new_pipe()
-        with theirs, open(their_pipe, "wb"):
-            files = [theirs.fileno(), their_pipe]
-            argv = [sys.executable, "-P", "-c", _CHILD, _ROOT, *map(str, files)]
+        stack_pipe, child_pipe = last_stack.new_pipe()
+        with child_socket, open(child_pipe, "wb"):
+            child_fds = [child_socket.fileno(), child_pipe]
+            argv = [sys.executable, "-P", "-c", _CHILD_BOOTSTRAP, _ROOT, *map(str, child_fds)]
             try:
                 process = subprocess.Popen(
                     argv,
                     stdin=subprocess.DEVNULL,
                     cwd=START_FOLDER.kept or None,
-                    pass_fds=files,
+                    pass_fds=child_fds,
                     start_new_session=True,
                 )
             except OSError as error:
-                ours.close()
+                parent_socket.close()
                 os.close(stack_pipe)
                 raise SinkUnavailable(
                     f"cannot start a process for handlers: {error.strerror}", unknown=False
                 ) from error
-        child = _Spawned(process, Connection(ours.detach()), stack_pipe)
+        child = _ProcessHandle(process, Connection(parent_socket.detach()), stack_pipe)
         problem = ""
         with suppress(EOFError, OSError, ValueError):
             child.connection.send(self._options)
@@ -199,10 +199,10 @@ class ChildProcess:
                 log_import_failure(problem, trace)
             elif process.poll() is None:
                 problem = f"no answer within {START_TIMEOUT_S:g} s"
-        ended = self._discard(child)
-        raise SinkUnavailable(problem or f"the process for handlers {ended}", unknown=False)
+        exit_description = self._discard(child)
+        raise SinkUnavailable(problem or f"the process for handlers {exit_description}", unknown=False)
 
-    def _discard(self, child: _Spawned, wait_s: float = EXIT_TIMEOUT_S) -> str:
+    def _discard(self, child: _ProcessHandle, wait_s: float = EXIT_TIMEOUT_S) -> str:
         """End the child and every process that its jobs started. Return a phrase that describes its exit."""
         self._child = None
         # The child exits by itself when its connection closes.
@@ -224,5 +224,5 @@ def describe_exit(code: int) -> str:
     """Return the words for a child's return code, which is negative if a signal killed it."""
     if code >= 0:
         return f"ended with exit code {code}"
-    names = {one.value: one.name for one in signal.Signals}  # Most real-time signals have no name.
+    names = {member.value: member.name for member in signal.Signals}  # Most real-time signals have no name.
     return f"died of {names.get(-code, f'signal {-code}')}"

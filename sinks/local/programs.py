@@ -31,7 +31,7 @@ from sinks.local.tracing import this_thread
 POLL_INTERVAL_S: Final = 0.02
 
 
-class Helper(NamedTuple):
+class HelperThread(NamedTuple):
     """The work that a thread does for an async job."""
 
     since: float
@@ -45,97 +45,97 @@ class Helper(NamedTuple):
 class Programs:
     """The programs and helper threads of one job."""
 
-    __slots__ = ("_signalled", "_starts", "_to_tell", "is_ending", "threads")
+    __slots__ = ("_signalled", "_start_times", "_threads_to_notify", "is_ending", "threads")
 
     def __init__(self) -> None:
-        self._starts: dict[int, float] = {}
+        self._start_times: dict[int, float] = {}
         """The start time of each program, by its process id. It tells the program from a later one with that id."""
         self._signalled: Collection[tuple[int, int]] = ()
-        self._to_tell: Collection[int] = ()
-        """The native ids of the threads that have started a signalled program, until `tell` has raised in them."""
-        self.threads: dict[int, Helper] = {}
+        self._threads_to_notify: Collection[int] = ()
+        """The native ids of the threads that have started a signalled program, until `raise_if_terminated` has raised in them."""
+        self.threads: dict[int, HelperThread] = {}
         """The threads that work for an async job, by native id."""
         self.is_ending = False
         """True once the job has been interrupted."""
 
     @property
-    def has_ended_one(self) -> bool:
+    def has_signalled_any(self) -> bool:
         """True if the relay has signalled a program of the job."""
         return bool(self._signalled)
 
     def add(self, pid: int, since: float = 0.0) -> None:
         """Add a process, unless it has ended or was started before `since`, in seconds since the machine's start."""
-        if (start := _start_of(pid)) is not None and start >= since:
-            self._starts[pid] = start
+        if (start := _start_time(pid)) is not None and start >= since:
+            self._start_times[pid] = start
 
-    def add_of_thread(self, native_id: int, seconds: float) -> None:
+    def add_started_by_thread(self, native_id: int, seconds: float) -> None:
         """Add the programs that a thread of this process has started in the last `seconds`. A signal must follow."""
-        known = len(self._starts)
+        previous_count = len(self._start_times)
         for pid in _children(Path(f"/proc/self/task/{native_id}")):
             # A pool of `multiprocessing` would wait for good for the results of a worker that is killed.
             command = _read(Path(f"/proc/{pid}/cmdline"))
             if command != _read(Path("/proc/self/cmdline")) and b"from multiprocessing." not in command:
                 self.add(pid, time.clock_gettime(time.CLOCK_BOOTTIME) - seconds - 1 / os.sysconf("SC_CLK_TCK"))
-        if len(self._starts) > known:
-            self._to_tell = {*self._to_tell, native_id}
+        if len(self._start_times) > previous_count:
+            self._threads_to_notify = {*self._threads_to_notify, native_id}
 
-    def tell(self) -> None:
+    def raise_if_terminated(self) -> None:
         """Raise an exception, once, if the relay has ended a program of the calling thread."""
-        if (native_id := threading.get_native_id()) not in self._to_tell:
+        if (native_id := threading.get_native_id()) not in self._threads_to_notify:
             return
-        self._to_tell = set(self._to_tell) - {native_id}
+        self._threads_to_notify = set(self._threads_to_notify) - {native_id}
         if native_id in self.threads:
             # Other jobs use this thread later, so `except Exception` must get to roll back.
             raise ChildProcessError("the relay has ended the program, because its job has to stop")
         if (running := RUNNING.get()) is not None and not running.is_interrupted:
             raise Interrupted
 
-    def signal(self, number: int) -> None:
+    def signal(self, signum: int) -> None:
         """Send a signal to the programs, and to all that these have started. Only SIGKILL is sent again."""
         for native_id, helper in list(self.threads.items()):
-            self.add_of_thread(native_id, time.monotonic() - helper.since)
+            self.add_started_by_thread(native_id, time.monotonic() - helper.since)
         # What a program starts after the signal belongs to its cleanup.
-        pids = [pid for pid in self._running() if number == signal.SIGKILL or (pid, number) not in self._signalled]
+        pids = [pid for pid in self._running_pids() if signum == signal.SIGKILL or (pid, signum) not in self._signalled]
         for pid in pids:
-            for child in (one for task in _tasks(pid) for one in _children(task) if one not in pids):
+            for child in (child_pid for task in _tasks(pid) for child_pid in _children(task) if child_pid not in pids):
                 self.add(child)
                 pids.append(child)
-        self._signalled = {*self._signalled, *((pid, number) for pid in pids)}
+        self._signalled = {*self._signalled, *((pid, signum) for pid in pids)}
         for pid in pids:
             with suppress(ProcessLookupError, PermissionError):
-                os.kill(pid, number)
+                os.kill(pid, signum)
 
     def end(self, deadline: float) -> None:
         """Wait until the programs and threads have ended. At `deadline`, a `time.monotonic()`, kill the programs."""
-        while self._running() and time.monotonic() < deadline:
+        while self._running_pids() and time.monotonic() < deadline:
             time.sleep(POLL_INTERVAL_S)
         self.signal(signal.SIGKILL)
         while self.threads:
             time.sleep(POLL_INTERVAL_S)
 
-    def _running(self) -> list[int]:
-        return [pid for pid, start in list(self._starts.items()) if _start_of(pid) == start]
+    def _running_pids(self) -> list[int]:
+        return [pid for pid, start in list(self._start_times.items()) if _start_time(pid) == start]
 
 
 PROGRAMS: Final[ContextVar[Programs | None]] = ContextVar("programs of the running job", default=None)
 
 
 @cache
-def check_waits() -> None:
+def patch_subprocess_waits() -> None:
     """Make the standard library's waits for a program call `Programs.tell`. All of `subprocess` waits in one method."""
     for owner, name in ((subprocess.Popen, "wait"), (os, "system")):
-        setattr(owner, name, _checked(getattr(owner, name)))
+        setattr(owner, name, _wrap_wait(getattr(owner, name)))
 
 
-def _checked(wait: Callable[..., int]) -> Callable[..., int]:
+def _wrap_wait(wait: Callable[..., int]) -> Callable[..., int]:
     @wraps(wait)
-    def checked(*args: Any, **kwargs: Any) -> int:
+    def checked_wait(*args: Any, **kwargs: Any) -> int:
         code = wait(*args, **kwargs)
         if (programs := PROGRAMS.get()) is not None:
-            programs.tell()
+            programs.raise_if_terminated()
         return code
 
-    return checked
+    return checked_wait
 
 
 def record_programs(loop: asyncio.AbstractEventLoop) -> None:
@@ -159,7 +159,7 @@ def _submit_recorded(submit: Callable[..., Any], /, executor: object, func: Call
 
     def run() -> Any:
         interrupter = Interrupter(thread := this_thread(), sys._getframe().f_code)
-        programs.threads[thread.native_id] = Helper(time.monotonic(), interrupter, is_cleanup)
+        programs.threads[thread.native_id] = HelperThread(time.monotonic(), interrupter, is_cleanup)
         token = PROGRAMS.set(programs)
         try:
             return func(*args)
@@ -178,7 +178,7 @@ async def _start_recorded(start: Callable[..., Awaitable[tuple[Any, Any]]], /, *
     return transport, protocol
 
 
-def _start_of(pid: int) -> float | None:
+def _start_time(pid: int) -> float | None:
     """Return the start of a running process in seconds since the machine's start; None if it has ended."""
     # The fields are those of proc_pid_stat(5), from the third on.
     fields = _read(Path(f"/proc/{pid}/stat")).rpartition(b")")[2].split()

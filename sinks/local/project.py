@@ -11,11 +11,11 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from sinks.local.source import WITHOUT_JOBS, SourceJob, SourceReader, parse
+from sinks.local.source import SKIPPED_PACKAGES, SourceJob, SourceReader, parse
 
-MOST_FILES: Final = 5000
+MAX_FILES: Final = 5000
 """The most modules that are searched. The current folder may be any, such as a user's home."""
-TESTS: Final = ("test_", "tests", "conftest")
+TEST_PREFIXES: Final = ("test_", "tests", "conftest")
 """The beginnings of the names of modules and packages that are left out."""
 
 
@@ -28,21 +28,21 @@ class Project(NamedTuple):
     """The names of the function and of the option, for each call such as `send_receipt.using(key=…)`."""
 
 
-def read_project(reader: SourceReader, listed: Collection[str]) -> Project:
-    """Search the current folder. `listed` has the modules that the sinks name."""
+def read_project(reader: SourceReader, sink_modules: Collection[str]) -> Project:
+    """Search the current folder. `sink_modules` has the modules that the sinks name."""
     jobs: dict[str, SourceJob] = {}
-    used: set[tuple[str, str]] = set()
-    for module, file in islice(_modules(listed), MOST_FILES):
+    used_options: set[tuple[str, str]] = set()
+    for module, file in islice(_modules(sink_modules), MAX_FILES):
         with suppress(OSError):
             text = file.read_bytes()
             if b"relay" in text and b"job" in text:
                 jobs |= {job.function: job for job in reader.jobs_in(module)}
             if b".using(" in text and (tree := parse(file)) is not None:
-                used.update(_used_options(tree))
-    return Project(jobs.values(), used)
+                used_options.update(_used_options(tree))
+    return Project(jobs.values(), used_options)
 
 
-def _modules(listed: Collection[str]) -> Iterator[tuple[str, Path]]:
+def _modules(sink_modules: Collection[str]) -> Iterator[tuple[str, Path]]:
     """Yield each module's name and file, the shallow ones first. A folder without modules ends the search there."""
     packages = deque([""])
     while packages:
@@ -52,9 +52,9 @@ def _modules(listed: Collection[str]) -> Iterator[tuple[str, Path]]:
         except OSError:
             continue
         has_modules = any(entry.name.endswith(".py") for entry in entries)
-        for entry in entries if has_modules or any(name.startswith(package) for name in listed) else ():
+        for entry in entries if has_modules or any(name.startswith(package) for name in sink_modules) else ():
             name = entry.name.removesuffix(".py")
-            if not name.isidentifier() or name.startswith(TESTS) or package + name in WITHOUT_JOBS:
+            if not name.isidentifier() or name.startswith(TEST_PREFIXES) or package + name in SKIPPED_PACKAGES:
                 continue
             if entry.is_dir(follow_symlinks=False):
                 packages.append(f"{package}{name}.")
@@ -66,6 +66,8 @@ def _used_options(tree: ast.Module) -> Iterator[tuple[str, str]]:
     for node in ast.walk(tree):
         match node:
             case ast.Call(ast.Attribute(ast.Name(name) | ast.Attribute(attr=name), "using"), keywords=keywords):
-                yield from ((name, one.arg) for one in keywords if one.arg and ast.unparse(one.value) != "None")
+                yield from (
+                    (name, keyword.arg) for keyword in keywords if keyword.arg and ast.unparse(keyword.value) != "None"
+                )
             case _:
                 pass

@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 
 from sinks.basics.events import Events
 from sinks.local.frames import module_of
-from sinks.local.places import places_of
+from sinks.local.places import safe_points_of
 from sinks.local.tracing import stack_from, stacks
 
 log = Events("sinks.local")
@@ -52,33 +52,33 @@ class Canceller:
         self.has_failed_query = False
         self._callers: Collection[FrameType] = ()
         """The frames that wait for the cancelled query, until one of them goes on."""
-        self._cancelling = threading.Lock()
+        self._cancel_lock = threading.Lock()
         """Held during a cancel. The thread waits for it, or the cancel could hit the connection's next user."""
 
     def cancel(self, query: Query, stack: Callable[[], Sequence[FrameType]]) -> None:
         """Begin to cancel a query, unless a cancel is under way. `stack` returns the thread's current frames."""
-        if not self._cancelling.acquire(blocking=False):
+        if not self._cancel_lock.acquire(blocking=False):
             return
         is_started = False
         try:
             # Look again: the thread may have left the query before the lock was taken, but now it waits for the lock.
             callers = stack_from(query.frame)
-            if query_of(stack()) == query and not may_be_anothers(query):
+            if query_of(stack()) == query and not may_belong_to_other_thread(query):
                 self._callers = callers
-                start_cancel(query, self._cancelling.release)
+                start_cancel(query, self._cancel_lock.release)
                 is_started = True
         finally:
             if not is_started:
-                self._cancelling.release()
+                self._cancel_lock.release()
 
     def step(self, frame: FrameType, offset: int) -> None:
         """Wait for the end of a cancel. The thread calls this at each of its steps."""
-        if self._cancelling.locked():
-            with self._cancelling:
+        if self._cancel_lock.locked():
+            with self._cancel_lock:
                 pass
         if frame in self._callers:
             # After an error, the first step of the callers is the start of a handler.
-            self.has_failed_query |= offset in places_of(frame.f_code).handlers
+            self.has_failed_query |= offset in safe_points_of(frame.f_code).handlers
             self._callers = ()
 
 
@@ -95,17 +95,24 @@ def _query_of(stack: Sequence[FrameType]) -> Query | None:
             # Its callers hold the connection's lock, so the query is this thread's.
             connection = frame.f_locals.get("self")
             return Query(frame, connection) if connection and connection.pgconn.transaction_status == _ACTIVE else None
-    active = [one for one in _psycopg2_connections(stack) or () if one.info.transaction_status == _ACTIVE]
-    return Query(stack[0], active[0]) if len(active) == 1 else None
+    active_connections = [
+        conn for conn in _psycopg2_connections(stack) or () if conn.info.transaction_status == _ACTIVE
+    ]
+    return Query(stack[0], active_connections[0]) if len(active_connections) == 1 else None
 
 
-def may_be_anothers(query: Query) -> bool:
+def may_belong_to_other_thread(query: Query) -> bool:
     """Return whether a query may be another thread's. psycopg2 does not tell which user of a connection runs it."""
     if not _is_psycopg2(query.connection, "connection"):
         return False
     with suppress(Exception):
-        others = (_psycopg2_connections(stack) for stack in stacks().values() if query.frame not in stack)
-        return any(found is not None and (not found or query.connection in found) for found in others)
+        connections_by_thread = (
+            _psycopg2_connections(stack) for stack in stacks().values() if query.frame not in stack
+        )
+        return any(
+            connections is not None and (not connections or query.connection in connections)
+            for connections in connections_by_thread
+        )
     return True
 
 
@@ -139,7 +146,9 @@ async def wait_for_asyncpg() -> None:
     """Wait for the tasks in which asyncpg cancels the queries of cancelled tasks. The process may be about to exit."""
     if "asyncpg" in sys.modules:
         frames = {task: getattr(task.get_coro(), "cr_frame", None) for task in asyncio.all_tasks()}
-        if tasks := [task for task, one in frames.items() if one and one.f_code.co_qualname == "Connection._cancel"]:
+        if tasks := [
+            task for task, frame in frames.items() if frame and frame.f_code.co_qualname == "Connection._cancel"
+        ]:
             with suppress(asyncio.CancelledError):
                 await asyncio.wait(tasks, timeout=ASYNCPG_WAIT_S)
 
@@ -158,22 +167,22 @@ def _psycopg2_connections(stack: Sequence[FrameType]) -> list[Any] | None:
     values: list[Any] = [variables.get(name, frame.f_globals.get(name)) for name in (*names, "self")]
     for _ in range(2):  # Follow two attributes. Unlike `getattr`, this runs none of the application's code.
         values += [getattr_static(value, name, None) for value in values if value is not None for name in names]
-    found = [value.connection for value in values if _is_psycopg2(value, "cursor")]
-    found = found or [value for value in values if _is_psycopg2(value, "connection")]
-    return list({id(one): one for one in found if one is not None and not one.closed}.values())
+    connections = [value.connection for value in values if _is_psycopg2(value, "cursor")]
+    connections = connections or [value for value in values if _is_psycopg2(value, "connection")]
+    return list({id(conn): conn for conn in connections if conn is not None and not conn.closed}.values())
 
 
 def _names_in_call(frame: FrameType) -> Iterator[str]:
     """Yield the variables and attributes on the lines of the call that a frame is in."""
-    last = frame.f_lasti
-    before = [one for one in dis.get_instructions(frame.f_code) if one.offset <= last]
-    if not before or "CALL" not in before[-1].opname or (call := before[-1].positions) is None:
+    current_offset = frame.f_lasti
+    instructions = [instr for instr in dis.get_instructions(frame.f_code) if instr.offset <= current_offset]
+    if not instructions or "CALL" not in instructions[-1].opname or (call := instructions[-1].positions) is None:
         return
-    for one in before:
-        line = one.positions and one.positions.lineno
-        if line and (call.lineno or 0) <= line <= (call.end_lineno or 0) and "LOAD_" in one.opname:
-            loaded = one.argval if isinstance(one.argval, tuple) else (one.argval,)
-            yield from (name for name in loaded if isinstance(name, str) and one.opname != "LOAD_CONST")
+    for instr in instructions:
+        line = instr.positions and instr.positions.lineno
+        if line and (call.lineno or 0) <= line <= (call.end_lineno or 0) and "LOAD_" in instr.opname:
+            operands = instr.argval if isinstance(instr.argval, tuple) else (instr.argval,)
+            yield from (name for name in operands if isinstance(name, str) and instr.opname != "LOAD_CONST")
 
 
 def _is_psycopg2(value: object, name: str) -> bool:
@@ -183,10 +192,10 @@ def _is_psycopg2(value: object, name: str) -> bool:
 def _cancel_through_libpq(connection: Any) -> None:
     """psycopg2's own `cancel` keeps the GIL, so a server that does not answer would freeze the whole process."""
     libpq = ctypes.CDLL(sys.modules["psycopg2._psycopg"].__file__)
-    pointer, text = ctypes.c_void_p, ctypes.create_string_buffer(256)
+    pointer, error_buffer = ctypes.c_void_p, ctypes.create_string_buffer(256)
     request = pointer(ctypes.PYFUNCTYPE(pointer, pointer)(("PQgetCancel", libpq))(connection.pgconn_ptr))
     try:
-        if not libpq.PQcancel(request, text, len(text)):
+        if not libpq.PQcancel(request, error_buffer, len(error_buffer)):
             raise ConnectionError
     finally:
         libpq.PQfreeCancel(request)

@@ -22,7 +22,7 @@ from sinks import base
 from sinks.basics.events import Events
 from sinks.contract.concurrency import Call
 from sinks.local.definition import JobBackoff, Limits
-from sinks.local.endings import DONE, Ending, Failures, after_fault
+from sinks.local.endings import DONE, Failures, RunResult, internal_error_result
 from sinks.local.execution import LOST
 from sinks.local.frames import packages_of
 from sinks.local.job_log import log_end
@@ -84,21 +84,21 @@ class Run(Watched):
         self._stop_outcome = CANCELLED
 
     def check(self, now: float, phase: Phase) -> None:
-        if self._stop_outcome is None and (due := self._due_stop(now, phase)) is not None:
-            self._stop_outcome = due
+        if self._stop_outcome is None and (stop_outcome := self._reason_to_stop(now, phase)) is not None:
+            self._stop_outcome = stop_outcome
         if self._stop_outcome is None:
             if phase is Phase.GRACE:
                 self._stop(None, by_force=False)
             return
         self._stopped_at = min(self._stopped_at, now)
-        share = (now - self._stopped_at) / self._runner.options.cleanup_timeout
+        cleanup_fraction = (now - self._stopped_at) / self._runner.options.cleanup_timeout
         try:
-            self._stop(self._stop_outcome, by_force=share >= 0.5 or phase is Phase.CLEANUP)
+            self._stop(self._stop_outcome, by_force=cleanup_fraction >= 0.5 or phase is Phase.CLEANUP)
         finally:
-            if share >= 1:
-                self._overrun()
+            if cleanup_fraction >= 1:
+                self._on_cleanup_timeout()
 
-    def _due_stop(self, now: float, phase: Phase) -> base.Outcome | None:
+    def _reason_to_stop(self, now: float, phase: Phase) -> base.Outcome | None:
         if now >= self._deadline:
             return base.Retry(f"timed out after {self._timeout_s():g} s")
         if self.call.origin.cancellation.lost():
@@ -106,7 +106,7 @@ class Run(Watched):
         return SHUT_DOWN if phase is Phase.CLEANUP else None
 
     @abstractmethod
-    def _overrun(self) -> None:
+    def _on_cleanup_timeout(self) -> None:
         """Act on a job whose time to clean up is over. This is repeated at each check."""
 
     def stuck_place(self, after: float) -> tuple[str, int] | None:
@@ -125,21 +125,21 @@ class Run(Watched):
 
     def _message(self) -> Message:
         row, origin = self.call.messages[0], self.call.origin
-        most = origin.own_max_attempts.get(row.id) or self._limits.max_attempts or origin.max_attempts
-        return Message(row, row.attempts >= most)
+        max_attempts = origin.own_max_attempts.get(row.id) or self._limits.max_attempts or origin.max_attempts
+        return Message(row, row.attempts >= max_attempts)
 
-    def end(self, ending: Ending) -> None:
+    def end(self, result: RunResult) -> None:
         """Log the run's ending, and report its outcome, even if the log fails. Only the first outcome counts."""
-        outcome, runner = ending.outcome, self._runner
+        outcome, runner = result.outcome, self._runner
         if WATCHER.runs.get(self._identity) is self:
             del WATCHER.runs[self._identity]
         try:
-            if ending is not DONE:
+            if result is not DONE:
                 if isinstance(outcome, base.Retry):
-                    outcome = self._with_own_limits(outcome)
-                if ending.traceback is not None:
+                    outcome = self._with_job_limits(outcome)
+                if result.traceback is not None:
                     fields = {**self._log_fields(), "attempt": self.call.messages[0].attempts}
-                    log.warning("job failed", code="handler_failed", **fields, exception=ending.traceback)
+                    log.warning("job failed", code="handler_failed", **fields, exception=result.traceback)
             if runner.options.log_jobs and self._started_at < math.inf:
                 seconds, message = time.monotonic() - self._started_at, self._message()
                 log_end(outcome, seconds, message.is_last_attempt, **self._log_fields(), attempt=message.attempts)
@@ -147,7 +147,7 @@ class Run(Watched):
             runner.stuck_jobs.pop(self, None)
             self.call.end([outcome])
 
-    def _with_own_limits(self, retry: base.Retry) -> base.Retry:
+    def _with_job_limits(self, retry: base.Retry) -> base.Retry:
         if retry.counted and self._limits.backoff is not None:
             delay_s = JobBackoff(*self._limits.backoff).delay_s(self.call.messages[0].attempts)
             retry = replace(retry, after=max(delay_s, retry.after), has_own_backoff=True)
@@ -155,7 +155,7 @@ class Run(Watched):
 
     def fail(self, error: BaseException) -> None:
         """End the run after an exception outside the handler. Each of its steps, in any thread, is guarded by this."""
-        self.end(after_fault(error))
+        self.end(internal_error_result(error))
 
     def _log_fields(self) -> dict[str, Any]:
         row = self.call.messages[0]

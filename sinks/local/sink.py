@@ -31,7 +31,7 @@ from sinks.local.in_relay import InTask, InThread
 from sinks.local.lifecycle import log_import_failure, start_application
 from sinks.local.options import LocalOptions
 from sinks.local.process import ChildProcess, exit_timeout_s
-from sinks.local.programs import check_waits
+from sinks.local.programs import patch_subprocess_waits
 from sinks.local.runs import Run, Runner
 from sinks.local.tracing import IS_TESTED
 from sinks.runtime.executors import ThreadPool
@@ -41,7 +41,7 @@ from sinks.runtime.scheduling.batches import ScheduledSink
 
 log = Events("sinks.local")
 
-PREFETCHED: Final = 1000
+DEFAULT_PREFETCH: Final = 1000
 """The default for the most jobs that a worker claims ahead. It claims that many only if they are quick."""
 STILL_RUNNING: Final = base.Retry("not started: an earlier run in this process has not ended", counted=False)
 
@@ -68,7 +68,7 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
 
     @classmethod
     def defaults(cls, options: LocalOptions) -> Mapping[str, Any]:
-        return {"batch_messages": options.concurrency + PREFETCHED}
+        return {"batch_messages": options.concurrency + DEFAULT_PREFETCH}
 
     def capacity(self, destination: str | None = None) -> Capacity:
         return self._capacity
@@ -90,13 +90,13 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
             _warn_of_untested_python()
         WATCHER.start(runner.options.cleanup_timeout)
         if runner.options.executor == "process":
-            prepared: Future[HandlerMap[Limits]] = Future()
-            runner.threads.run(partial(self._prepare_child, prepared), prepared.set_exception)
-            limits = prepared.result()
+            limits_future: Future[HandlerMap[Limits]] = Future()
+            runner.threads.run(partial(self._prepare_child, limits_future), limits_future.set_exception)
+            limits = limits_future.result()
             # A shutdown may not wait for the worker, and the idle children must still call `on_stop`.
             WATCHER.at_exit[self] = self.close
         else:
-            check_waits()
+            patch_subprocess_waits()
             try:
                 application = MAIN_THREAD.call(partial(start_application, runner.options, wait_on_shared_loop))
             except NotImportable as error:
@@ -105,7 +105,7 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
             except CancelledError as error:
                 raise base.SinkUnavailable("the relay is stopping", unknown=False) from error
             self._handlers = application.handlers
-            limits = HandlerMap({kind: one.limits for kind, one in application.handlers.by_kind.items()})
+            limits = HandlerMap({kind: handler.limits for kind, handler in application.handlers.by_kind.items()})
             runner.failures = Failures(application.hooks, wait_on_shared_loop, runner.options, application.handlers)
         self._declarations = Declarations(self.config, limits)
         self._is_open = True
@@ -160,9 +160,9 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
         child: ChildProcess = self._children.child
         return child
 
-    def _prepare_child(self, prepared: Future[HandlerMap[Limits]]) -> Callable[[], None]:
+    def _prepare_child(self, limits_future: Future[HandlerMap[Limits]]) -> Callable[[], None]:
         self._child().prepare()
-        return partial(prepared.set_result, self._child().limits)
+        return partial(limits_future.set_result, self._child().limits)
 
     def _end_child(self) -> None:
         if hasattr(self._children, "child"):

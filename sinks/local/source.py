@@ -20,7 +20,7 @@ from sinks.basics.patterns import matches
 from sinks.local.options import LocalOptions
 
 DECORATORS: Final = frozenset({"relay.jobs.job", "relay.job"})
-WITHOUT_JOBS: Final = frozenset({*sys.stdlib_module_names, "relay", "sinks"})
+SKIPPED_PACKAGES: Final = frozenset({*sys.stdlib_module_names, "relay", "sinks"})
 """The top-level packages that are not read."""
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -88,28 +88,28 @@ class SourceReader:
         module, _, name = reference.partition(":")
         return self.jobs_in(module, name)
 
-    def jobs_in(self, module: str, wanted: str = "*", seen: frozenset[str] = frozenset()) -> Iterator[SourceJob]:
-        """Yield the job that a module has under the name `wanted`, or with "*" all of them."""
-        if module in seen:
+    def jobs_in(self, module: str, job_name: str = "*", importers: frozenset[str] = frozenset()) -> Iterator[SourceJob]:
+        """Yield the job that a module has under the name `job_name`, or with "*" all of them."""
+        if module in importers:
             return
-        found = self._module(module)
-        yield from (job for name, job in found.jobs.items() if wanted in ("*", name))
+        module_info = self._module(module)
+        yield from (job for name, job in module_info.jobs.items() if job_name in ("*", name))
         # A library's own star imports lead through much of it, and hardly to a job.
-        follows_stars = not seen or any(_package(module) == _package(one) for one in seen)
-        for origin, name, alias in found.imports:
+        follows_stars = not importers or any(_package(module) == _package(importer) for importer in importers)
+        for origin, name, alias in module_info.imports:
             if name == "*" and follows_stars:
-                yield from self.jobs_in(origin, wanted, seen | {module})
-            elif name not in (None, "*") and wanted in ("*", alias):
-                yield from self.jobs_in(origin, str(name), seen | {module})
+                yield from self.jobs_in(origin, job_name, importers | {module})
+            elif name not in (None, "*") and job_name in ("*", alias):
+                yield from self.jobs_in(origin, str(name), importers | {module})
 
     def _is_opaque(self, module: str) -> bool:
         # An imported module may have a decorator of the application's own, which calls ours.
-        found = self._module(module)
-        return found.is_opaque or any(self._module(origin).is_opaque for origin, _, _ in found.imports)
+        module_info = self._module(module)
+        return module_info.is_opaque or any(self._module(origin).is_opaque for origin, _, _ in module_info.imports)
 
     def _module(self, name: str) -> _Module:
         if name not in self._modules:
-            self._modules[name] = _Module() if _package(name) in WITHOUT_JOBS else _read(name)
+            self._modules[name] = _Module() if _package(name) in SKIPPED_PACKAGES else _read_module(name)
         return self._modules[name]
 
 
@@ -129,10 +129,13 @@ def find_job(options: LocalOptions, kind: str) -> SourceJob | Unknown | None:
 
 def find_module(module: str) -> ModuleSpec | None:
     """Find a module as `importlib.util.find_spec` does, but without importing its packages."""
-    top, *inner = module.split(".")
-    found = (PathFinder.find_spec(top, [os.getcwd(), *sys.path]), *(one.find_spec(top, None) for one in sys.meta_path))
-    spec = next(filter(None, found), None)
-    for name in inner:
+    top_package, *submodules = module.split(".")
+    specs = (
+        PathFinder.find_spec(top_package, [os.getcwd(), *sys.path]),
+        *(finder.find_spec(top_package, None) for finder in sys.meta_path),
+    )
+    spec = next(filter(None, specs), None)
+    for name in submodules:
         folders: Sequence[str] = list((spec and spec.submodule_search_locations) or ())
         spec = PathFinder.find_spec(name, folders) if folders else None
     return spec
@@ -151,7 +154,7 @@ def _package(module: str) -> str:
     return module.partition(".")[0]
 
 
-def _read(name: str) -> _Module:
+def _read_module(name: str) -> _Module:
     if (spec := find_module(name)) is None:
         return _Module(is_opaque=True)
     if spec.origin is None:  # A namespace package has no code.
@@ -172,7 +175,7 @@ class _ModuleParser:
         self._constants: dict[str, Any] = {}
 
     def read(self, tree: ast.Module) -> _Module:
-        decorated = 0
+        job_count = 0
         for node in _top_level(tree):
             if isinstance(node, ast.Import | ast.ImportFrom):
                 self._note_import(node)
@@ -180,28 +183,30 @@ class _ModuleParser:
                 for target in node.targets if isinstance(node, ast.Assign) else [node.target]:
                     if isinstance(target, ast.Name):
                         is_first = target.id not in self._constants
-                        self._constants[target.id] = self._value(node.value) if is_first else UNKNOWN
-            elif isinstance(node, Function) and (job := self._job(node)) is not None:
+                        self._constants[target.id] = self._literal_value(node.value) if is_first else UNKNOWN
+            elif isinstance(node, Function) and (job := self._parse_job(node)) is not None:
                 self._module.jobs[node.name] = job
-                decorated += 1
+                job_count += 1
         if any(_package(origin) == "relay" for origin in self._origins.values()):
-            self._module.is_opaque |= sum(map(self._is_decorator, ast.walk(tree))) > decorated
+            self._module.is_opaque |= sum(map(self._is_decorator, ast.walk(tree))) > job_count
         return self._module
 
     def _note_import(self, node: ast.Import | ast.ImportFrom) -> None:
-        for one in node.names:
+        for alias in node.names:
             if isinstance(node, ast.Import):
-                self._origins[one.asname or _package(one.name)] = one.name if one.asname else _package(one.name)
-                self._module.imports.append((one.name, None, one.name))
+                self._origins[alias.asname or _package(alias.name)] = (
+                    alias.name if alias.asname else _package(alias.name)
+                )
+                self._module.imports.append((alias.name, None, alias.name))
                 continue
             try:
                 origin = resolve_name("." * node.level + (node.module or ""), self._package)
             except ImportError:
                 self._module.is_opaque = True
                 continue
-            name = "job" if (origin, one.name) == ("relay.jobs", "*") else one.name
-            self._origins[one.asname or name] = f"{origin}.{name}"
-            self._module.imports.append((origin, name, one.asname or name))
+            name = "job" if (origin, alias.name) == ("relay.jobs", "*") else alias.name
+            self._origins[alias.asname or name] = f"{origin}.{name}"
+            self._module.imports.append((origin, name, alias.asname or name))
             if _package(origin) == _package(self._name) and find_module(f"{origin}.{name}"):
                 self._module.imports.append((f"{origin}.{name}", None, name))
 
@@ -212,29 +217,37 @@ class _ModuleParser:
             node = node.value
         return isinstance(node, ast.Name) and ".".join([self._origins.get(node.id, ""), *names[::-1]]) in DECORATORS
 
-    def _job(self, function: Function) -> SourceJob | None:
+    def _parse_job(self, function: Function) -> SourceJob | None:
         """Return None for a function that is no job, or whose kind the source does not give."""
-        first = next(iter(function.decorator_list), None)
-        if first is None or not self._is_decorator(first.func if isinstance(first, ast.Call) else first):
+        decorator = next(iter(function.decorator_list), None)
+        if decorator is None or not self._is_decorator(
+            decorator.func if isinstance(decorator, ast.Call) else decorator
+        ):
             return None
-        keywords = first.keywords if isinstance(first, ast.Call) else []
-        declared = {str(one.arg): value for one in keywords if (value := self._value(one.value)) is not None}
+        keywords = decorator.keywords if isinstance(decorator, ast.Call) else []
+        declared = {
+            str(keyword.arg): value for keyword in keywords if (value := self._literal_value(keyword.value)) is not None
+        }
         kind = declared.pop("kind", None) or function.name
-        if not isinstance(kind, str) or any(one.arg is None for one in keywords):
+        if not isinstance(kind, str) or any(keyword.arg is None for keyword in keywords):
             return None
-        taken, is_wrapped = function.args, len(function.decorator_list) > 1
-        required = taken.args[: len(taken.args) - len(taken.defaults)]
-        required += [one for one, default in zip(taken.kwonlyargs, taken.kw_defaults, strict=True) if default is None]
+        arguments, is_wrapped = function.args, len(function.decorator_list) > 1
+        required = arguments.args[: len(arguments.args) - len(arguments.defaults)]
+        required += [
+            parameter
+            for parameter, default in zip(arguments.kwonlyargs, arguments.kw_defaults, strict=True)
+            if default is None
+        ]
         return SourceJob(
             kind,
             f"{self._name}:{function.name}",
-            tuple(one.arg for one in (*taken.args, *taken.kwonlyargs)),
-            () if is_wrapped else tuple(one.arg for one in required),
-            is_wrapped or taken.kwarg is not None,
+            tuple(parameter.arg for parameter in (*arguments.args, *arguments.kwonlyargs)),
+            () if is_wrapped else tuple(parameter.arg for parameter in required),
+            is_wrapped or arguments.kwarg is not None,
             declared,
         )
 
-    def _value(self, node: ast.expr) -> Any:
+    def _literal_value(self, node: ast.expr) -> Any:
         if isinstance(node, ast.Name):
             return self._constants.get(node.id, UNKNOWN)
         try:

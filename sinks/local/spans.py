@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 log = Events("sinks.local")
 
 TRACEPARENT: Final = "traceparent"
-LONGEST_HEADER: Final = 512
+MAX_HEADER_LENGTH: Final = 512
 
-_open: Final[ContextVar[tuple[Message, Span] | None]] = ContextVar("span of the job", default=None)
+_current_span: Final[ContextVar[tuple[Message, Span] | None]] = ContextVar("span of the job", default=None)
 _set_up_lock: Final = threading.Lock()
 
 
@@ -38,20 +38,22 @@ class _Tracers:
         from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
         self._context, self._trace, self._propagator = context, trace, TraceContextTextMapPropagator()
-        self._of_application = self._of_relay = trace.get_tracer(trace_export.NAME)
+        self._application_tracer = self._relay_tracer = trace.get_tracer(trace_export.NAME)
         with suppress(ImportError, ValueError):  # The relay has logged the reason at its start.
-            if not self._application_traces() and (provider := trace_export.new_provider(os.environ)) is not None:
-                self._of_relay = provider.get_tracer(trace_export.NAME)
+            if not self._application_has_provider() and (provider := trace_export.new_provider(os.environ)) is not None:
+                self._relay_tracer = provider.get_tracer(trace_export.NAME)
                 WATCHER.at_exit[self] = partial(trace_export.close, provider)
 
-    def _application_traces(self) -> bool:
+    def _application_has_provider(self) -> bool:
         return not isinstance(self._trace.get_tracer_provider(), self._trace.ProxyTracerProvider)
 
     def start(self, message: Message) -> Span | None:
         """Start a span, and make it the current one. Return None if the header is invalid."""
         headers = {name: message.headers.get(name) for name in (TRACEPARENT, "tracestate")}
-        texts = {name: one for name, one in headers.items() if isinstance(one, str) and len(one) <= LONGEST_HEADER}
-        parent = self._propagator.extract(texts)
+        carrier = {
+            name: value for name, value in headers.items() if isinstance(value, str) and len(value) <= MAX_HEADER_LENGTH
+        }
+        parent = self._propagator.extract(carrier)
         if not self._trace.get_current_span(parent).get_span_context().is_valid:
             return None
         attributes: dict[str, str | int] = {
@@ -60,7 +62,7 @@ class _Tracers:
             "relay.kind": message.kind,
             "relay.attempt": message.attempts,
         }
-        tracer = self._of_application if self._application_traces() else self._of_relay
+        tracer = self._application_tracer if self._application_has_provider() else self._relay_tracer
         span = tracer.start_span(f"run {message.kind}", parent, self._trace.SpanKind.CONSUMER, attributes)
         # Each job has a context of its own, so nothing has to be detached.
         self._context.attach(self._trace.set_span_in_context(span, parent))
@@ -83,7 +85,7 @@ def start_span(message: Message) -> None:
         with _set_up_lock:
             tracers = _tracers()
         if tracers is not None and (span := tracers.start(message)) is not None:
-            _open.set((message, span))
+            _current_span.set((message, span))
     except Exception as error:  # noqa: BLE001 - samplers and processors are the application's code
         _log_failure(error)
 
@@ -100,7 +102,7 @@ def fail_span(message: Message, reason: str, error_type: str, traceback: str) ->
 def end_span(message: Message) -> None:
     """End the span of a job, if it has one. Call this in the job's context."""
     if (span := _span_of(message)) is not None:
-        _open.set(None)
+        _current_span.set(None)
         try:
             span.end()
         except Exception as error:  # noqa: BLE001 - as above
@@ -108,8 +110,8 @@ def end_span(message: Message) -> None:
 
 
 def _span_of(message: Message) -> Span | None:
-    found = _open.get()
-    return found[1] if found is not None and found[0] is message else None
+    entry = _current_span.get()
+    return entry[1] if entry is not None and entry[0] is message else None
 
 
 def _log_failure(error: Exception) -> None:

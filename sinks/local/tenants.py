@@ -14,16 +14,16 @@ _BACKEND: Final = "django_tenants.postgresql_backend.base"
 
 def active_tenants() -> dict[str, tuple[Any, bool]]:
     """Return the arguments of `set_tenant` for each of this thread's connections, by alias."""
-    return {one.alias: (one.tenant, one.include_public_schema) for one in _connections()}
+    return {conn.alias: (conn.tenant, conn.include_public_schema) for conn in _connections()}
 
 
-def restore_tenants(earlier: Mapping[str, tuple[Any, bool]]) -> None:
+def restore_tenants(saved_tenants: Mapping[str, tuple[Any, bool]]) -> None:
     """Go back to a result of `active_tenants`. Connections that it lacks go back to the public schema."""
     # Setting a tenant clears Django's cache of content types, so unchanged connections are left alone.
     for connection in _connections():
-        if connection.alias in earlier:
-            if connection.tenant is not earlier[connection.alias][0]:
-                connection.set_tenant(*earlier[connection.alias])
+        if connection.alias in saved_tenants:
+            if connection.tenant is not saved_tenants[connection.alias][0]:
+                connection.set_tenant(*saved_tenants[connection.alias])
         elif connection.schema_name != sys.modules["django_tenants.utils"].get_public_schema_name():
             connection.set_schema_to_public()
 
@@ -32,5 +32,5 @@ def _connections() -> list[Any]:
     if _BACKEND not in sys.modules:
         return []
     return [
-        one for one in sys.modules["django.db"].connections.all(initialized_only=True) if hasattr(one, "set_tenant")
+        conn for conn in sys.modules["django.db"].connections.all(initialized_only=True) if hasattr(conn, "set_tenant")
     ]

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from types import CodeType, FrameType
 from typing import Any, Final
 
-from sinks.local.places import places_of, ways_on
+from sinks.local.places import resume_offsets, safe_points_of
 
 IS_TESTED: Final = sys.implementation.name == "cpython" and sys.version_info < (3, 16)
 """True on a Python whose bytecode `tests/harness/interrupted.py` has checked. On any other, no thread is watched."""
@@ -60,8 +60,8 @@ class _Watchable:
 
 if sys.version_info >= (3, 12):
     _TOOL_NAME: Final = "outbox-relay"
-    _watched: Final[set[TracedThread]] = set()
-    _monitored: Final[dict[int, tuple[CodeType, frozenset[int]]]] = {}
+    _watched_threads: Final[set[TracedThread]] = set()
+    _monitored_code: Final[dict[int, tuple[CodeType, frozenset[int]]]] = {}
     """The monitored functions by `id`, each with the offsets that some thread needs."""
 
     class TracedThread(_Watchable):
@@ -69,67 +69,75 @@ if sys.version_info >= (3, 12):
         blocking call, which may be for good, only the ways out of that call have events.
         """
 
-        rests = has_moved = False
+        is_blocked = has_moved = False
         _position: Sequence[tuple[CodeType, int]] = ()
-        _known: Set[int] = frozenset()
+        _known_code_ids: Set[int] = frozenset()
 
         def offsets(self) -> Iterator[tuple[CodeType, Collection[int]]]:
-            if self.rests:
-                return ((code, ways_on(code, offset)) for code, offset in self._position)
-            return ((code, places_of(code).steps) for code in self.codes.values())
+            if self.is_blocked:
+                return ((code, resume_offsets(code, offset)) for code, offset in self._position)
+            return ((code, safe_points_of(code).steps) for code in self.codes.values())
 
         def wake(self) -> None:
             with _lock:
-                self.rests = False
-                _monitor()
+                self.is_blocked = False
+                _update_monitoring()
 
         def _begin(self, frames: Collection[FrameType]) -> None:
             position = [(frame.f_code, frame.f_lasti) for frame in frames]
-            rests = position == self._position and not self.has_moved
-            is_changed = rests != self.rests or not self.codes.keys() <= self._known
-            self.rests, self.has_moved, self._position, self._known = rests, False, position, set(self.codes)
-            _watched.add(self)
+            is_blocked = position == self._position and not self.has_moved
+            is_changed = is_blocked != self.is_blocked or not self.codes.keys() <= self._known_code_ids
+            self.is_blocked, self.has_moved, self._position, self._known_code_ids = (
+                is_blocked,
+                False,
+                position,
+                set(self.codes),
+            )
+            _watched_threads.add(self)
             if is_changed:
-                _monitor()
+                _update_monitoring()
 
         def _end(self) -> None:
-            self.rests, self._position, self._known = False, (), set()
-            _watched.discard(self)
-            _monitor()
+            self.is_blocked, self._position, self._known_code_ids = False, (), set()
+            _watched_threads.discard(self)
+            _update_monitoring()
 
-    def _monitor() -> None:
-        wanted: dict[int, tuple[CodeType, frozenset[int]]] = {}
-        for code, offsets in (pair for thread in _watched for pair in thread.offsets()):
-            wanted[id(code)] = code, wanted.get(id(code), (code, frozenset[int]()))[1].union(offsets)
-        tool, before = _tool(), _monitored.copy()
-        _monitored.update(wanted)
-        for number in wanted.keys() - before.keys():
-            sys.monitoring.set_local_events(tool, wanted[number][0], sys.monitoring.events.INSTRUCTION)
-        for number in before.keys() - wanted.keys():
-            sys.monitoring.set_local_events(tool, _monitored.pop(number)[0], 0)
-        if any(not wanted[number][1] <= before[number][1] for number in wanted.keys() & before.keys()):
+    def _update_monitoring() -> None:
+        needed_code: dict[int, tuple[CodeType, frozenset[int]]] = {}
+        for code, offsets in (pair for thread in _watched_threads for pair in thread.offsets()):
+            needed_code[id(code)] = code, needed_code.get(id(code), (code, frozenset[int]()))[1].union(offsets)
+        tool, previous_code = _tool_id(), _monitored_code.copy()
+        _monitored_code.update(needed_code)
+        for code_id in needed_code.keys() - previous_code.keys():
+            sys.monitoring.set_local_events(tool, needed_code[code_id][0], sys.monitoring.events.INSTRUCTION)
+        for code_id in previous_code.keys() - needed_code.keys():
+            sys.monitoring.set_local_events(tool, _monitored_code.pop(code_id)[0], 0)
+        if any(
+            not needed_code[code_id][1] <= previous_code[code_id][1]
+            for code_id in needed_code.keys() & previous_code.keys()
+        ):
             sys.monitoring.restart_events()
 
-    def _tool() -> int:
+    def _tool_id() -> int:
         # Python keeps the other numbers for debuggers, coverage, profilers and optimizers.
-        for number in (4, 3, 2, 5):
-            if sys.monitoring.get_tool(number) is None:
-                sys.monitoring.use_tool_id(number, _TOOL_NAME)
-                sys.monitoring.register_callback(number, sys.monitoring.events.INSTRUCTION, _on_instruction)
-            if sys.monitoring.get_tool(number) == _TOOL_NAME:
-                return number
+        for tool_id in (4, 3, 2, 5):
+            if sys.monitoring.get_tool(tool_id) is None:
+                sys.monitoring.use_tool_id(tool_id, _TOOL_NAME)
+                sys.monitoring.register_callback(tool_id, sys.monitoring.events.INSTRUCTION, _on_instruction)
+            if sys.monitoring.get_tool(tool_id) == _TOOL_NAME:
+                return tool_id
         raise RuntimeError("sys.monitoring has no free tool")
 
     def _on_instruction(code: CodeType, offset: int) -> object:
         thread: TracedThread | None = getattr(_local, "thread", None)
         if thread is not None and (step := thread.step) is not None:
             thread.has_moved = True
-            if thread.rests:
+            if thread.is_blocked:
                 thread.wake()
-            if offset in places_of(code).steps:
+            if offset in safe_points_of(code).steps:
                 step(sys._getframe(1), offset)
-        known = _monitored.get(id(code))
-        return None if known is None or offset in known[1] else sys.monitoring.DISABLE
+        entry = _monitored_code.get(id(code))
+        return None if entry is None or offset in entry[1] else sys.monitoring.DISABLE
 
 else:
     _Tracer: Final = ctypes.PYFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_void_p, ctypes.c_int, ctypes.c_void_p)
@@ -159,7 +167,7 @@ else:
             if id(frame.f_code) not in self.codes:
                 return None
             frame.f_trace_opcodes, frame.f_trace_lines = True, False
-            if event == "opcode" and frame.f_lasti in places_of(frame.f_code).steps:
+            if event == "opcode" and frame.f_lasti in safe_points_of(frame.f_code).steps:
                 step(frame, frame.f_lasti)
             return self.trace
 
@@ -187,19 +195,19 @@ def stack_from(frame: FrameType | None) -> list[FrameType]:
     return stack
 
 
-def stacks(only: int | None = None) -> dict[int, list[FrameType]]:
-    """Return the stack of each thread, or of `only` one, by its `ident`."""
+def stacks(thread_id: int | None = None) -> dict[int, list[FrameType]]:
+    """Return the stack of each thread, or of `thread_id` one, by its `ident`."""
     with _lock, _without_collection():
-        return {ident: stack_from(top) for ident, top in sys._current_frames().items() if only in (None, ident)}
+        return {ident: stack_from(top) for ident, top in sys._current_frames().items() if thread_id in (None, ident)}
 
 
 @contextmanager
 def _without_collection() -> Iterator[None]:
     """Python 3.11 may collect garbage while it builds another thread's frames, and then deadlock."""
-    if pauses := sys.version_info < (3, 12) and gc.isenabled():
+    if must_pause_gc := sys.version_info < (3, 12) and gc.isenabled():
         gc.disable()
     try:
         yield
     finally:
-        if pauses:
+        if must_pause_gc:
             gc.enable()

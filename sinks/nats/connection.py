@@ -32,9 +32,9 @@ from sinks.shared.pipelined.connection import Connection, Transfer, in_slices
 from sinks.shared.pipelined.options import Address
 
 PING_INTERVAL_S: Final = 20
-SILENCE_S: Final = 0.5
+LOOKUP_AFTER_S: Final = 0.5
 """The wait for acknowledgements after which the sink asks whether their subjects have a stream at all."""
-MOST_LOOK_UPS: Final = 100
+MAX_LOOKUPS: Final = 100
 FORGETS_REFUSED_IDS: Final = (2, 12)
 """The first version of NATS in which a full stream does not keep the id of a message that it refuses."""
 
@@ -59,15 +59,15 @@ class NatsConnection(Connection[Publication]):
         self._login = config.options.login()
         self._client = Client()
         self._inbox = ""
-        self._numbers = count()
-        self._awaited: dict[str, tuple[str, Callable[[Msg | None], None]]] = {}
+        self._reply_ids = count()
+        self._pending_replies: dict[str, tuple[str, Callable[[Msg | None], None]]] = {}
         """By reply subject: the subject that was published to, and what takes the answer, or None for a denial."""
         self._last_error: Exception | None = None
         self._in_process: dict[str, list[Publication]] = {}
         """By stream: the messages of the current wave whose id it knows, although it has stored nothing under it."""
-        self._given_up: deque[str] = deque(maxlen=MOST_LOOK_UPS)
+        self._abandoned_replies: deque[str] = deque(maxlen=MAX_LOOKUPS)
         """The reply subjects of the latest messages that were deferred because a look-up found no stream."""
-        self._trusts_look_ups = True
+        self._trusts_lookups = True
         """False once a stream has acknowledged one of those: it is in another domain or account, or mapped."""
         self.domain = config.options.domain
         self.api = f"$JS.{self.domain}.API" if self.domain else "$JS.API"
@@ -95,7 +95,7 @@ class NatsConnection(Connection[Publication]):
                 **self._login,
             )
             self._inbox = self._client.new_inbox()
-            await self._client.subscribe(f"{self._inbox}.*", cb=self._on_answer)
+            await self._client.subscribe(f"{self._inbox}.*", cb=self._on_reply)
         except Exception as error:  # noqa: BLE001 - also the errors of ssl and nkeys
             self.fail(errors.describe(self._last_error or error))
         await asyncio.sleep(0)  # The subscription leaves, or the ping would overtake it.
@@ -103,20 +103,20 @@ class NatsConnection(Connection[Publication]):
 
     async def publish(self, wave: Sequence[Publication], transfer: Transfer) -> None:
         limit = self.max_payload
-        for one in wave:
+        for message in wave:
             # nats-py compares only the body, and the server would close the connection.
-            if one.size > limit:
-                reason = f"{one.size:,} bytes with headers: max_payload allows {limit:,}"
-                transfer.answered(one, Reject(reason, too_large=True))
+            if message.size > limit:
+                reason = f"{message.size:,} bytes with headers: max_payload allows {limit:,}"
+                transfer.answered(message, Reject(reason, too_large=True))
         try:
-            await self._publish_once([one for one in wave if one.size <= limit], transfer)
+            await self._publish_once([message for message in wave if message.size <= limit], transfer)
             version = self._client.connected_server_version
             if self._in_process and (version.major, version.minor) < FORGETS_REFUSED_IDS:
-                await self._get_past_refused_ids(transfer)
+                await self._retry_with_spare_ids(transfer)
         finally:
-            for one in self._take_in_process():
-                transfer.doubt([one])
-                transfer.answered(one, errors.IN_PROCESS)
+            for message in self._take_in_process():
+                transfer.doubt([message])
+                transfer.answered(message, errors.IN_PROCESS)
 
     async def ping(self) -> bool:
         pong = asyncio.ensure_future(self._client.flush(round(self._config.send_timeout) + 1))
@@ -131,18 +131,22 @@ class NatsConnection(Connection[Publication]):
             raise SinkUnavailable(self.failure, unknown=False)
         return True
 
-    async def request(self, subject: str, content: Mapping[str, Any], end: float | None = None) -> Mapping[str, Any]:
+    async def request(
+        self, subject: str, content: Mapping[str, Any], deadline: float | None = None
+    ) -> Mapping[str, Any]:
         """Send a request to the server's API, and return its answer.
 
         Raises:
-            Refused: also if no answer has come when `time.monotonic()` is `end`.
+            Refused: also if no answer has come when `time.monotonic()` is `deadline`.
         """
-        found = errors.read_json(await self._ask(subject, json.dumps(content).encode() if content else b"", None, end))
-        if not found:
+        response = errors.read_json(
+            await self._send_and_wait(subject, json.dumps(content).encode() if content else b"", None, deadline)
+        )
+        if not response:
             raise Refused(f"nothing responds on {subject}")
-        if "error" in found:
-            raise Refused(f"{subject}: {found['error'].get('description')}")
-        return found
+        if "error" in response:
+            raise Refused(f"{subject}: {response['error'].get('description')}")
+        return response
 
     async def close(self) -> None:
         await self._client.close()
@@ -152,21 +156,26 @@ class NatsConnection(Connection[Publication]):
         transfer.publishing(messages)
         try:
             async for part in in_slices(messages):
-                for one in part:
-                    await self._send(one.destination, one.body, one.headers, partial(self._acknowledged, one, transfer))
+                for message in part:
+                    await self._send(
+                        message.destination,
+                        message.body,
+                        message.headers,
+                        partial(self._on_acknowledgement, message, transfer),
+                    )
             await self._await_acknowledgements(transfer)
         except SinkUnavailable as error:
-            unanswered = [one for one in messages if one.position in transfer.in_flight]
+            unanswered = [message for message in messages if message.position in transfer.in_flight]
             if errors.MAX_PAYLOAD in error.reason and unanswered:
                 # An account can have a lower limit than the greeting says. If any message is over it, the largest is.
-                largest = max(unanswered, key=lambda one: one.size)
+                largest = max(unanswered, key=lambda message: message.size)
                 reason = f"{largest.size:,} bytes with headers: {errors.MAX_PAYLOAD}"
                 transfer.answered(largest, Reject(reason, too_large=True))
             raise
         finally:
-            self._awaited.clear()
+            self._pending_replies.clear()
 
-    async def _get_past_refused_ids(self, transfer: Transfer) -> None:
+    async def _retry_with_spare_ids(self, transfer: Transfer) -> None:
         """Deliver the messages whose id is in process only because their stream once refused them.
 
         The leader of a replicated stream notes an id before it stores the message. Before NATS 2.12 it keeps the id
@@ -176,8 +185,8 @@ class NatsConnection(Connection[Publication]):
         """
         while self._in_process and transfer.may_publish() and await self._finish_earlier_writes(transfer):
             await self._publish_once(self._take_in_process(), transfer)
-            spares = [one.with_next_id() for messages in self._in_process.values() for one in messages]
-            if not transfer.may_publish() or any(one.size > self.max_payload for one in spares):
+            spares = [message.with_next_id() for messages in self._in_process.values() for message in messages]
+            if not transfer.may_publish() or any(message.size > self.max_payload for message in spares):
                 return
             self._in_process.clear()
             await self._publish_once(spares, transfer)
@@ -186,109 +195,119 @@ class NatsConnection(Connection[Publication]):
         """Wait until the streams of `_in_process` have stored or refused all that was sent to them. Return False if one
         does not answer.
         """
-        for stream, (first, *_) in list(self._in_process.items()):
+        for stream, (first_message, *_) in list(self._in_process.items()):
             try:
-                answer = await self._ask(first.destination, first.body, first.barrier_headers(), transfer.answers_end)
+                reply = await self._send_and_wait(
+                    first_message.destination, first_message.body, first_message.barrier_headers(), transfer.answers_end
+                )
             except Refused:
                 transfer.suspects_server = True
                 return False
-            if errors.code_of(answer) == errors.WRONG_LAST_ID:
+            if errors.code_of(reply) == errors.WRONG_LAST_ID:
                 continue
             # A full work queue refuses the barrier at once, as it would the messages.
-            for one in self._in_process.pop(stream):
-                found = errors.read_acknowledgement(answer, one.destination)
-                transfer.doubt([one])
-                transfer.answered(one, found[0] if found and isinstance(found[0], Defer) else errors.IN_PROCESS)
+            for message in self._in_process.pop(stream):
+                result = errors.read_acknowledgement(reply, message.destination)
+                transfer.doubt([message])
+                transfer.answered(message, result[0] if result and isinstance(result[0], Defer) else errors.IN_PROCESS)
         return True
 
     def _take_in_process(self) -> list[Publication]:
         by_stream, self._in_process = self._in_process, {}
-        return [one for messages in by_stream.values() for one in messages]
+        return [message for messages in by_stream.values() for message in messages]
 
-    async def _ask(self, subject: str, body: bytes, headers: dict[str, str] | None, end: float | None) -> Msg:
-        """Publish, and return the first answer. Raises `Refused` if that is denied, or none has come by `end`."""
-        answers: list[Msg | None] = []
+    async def _send_and_wait(
+        self, subject: str, body: bytes, headers: dict[str, str] | None, deadline: float | None
+    ) -> Msg:
+        """Publish, and return the first answer. Raises `Refused` if that is denied, or none has come by `deadline`."""
+        replies: list[Msg | None] = []
 
-        def answered(answer: Msg | None) -> None:
-            answers.append(answer)
+        def on_reply(reply: Msg | None) -> None:
+            replies.append(reply)
             self.wake()
 
-        reply = await self._send(subject, body, headers, answered)
+        reply_subject = await self._send(subject, body, headers, on_reply)
         try:
-            if not await self.until(lambda: answers, end):
+            if not await self.until(lambda: replies, deadline):
                 raise Refused(f"no answer from {subject}")
         finally:
-            self._awaited.pop(reply, None)
-        if answers[0] is None:
+            self._pending_replies.pop(reply_subject, None)
+        if replies[0] is None:
             raise Refused(f"the user may not publish to {subject}", denied=True)
-        return answers[0]
+        return replies[0]
 
     async def _send(
-        self, subject: str, body: bytes, headers: dict[str, str] | None, answered: Callable[[Msg | None], None]
+        self, subject: str, body: bytes, headers: dict[str, str] | None, on_reply: Callable[[Msg | None], None]
     ) -> str:
         """Publish with a new reply subject, and return that."""
-        reply = f"{self._inbox}.{next(self._numbers)}"
-        self._awaited[reply] = subject, answered
+        reply_subject = f"{self._inbox}.{next(self._reply_ids)}"
+        self._pending_replies[reply_subject] = subject, on_reply
         try:
-            await self._client.publish(subject, body, reply, headers)
+            await self._client.publish(subject, body, reply_subject, headers)
         except (NatsError, OSError) as error:
             self.fail(errors.describe(self._client.last_error or error))
             raise SinkUnavailable(self.failure or "", unknown=False) from None
-        return reply
+        return reply_subject
 
     async def _await_acknowledgements(self, transfer: Transfer) -> None:
         def done() -> bool:
             return not transfer.in_flight
 
-        if await self.until(done, min(time.monotonic() + SILENCE_S, transfer.answers_end)):
+        if await self.until(done, min(time.monotonic() + LOOKUP_AFTER_S, transfer.answers_end)):
             return
         # The server reports a missing stream only if nobody else subscribes to the subject, as a monitor may.
-        if self._trusts_look_ups:
-            subjects = list({one.destination: None for one in transfer.in_flight.values()})[:MOST_LOOK_UPS]
+        if self._trusts_lookups:
+            subjects = list({message.destination: None for message in transfer.in_flight.values()})[:MAX_LOOKUPS]
             await asyncio.gather(*(self._defer_if_missing(subject, transfer) for subject in subjects))
         if not await self.until(done, transfer.answers_end):
             await self.ping()
             transfer.defer_unanswered(errors.UNACKNOWLEDGED)
 
     async def _defer_if_missing(self, subject: str, transfer: Transfer) -> None:
-        end = min(time.monotonic() + SILENCE_S, transfer.answers_end)
+        deadline = min(time.monotonic() + LOOKUP_AFTER_S, transfer.answers_end)
         with suppress(Refused):
-            if not (await self.request(f"{self.api}.STREAM.NAMES", {"subject": subject}, end)).get("streams"):
-                self._given_up.extend(reply for reply, (to, _) in self._awaited.items() if to == subject)
-                for one in [one for one in transfer.in_flight.values() if one.destination == subject]:
-                    transfer.doubt([one])  # The subject may be mapped to a stream that this account cannot see.
-                    transfer.answered(one, Defer(errors.NO_STREAM, subject))
+            if not (await self.request(f"{self.api}.STREAM.NAMES", {"subject": subject}, deadline)).get("streams"):
+                self._abandoned_replies.extend(
+                    reply_subject for reply_subject, (target, _) in self._pending_replies.items() if target == subject
+                )
+                for message in [message for message in transfer.in_flight.values() if message.destination == subject]:
+                    transfer.doubt([message])  # The subject may be mapped to a stream that this account cannot see.
+                    transfer.answered(message, Defer(errors.NO_STREAM, subject))
 
-    def _acknowledged(self, one: Publication, transfer: Transfer, answer: Msg | None) -> None:
-        if one.position not in transfer.in_flight:
+    def _on_acknowledgement(self, message: Publication, transfer: Transfer, reply: Msg | None) -> None:
+        if message.position not in transfer.in_flight:
             return
-        if answer is None:
-            transfer.answered(one, Defer(errors.DENIED, one.destination))
-        elif found := errors.read_acknowledgement(answer, one.destination):
-            if isinstance(found[0], Defer) and found[0].reason == errors.NO_STREAM:
+        if reply is None:
+            transfer.answered(message, Defer(errors.DENIED, message.destination))
+        elif result := errors.read_acknowledgement(reply, message.destination):
+            if isinstance(result[0], Defer) and result[0].reason == errors.NO_STREAM:
                 transfer.suspects_server = True
-            if found[0] is errors.IN_PROCESS:
-                del transfer.in_flight[one.position]
-                self._in_process.setdefault(str(errors.read_json(answer).get("stream")), []).append(one)
-            elif one.spare and isinstance(found[0], Reject):
+            if result[0] is errors.IN_PROCESS:
+                del transfer.in_flight[message.position]
+                self._in_process.setdefault(str(errors.read_json(reply).get("stream")), []).append(message)
+            elif message.spare and isinstance(result[0], Reject):
                 # Only the longer id may have made it too large. Its own id is free again after the duplicate window.
-                transfer.answered(one, errors.IN_PROCESS)
+                transfer.answered(message, errors.IN_PROCESS)
             else:
-                transfer.answered(one, *found)
+                transfer.answered(message, *result)
         if not transfer.in_flight:
             self.wake()
 
-    async def _on_answer(self, answer: Msg) -> None:
-        if answer.subject in self._given_up and "stream" in errors.read_json(answer):
-            self._trusts_look_ups = False
-        if awaited := self._awaited.get(answer.subject):
-            awaited[1](answer)
+    async def _on_reply(self, reply: Msg) -> None:
+        if reply.subject in self._abandoned_replies and "stream" in errors.read_json(reply):
+            self._trusts_lookups = False
+        if pending_reply := self._pending_replies.get(reply.subject):
+            pending_reply[1](reply)
 
     async def _on_error(self, error: Exception) -> None:
         self._last_error = error
-        if denied := errors.PUBLISH_DENIED.search(str(error)):
-            for reply in [reply for reply, (subject, _) in self._awaited.items() if subject.lower() == denied[1]]:
-                self._awaited.pop(reply)[1](None)
+        if denial := errors.PUBLISH_DENIED.search(str(error)):
+            for reply_subject in [
+                reply_subject
+                for reply_subject, (subject, _) in self._pending_replies.items()
+                if subject.lower() == denial[1]
+            ]:
+                self._pending_replies.pop(reply_subject)[1](None)
         elif "permissions violation" in str(error):
             self.fail(f"the user may not subscribe to {self._config.options.inbox_prefix}.>, where answers arrive")
 

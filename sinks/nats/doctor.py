@@ -83,71 +83,77 @@ SIZE: Final = _kind(
 
 async def examine(connection: NatsConnection, pattern: str, backlog: Backlog) -> list[Finding]:
     """Return the findings about the subjects of the backlog or, if it has none, about all that `pattern` matches."""
-    found = await _examine_permissions(connection, backlog)
+    findings = await _examine_permissions(connection, backlog)
     if backlog.largest > connection.max_payload:
         limit, largest = about_size(connection.max_payload), about_size(backlog.largest)
-        found.append(SIZE.found(f"the server's max_payload is {limit}; a message that waits has {largest}"))
+        findings.append(SIZE.found(f"the server's max_payload is {limit}; a message that waits has {largest}"))
     if not backlog.destinations and pattern == ">":
-        return [*found, NOT_CHECKED.found("streams: messages choose their subjects, and none waits")]
+        return [*findings, NOT_CHECKED.found("streams: messages choose their subjects, and none waits")]
     streams: dict[str, None] = {}
     try:
         for subject in backlog.destinations or (pattern,):
             names = await streams_of(connection, subject)
             streams |= dict.fromkeys(names)
             if not names:
-                found.append(await _not_found(connection, subject))
+                findings.append(await _missing_stream_finding(connection, subject))
         for name in streams:
             # With several streams, the largest message may be for another one.
             largest_bytes = backlog.largest if len(streams) == 1 else 0
-            found += _examine_stream(await stream_info(connection, name), backlog, largest_bytes)
+            findings += _examine_stream(await stream_info(connection, name), backlog, largest_bytes)
     except Refused as error:
         if error.denied:
-            found.append(NOT_CHECKED.found(f"streams and their duplicate windows: {error}"))
+            findings.append(NOT_CHECKED.found(f"streams and their duplicate windows: {error}"))
         else:
-            found.append(MISSING.found(f"JetStream is not available: {error}", "nats account info"))
-    return found
+            findings.append(MISSING.found(f"JetStream is not available: {error}", "nats account info"))
+    return findings
 
 
-async def _not_found(connection: NatsConnection, subject: str) -> Finding:
+async def _missing_stream_finding(connection: NatsConnection, subject: str) -> Finding:
     """Return the finding for a subject that no listed stream has. Where there are domains, another one may have it."""
     what = f'no stream has the subject "{subject}"'
     with suppress(Refused):
-        if not connection.domain and (own := (await connection.request("$JS.API.INFO", {})).get("domain")):
-            return NOT_CHECKED.found(f'other JetStream domains: in "{own}" {what}; set the key domain to that of yours')
+        if not connection.domain and (domain := (await connection.request("$JS.API.INFO", {})).get("domain")):
+            return NOT_CHECKED.found(
+                f'other JetStream domains: in "{domain}" {what}; set the key domain to that of yours'
+            )
     return MISSING.found(what, "nats stream ls")
 
 
 def _examine_stream(info: Mapping[str, Any], backlog: Backlog, largest: int) -> Iterator[Finding]:
     config, state = info["config"], info["state"]
     stream = f'stream "{config["name"]}"'
-    show = shlex.join(["nats", "stream", "info", config["name"]])
-    window, needed = config.get("duplicate_window", 0) / 1e9, LEASES_IN_WINDOW * backlog.lease
-    if window < needed:
+    command = shlex.join(["nats", "stream", "info", config["name"]])
+    window, min_window = config.get("duplicate_window", 0) / 1e9, LEASES_IN_WINDOW * backlog.lease
+    if window < min_window:
         what = (
             f"{stream} has a duplicate window of {about_duration(window)}; the lease is {about_duration(backlog.lease)}"
         )
-        edit = shlex.join(["nats", "stream", "edit", config["name"], f"--dupe-window={max(needed, 120):.0f}s"])
-        yield DUPLICATE_WINDOW.found(what, edit)
+        edit_command = shlex.join(
+            ["nats", "stream", "edit", config["name"], f"--dupe-window={max(min_window, 120):.0f}s"]
+        )
+        yield DUPLICATE_WINDOW.found(what, edit_command)
     limits = {name: config[f"max_{field}"] for name, field in (("messages", "msgs"), ("bytes", "bytes"))}
     limits = {name: limit for name, limit in limits.items() if limit > 0}
     if config.get("no_ack") or config.get("sealed"):
-        yield REFUSES.found(f"{stream} {'is sealed' if config.get('sealed') else 'has no_ack'}", show)
+        yield REFUSES.found(f"{stream} {'is sealed' if config.get('sealed') else 'has no_ack'}", command)
     elif config["discard"] == "new" and any(state[name] >= limit for name, limit in limits.items()):
-        yield REFUSES.found(f"{stream} is full", show)
+        yield REFUSES.found(f"{stream} is full", command)
     if config["retention"] == "interest" and not state["consumer_count"]:
-        yield DROPS.found(f"{stream} has interest retention and no consumer", show)
+        yield DROPS.found(f"{stream} has interest retention and no consumer", command)
     if config["storage"] == "memory":
-        yield VOLATILE.found(f"{stream} is kept in memory", show)
+        yield VOLATILE.found(f"{stream} is kept in memory", command)
     if config["discard"] == "old" and limits and not backlog.has_window:
-        yield VOLATILE.found(f"{stream} deletes its oldest messages when it is full, consumed or not", show)
+        yield VOLATILE.found(f"{stream} deletes its oldest messages when it is full, consumed or not", command)
     # Neither the discard policy alone nor a window, which counts the whole stream, prevents these two.
-    if (most := config.get("max_msgs_per_subject", 0)) > 0 and not config.get("discard_new_per_subject"):
-        yield VOLATILE.found(f"{stream} keeps only the last {most:,} of each subject's messages, consumed or not", show)
+    if (limit := config.get("max_msgs_per_subject", 0)) > 0 and not config.get("discard_new_per_subject"):
+        yield VOLATILE.found(
+            f"{stream} keeps only the last {limit:,} of each subject's messages, consumed or not", command
+        )
     if config["retention"] != "limits" and (age := config.get("max_age", 0) / 1e9):
-        yield VOLATILE.found(f"{stream} deletes a message that is not consumed within {about_duration(age)}", show)
+        yield VOLATILE.found(f"{stream} deletes a message that is not consumed within {about_duration(age)}", command)
     if 0 < config.get("max_msg_size", 0) < largest:
         what = f"{stream} takes {about_size(config['max_msg_size'])}; a message that waits has {about_size(largest)}"
-        yield SIZE.found(what, show)
+        yield SIZE.found(what, command)
 
 
 async def _examine_permissions(connection: NatsConnection, backlog: Backlog) -> list[Finding]:

@@ -45,30 +45,30 @@ PUBLISH_DENIED: Final = re.compile(r'permissions violation for publish to "(.*)"
 MAX_PAYLOAD: Final = "maximum payload violation"
 
 
-def read_json(answer: Msg) -> Mapping[str, Any]:
+def read_json(reply: Msg) -> Mapping[str, Any]:
     """Return an answer's JSON object; an empty one if it is anything else."""
     try:
-        found = json.loads(answer.data.decode())
+        content = json.loads(reply.data.decode())
     except (ValueError, RecursionError):
         return {}
-    return found if isinstance(found, dict) else {}
+    return content if isinstance(content, dict) else {}
 
 
-def code_of(answer: Msg) -> object:
+def code_of(reply: Msg) -> object:
     """Return the `err_code` of an answer; None if it is no error of JetStream."""
-    error = read_json(answer).get("error")
+    error = read_json(reply).get("error")
     return error.get("err_code") if isinstance(error, dict) else None
 
 
-def read_acknowledgement(answer: Msg, subject: str) -> tuple[Outcome, str | None] | None:
+def read_acknowledgement(reply: Msg, subject: str) -> tuple[Outcome, str | None] | None:
     """Return the outcome of a message to `subject`, and `STREAM:SEQUENCE` if it is stored.
 
     None if the answer is not JetStream's: any subscriber of the subject can reply.
     """
-    if answer.headers and (status := answer.headers.get("Status")):
+    if reply.headers and (status := reply.headers.get("Status")):
         return Defer(NO_STREAM if status == NO_RESPONDERS else f"NATS answered with status {status}", subject), None
-    found = read_json(answer)
-    error, stream, sequence = found.get("error"), found.get("stream"), found.get("seq")
+    content = read_json(reply)
+    error, stream, sequence = content.get("error"), content.get("stream"), content.get("seq")
     if isinstance(error, dict) and isinstance(error.get("err_code"), int):
         return _outcome_of_error(error["err_code"], str(error.get("description")), subject), None
     if error is None and isinstance(stream, str) and isinstance(sequence, int):

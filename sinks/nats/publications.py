@@ -12,14 +12,14 @@ from sinks.nats.subjects import Subjects
 from sinks.shared.pipelined.content import PACKED, ContentMaker
 from sinks.wire import replay_of
 
-_NAME: Final = re.compile(r"(?!(?i:nats-.*|kv-operation|status|description)\Z)[!#$%&'*+.^_`|~0-9A-Za-z-]+")
+_HEADER_NAME: Final = re.compile(r"(?!(?i:nats-.*|kv-operation|status|description)\Z)[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 """Matches the header names that a writer may use. The server acts on `Nats-…` and `KV-Operation`, and client libraries
 take `Status` and `Description` for the server's."""
-_VALUE: Final = re.compile(r"[!-~](?:[ -~]*[!-~])?")
+_HEADER_VALUE: Final = re.compile(r"[!-~](?:[ -~]*[!-~])?")
 """Matches the values that every client library reads back unchanged."""
-_SERVERS: Final = "Nats-"
+_RESERVED_PREFIX: Final = "Nats-"
 """Server 2.9 finds its headers by a text search, even inside another header's name or value."""
-_ID: Final = "Nats-Msg-Id"
+_ID_HEADER: Final = "Nats-Msg-Id"
 _TO_ENCODE: Final = re.compile(r"[^!#$&-~]")
 
 
@@ -38,15 +38,15 @@ class Publication(NamedTuple):
 
     def with_next_id(self) -> Publication:
         """Return the publication under its next spare id: its own id with `#1`, then `#2`, and so on."""
-        now = self.headers[_ID]
-        following = f"{now.removesuffix(f'#{self.spare}') if self.spare else now}#{self.spare + 1}"
-        size = self.size + len(following) - len(now)
-        return self._replace(headers=self.headers | {_ID: following}, size=size, spare=self.spare + 1)
+        current_id = self.headers[_ID_HEADER]
+        next_id = f"{current_id.removesuffix(f'#{self.spare}') if self.spare else current_id}#{self.spare + 1}"
+        size = self.size + len(next_id) - len(current_id)
+        return self._replace(headers=self.headers | {_ID_HEADER: next_id}, size=size, spare=self.spare + 1)
 
     def barrier_headers(self) -> dict[str, str]:
         """Return headers with which a stream refuses this message, but only after finishing all earlier writes."""
-        others = {name: text for name, text in self.headers.items() if name != _ID}
-        return others | {"Nats-Expected-Last-Msg-Id": "outbox-relay-barrier"}
+        other_headers = {name: text for name, text in self.headers.items() if name != _ID_HEADER}
+        return other_headers | {"Nats-Expected-Last-Msg-Id": "outbox-relay-barrier"}
 
 
 class PublicationMaker:
@@ -55,41 +55,47 @@ class PublicationMaker:
     def __init__(self, config: SinkConfig[NatsOptions]) -> None:
         options = config.options
         self.subjects = Subjects(options.subject, config.name)
-        self._sink = _encoded(config.name)
+        self._sink = _percent_encode(config.name)
         self._envelope = options.envelope
-        self._content = ContentMaker(config.name, options.envelope, options.source, _fits)
+        self._content = ContentMaker(config.name, options.envelope, options.source, _is_valid_header)
 
     def make(self, message: Message, position: int) -> Publication:
         """Return the publication of the message at `position` of its batch, or raise `Unsendable`."""
         subject = self.subjects.of(message)
-        body, content_type, attributes, given = self._content.make(message)
+        body, content_type, attributes, user_headers = self._content.make(message)
         message_id = str(message.message_id)
         # A stream drops a second message with this id whatever its subject, so the id must differ for the copy of
         # another sink, and for a replay.
         replay = replay_of(message)
-        headers = {_ID: f"{message_id}:{self._sink}:{replay}" if replay else f"{message_id}:{self._sink}"}
+        headers = {_ID_HEADER: f"{message_id}:{self._sink}:{replay}" if replay else f"{message_id}:{self._sink}"}
         if self._envelope == "raw":
             headers["message_id"] = message_id
             attributes["kind"] = message.kind
         if self._envelope == "cloudevents":
             attributes["ce-datacontenttype"] = content_type
         else:
-            headers["Content-Type"] = " ".join(content_type.split()).replace(_SERVERS, "nats-")
+            headers["Content-Type"] = " ".join(content_type.split()).replace(_RESERVED_PREFIX, "nats-")
         for name, text in attributes.items():
-            headers[name] = _encoded(text)
-        if PACKED in given:
-            given[PACKED] = given[PACKED].replace(_SERVERS, "Nats\\u002d").replace("\x7f", "\\u007f")
-        headers |= given
+            headers[name] = _percent_encode(text)
+        if PACKED in user_headers:
+            user_headers[PACKED] = (
+                user_headers[PACKED].replace(_RESERVED_PREFIX, "Nats\\u002d").replace("\x7f", "\\u007f")
+            )
+        headers |= user_headers
         size = len("NATS/1.0\r\n\r\n") + len("".join([*headers, *headers.values()])) + len(": \r\n") * len(headers)
         return Publication(position, subject, body, headers, size + len(body))
 
 
-def _fits(name: str, text: str) -> bool:
-    return bool(_NAME.fullmatch(name) and _VALUE.fullmatch(text)) and _SERVERS not in name and _SERVERS not in text
+def _is_valid_header(name: str, text: str) -> bool:
+    return (
+        bool(_HEADER_NAME.fullmatch(name) and _HEADER_VALUE.fullmatch(text))
+        and _RESERVED_PREFIX not in name
+        and _RESERVED_PREFIX not in text
+    )
 
 
-def _encoded(text: str) -> str:
+def _percent_encode(text: str) -> str:
     """Percent-encode a value as the CloudEvents binding for NATS does."""
     if _TO_ENCODE.search(text):
-        text = _TO_ENCODE.sub(lambda found: quote(found[0], safe=""), text)
-    return text.replace(_SERVERS, "Nats%2D")
+        text = _TO_ENCODE.sub(lambda match: quote(match[0], safe=""), text)
+    return text.replace(_RESERVED_PREFIX, "Nats%2D")

@@ -33,12 +33,12 @@ class NatsTracker(Tracker):
     def __init__(self, call: Callable[..., Any], pattern: str, notes: dict[str, Any]) -> None:
         self._call, self._pattern, self._notes = call, pattern, notes
         # Each job may have a subject of its own, so a stream is asked only once.
-        self._consumers = cache(self._follow)
-        self._is_first = False
+        self._consumers = cache(self._update_gaps)
+        self._is_first_check = False
 
     def begin(self) -> None:
-        self._notes["streams"], self._is_first = {}, True
-        streams = self._ask(partial(streams_of, subject=self._pattern))
+        self._notes["streams"], self._is_first_check = {}, True
+        streams = self._request(partial(streams_of, subject=self._pattern))
         if not [consumer for stream in streams for consumer in self._consumers(stream)]:
             raise SinkUnavailable(
                 f'no consumer acknowledges "{self._pattern}", and a new one may skip the first jobs. Start the '
@@ -59,33 +59,37 @@ class NatsTracker(Tracker):
             if any(matches(pattern or ">", subject) for pattern in filters_of(consumer)):
                 if consumer["ack_floor"]["stream_seq"] < int(sequence):
                     return JobResult("unknown", f"consumer {consumer['name']} has not acknowledged all up to it")
-                if doubt := gaps.doubt(int(sequence)):
-                    return JobResult("unknown", f"consumer {consumer['name']} may have skipped it, because {doubt}")
+                if gap_reason := gaps.doubt(int(sequence)):
+                    return JobResult(
+                        "unknown", f"consumer {consumer['name']} may have skipped it, because {gap_reason}"
+                    )
                 result = FINISHED
         return result
 
-    def _follow(self, stream: str) -> list[tuple[Any, Gaps]]:
+    def _update_gaps(self, stream: str) -> list[tuple[Any, Gaps]]:
         """Return the stream's consumers that acknowledge messages, each with its gaps up to now."""
-        found = [
-            one for one in self._ask(partial(consumers_of, stream=stream)) if one["config"]["ack_policy"] != "none"
+        consumers = [
+            consumer
+            for consumer in self._request(partial(consumers_of, stream=stream))
+            if consumer["config"]["ack_policy"] != "none"
         ]
         if "streams" not in self._notes:
-            return [(consumer, Gaps({})) for consumer in found]
-        before, followed = self._notes["streams"].get(stream, {}), []
+            return [(consumer, Gaps({})) for consumer in consumers]
+        previous_notes, consumer_gaps = self._notes["streams"].get(stream, {}), []
         notes: dict[str, Any] = {}
         self._notes["streams"][stream] = notes
-        for consumer in found:
+        for consumer in consumers:
             name, delivered = f"{consumer['name']} {consumer['created']}", consumer["delivered"]
-            gaps = Gaps(notes.setdefault(name, before.get(name, {})))
-            is_late = name not in before and consumer["config"]["deliver_policy"] != "all"
+            gaps = Gaps(notes.setdefault(name, previous_notes.get(name, {})))
+            is_late = name not in previous_notes and consumer["config"]["deliver_policy"] != "all"
             is_idle = delivered["consumer_seq"] == gaps.note.get("deliveries", 0)
-            doubt = "" if self._is_first else _LATE if is_late else _DELETED if is_idle else ""
-            gaps.move(delivered["stream_seq"] + 1, doubt)
+            gap_reason = "" if self._is_first_check else _LATE if is_late else _DELETED if is_idle else ""
+            gaps.move(delivered["stream_seq"] + 1, gap_reason)
             gaps.note["deliveries"] = delivered["consumer_seq"]
-            followed.append((consumer, gaps))
-        return followed
+            consumer_gaps.append((consumer, gaps))
+        return consumer_gaps
 
-    def _ask(self, request: Callable[[NatsConnection], Awaitable[Any]]) -> Any:
+    def _request(self, request: Callable[[NatsConnection], Awaitable[Any]]) -> Any:
         async def ask(connection: NatsConnection) -> Any:
             try:
                 return await request(connection)

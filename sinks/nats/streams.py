@@ -37,18 +37,18 @@ async def depth_of(connection: NatsConnection, stream: str) -> int:
 
     Consumers with the same filter get the same messages, so the slowest counts. Those with different filters add up.
     """
-    slowest: dict[tuple[str, ...], int] = {}
+    pending_by_filter: dict[tuple[str, ...], int] = {}
     for consumer in await consumers_of(connection, stream):
         subjects = filters_of(consumer)
-        slowest[subjects] = max(slowest.get(subjects, 0), consumer["num_pending"])
-    stored: int = (await stream_info(connection, stream))["state"]["messages"]
-    return min(sum(slowest.values()), stored) if slowest else stored
+        pending_by_filter[subjects] = max(pending_by_filter.get(subjects, 0), consumer["num_pending"])
+    stored_count: int = (await stream_info(connection, stream))["state"]["messages"]
+    return min(sum(pending_by_filter.values()), stored_count) if pending_by_filter else stored_count
 
 
 async def _all_pages(connection: NatsConnection, api: str, field: str, **content: str) -> list[Any]:
-    found: list[Any] = []
+    entries: list[Any] = []
     while True:
-        page = await connection.request(api, {**content, "offset": len(found)})
-        found += page.get(field) or []
-        if not page.get(field) or len(found) >= page["total"]:
-            return found
+        page = await connection.request(api, {**content, "offset": len(entries)})
+        entries += page.get(field) or []
+        if not page.get(field) or len(entries) >= page["total"]:
+            return entries

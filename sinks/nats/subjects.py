@@ -11,16 +11,16 @@ from sinks.base import BadOption, Message
 from sinks.shared.pipelined.names import DottedTemplate, examples
 from sinks.template import Template
 
-LONGEST: Final = 1000
+MAX_SUBJECT_BYTES: Final = 1000
 """The most bytes of a subject. The server closes a connection for a protocol line of over 4,096 bytes."""
 
-SUBJECTS: Final = (
-    f"a subject of at most {LONGEST:,} bytes, without empty tokens, spaces, quotes, backslashes, * or >, that does not "
-    "begin with $ or _, as those of NATS itself do"
+EXPECTED_SUBJECT: Final = (
+    f"a subject of at most {MAX_SUBJECT_BYTES:,} bytes, without empty tokens, spaces, quotes, backslashes, * or >, "
+    "that does not begin with $ or _, as those of NATS itself do"
 )
 
 _SUBJECT: Final = re.compile(r'(?![$_])[^. *>"\\]+(?:\.[^. *>"\\]+)*')
-_UNUSUAL: Final = re.compile(r'[ *>"\\%]|[^ -~]')
+_MAY_NEED_ESCAPE: Final = re.compile(r'[ *>"\\%]|[^ -~]')
 
 
 class Subjects:
@@ -28,18 +28,18 @@ class Subjects:
 
     def __init__(self, template: Template, sink: str) -> None:
         if not all(map(_is_subject, examples(template, sink))):
-            raise BadOption("subject", SUBJECTS)
+            raise BadOption("subject", EXPECTED_SUBJECT)
         self._template = template
         self._dotted = DottedTemplate(template, sink, _escape)
-        fixed, placeholder, _ = template.text.replace("{sink}", sink).partition("{")
-        self.pattern = fixed[: fixed.rfind(".") + 1] + ">" if placeholder else fixed
+        prefix, placeholder, _ = template.text.replace("{sink}", sink).partition("{")
+        self.pattern = prefix[: prefix.rfind(".") + 1] + ">" if placeholder else prefix
         """A subject with a wildcard that matches all that the template can give, and possibly more."""
 
     def of(self, message: Message) -> str:
         """Return a message's subject. Raises `Unsendable` if the template gives no valid one."""
         subject = self._dotted.render(message)
         if self._template.constant is None and not _is_subject(subject):
-            raise self._template.refusal(subject, SUBJECTS)
+            raise self._template.refusal(subject, EXPECTED_SUBJECT)
         return subject
 
 
@@ -51,13 +51,15 @@ def matches(pattern: str, subject: str) -> bool:
 
 @lru_cache(maxsize=256)
 def _is_subject(subject: str) -> bool:
-    return subject.isprintable() and len(subject.encode()) <= LONGEST and _SUBJECT.fullmatch(subject) is not None
+    return (
+        subject.isprintable() and len(subject.encode()) <= MAX_SUBJECT_BYTES and _SUBJECT.fullmatch(subject) is not None
+    )
 
 
 def _escape(text: str) -> str:
-    return _UNUSUAL.sub(_escape_character, text)
+    return _MAY_NEED_ESCAPE.sub(_escape_character, text)
 
 
-def _escape_character(found: re.Match[str]) -> str:
-    character = found[0]
+def _escape_character(match: re.Match[str]) -> str:
+    character = match[0]
     return character if character.isprintable() and not character.isascii() else quote(character, safe="")

@@ -32,9 +32,9 @@ from sinks.rabbitmq.publications import Publication
 from sinks.shared.pipelined.connection import Connection, Paused, Transfer, in_slices
 from sinks.shared.pipelined.options import Address
 
-LARGE: Final = 2**20
+LARGE_MESSAGE_BYTES: Final = 2**20
 """The size in bytes from which a message is published alone. RabbitMQ's default limit is 16 MiB, before 4.0 128 MiB."""
-MOST_DENIED_KEYS: Final = 10_000
+MAX_DENIED_KEYS: Final = 10_000
 
 
 class Refused(Exception):
@@ -56,56 +56,60 @@ class RabbitConnection(Connection[Publication]):
         # pika logs each failure several times, with tracebacks and pieces of frames. The relay logs the reason once.
         logging.getLogger("pika").setLevel(logging.CRITICAL + 1)
         self._parameters = _parameters(config, address)
-        self._drops = config.options.unroutable == "drop"
+        self._drop_unroutable = config.options.unroutable == "drop"
         self._exchange = None if config.options.exchange_template else config.options.exchange
         """The exchange without which the whole sink is unavailable; None if messages choose theirs."""
         self._working_exchanges = {self._exchange}
         """The sink's exchange, and the others that have taken a message on this connection."""
         self._publisher: _Publisher | None = None
-        self._requests: _Channel | None = None
+        self._request_channel: _Channel | None = None
         self._denied_keys: set[str] = set()
-        self._large = LARGE
+        self._large_message_bytes = LARGE_MESSAGE_BYTES
         self.blocked: str | None = None
         """The broker's reason for reading nothing from this connection, such as "low on memory"; None if it reads."""
 
     async def open(self) -> None:
         connection = self._pika = AsyncioConnection(
-            self._parameters, self.wake, self._ended, self._ended, asyncio.get_running_loop()
+            self._parameters, self.wake, self._on_closed, self._on_closed, asyncio.get_running_loop()
         )
         await self.until(lambda: connection.is_open)
         connection.add_on_connection_blocked_callback(
-            lambda _, frame: self._block(str(frame.method.reason or "an alarm"))
+            lambda _, frame: self._set_blocked(str(frame.method.reason or "an alarm"))
         )
-        connection.add_on_connection_unblocked_callback(lambda *_: self._block(None))
+        connection.add_on_connection_unblocked_callback(lambda *_: self._set_blocked(None))
 
     async def publish(self, wave: Sequence[Publication], transfer: Transfer) -> None:
         # A larger frame would end the connection. The margin is for what the broker adds on delivery, such as x-death.
-        room = self._pika.params.frame_max - 1024
-        left: deque[Publication] = deque()
-        for one in wave:
-            if one.header_bytes > room:
-                transfer.answered(one, Reject(f"headers of {one.header_bytes:,} bytes: frame_max allows {room:,}"))
-            elif one.early_s:
-                transfer.answered(one, Retry("the task waits for its eta", one.early_s, counted=False))
+        limit = self._pika.params.frame_max - 1024
+        pending: deque[Publication] = deque()
+        for message in wave:
+            if message.header_bytes > limit:
+                transfer.answered(
+                    message, Reject(f"headers of {message.header_bytes:,} bytes: frame_max allows {limit:,}")
+                )
+            elif message.early_s:
+                transfer.answered(message, Retry("the task waits for its eta", message.early_s, counted=False))
             else:
-                left.append(one)
-        searching = False
-        while left:
-            part = [left.popleft()]
-            while left and not (searching or self._is_suspect(part[0]) or self._is_suspect(left[0])):
-                part.append(left.popleft())
+                pending.append(message)
+        is_isolating = False
+        while pending:
+            part = [pending.popleft()]
+            while pending and not (
+                is_isolating or self._is_likely_refused(part[0]) or self._is_likely_refused(pending[0])
+            ):
+                part.append(pending.popleft())
             if refusal := await self._publish_part(part, transfer):
-                unconfirmed = [one for one in part if one.position in transfer.in_flight]
-                searching = len(unconfirmed) > 1
-                if searching:
+                unconfirmed = [message for message in part if message.position in transfer.in_flight]
+                is_isolating = len(unconfirmed) > 1
+                if is_isolating:
                     transfer.give_up()
-                    left.extendleft(reversed(unconfirmed))
+                    pending.extendleft(reversed(unconfirmed))
                 else:
-                    transfer.answered(unconfirmed[0], self._refused(unconfirmed[0], refusal))
+                    transfer.answered(unconfirmed[0], self._record_refusal(unconfirmed[0], refusal))
             elif transfer.outcomes[part[0].position] == DELIVERED:
                 self._denied_keys.discard(part[0].destination)
                 self._working_exchanges.add(part[0].exchange)
-            if left and not transfer.may_publish():
+            if pending and not transfer.may_publish():
                 return
 
     async def ping(self) -> bool:
@@ -116,9 +120,9 @@ class RabbitConnection(Connection[Publication]):
 
     async def request(self, method: str, **arguments: Any) -> Any:
         """Call a method of pika's `Channel`, and return the broker's answer. Raises `Refused` for a channel error."""
-        if self._requests is None or not self._requests.pika.is_open:
-            self._requests = await self._new_channel()
-        return await self._requests.request(method, **arguments)
+        if self._request_channel is None or not self._request_channel.pika.is_open:
+            self._request_channel = await self._new_channel()
+        return await self._request_channel.request(method, **arguments)
 
     async def try_publish(self, exchange: str, routing_key: str) -> None:
         """Publish an empty message in a transaction, and roll that back. Afterwards `blocked` shows an alarm.
@@ -155,38 +159,44 @@ class RabbitConnection(Connection[Publication]):
         """Publish messages, and wait for their confirms. Return the channel error if one of them caused one."""
         self._raise_if_blocked()
         if self._publisher is None or not self._publisher.channel.pika.is_open:
-            self._publisher = _Publisher(await self._new_channel(), drops=self._drops)
+            self._publisher = _Publisher(await self._new_channel(), drop_unroutable=self._drop_unroutable)
             await self._publisher.start()
         publisher, channel = self._publisher, self._publisher.channel
         transfer.publishing(part)
         try:
-            async for some in in_slices(part):
-                publisher.publish(some, transfer)
-            ended = await self.until(lambda: not transfer.in_flight or channel.refusal, transfer.answers_end)
+            async for chunk in in_slices(part):
+                publisher.publish(chunk, transfer)
+            is_answered = await self.until(lambda: not transfer.in_flight or channel.refusal, transfer.answers_end)
         finally:
             publisher.forget()
-        if not ended:
+        if not is_answered:
             # A late channel error would be taken for that of a later message.
             channel.pika.close()
             self._raise_if_blocked()
             await self.ping()
             transfer.defer_unanswered(errors.UNCONFIRMED)
         elif transfer.in_flight and channel.refusal:
-            if not errors.is_about_a_message(channel.refusal) and all(one.exchange == self._exchange for one in part):
+            if not errors.is_about_a_message(channel.refusal) and all(
+                message.exchange == self._exchange for message in part
+            ):
                 raise SinkUnavailable(channel.refusal.reply_text, unknown=False)
             return channel.refusal
         return None
 
-    def _is_suspect(self, one: Publication) -> bool:
-        untried = one.exchange not in self._working_exchanges
-        return untried or len(one.body) >= self._large or one.destination in self._denied_keys
+    def _is_likely_refused(self, message: Publication) -> bool:
+        is_new_exchange = message.exchange not in self._working_exchanges
+        return (
+            is_new_exchange
+            or len(message.body) >= self._large_message_bytes
+            or message.destination in self._denied_keys
+        )
 
-    def _refused(self, one: Publication, refusal: ChannelClosedByBroker) -> Outcome:
-        outcome = errors.outcome_of(refusal, one.destination)
-        if isinstance(outcome, Defer) and len(self._denied_keys) < MOST_DENIED_KEYS:
-            self._denied_keys.add(one.destination)
+    def _record_refusal(self, message: Publication, refusal: ChannelClosedByBroker) -> Outcome:
+        outcome = errors.outcome_of(refusal, message.destination)
+        if isinstance(outcome, Defer) and len(self._denied_keys) < MAX_DENIED_KEYS:
+            self._denied_keys.add(message.destination)
         elif limit := errors.size_limit_in(refusal):
-            self._large = min(self._large, limit)
+            self._large_message_bytes = min(self._large_message_bytes, limit)
         return outcome
 
     def _raise_if_blocked(self) -> None:
@@ -194,11 +204,11 @@ class RabbitConnection(Connection[Publication]):
         if self.blocked:
             raise Paused(f"RabbitMQ blocks publishers: {self.blocked}")
 
-    def _block(self, reason: str | None) -> None:
+    def _set_blocked(self, reason: str | None) -> None:
         self.blocked = reason
         self.wake()
 
-    def _ended(self, connection: object, error: BaseException) -> None:
+    def _on_closed(self, connection: object, error: BaseException) -> None:
         self.fail(errors.describe(error))
 
 
@@ -209,24 +219,24 @@ class _Channel:
         self.connection = connection
         self.pika = channel
         self.refusal: ChannelClosedByBroker | None = None
-        channel.add_on_close_callback(self._closed)
+        channel.add_on_close_callback(self._on_closed)
 
     async def request(self, method: str, **arguments: Any) -> Any:
         """Call a method of pika's `Channel`, and return the broker's answer. Raises `Refused` for a channel error."""
-        answers: list[Any] = []
+        replies: list[Any] = []
 
-        def answered(frame: Any) -> None:
-            answers.append(frame.method)
+        def on_reply(frame: Any) -> None:
+            replies.append(frame.method)
             self.connection.wake()
 
         if self.pika.is_open:
-            getattr(self.pika, method)(callback=answered, **arguments)
-        await self.connection.until(lambda: answers or self.refusal)
+            getattr(self.pika, method)(callback=on_reply, **arguments)
+        await self.connection.until(lambda: replies or self.refusal)
         if self.refusal is not None:
             raise Refused(self.refusal)
-        return answers[0]
+        return replies[0]
 
-    def _closed(self, channel: object, error: Exception) -> None:
+    def _on_closed(self, channel: object, error: Exception) -> None:
         if isinstance(error, ChannelClosedByBroker):
             self.refusal = error
         self.connection.wake()
@@ -235,12 +245,12 @@ class _Channel:
 class _Publisher:
     """A channel in confirm mode. It matches the broker's answers with the messages.
 
-    With `drops`, a message that the broker returns as unroutable is done.
+    With `drop_unroutable`, a message that the broker returns as unroutable is done.
     """
 
-    def __init__(self, channel: _Channel, *, drops: bool) -> None:
+    def __init__(self, channel: _Channel, *, drop_unroutable: bool) -> None:
         self.channel = channel
-        self._drops = drops
+        self._drop_unroutable = drop_unroutable
         self._last_tag = 0
         self._unconfirmed: dict[int, tuple[Publication, Transfer]] = {}
         """The messages by delivery tag, in rising order."""
@@ -253,10 +263,12 @@ class _Publisher:
 
     def publish(self, part: Sequence[Publication], transfer: Transfer) -> None:
         channel = self.channel.pika
-        for one in part if channel.is_open else ():
-            channel.basic_publish(one.exchange, one.routing_key, one.body, one.properties, mandatory=True)
+        for message in part if channel.is_open else ():
+            channel.basic_publish(
+                message.exchange, message.routing_key, message.body, message.properties, mandatory=True
+            )
             self._last_tag += 1
-            self._unconfirmed[self._last_tag] = one, transfer
+            self._unconfirmed[self._last_tag] = message, transfer
 
     def forget(self) -> None:
         """Ignore further answers to what was published."""
@@ -268,20 +280,22 @@ class _Publisher:
 
     def _on_confirm(self, frame: Any) -> None:
         method = frame.method
-        last = method.delivery_tag
-        for tag in list(takewhile(lambda tag: tag <= last, self._unconfirmed)) if method.multiple else [last]:
+        confirmed_tag = method.delivery_tag
+        for tag in (
+            list(takewhile(lambda tag: tag <= confirmed_tag, self._unconfirmed)) if method.multiple else [confirmed_tag]
+        ):
             if tag not in self._unconfirmed:
                 continue
-            one, transfer = self._unconfirmed.pop(tag)
+            message, transfer = self._unconfirmed.pop(tag)
             if isinstance(method, Basic.Nack):
-                transfer.doubt([one])  # Other queues of the exchange may have taken it.
-                transfer.answered(one, Defer(errors.NACKED, one.destination))
-            elif not (self._returned and _identity(one, one.properties) in self._returned):
-                transfer.answered(one, DELIVERED)
-            elif self._drops:
-                transfer.answered(one, errors.DROPPED, "dropped as unroutable")
+                transfer.doubt([message])  # Other queues of the exchange may have taken it.
+                transfer.answered(message, Defer(errors.NACKED, message.destination))
+            elif not (self._returned and _identity(message, message.properties) in self._returned):
+                transfer.answered(message, DELIVERED)
+            elif self._drop_unroutable:
+                transfer.answered(message, errors.DROPPED, "dropped as unroutable")
             else:
-                transfer.answered(one, Defer(errors.unroutable(one.exchange), one.destination))
+                transfer.answered(message, Defer(errors.unroutable(message.exchange), message.destination))
         if not self._unconfirmed:
             self.channel.connection.wake()
 

@@ -60,7 +60,7 @@ NO_CONSUMERS: Final = _kind(
 
 async def examine_queue(connection: RabbitConnection, options: RabbitMqOptions, name: str) -> list[Finding]:
     """Return the findings about a queue that the default exchange routes to."""
-    command = _ctl(options, "list_queues", "name", "type", "messages", "consumers")
+    command = _rabbitmqctl(options, "list_queues", "name", "type", "messages", "consumers")
     try:
         queue = await connection.request("queue_declare", queue=name, passive=True)
     except Refused as error:
@@ -76,22 +76,22 @@ async def examine_publishing(
     connection: RabbitConnection, options: RabbitMqOptions, addresses: Sequence[tuple[str, str]]
 ) -> list[Finding]:
     """Return what keeps the sink from publishing to these pairs of exchange and routing key. "" is any key."""
-    found: list[Finding] = []
+    findings: list[Finding] = []
     for exchange, key in addresses:
         try:
             await connection.try_publish(exchange, key)
         except Refused as error:
             if error.code == NOT_FOUND:
-                what = f'exchange "{exchange}" does not exist in virtual host "{options.virtual_host}"'
-                found.append(EXCHANGE_MISSING.found(what, _ctl(options, "list_exchanges")))
+                description = f'exchange "{exchange}" does not exist in virtual host "{options.virtual_host}"'
+                findings.append(EXCHANGE_MISSING.found(description, _rabbitmqctl(options, "list_exchanges")))
             elif key or not error.about_a_message:
-                found.append(DENIED.found(str(error), _ctl(options, "list_permissions")))
+                findings.append(DENIED.found(str(error), _rabbitmqctl(options, "list_permissions")))
         if connection.blocked:
-            what = f"RabbitMQ blocks publishers: {connection.blocked}"
-            found.append(BLOCKED.found(what, "rabbitmq-diagnostics alarms"))
+            description = f"RabbitMQ blocks publishers: {connection.blocked}"
+            findings.append(BLOCKED.found(description, "rabbitmq-diagnostics alarms"))
             break
-    return list(dict.fromkeys(found))
+    return list(dict.fromkeys(findings))
 
 
-def _ctl(options: RabbitMqOptions, command: str, *arguments: str) -> str:
+def _rabbitmqctl(options: RabbitMqOptions, command: str, *arguments: str) -> str:
     return shlex.join(["rabbitmqctl", command, f"--vhost={options.virtual_host}", *arguments])

@@ -61,8 +61,8 @@ def outcome_of(refusal: ChannelClosedByBroker, routing_key: str) -> Outcome:
 
 def size_limit_in(refusal: ChannelClosedByBroker) -> int | None:
     """Return the broker's `max_message_size` in bytes, if the channel error names it."""
-    found = re.search(r"max size (\d+)", refusal.reply_text)
-    return int(found[1]) if found else None
+    match = re.search(r"max size (\d+)", refusal.reply_text)
+    return int(match[1]) if match else None
 
 
 def describe(error: BaseException) -> str:
@@ -71,7 +71,7 @@ def describe(error: BaseException) -> str:
         if isinstance(error, ConnectionClosed):
             return str(error.reply_text)
         attempts = getattr(error, "exceptions", None) or error.args[:1]
-        inner = getattr(error, "exception", None) or error.__cause__ or next(iter(attempts), None)
-        if not isinstance(inner, BaseException):
+        cause = getattr(error, "exception", None) or error.__cause__ or next(iter(attempts), None)
+        if not isinstance(cause, BaseException):
             return f"{type(error).__name__}: {error}".removesuffix(": ")
-        error = inner
+        error = cause

@@ -15,16 +15,18 @@ from sinks.shared.names import NAMING_KEYS, NamingOptions
 from sinks.shared.pipelined.options import BrokerOptions, Location, Scheme
 from sinks.template import Template
 
-LONGEST_NAME: Final = 255
+MAX_NAME_BYTES: Final = 255
 """The most bytes of AMQP's short strings: names, routing keys and most properties."""
-EXCHANGE_NAMES: Final = f"an exchange's name of at most {LONGEST_NAME} bytes, and none of RabbitMQ's or Celery's own"
-_OWN_EXCHANGE: Final = re.compile(r"celeryev|.*\.pidbox|amq\.rabbitmq\..*|amq\.default", re.DOTALL)
+EXPECTED_EXCHANGE: Final = (
+    f"an exchange's name of at most {MAX_NAME_BYTES} bytes, and none of RabbitMQ's or Celery's own"
+)
+_RESERVED_EXCHANGE: Final = re.compile(r"celeryev|.*\.pidbox|amq\.rabbitmq\..*|amq\.default", re.DOTALL)
 """Matches the exchanges of Celery's events and remote control, of RabbitMQ's logs and traces, and the default one."""
 
 
 def is_exchange_for_messages(name: str) -> bool:
     """Return whether a writer may choose the exchange of this name."""
-    return len(name.encode()) <= LONGEST_NAME and not _OWN_EXCHANGE.fullmatch(name)
+    return len(name.encode()) <= MAX_NAME_BYTES and not _RESERVED_EXCHANGE.fullmatch(name)
 
 
 class RabbitMqOptions(NamingOptions, BrokerOptions):
@@ -65,7 +67,7 @@ class RabbitMqOptions(NamingOptions, BrokerOptions):
 
     @classmethod
     def check_location(cls, location: Location) -> None:
-        if len(location.path.encode()) > LONGEST_NAME or (location.user is None) != (location.password is None):
+        if len(location.path.encode()) > MAX_NAME_BYTES or (location.user is None) != (location.password is None):
             raise ValueError("a long virtual host, or a user without a password")
 
     @field_validator("exchange")
@@ -74,9 +76,9 @@ class RabbitMqOptions(NamingOptions, BrokerOptions):
         if "{" in exchange:
             template = Template(exchange)
             if template.constant is not None or not is_exchange_for_messages(template.example()):
-                raise ValueError(f"a template with a placeholder that gives {EXCHANGE_NAMES}")
-        elif len(exchange.encode()) > LONGEST_NAME:
-            raise ValueError(f"the name of an exchange, of at most {LONGEST_NAME} bytes, or a template")
+                raise ValueError(f"a template with a placeholder that gives {EXPECTED_EXCHANGE}")
+        elif len(exchange.encode()) > MAX_NAME_BYTES:
+            raise ValueError(f"the name of an exchange, of at most {MAX_NAME_BYTES} bytes, or a template")
         # RabbitMQ's tools show the default exchange under this name, but nothing can be published to it.
         return "" if exchange == "amq.default" else exchange
 

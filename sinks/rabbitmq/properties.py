@@ -57,7 +57,7 @@ class Properties(SinkOptions):
         # Every placeholder without a default gets a digit, which suits each of the properties.
         example = re.sub(r"\{[^{}:]*\}", "1", template.text)
         if not re.fullmatch(r"\{[^{}]*:\}", example):
-            _value(name, Template(example).example())
+            _parse_property(name, Template(example).example())
         return template
 
     @property
@@ -67,20 +67,20 @@ class Properties(SinkOptions):
 
 def properties_of(message: Message, templates: dict[str, Template], sink: str) -> dict[str, Any]:
     """Return a message's properties by the names of AMQP. Raises `Unsendable` for a value that RabbitMQ refuses."""
-    found = {}
+    properties = {}
     for name, template in templates.items():
         try:
-            found[name] = _value(name, template.render(message, sink))
+            properties[name] = _parse_property(name, template.render(message, sink))
         except TemplateError as error:
-            headers = [place.removeprefix("header.") for place in template.places if place.startswith("header.")]
+            headers = [field.removeprefix("header.") for field in template.places if field.startswith("header.")]
             if any(isinstance(message.headers.get(header), list | dict) for header in headers):
                 raise Unsendable(f"properties.{name}: {error}") from None
         except ValueError as error:
             raise Unsendable(f'properties.{name}: expected "{template}" to give {error}') from None
-    return found
+    return properties
 
 
-def _value(name: str, text: str) -> int | str:
+def _parse_property(name: str, text: str) -> int | str:
     """Return a property's value as pika takes it. Raises `ValueError` with a description of the valid ones."""
     number = _NUMBER.fullmatch(text)
     if name == "priority":

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from pika import BasicProperties
 
 from sinks.base import BadOption, Message, SinkConfig, Unsendable
-from sinks.rabbitmq.options import EXCHANGE_NAMES, LONGEST_NAME, RabbitMqOptions, is_exchange_for_messages
+from sinks.rabbitmq.options import EXPECTED_EXCHANGE, MAX_NAME_BYTES, RabbitMqOptions, is_exchange_for_messages
 from sinks.rabbitmq.properties import DIRECT_REPLY, properties_of
 from sinks.shared.envelopes.celery import early_s, named, task_id_of, to_task
 from sinks.shared.envelopes.celery_checks import decode
@@ -24,16 +24,16 @@ PERSISTENT: Final = 2
 VIA: Final = " via exchange "
 """The text between the routing key and the exchange, in the destination of a message that chooses its exchange."""
 
-_BROKERS_HEADER: Final = re.compile(
+_RESERVED_HEADER: Final = re.compile(
     r"B?CC|x-(?:death|delay|delivery-count|acquired-count|received-from|shovelled"
     r"|(?:first-death|last-death|stream|opt|amqp|basic)-.*)",
     re.DOTALL,
 )
 """Matches the headers that RabbitMQ or its plug-ins act on. `CC` and `BCC` are further routing keys."""
-_CELERYS_QUEUE: Final = re.compile(r"celeryev\..*|.*\.pidbox", re.DOTALL)
+_RESERVED_CELERY_QUEUE: Final = re.compile(r"celeryev\..*|.*\.pidbox", re.DOTALL)
 """Matches the queues of Celery's events and remote control."""
 _TEXT_PROPERTIES: Final = ("correlation_id", "reply_to", "expiration", "message_id", "type", "user_id", "app_id")
-_DEEPEST: Final = 30
+_MAX_DEPTH: Final = 30
 """The most levels of tables and arrays in a task's headers. pika encodes 32."""
 _FIXED_BYTES: Final = 128
 """An upper bound for the framing of a content header, the `message_id` and the properties of fixed size."""
@@ -61,13 +61,13 @@ class PublicationMaker:
     def __init__(self, config: SinkConfig[RabbitMqOptions]) -> None:
         self._config = config
         options = self._options = config.options
-        self._template = options.routing
-        self._exchanges = options.exchange_template
+        self._key_template = options.routing
+        self._exchange_template = options.exchange_template
         self._properties = options.properties.templates
-        self._dotted = DottedTemplate(self._template, config.name, lambda text: text.replace("%", "%25"))
-        self._content = ContentMaker(config.name, options.envelope, options.source, _fits)
-        for example in examples(self._template, config.name):
-            if expected := self._problem(example):
+        self._dotted = DottedTemplate(self._key_template, config.name, lambda text: text.replace("%", "%25"))
+        self._content = ContentMaker(config.name, options.envelope, options.source, _is_valid_header)
+        for example in examples(self._key_template, config.name):
+            if expected := self._routing_key_problem(example):
                 raise BadOption("routing_key", expected)
 
     def routing_key_of(self, message: Message) -> str:
@@ -75,9 +75,9 @@ class PublicationMaker:
         if self._options.exchange:
             key = self._dotted.render(message)
         else:  # It is a queue's name, in which a dot means nothing.
-            key = self._template.render(message, self._config.name)
-        if self._template.constant is None and (expected := self._problem(key)):
-            raise self._template.refusal(key, expected)
+            key = self._key_template.render(message, self._config.name)
+        if self._key_template.constant is None and (expected := self._routing_key_problem(key)):
+            raise self._key_template.refusal(key, expected)
         return key
 
     def destination_of(self, message: Message) -> str:
@@ -88,8 +88,8 @@ class PublicationMaker:
         """Return the publication of the message at `position` of its batch, or raise `Unsendable`."""
         client = self._client_header(message)
         address = self._address(message, client)
-        texts: dict[str, Any] = {"type": message.kind}
-        fixed: dict[str, Any] = {
+        text_fields: dict[str, Any] = {"type": message.kind}
+        fixed_fields: dict[str, Any] = {
             "message_id": str(message.message_id),
             "timestamp": max(message.created_us // 1_000_000, 0),
             "delivery_mode": PERSISTENT,
@@ -101,30 +101,34 @@ class PublicationMaker:
             if client is None:
                 task_id = task_id_of(message)
                 headers, body, reply_to = to_task(task, task_id, self._options.json_types)
-                texts |= {"correlation_id": task_id, "reply_to": reply_to or ""}
-                texts |= {"content_type": JSON, "content_encoding": "utf-8"}
+                text_fields |= {"correlation_id": task_id, "reply_to": reply_to or ""}
+                text_fields |= {"content_type": JSON, "content_encoding": "utf-8"}
             else:
-                headers, given, body = client_task(task, client, self._options.json_types, self._options.content_types)
-                headers, (texts, fixed) = _amqp_headers(headers), _amqp_properties(given)
-                texts |= {"content_type": client.content_type, "content_encoding": client.content_encoding}
-            if texts.get("reply_to") == DIRECT_REPLY:
+                headers, task_properties, body = client_task(
+                    task, client, self._options.json_types, self._options.content_types
+                )
+                headers, (text_fields, fixed_fields) = _amqp_headers(headers), _amqp_properties(task_properties)
+                text_fields |= {"content_type": client.content_type, "content_encoding": client.content_encoding}
+            if text_fields.get("reply_to") == DIRECT_REPLY:
                 raise Unsendable(f'header "celery.reply_to": expected a queue, not {DIRECT_REPLY}')
             size = _size_of_field(headers, 0) if client else _size_of_task_headers(headers)
             # In an ordered sink, the later messages of its key would wait with it.
             wait_s = 0.0 if self._config.ordered else early_s(message, headers)
         else:
-            body, texts["content_type"], attributes, headers = self._content.make(message)
+            body, text_fields["content_type"], attributes, headers = self._content.make(message)
             headers |= attributes
             size = sum([len(name.encode()) + len(text.encode()) + 6 for name, text in headers.items()])
         if self._properties:
             for name, value in properties_of(message, self._properties, self._config.name).items():
-                (texts if isinstance(value, str) else fixed).setdefault(name, value)  # A task's own comes first.
-        for name, text in texts.items():
+                (text_fields if isinstance(value, str) else fixed_fields).setdefault(
+                    name, value
+                )  # A task's own comes first.
+        for name, text in text_fields.items():
             length = len(text.encode())
-            if length > LONGEST_NAME:
-                raise Unsendable(f'AMQP takes at most {LONGEST_NAME} bytes in the property "{name}", not {length:,}')
+            if length > MAX_NAME_BYTES:
+                raise Unsendable(f'AMQP takes at most {MAX_NAME_BYTES} bytes in the property "{name}", not {length:,}')
             size += length
-        properties = BasicProperties(headers=headers, **fixed, **texts)
+        properties = BasicProperties(headers=headers, **fixed_fields, **text_fields)
         return Publication(position, *address, body, properties, size + _FIXED_BYTES, wait_s)
 
     def _client_header(self, message: Message) -> ClientHeader | None:
@@ -132,39 +136,45 @@ class PublicationMaker:
 
     def _address(self, message: Message, client: ClientHeader | None) -> tuple[str, str, str]:
         """Return a message's destination, exchange and routing key."""
-        own = self._options.exchange
+        sink_exchange = self._options.exchange
         if client is None or not client.exchange:
             key = self.routing_key_of(message)
-            if self._exchanges is None:
-                return key, own, key
-            exchange = self._exchanges.render(message, self._config.name)
+            if self._exchange_template is None:
+                return key, sink_exchange, key
+            exchange = self._exchange_template.render(message, self._config.name)
             if not is_exchange_for_messages(exchange):
-                raise self._exchanges.refusal(exchange, EXCHANGE_NAMES)
+                raise self._exchange_template.refusal(exchange, EXPECTED_EXCHANGE)
             return f"{key}{VIA}{exchange}", exchange, key
         exchange, key = client.exchange, client.routing_key
         # With the default template and exchange, a writer can reach every queue anyway.
-        if self._template.text != "{header.queue:celery}" or own not in ("", exchange) or self._exchanges:
+        if (
+            self._key_template.text != "{header.queue:celery}"
+            or sink_exchange not in ("", exchange)
+            or self._exchange_template
+        ):
             raise Unsendable("the task names an exchange: expected a sink without another exchange or a routing_key")
-        if not is_exchange_for_messages(exchange) or len(key.encode()) > LONGEST_NAME:
-            raise Unsendable(f"expected an exchange for tasks and a routing key, each of at most {LONGEST_NAME} bytes")
-        return key if own else f"{key}{VIA}{exchange}", exchange, key
+        if not is_exchange_for_messages(exchange) or len(key.encode()) > MAX_NAME_BYTES:
+            raise Unsendable(
+                f"expected an exchange for tasks and a routing key, each of at most {MAX_NAME_BYTES} bytes"
+            )
+        return key if sink_exchange else f"{key}{VIA}{exchange}", exchange, key
 
-    def _problem(self, key: str) -> str | None:
+    def _routing_key_problem(self, key: str) -> str | None:
         """Return a description of the valid routing keys if `key` is none of them."""
-        if not 0 < len(key.encode()) <= LONGEST_NAME:
-            return f"a routing key of 1 to {LONGEST_NAME} bytes"
+        if not 0 < len(key.encode()) <= MAX_NAME_BYTES:
+            return f"a routing key of 1 to {MAX_NAME_BYTES} bytes"
         if self._options.exchange:
             return None
         # The broker confirms a message for a direct reply-to name without storing it.
         if key.startswith("amq."):
             return "a queue's name that does not begin with amq., which RabbitMQ reserves"
-        if self._options.envelope == "celery" and _CELERYS_QUEUE.fullmatch(key):
+        if self._options.envelope == "celery" and _RESERVED_CELERY_QUEUE.fullmatch(key):
             return "a queue for tasks, not one of Celery's own (celeryev.…, ….pidbox)"
         return None
 
 
-def _fits(name: str, text: str) -> bool:
-    return 0 < len(name.encode()) <= LONGEST_NAME and not _BROKERS_HEADER.fullmatch(name)
+def _is_valid_header(name: str, text: str) -> bool:
+    return 0 < len(name.encode()) <= MAX_NAME_BYTES and not _RESERVED_HEADER.fullmatch(name)
 
 
 def _amqp_headers(headers: dict[str, Any]) -> dict[str, Any]:
@@ -172,29 +182,35 @@ def _amqp_headers(headers: dict[str, Any]) -> dict[str, Any]:
     if {"CC", "BCC"} & headers.keys():
         raise Unsendable('header "celery.headers": expected no CC or BCC, by which RabbitMQ would route')
     # A retry repeats the headers that RabbitMQ has added to the first delivery.
-    kept = {name: value for name, value in headers.items() if name == "x-delay" or not _BROKERS_HEADER.fullmatch(name)}
-    for name in {"argsrepr", "kwargsrepr"} & kept.keys():
+    task_headers = {
+        name: value for name, value in headers.items() if name == "x-delay" or not _RESERVED_HEADER.fullmatch(name)
+    }
+    for name in {"argsrepr", "kwargsrepr"} & task_headers.keys():
         # These texts for logs quote the arguments, where JSON allows half of a surrogate pair.
-        kept[name] = kept[name] and str(kept[name]).encode(errors="backslashreplace").decode()
-    decoded: dict[str, Any] = decode(json.dumps(kept).encode(), (), 'header "celery.headers"')
-    return decoded
+        task_headers[name] = task_headers[name] and str(task_headers[name]).encode(errors="backslashreplace").decode()
+    decoded_headers: dict[str, Any] = decode(json.dumps(task_headers).encode(), (), 'header "celery.headers"')
+    return decoded_headers
 
 
-def _amqp_properties(given: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+def _amqp_properties(task_properties: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the properties of a task of Celery's client that AMQP has: the texts, and the numbers."""
-    texts = {name: given[name] for name in _TEXT_PROPERTIES if given.get(name) is not None}
+    text_fields = {name: task_properties[name] for name in _TEXT_PROPERTIES if task_properties.get(name) is not None}
     limits = {"delivery_mode": 3, "priority": 2**8, "timestamp": 2**63}
-    numbers = {name: given[name] for name in limits if given.get(name) is not None}
-    wrong = [name for name, text in texts.items() if not isinstance(text, str)]
-    wrong += [name for name, number in numbers.items() if type(number) is not int or not 0 <= number < limits[name]]
-    if wrong:
-        raise Unsendable(f'header "celery.properties.{wrong[0]}": expected a value that fits this property of AMQP')
-    return texts, numbers
+    numbers = {name: task_properties[name] for name in limits if task_properties.get(name) is not None}
+    invalid_names = [name for name, text in text_fields.items() if not isinstance(text, str)]
+    invalid_names += [
+        name for name, number in numbers.items() if type(number) is not int or not 0 <= number < limits[name]
+    ]
+    if invalid_names:
+        raise Unsendable(
+            f'header "celery.properties.{invalid_names[0]}": expected a value that fits this property of AMQP'
+        )
+    return text_fields, numbers
 
 
 def _size_of_task_headers(headers: dict[str, Any]) -> int:
     for name in headers:
-        if _BROKERS_HEADER.fullmatch(name):
+        if _RESERVED_HEADER.fullmatch(name):
             raise Unsendable('header "celery.headers": expected none that RabbitMQ acts on, such as CC, BCC or x-death')
     # `to_task` has checked the headers with their typed values decoded, but on AMQP kombu decodes only the body.
     if any(isinstance(limit, dict) for limit in headers.get("timelimit") or ()):
@@ -204,15 +220,15 @@ def _size_of_task_headers(headers: dict[str, Any]) -> int:
 
 def _size_of_field(value: Any, depth: int) -> int:
     """Return an upper bound for the bytes of a JSON value in an AMQP table. Raises `Unsendable` if none holds it."""
-    if depth > _DEEPEST:
-        raise Unsendable(f"a task's headers: expected at most {_DEEPEST} levels")
+    if depth > _MAX_DEPTH:
+        raise Unsendable(f"a task's headers: expected at most {_MAX_DEPTH} levels")
     match value:
         case str():
             return 5 + len(value.encode())
         case list():
             return 5 + sum(_size_of_field(item, depth + 1) for item in value)
-        case dict() if any(len(name.encode()) > LONGEST_NAME for name in value):
-            raise Unsendable(f"a task's headers: expected names of at most {LONGEST_NAME} bytes")
+        case dict() if any(len(name.encode()) > MAX_NAME_BYTES for name in value):
+            raise Unsendable(f"a task's headers: expected names of at most {MAX_NAME_BYTES} bytes")
         case dict():
             return 5 + sum(1 + len(name.encode()) + _size_of_field(item, depth + 1) for name, item in value.items())
         case int() if not -(2**63) <= value < 2**63:

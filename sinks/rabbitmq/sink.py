@@ -18,7 +18,7 @@ from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
 from sinks.rabbitmq.connection import RabbitConnection, Refused
 from sinks.rabbitmq.doctor import examine_publishing, examine_queue
 from sinks.rabbitmq.errors import DROPPED
-from sinks.rabbitmq.options import LONGEST_NAME, RabbitMqOptions
+from sinks.rabbitmq.options import MAX_NAME_BYTES, RabbitMqOptions
 from sinks.rabbitmq.publications import VIA, Publication, PublicationMaker
 from sinks.references import Referring
 from sinks.shared.pipelined.options import Address
@@ -35,17 +35,17 @@ class RabbitMqSink(PipelinedSink[RabbitMqOptions, Publication, RabbitConnection]
     def __init__(self, config: SinkConfig[RabbitMqOptions]) -> None:
         super().__init__(config)
         self._maker = PublicationMaker(config)
-        self._dropped = 0
+        self._dropped_count = 0
 
     def send(self, batch: Batch) -> Sequence[Outcome]:
         outcomes = super().send(batch)
         if self.config.options.unroutable == "drop":
-            self._dropped += sum(outcome is DROPPED for outcome in outcomes)
+            self._dropped_count += sum(outcome is DROPPED for outcome in outcomes)
         return outcomes
 
     @property
     def messages_dropped(self) -> int:
-        return self._dropped
+        return self._dropped_count
 
     @classmethod
     def takes_hand_over(cls, options: RabbitMqOptions) -> bool:
@@ -53,8 +53,8 @@ class RabbitMqSink(PipelinedSink[RabbitMqOptions, Publication, RabbitConnection]
 
     def fingerprint(self) -> str:
         options = self.config.options
-        place = f"{options.location.servers} vhost {options.virtual_host}"
-        return f'rabbitmq {place} exchange "{options.exchange}" routing key {options.routing}'
+        location = f"{options.location.servers} vhost {options.virtual_host}"
+        return f'rabbitmq {location} exchange "{options.exchange}" routing key {options.routing}'
 
     @property
     def sole_destination(self) -> str | None:
@@ -80,8 +80,8 @@ class RabbitMqSink(PipelinedSink[RabbitMqOptions, Publication, RabbitConnection]
     def check_window(self, wanted: Wanted) -> None:
         if not wanted.queues and (self.config.options.exchange or not self.sole_destination):
             raise BadOption("window.queues", "the queues to count, because bindings or messages choose them")
-        if not all(0 < len(name.encode()) <= LONGEST_NAME for name in wanted.queues):
-            raise BadOption("window.queues", f"names of 1 to {LONGEST_NAME} bytes")
+        if not all(0 < len(name.encode()) <= MAX_NAME_BYTES for name in wanted.queues):
+            raise BadOption("window.queues", f"names of 1 to {MAX_NAME_BYTES} bytes")
 
     def load(self, wanted: Wanted) -> Load:
         return Load(self.call(partial(_depth, {*wanted.queues} or {self.sole_destination or ""})))
@@ -110,7 +110,7 @@ class RabbitMqSink(PipelinedSink[RabbitMqOptions, Publication, RabbitConnection]
 
 async def _depth(queues: Collection[str], connection: RabbitConnection) -> int:
     try:
-        found = [await connection.request("queue_declare", queue=queue, passive=True) for queue in queues]
+        queue_states = [await connection.request("queue_declare", queue=queue, passive=True) for queue in queues]
     except Refused as error:
         raise SinkUnavailable(str(error), unknown=False) from None
-    return sum(queue.message_count for queue in found)
+    return sum(queue.message_count for queue in queue_states)

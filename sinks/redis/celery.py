@@ -15,7 +15,7 @@ from sinks.basics.deprecation import moved
 from sinks.receipts import Tracked, Tracker
 from sinks.redis.connection import bulk, pairs
 from sinks.redis.doctor import Write
-from sinks.redis.fence import SAMPLE_JOBS, JobSink, scaled
+from sinks.redis.fence import SAMPLE_JOBS, JobSink, extrapolate
 from sinks.redis.plan import Command, Push, check_size
 from sinks.redis.results import CeleryTracker
 from sinks.redis.stream import is_stream_name
@@ -33,7 +33,7 @@ __getattr__ = moved(
     __name__, {name: f"sinks.shared.envelopes.celery:{name}" for name in ("TaskHeaders", "CeleryHeader")}
 )
 
-QUEUE_NAMES: Final = (
+EXPECTED_QUEUE: Final = (
     "a queue's name without control characters, which is no key of Celery (unacked, _kombu.…, celery-task-meta-…), of "
     "Sidekiq or of the relay"
 )
@@ -70,7 +70,7 @@ class CeleryOptions(NamingOptions, RedisOptions):
     @classmethod
     def _check_queue(cls, queue: Template) -> Template:
         if not is_queue_name(queue.constant or queue.text):
-            raise ValueError(QUEUE_NAMES)
+            raise ValueError(EXPECTED_QUEUE)
         return queue
 
 
@@ -84,7 +84,7 @@ class CelerySink(JobSink[CeleryOptions], Tracked, Previewed):
 
     def __init__(self, config: SinkConfig[CeleryOptions]) -> None:
         super().__init__(config)
-        config.options.queue.check("queue", config.name, is_queue_name, QUEUE_NAMES)
+        config.options.queue.check("queue", config.name, is_queue_name, EXPECTED_QUEUE)
 
     @classmethod
     def takes_hand_over(cls, options: CeleryOptions) -> bool:
@@ -92,7 +92,7 @@ class CelerySink(JobSink[CeleryOptions], Tracked, Previewed):
 
     def fingerprint(self) -> str:
         options = self.config.options
-        return f"{self.place} celery {options.prefix} queue {options.queue}"
+        return f"{self.location} celery {options.prefix} queue {options.queue}"
 
     def key_of(self, message: Message) -> str:
         return self._key(self._queue_of(message), client_header(message))
@@ -101,7 +101,7 @@ class CelerySink(JobSink[CeleryOptions], Tracked, Previewed):
         template = self.config.options.queue
         queue = template.render(message, self.config.name)
         if not is_queue_name(queue):
-            raise template.refusal(queue, QUEUE_NAMES)
+            raise template.refusal(queue, EXPECTED_QUEUE)
         return destination_of(message, queue)
 
     def _key(self, queue: str, client: ClientHeader | None) -> str:
@@ -110,15 +110,15 @@ class CelerySink(JobSink[CeleryOptions], Tracked, Previewed):
         if client is None:
             return prefix + queue
         if client.prefix not in (None, prefix):
-            theirs = quoted(client.prefix or "")
-            raise Unsendable(f"the application's global_keyprefix is {theirs}: give the sink the same prefix")
+            client_prefix = quoted(client.prefix or "")
+            raise Unsendable(f"the application's global_keyprefix is {client_prefix}: give the sink the same prefix")
         if client.broadcast:
             if self.config.options.queue != CHOSEN_BY_TASK or ".pidbox" in queue or queue.startswith("celeryev"):
                 raise Unsendable("a broadcast: expected a sink with the default queue, and no exchange of Celery's own")
-            database = "{db}" if client.literal_db else self.place.options.get("db", 0)
+            database = "{db}" if client.literal_db else self.location.options.get("db", 0)
             return f"{prefix}/{database}.{queue}"
         if not is_queue_name(queue + client.list_suffix.replace(SEPARATORS[0], " ")):
-            raise Unsendable(f'header "celery.list_suffix": expected {QUEUE_NAMES}')
+            raise Unsendable(f'header "celery.list_suffix": expected {EXPECTED_QUEUE}')
         return prefix + queue + client.list_suffix
 
     def job_id(self, message: Message) -> str:
@@ -140,20 +140,20 @@ class CelerySink(JobSink[CeleryOptions], Tracked, Previewed):
         queues = {*wanted.queues} or {options.queue.constant or ""}
         keys = {options.prefix + queue for queue in queues}
         depth = sum(self._read("LLEN", key) for key in keys)
-        by_priority = {f"{key}{separator}{step}" for key in keys for separator in SEPARATORS for step in range(1, 10)}
-        depth += sum(filter(None, self._read_beside(*(("LLEN", key) for key in by_priority - keys))))
-        return Load(depth + (self._unacked(queues) if wanted.unacked else 0))
+        priority_keys = {f"{key}{separator}{step}" for key in keys for separator in SEPARATORS for step in range(1, 10)}
+        depth += sum(filter(None, self._read_optional(*(("LLEN", key) for key in priority_keys - keys))))
+        return Load(depth + (self._count_unacked(queues) if wanted.unacked else 0))
 
-    def _unacked(self, queues: Collection[str]) -> int:
+    def _count_unacked(self, queues: Collection[str]) -> int:
         """Return the number of tasks of `queues` that workers hold unacknowledged, except those with a later `eta`."""
         key = self.config.options.prefix + "unacked"
         total, cursor, sample = self._read("HLEN", key), b"0", dict[bytes, bytes]()
         while total and len(sample) < SAMPLE_JOBS:
-            cursor, flat = self._read("HSCAN", key, cursor, "COUNT", SAMPLE_JOBS)
-            sample |= pairs(flat)
+            cursor, page = self._read("HSCAN", key, cursor, "COUNT", SAMPLE_JOBS)
+            sample |= pairs(page)
             if cursor == b"0":
                 break
-        return scaled([_is_due_in(entry, queues) for entry in sample.values()], total)
+        return extrapolate([_is_due_in(entry, queues) for entry in sample.values()], total)
 
     def _example_writes(self, destinations: Sequence[str]) -> list[Write]:
         # The destination of a broadcast is a Pub/Sub channel, and not a key.
@@ -161,7 +161,7 @@ class CelerySink(JobSink[CeleryOptions], Tracked, Previewed):
         return [("list", ("LPUSH", key, "")) for key in destinations if not key.startswith(channels)]
 
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
-        lpush = cache(lambda key: Command(key, "LPUSH", key, many=True))
+        lpush = cache(lambda key: Command(key, "LPUSH", key, variadic=True))
         options = self.config.options
         wrap = partial(
             document_of,
@@ -185,7 +185,7 @@ def _is_due_in(entry: bytes, queues: Collection[str]) -> bool:
     try:
         task, _, queue = json.loads(entry)
         eta = task["headers"].get("eta")
-        at = None if eta is None else datetime.fromisoformat(eta)
-        return queue in queues and (at is None or at.replace(tzinfo=at.tzinfo or UTC) <= datetime.now(UTC))
+        due_at = None if eta is None else datetime.fromisoformat(eta)
+        return queue in queues and (due_at is None or due_at.replace(tzinfo=due_at.tzinfo or UTC) <= datetime.now(UTC))
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
         return False

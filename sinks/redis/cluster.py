@@ -45,17 +45,17 @@ class _AnyHeaders(dict[str, Any]):
         return f"{{{self._text}}}{name}"
 
 
-def one_slot(name: Callable[[Message], str], *, of_key: bool) -> bool:
-    """Return whether the keys that `name` gives messages always hash to one slot; with `of_key`, only for messages with
+def maps_to_one_slot(key_of: Callable[[Message], str], *, per_key: bool) -> bool:
+    """Return whether the keys that `key_of` gives messages always hash to one slot; with `per_key`, only for messages with
     the same key.
 
     This is tested with sample messages that have nothing in common, or nothing but their key.
     """
     slots = set()
     for number in range(1, 5):
-        kind, key, headers = f"{{{number}}}", "key" if of_key else f"key-{number}", _AnyHeaders(str(number))
+        kind, key, headers = f"{{{number}}}", "key" if per_key else f"key-{number}", _AnyHeaders(str(number))
         probe = Message(number, kind, key, b"", None, headers, UUID(int=number), attempts=1, created_us=number)
-        slots.add(slot_of(name(probe)))
+        slots.add(slot_of(key_of(probe)))
     return len(slots) == 1
 
 
@@ -79,7 +79,7 @@ class Tags(dict[int, str]):
         return self[slot]
 
 
-class Range(NamedTuple):
+class SlotRange(NamedTuple):
     """A range of slots with one primary."""
 
     first: int
@@ -89,44 +89,44 @@ class Range(NamedTuple):
     """The number of replicas that could take over."""
 
 
-def _ranges(answer: list[Any], asked: Address) -> list[Range]:
-    """Parse the `CLUSTER SLOTS` reply of the node `asked`. The reply leaves out failed replicas."""
+def _parse_ranges(reply: list[Any], queried_node: Address) -> list[SlotRange]:
+    """Parse the `CLUSTER SLOTS` reply of the node `queried_node`. The reply leaves out failed replicas."""
     # A node that does not know its own name gives none.
     return sorted(
-        Range(first, last, (host.decode() if host else asked[0], port), len(replicas))
-        for first, last, (host, port, *_), *replicas in answer
+        SlotRange(first, last, (host.decode() if host else queried_node[0], port), len(replicas))
+        for first, last, (host, port, *_), *replicas in reply
     )
 
 
-def _range_of(slot: int, ranges: list[Range]) -> Range | None:
-    at = bisect_right(ranges, slot, key=lambda each: each.first) - 1
-    return ranges[at] if at >= 0 and slot <= ranges[at].last else None
+def _range_of(slot: int, ranges: list[SlotRange]) -> SlotRange | None:
+    index = bisect_right(ranges, slot, key=lambda slot_range: slot_range.first) - 1
+    return ranges[index] if index >= 0 and slot <= ranges[index].last else None
 
 
 class Cluster:
     """The slot layout of a Redis Cluster, and one connection to each node."""
 
-    def __init__(self, place: Location, config: SinkConfig) -> None:
-        self._place = place
+    def __init__(self, location: Location, config: SinkConfig) -> None:
+        self._location = location
         self._config = config
         self._connections: dict[Address, RedisConnection] = {}
-        self._ranges: list[Range] = []
-        self._former: deque[tuple[float, list[Range]]] = deque()
+        self._ranges: list[SlotRange] = []
+        self._recent_layouts: deque[tuple[float, list[SlotRange]]] = deque()
         """The slot layouts that were read in the last `DEMOTION_S` seconds, each with the monotonic time of the
         read."""
-        self._moved: dict[int, Address] = {}
+        self._redirects: dict[int, Address] = {}
         """The owners that MOVED errors have named since the layout was read, by slot."""
         self._read_at = 0.0
-        for address in place.addresses:
+        for address in location.addresses:
             self._connection(address)
 
-    def refresh(self, *, at_once: bool) -> None:
-        """Read the slot layout again if it is older than `LAYOUT_TTL_S`, or `at_once`. Raises `SinkUnavailable` if no
+    def refresh(self, *, force: bool) -> None:
+        """Read the slot layout again if it is older than `LAYOUT_TTL_S`, or `force`. Raises `SinkUnavailable` if no
         node reports a working cluster."""
-        if at_once or time.monotonic() - self._read_at >= LAYOUT_TTL_S:
-            self.learn()
+        if force or time.monotonic() - self._read_at >= LAYOUT_TTL_S:
+            self.read_layout()
 
-    def learn(self) -> RedisConnection:
+    def read_layout(self) -> RedisConnection:
         """Read the slot layout from the first node that reports a working cluster, and return that node's connection.
 
         Raises `SinkUnavailable` if there is none.
@@ -137,41 +137,41 @@ class Cluster:
             if time.monotonic() > now + self._config.send_timeout:
                 break
             try:
-                answer, info = connection.call(request("CLUSTER", "SLOTS"), request("CLUSTER", "INFO"))
+                reply, info = connection.call(request("CLUSTER", "SLOTS"), request("CLUSTER", "INFO"))
             except SinkUnavailable as error:
                 reason = error.reason
             else:
                 # A node that a partition cut off still names itself; a denied CLUSTER INFO proves nothing.
                 if not isinstance(info, bytes) or b"cluster_state:fail" not in info:
-                    self._accept(_ranges(answer, address), now)
+                    self._store_layout(_parse_ranges(reply, address), now)
                     return connection
                 reason = f"{address[0]}:{address[1]} reports CLUSTERDOWN"
             self._connections[address] = self._connections.pop(address)  # the next time it is asked last
         raise SinkUnavailable(reason, unknown=False)
 
-    def _accept(self, ranges: list[Range], now: float) -> None:
+    def _store_layout(self, ranges: list[SlotRange], now: float) -> None:
         self._read_at = now
-        self._ranges, self._moved = ranges, {}
-        self._former.append((now, ranges))
-        while self._former[0][0] < now - DEMOTION_S:
-            self._former.popleft()
-        for address in self._connections.keys() - self.nodes - set(self._place.addresses):
+        self._ranges, self._redirects = ranges, {}
+        self._recent_layouts.append((now, ranges))
+        while self._recent_layouts[0][0] < now - DEMOTION_S:
+            self._recent_layouts.popleft()
+        for address in self._connections.keys() - self.nodes - set(self._location.addresses):
             self._connections.pop(address).drop()
 
     def owner(self, slot: int) -> Address | None:
         """Return the last known primary of a slot."""
-        found = _range_of(slot, self._ranges)
-        return self._moved.get(slot) or (found.owner if found else None)
+        slot_range = _range_of(slot, self._ranges)
+        return self._redirects.get(slot) or (slot_range.owner if slot_range else None)
 
     def replicas(self, slot: int) -> int:
         """Return the highest replica count of a slot in the layouts of the last `DEMOTION_S` seconds."""
-        found = [_range_of(slot, ranges) for _, ranges in self._former]
-        return max((each.replicas for each in found if each), default=0)
+        slot_ranges = [_range_of(slot, ranges) for _, ranges in self._recent_layouts]
+        return max((slot_range.replicas for slot_range in slot_ranges if slot_range), default=0)
 
     @property
     def nodes(self) -> set[Address]:
         """The nodes that serve slots."""
-        return {each.owner for each in self._ranges}
+        return {slot_range.owner for slot_range in self._ranges}
 
     def primaries(self, slot: int | None) -> list[RedisConnection]:
         """Return the connection to the primary of `slot` in a list; with None, those to all primaries."""
@@ -189,15 +189,15 @@ class Cluster:
             try:
                 return self._connection(owner).call(*requests)
             except SinkUnavailable as error:
-                moved = moved_to(error.reason)
-                if moved is None:
+                redirect = moved_to(error.reason)
+                if redirect is None:
                     raise
-                self._moved[slot] = (moved[0] or owner[0], moved[1])
+                self._redirects[slot] = (redirect[0] or owner[0], redirect[1])
         raise SinkUnavailable(f"slot {slot} keeps moving", unknown=False)
 
     def _connection(self, address: Address) -> RedisConnection:
         if address not in self._connections:
-            self._connections[address] = RedisConnection(pool_at(self._place, self._config, address))
+            self._connections[address] = RedisConnection(pool_at(self._location, self._config, address))
         return self._connections[address]
 
     def drop(self, slot: int | None = None) -> None:

@@ -55,14 +55,14 @@ class RedisConnection:
             redis.exceptions.NoScriptError: the script is not loaded; nothing was done.
         """
         connection = self._connect()
-        left = answered = False
+        was_sent = was_answered = False
         try:
             connection.send_packed_command(requests[:1])
-            left = True
+            was_sent = True
             connection.send_packed_command(requests[1:], check_health=False)
-            answers = [connection.read_response()]
-            answered = True
-            return answers + [_read_reply(connection) for _ in requests[1:]]
+            replies = [connection.read_response()]
+            was_answered = True
+            return replies + [_read_reply(connection) for _ in requests[1:]]
         except redis.exceptions.NoScriptError:
             if len(requests) > 1:
                 connection.disconnect()
@@ -70,7 +70,7 @@ class RedisConnection:
         except redis.RedisError as error:
             connection.disconnect()
             # A partly sent request is never executed: the server waits for its last byte.
-            unknown = answered or (left and not refused(error))
+            unknown = was_answered or (was_sent and not refused(error))
             raise SinkUnavailable(describe(error), unknown=unknown) from error
         finally:
             self.pool.release(connection)
@@ -84,7 +84,7 @@ class RedisConnection:
                 uses_tls = issubclass(self.pool.connection_class, redis.SSLConnection)
                 reason = _TLS_HINTS.explain_first_connection(reason, uses_tls=uses_tls)
             raise SinkUnavailable(reason, unknown=False) from error
-        self.peer, self._has_connected = _peer(connection), True
+        self.peer, self._has_connected = _peer_address(connection), True
         return connection
 
     def drop(self) -> None:
@@ -93,7 +93,7 @@ class RedisConnection:
         self.pool.disconnect()
 
 
-def _peer(connection: Any) -> str | None:
+def _peer_address(connection: Any) -> str | None:
     try:
         name = connection._sock.getpeername()  # redis-py has no other way to ask
     except (AttributeError, OSError):
@@ -108,9 +108,9 @@ def _read_reply(connection: Any) -> Any:
         return error
 
 
-def pairs(answer: list[Any] | dict[Any, Any]) -> dict[Any, Any]:
+def pairs(reply: list[Any] | dict[Any, Any]) -> dict[Any, Any]:
     """Return a map reply as a dict. RESP2 sends it as a flat list of names and values."""
-    return answer if isinstance(answer, dict) else dict(zip(answer[::2], answer[1::2], strict=True))
+    return reply if isinstance(reply, dict) else dict(zip(reply[::2], reply[1::2], strict=True))
 
 
 def request(*arguments: Argument) -> bytes:
@@ -131,28 +131,28 @@ def bulks(arguments: Iterable[Argument]) -> bytes:
     return b"".join(map(bulk, arguments))
 
 
-def pool_at(place: Location, config: SinkConfig, address: Address | None = None) -> redis.ConnectionPool:
+def pool_at(location: Location, config: SinkConfig, address: Address | None = None) -> redis.ConnectionPool:
     """Return a connection pool for a URL's server, or for its node at `address`. Raises `ValueError` if redis-py
     refuses an option of `client`, and `BadOption` for one of the URL's query."""
     try:
-        return _pool_at(place, config, address)
+        return _build_pool(location, config, address)
     except ValueError as error:
-        name = _refused_parameter(place, config, str(error))
+        name = _refused_parameter(location, config, str(error))
         if name is None:
             raise
         # With an "@" in the query, the name may be a part of a password that was not percent-encoded.
-        query = [value for key, value in place.options.items() if key not in ("username", "password")]
-        shown = f'the parameter "{name}"' if name.isidentifier() and "@" not in str(query) else "a parameter"
-        fault = "names no readable file" if isinstance(error, BadClient) else "has a name or value that it refuses"
-        raise BadOption("url", f"a URL that redis-py takes ({shown} {fault})") from None
+        query = [value for key, value in location.options.items() if key not in ("username", "password")]
+        label = f'the parameter "{name}"' if name.isidentifier() and "@" not in str(query) else "a parameter"
+        problem = "names no readable file" if isinstance(error, BadClient) else "has a name or value that it refuses"
+        raise BadOption("url", f"a URL that redis-py takes ({label} {problem})") from None
 
 
-def _refused_parameter(place: Location, config: SinkConfig, problem: str) -> str | None:
+def _refused_parameter(location: Location, config: SinkConfig, problem: str) -> str | None:
     """Return the parameter of the URL without which `problem` goes away, if there is one."""
-    for name in sorted(place.options.keys() - {"connection_class", "path"}):
-        others = {other: value for other, value in place.options.items() if other != name}
+    for name in sorted(location.options.keys() - {"connection_class", "path"}):
+        other_options = {key: value for key, value in location.options.items() if key != name}
         try:
-            _pool_at(replace(place, options=others), config, None)
+            _build_pool(replace(location, options=other_options), config, None)
         except ValueError as error:
             if str(error) == problem:
                 continue
@@ -160,48 +160,50 @@ def _refused_parameter(place: Location, config: SinkConfig, problem: str) -> str
     return None
 
 
-def _pool_at(place: Location, config: SinkConfig, address: Address | None) -> redis.ConnectionPool:
-    given = _given_options(place, config)
-    given.pop("sentinel_kwargs", None)
+def _build_pool(location: Location, config: SinkConfig, address: Address | None) -> redis.ConnectionPool:
+    user_options = _user_options(location, config)
+    user_options.pop("sentinel_kwargs", None)
     if address is not None:
-        given |= {"host": address[0], "port": address[1]}
-    options = {"protocol": 2, "socket_keepalive": True, **given, **_timeout_options(config.send_timeout)}
+        user_options |= {"host": address[0], "port": address[1]}
+    options = {"protocol": 2, "socket_keepalive": True, **user_options, **_timeout_options(config.send_timeout)}
     if "path" in options:  # a Unix socket has no such option
         del options["socket_keepalive"]
-    return _checked(lambda: redis.ConnectionPool(**options, redis_connect_func=_greet, decode_responses=False))
+    return _validated_pool(
+        lambda: redis.ConnectionPool(**options, redis_connect_func=_handshake, decode_responses=False)
+    )
 
 
 def sentinel_pools(
-    place: Location, config: SinkConfig, longest_s: float = SENTINEL_TIMEOUT_S
+    location: Location, config: SinkConfig, max_timeout_s: float = SENTINEL_TIMEOUT_S
 ) -> list[redis.ConnectionPool]:
     """Return a connection pool for each of a URL's sentinels. Their login and TLS options are in
     `client.sentinel_kwargs`. Raises `ValueError` if redis-py does not know an option."""
-    given = _given_options(place, config)
-    tls = {name: value for name, value in given.items() if name.startswith("ssl")}
-    if "connection_class" in place.options:
+    user_options = _user_options(location, config)
+    tls = {name: value for name, value in user_options.items() if name.startswith("ssl")}
+    if "connection_class" in location.options:
         tls["ssl"] = True
     # All of them together must leave time for the primary itself.
-    timeouts = _timeout_options(min(longest_s, config.send_timeout / (len(place.addresses) + 1)))
-    options = {"protocol": 2, **tls, **given.get("sentinel_kwargs", {}), **timeouts, "decode_responses": False}
+    timeouts = _timeout_options(min(max_timeout_s, config.send_timeout / (len(location.addresses) + 1)))
+    options = {"protocol": 2, **tls, **user_options.get("sentinel_kwargs", {}), **timeouts, "decode_responses": False}
 
     def pool(host: str, port: int) -> redis.ConnectionPool:
-        return _checked(lambda: redis.Redis(host, port, **options).connection_pool)
+        return _validated_pool(lambda: redis.Redis(host, port, **options).connection_pool)
 
-    return [pool(*address) for address in place.addresses]
+    return [pool(*address) for address in location.addresses]
 
 
-def _given_options(place: Location, config: SinkConfig) -> dict[str, Any]:
+def _user_options(location: Location, config: SinkConfig) -> dict[str, Any]:
     """Return the options of redis-py from the URL's query and from `client`."""
-    given = {**place.options, **config.client}
-    if isinstance(verify := given.get("ssl_cert_reqs"), str):
+    user_options = {**location.options, **config.client}
+    if isinstance(verify := user_options.get("ssl_cert_reqs"), str):
         # Celery's URLs say CERT_NONE, where redis-py wants "none".
-        given["ssl_cert_reqs"] = verify.lower().removeprefix("ssl.").removeprefix("cert_")
-    return given
+        user_options["ssl_cert_reqs"] = verify.lower().removeprefix("ssl.").removeprefix("cert_")
+    return user_options
 
 
-def _checked(make: Callable[[], redis.ConnectionPool]) -> redis.ConnectionPool:
+def _validated_pool(make_pool: Callable[[], redis.ConnectionPool]) -> redis.ConnectionPool:
     try:
-        pool = make()
+        pool = make_pool()
         pool.connection_class(**pool.connection_kwargs)
     except (TypeError, ValueError, redis.RedisError) as error:
         raise ValueError(f"options that redis-py knows, in client or in the URL ({error})") from None
@@ -213,7 +215,7 @@ def _timeout_options(timeout: float) -> dict[str, Any]:
     return {"socket_timeout": timeout, "socket_connect_timeout": timeout, "retry": Retry(NoBackoff(), 0)}
 
 
-def _greet(connection: Any) -> None:
+def _handshake(connection: Any) -> None:
     """Run redis-py's handshake and a PING, so that a server that is loading or needs a login refuses before it gets a
     batch."""
     connection.on_connect()

@@ -132,34 +132,36 @@ def examine_server(connection: RedisConnection, backlog: Backlog, share: float) 
     name = options.get("path") or f"{host}:{port}"
     cli = shlex.join(["redis-cli", *(["-s", name] if "path" in options else ["-h", host, "-p", str(port)])])
     info = read_info(connection, "default")
-    if hidden := [field for field in ("maxmemory_policy", "maxmemory", "aof_enabled", "role") if field not in info]:
-        what = f"Redis at {name} does not tell {', '.join(hidden)}: the sink's user needs the command INFO"
+    if hidden_fields := [
+        field for field in ("maxmemory_policy", "maxmemory", "aof_enabled", "role") if field not in info
+    ]:
+        detail = f"Redis at {name} does not tell {', '.join(hidden_fields)}: the sink's user needs the command INFO"
         user = shlex.quote(options.get("username") or "default")
-        yield NOT_CHECKED.found(what, f"{cli} acl setuser {user} +info")
-    yield from _losses(info, name, cli)
-    yield from _memory(info, name, cli, backlog, share)
+        yield NOT_CHECKED.found(detail, f"{cli} acl setuser {user} +info")
+    yield from _examine_durability(info, name, cli)
+    yield from _examine_memory(info, name, cli, backlog, share)
 
 
-def _losses(info: Mapping[str, Any], name: str, cli: str) -> Iterator[Finding]:
+def _examine_durability(info: Mapping[str, Any], name: str, cli: str) -> Iterator[Finding]:
     if info.get("role") == "slave":
         primary = f"{info.get('master_host')}:{info.get('master_port')}"
         yield REPLICA.found(f"Redis at {name} is a replica of {primary}", f"{cli} role")
     policy = info.get("maxmemory_policy", "noeviction")
     if policy != "noeviction":
-        what = f"Redis at {name} has maxmemory-policy {policy}: under memory pressure {eviction_risk(policy)}"
-        yield EVICTION.found(what, f"{cli} config set maxmemory-policy noeviction")
+        detail = f"Redis at {name} has maxmemory-policy {policy}: under memory pressure {eviction_risk(policy)}"
+        yield EVICTION.found(detail, f"{cli} config set maxmemory-policy noeviction")
     if info.get("aof_enabled") == 0:
         yield PERSISTENCE.found(f"Redis at {name} has no append-only file", f"{cli} config set appendonly yes")
-    for field, again in (("rdb_last_bgsave_status", "bgsave"), ("aof_last_write_status", "bgrewriteaof")):
+    for field, retry_command in (("rdb_last_bgsave_status", "bgsave"), ("aof_last_write_status", "bgrewriteaof")):
         if info.get(field, "ok") != "ok":
-            yield SAVE_FAILED.found(f"Redis at {name} could not write to disk ({field})", f"{cli} {again}")
+            yield SAVE_FAILED.found(f"Redis at {name} could not write to disk ({field})", f"{cli} {retry_command}")
 
 
-def _memory(info: Mapping[str, Any], name: str, cli: str, backlog: Backlog, share: float) -> Iterator[Finding]:
-    most, used = info.get("maxmemory") or info.get("total_system_memory"), info.get("used_memory", 0)
-    coming = 0 if backlog.has_window else round(share * (backlog.size + OVERHEAD_BYTES * backlog.messages))
-    if most and used + coming > FULL_FRACTION * most:
-        what = f"Redis at {name} uses {about_size(used)} of {about_size(most)}"
-        if coming:
-            what += f", and the messages that wait need about {about_size(coming)}"
-        yield MEMORY.found(what, f"{cli} config set maxmemory {2 * (used + coming) // 2**20 + 1}mb")
+def _examine_memory(info: Mapping[str, Any], name: str, cli: str, backlog: Backlog, share: float) -> Iterator[Finding]:
+    limit, used_bytes = info.get("maxmemory") or info.get("total_system_memory"), info.get("used_memory", 0)
+    backlog_bytes = 0 if backlog.has_window else round(share * (backlog.size + OVERHEAD_BYTES * backlog.messages))
+    if limit and used_bytes + backlog_bytes > FULL_FRACTION * limit:
+        detail = f"Redis at {name} uses {about_size(used_bytes)} of {about_size(limit)}"
+        if backlog_bytes:
+            detail += f", and the messages that wait need about {about_size(backlog_bytes)}"
+        yield MEMORY.found(detail, f"{cli} config set maxmemory {2 * (used_bytes + backlog_bytes) // 2**20 + 1}mb")

@@ -22,7 +22,7 @@ BEFORE = "BEFORE"
 """The script's status for a message that an earlier claim had pushed, and that it did not push again."""
 
 # The whole server is unavailable or refuses this client: no message's fault.
-_SERVER = re.compile(
+_SERVER_UNAVAILABLE = re.compile(
     r"(?:^|[\s-])(?:OOM|READONLY|LOADING|MISCONF|NOREPLICAS|MASTERDOWN|CLUSTERDOWN|TRYAGAIN|MOVED|ASK|CROSSSLOT|BUSY"
     r"|NOAUTH|WRONGPASS|DENIED)\b|Script attempted to access"
 )
@@ -46,7 +46,7 @@ _DENIED = re.compile(
     re.IGNORECASE,
 )
 _MOVED = re.compile(r"^MOVED \d+ (.*):(\d+)$")
-_CLIENT = re.compile(
+_CLIENT_REFUSED = re.compile(
     r"^(?:NOAUTH|WRONGPASS|DENIED)\b|^NOPERM\b(?!.*\bkeys?\b)|^CLUSTERDOWN The cluster|unknown (?:redis )?command",
     re.IGNORECASE,
 )
@@ -77,19 +77,19 @@ def refused(error: redis.RedisError) -> bool:
         return False
     if type(error) in _CODE_OF_CLASS or text.startswith("Protocol error"):
         return True
-    return isinstance(error, redis.ResponseError) and bool(_SERVER.search(text) or _DENIED.search(text))
+    return isinstance(error, redis.ResponseError) and bool(_SERVER_UNAVAILABLE.search(text) or _DENIED.search(text))
 
 
 def client_refused(reason: str) -> bool:
     """Return whether the error text `reason` (from `describe`) would come from every node of a cluster: a failed login,
     a denied or unknown command, or a cluster that is down."""
-    return bool(_CLIENT.search(reason))
+    return bool(_CLIENT_REFUSED.search(reason))
 
 
 def moved_to(reason: str) -> tuple[str, int] | None:
     """Return the host and port of a MOVED error, or None for another error. An empty host means the same host."""
-    found = _MOVED.search(reason)
-    return (found[1], int(found[2])) if found else None
+    match = _MOVED.search(reason)
+    return (match[1], int(match[2])) if match else None
 
 
 def outcome_of(error: str, key: str) -> Outcome:
@@ -101,7 +101,7 @@ def outcome_of(error: str, key: str) -> Outcome:
     if error == BEHIND:
         return AFTER_FAILURE
     reason = f"{key}: {describe(error)}"
-    if _SERVER.search(error) or _UNDECLARED in error:
+    if _SERVER_UNAVAILABLE.search(error) or _UNDECLARED in error:
         return Defer(reason)
     if _TOO_LARGE.search(error):
         return Reject(reason)

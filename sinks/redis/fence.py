@@ -50,10 +50,10 @@ def memory_used(fence: ServerFence | ClusterServers, key: str) -> float:
     """Return the fraction of its memory that the server of `key` uses. Raises `SinkUnavailable` if it is unknown."""
     lines = fence.read(key, request("INFO", "memory")).decode().splitlines()
     info = dict(line.split(":", 1) for line in lines if ":" in line)
-    most = int(info.get("maxmemory", 0)) or int(info.get("total_system_memory", 0))
-    if not most:
+    limit = int(info.get("maxmemory", 0)) or int(info.get("total_system_memory", 0))
+    if not limit:
         raise SinkUnavailable("INFO does not say how much memory Redis may use: set maxmemory", unknown=False)
-    return int(info["used_memory"]) / most
+    return int(info["used_memory"]) / limit
 
 
 class RedisSink(Sink[RedisOptionsT_co], Measured, Examined):
@@ -67,14 +67,14 @@ class RedisSink(Sink[RedisOptionsT_co], Measured, Examined):
     def __init__(self, config: SinkConfig[RedisOptionsT_co]) -> None:
         """Raises `ValueError` if redis-py does not know an option of `client`."""
         super().__init__(config)
-        self.place = place = parse(config.options.url)
-        self._open = False
+        self.location = location = parse(config.options.url)
+        self._is_open = False
         self.fence: ServerFence | SlotFence
-        if place.kind == "cluster":
-            self.fence = SlotFence(place, config, self.key_of)
+        if location.kind == "cluster":
+            self.fence = SlotFence(location, config, self.key_of)
         else:
-            fence = SentinelFence if place.kind == "sentinel" else ServerFence
-            self.fence = fence(place, config, self.cluster_refusal)
+            fence_class = SentinelFence if location.kind == "sentinel" else ServerFence
+            self.fence = fence_class(location, config, self.cluster_refusal)
 
     @abstractmethod
     def key_of(self, message: Message) -> str:
@@ -104,16 +104,16 @@ class RedisSink(Sink[RedisOptionsT_co], Measured, Examined):
     def _pusher(self, batch: Batch) -> Callable[[Message], Push]:
         return self.pusher(batch)
 
-    def _reading(self) -> ServerFence | SlotFence:
+    def _connected_fence(self) -> ServerFence | SlotFence:
         """Return the fence, connected to the current primary."""
-        if not self._open:
+        if not self._is_open:
             self.open()
         elif isinstance(self.fence, ServerFence):
-            self.fence.find()
+            self.fence.locate_primary()
         return self.fence
 
     def load(self, wanted: Wanted) -> Load:
-        self._reading()
+        self._connected_fence()
         load = self.waiting(wanted) if wanted.depth or wanted.age else Load()
         return load._replace(memory=memory_used(self.fence, self.sole_destination or "")) if wanted.memory else load
 
@@ -139,7 +139,7 @@ class RedisSink(Sink[RedisOptionsT_co], Measured, Examined):
 
     def open(self) -> None:
         self.fence.open()
-        self._open = True
+        self._is_open = True
 
     def ask(self) -> bool:
         self.fence.close()
@@ -147,7 +147,7 @@ class RedisSink(Sink[RedisOptionsT_co], Measured, Examined):
         return True
 
     def close(self) -> None:
-        self._open = False
+        self._is_open = False
         self.fence.close()
 
     def send(self, batch: Batch) -> Sequence[Outcome]:
@@ -157,8 +157,10 @@ class RedisSink(Sink[RedisOptionsT_co], Measured, Examined):
         plan = Plan(batch, self._pusher(batch), ordered=self.config.ordered, ledger=ledger)
         outcomes = self.fence.push(batch, plan)
         if batch.receipts is not None:
-            delivered = (one for one in batch.messages if isinstance(outcomes.get(one.id, DELIVERED), Delivered))
-            batch.receipts.by_id.update((one.id, self.receipt(one, plan)) for one in delivered)
+            delivered_messages = (
+                message for message in batch.messages if isinstance(outcomes.get(message.id, DELIVERED), Delivered)
+            )
+            batch.receipts.by_id.update((message.id, self.receipt(message, plan)) for message in delivered_messages)
         if not outcomes:
             return [DELIVERED] * len(batch.messages)
         return [outcomes.get(message.id, DELIVERED) for message in batch.messages]
@@ -179,15 +181,15 @@ class JobSink(RedisSink[RedisOptionsT_co], Counting):
         if batch.receipts is None or not (ledger := batch.receipts.ledger):
             return push
 
-        def tagged(message: Message) -> Push:
+        def push_with_tag(message: Message) -> Push:
             if "adopted_from" not in message.headers:
                 return push(message)
             return push(message._replace(headers=with_tag(message.headers, self.tag_path, tag_of(ledger, message.id))))
 
-        return tagged
+        return push_with_tag
 
     def _primary(self) -> RedisConnection:
-        return self._reading().primaries(None)[0]
+        return self._connected_fence().primaries(None)[0]
 
     def job_id(self, message: Message) -> str:
         """Return the id by which consumers know this job."""
@@ -199,14 +201,14 @@ class JobSink(RedisSink[RedisOptionsT_co], Counting):
     def receipt(self, message: Message, plan: Plan) -> Receipt:
         return Receipt(plan.destination(message.id), digest(message.data), self.job_id(message))
 
-    def _read_beside(self, *commands: tuple[Argument, ...]) -> list[Any]:
+    def _read_optional(self, *commands: tuple[Argument, ...]) -> list[Any]:
         """Return the replies to commands that read keys beside the queues, in one round trip; None for each refusal.
 
         A refusal does not fail the measurement, because a Redis user may be limited to the queues. It is logged once.
         """
         (connection,) = self.fence.primaries(None)  # These sinks refuse a cluster.
         # Only an error of the first request is raised, so that is one which every sink may send.
-        _, *replies = connection.call(request("EVAL", "return 0", 0), *(request(*one) for one in commands))
+        _, *replies = connection.call(request("EVAL", "return 0", 0), *(request(*command) for command in commands))
         for command, reply in zip(commands, replies, strict=True):
             if isinstance(reply, Exception) and not str(reply).startswith("WRONGTYPE"):
                 _warn_of_refusal(self.config.name, str(command[0]))
@@ -215,9 +217,9 @@ class JobSink(RedisSink[RedisOptionsT_co], Counting):
     def pushes(self, ledger: str, ids: Sequence[int]) -> list[int]:
         self.open()
         counts: list[int] = []
-        for head, neighbours in groupby(map(str, ids), lambda text: text[:-4]):
-            key = self.ledger_argument(ledger) + head
-            fields = [part for text in neighbours for part in ("GET", "u2", f"#{int(text[-4:])}")]
+        for id_prefix, group in groupby(map(str, ids), lambda id_text: id_text[:-4]):
+            key = self.ledger_argument(ledger) + id_prefix
+            fields = [part for id_text in group for part in ("GET", "u2", f"#{int(id_text[-4:])}")]
             counts += self.fence.read(key, request("BITFIELD", key, *fields))
         return counts
 
@@ -228,6 +230,6 @@ def _warn_of_refusal(sink: str, command: str) -> None:
     log.warning(text, sink, command, code="window_incomplete")
 
 
-def scaled(sample: Sequence[bool], total: int) -> int:
+def extrapolate(sample: Sequence[bool], total: int) -> int:
     """Return how many of `total` jobs count, if `sample` says for some of them whether they do. It rounds up."""
     return -(-sum(sample) * max(total, len(sample)) // len(sample)) if sample else 0

@@ -17,13 +17,13 @@ FUNCTIONS: Final = Path(__file__).with_name("lag.lua").read_text("utf-8")
 """The Lua functions that a script may begin with."""
 AT_OLDEST: Final = "0-1"
 """The position of a group that is to begin at the oldest entry, and has no claim to those that were deleted before."""
-PAGE: Final = 250
+PAGE_SIZE: Final = 250
 PAGE_BYTES: Final = 1_000_000
-"""One script counts at most `PAGE` entries, and about so many bytes. Redis serves nobody else meanwhile."""
-COUNTING_S: Final = 1.0
+"""One script counts at most `PAGE_SIZE` entries, and about so many bytes. Redis serves nobody else meanwhile."""
+COUNT_BUDGET_S: Final = 1.0
 """The seconds for which unread entries are counted, where Redis does not know their number. The rest is estimated."""
 
-_STATE: Final = f"""{FUNCTIONS}
+_STATE_SCRIPT: Final = f"""{FUNCTIONS}
 local key = KEYS[1]
 if redis.call('EXISTS', key) == 0 then return {{0, 0, 0, false, false, false, 0}} end
 local stream, group = fields_of(redis.call('XINFO', 'STREAM', key)), group_of(key, ARGV[1])
@@ -39,7 +39,7 @@ return {{unread, pending[1], lost, first and first[1] or false, pending[2], last
 """
 """It returns the unread entries or -1, the pending ones, the number of `loss_of`, the ids of the first unread, the
 first pending and the last entry, and the stream's length."""
-_COUNT: Final = """
+_COUNT_SCRIPT: Final = """
 local page = redis.call('XRANGE', KEYS[1], '(' .. ARGV[1], '+', 'COUNT', ARGV[2])
 local bytes = 1
 for _, entry in ipairs(page) do for _, part in ipairs(entry[2]) do bytes = bytes + #part end end
@@ -56,14 +56,14 @@ class StreamLag:
         self._call, self._observer = call, observer
 
     def measure(self) -> Measurement:
-        unread, pending, lost, first, first_pending, last, length = self._call(
-            "EVAL", _STATE, 1, self._stream, self._group
+        unread, pending, lost, first_id, first_pending, last_id, length = self._call(
+            "EVAL", _STATE_SCRIPT, 1, self._stream, self._group
         )
-        if first and unread < 1:
-            unread = self._count(first, last, length)
-        began_ms = [_ms_of(one) for one in (first, first_pending) if one]
-        oldest_s = max(time.time() - min(began_ms) / 1000, 0.0) if began_ms and length else 0.0
-        return Measurement(min(unread + pending, length), oldest_s, lost=self._number_of(lost))
+        if first_id and unread < 1:
+            unread = self._count_unread(first_id, last_id, length)
+        timestamps_ms = [_timestamp_ms(entry_id) for entry_id in (first_id, first_pending) if entry_id]
+        oldest_s = max(time.time() - min(timestamps_ms) / 1000, 0.0) if timestamps_ms and length else 0.0
+        return Measurement(min(unread + pending, length), oldest_s, lost=self._lost_count(lost))
 
     def start_of_new_group(self) -> list[Argument]:
         """Return the last arguments of `XGROUP CREATE`.
@@ -78,41 +78,47 @@ class StreamLag:
         stream = pairs(self._call("XINFO", "STREAM", self._stream))
         if not stream[b"length"] or stream[b"first-entry"][0] == AT_OLDEST.encode():
             return [0 if stream[b"length"] else stream[b"last-generated-id"]]
-        added = stream.get(b"entries-added")
-        return [AT_OLDEST] if added is None else [AT_OLDEST, "ENTRIESREAD", added - stream[b"length"]]
+        entries_added = stream.get(b"entries-added")
+        return [AT_OLDEST] if entries_added is None else [AT_OLDEST, "ENTRIESREAD", entries_added - stream[b"length"]]
 
     def report_skipped(self, lost: int) -> None:
         """Report the loss that a read has skipped, if there is one. `lost` is the number of `take_loss`."""
-        if number := self._number_of(lost):
-            self._report(number, str(lost) if lost > 0 else "an unknown number of")
+        if count := self._lost_count(lost):
+            self._report(count, str(lost) if lost > 0 else "an unknown number of")
 
-    def report_gone(self, missing: Collection[bytes]) -> list[bytes]:
+    def report_deleted(self, entry_ids: Collection[bytes]) -> list[bytes]:
         """Report and return those of these pending entries that the stream has deleted."""
-        if gone := [one for one in missing if not self._call("XRANGE", self._stream, one, one)]:
-            self._report(len(gone), str(len(gone)))
-        return gone
+        if deleted_ids := [
+            entry_id for entry_id in entry_ids if not self._call("XRANGE", self._stream, entry_id, entry_id)
+        ]:
+            self._report(len(deleted_ids), str(len(deleted_ids)))
+        return deleted_ids
 
-    def _number_of(self, lost: int) -> int:
+    def _lost_count(self, lost: int) -> int:
         # Only a full stream is trimmed by the sink. Otherwise somebody has tidied up behind the group.
         return lost if lost >= 0 else int(self._maxlen is not None and -lost >= self._maxlen)
 
-    def _report(self, number: int, in_words: str) -> None:
+    def _report(self, count: int, count_text: str) -> None:
         text = "Redis has deleted %s entries of stream %s before group %s ran them"
-        log.error(text, in_words, self._stream, self._group, code="source_lost_messages")
-        self._observer.note_loss(number)
+        log.error(text, count_text, self._stream, self._group, code="source_lost_messages")
+        self._observer.note_loss(count)
 
-    def _count(self, first: bytes, last: bytes, length: int) -> int:
-        """Return about how many entries there are from the id `first` on."""
-        total, most, after, deadline = 1, 4, first, time.monotonic() + COUNTING_S
+    def _count_unread(self, first_id: bytes, last_id: bytes, length: int) -> int:
+        """Return about how many entries there are from the id `first_id` on."""
+        total, limit, cursor, deadline = 1, 4, first_id, time.monotonic() + COUNT_BUDGET_S
         while time.monotonic() < deadline:
-            found, after, size = self._call("EVAL", _COUNT, 1, self._stream, after, most)
-            total += found
-            if found < most:
+            page_count, cursor, size = self._call("EVAL", _COUNT_SCRIPT, 1, self._stream, cursor, limit)
+            total += page_count
+            if page_count < limit:
                 return int(total)
-            most = min(PAGE_BYTES * found // size + 1, 4 * most, PAGE)
-        counted_ms = _ms_of(after) - _ms_of(first)
-        return max(total, 1 + (total - 1) * (_ms_of(last) - _ms_of(first)) // counted_ms) if counted_ms else length
+            limit = min(PAGE_BYTES * page_count // size + 1, 4 * limit, PAGE_SIZE)
+        counted_ms = _timestamp_ms(cursor) - _timestamp_ms(first_id)
+        return (
+            max(total, 1 + (total - 1) * (_timestamp_ms(last_id) - _timestamp_ms(first_id)) // counted_ms)
+            if counted_ms
+            else length
+        )
 
 
-def _ms_of(position: bytes) -> int:
+def _timestamp_ms(position: bytes) -> int:
     return int(position.partition(b"-")[0])

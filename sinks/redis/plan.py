@@ -25,11 +25,11 @@ class _TooLarge(Unsendable):
     """An argument is longer than Redis takes."""
 
 
-def check_size(data: bytes, largest: int) -> None:
-    """Raise `Unsendable` if `data` has more than `largest` bytes. The server would close the connection instead, which
+def check_size(data: bytes, limit: int) -> None:
+    """Raise `Unsendable` if `data` has more than `limit` bytes. The server would close the connection instead, which
     looks like an outage."""
-    if len(data) > largest:
-        raise _TooLarge(f"too large: {len(data)} bytes, and this Redis takes {largest} (proto-max-bulk-len)")
+    if len(data) > limit:
+        raise _TooLarge(f"too large: {len(data)} bytes, and this Redis takes {limit} (proto-max-bulk-len)")
 
 
 class Command:
@@ -38,17 +38,19 @@ class Command:
     Args:
         key: the Redis key that it pushes to.
         command: the command's name and arguments, without those of the messages.
-        needs: a command to run before it, which must succeed too.
-        many: True if the command takes several messages at once.
+        prerequisite: a command to run before it, which must succeed too.
+        variadic: True if the command takes several messages at once.
     """
 
-    __slots__ = ("arguments", "key", "many", "packed")
+    __slots__ = ("arguments", "key", "packed", "variadic")
 
-    def __init__(self, key: str, *command: Argument, needs: Sequence[Argument] = (), many: bool = False) -> None:
-        condition: list[Argument] = [len(needs), *needs, 0, 0, 0] if needs else []
+    def __init__(
+        self, key: str, *command: Argument, prerequisite: Sequence[Argument] = (), variadic: bool = False
+    ) -> None:
+        condition: list[Argument] = [len(prerequisite), *prerequisite, 0, 0, 0] if prerequisite else []
         arguments = [*condition, len(command), *command]
         self.key = key
-        self.many = many
+        self.variadic = variadic
         self.packed = bulks(arguments)
         self.arguments = len(arguments)
 
@@ -63,7 +65,7 @@ class _Group:
 
     command: Command
     width: int
-    singly: bool
+    one_call_per_message: bool
     """True if the command is called for each message, and False if once for all."""
     ids: list[int]
     packed: list[bytes]
@@ -92,7 +94,11 @@ class Part:
         self.arguments = 0
         for group in groups:
             count = len(group.ids)
-            self.packed += [group.command.packed, bulks([count, group.width, int(group.singly)]), *group.packed]
+            self.packed += [
+                group.command.packed,
+                bulks([count, group.width, int(group.one_call_per_message)]),
+                *group.packed,
+            ]
             self.arguments += group.command.arguments + 3 + count * group.width
 
 
@@ -116,8 +122,8 @@ class Plan:
         if batch.withdrawn:
             self._withdraw([message for message in messages if message.id in batch.withdrawn], push)
             messages = [message for message in messages if message.id not in batch.withdrawn]
-        self._collect(messages, push, ordered)
-        self._key_numbers = _numbers(messages) if ordered else None
+        self._group_pushes(messages, push, ordered)
+        self._key_numbers = _number_keys(messages) if ordered else None
 
     def whole(self) -> Part:
         return Part(self._groups, list(self.refused), self._key_numbers, self._ledger)
@@ -134,22 +140,22 @@ class Plan:
         slots = groups | withdrawn
         return {slot: Part(groups[slot], withdrawn[slot], self._key_numbers, self._ledger) for slot in slots}
 
-    def outcomes(self, errors: Mapping[int, str]) -> dict[int, Outcome]:
+    def outcomes(self, statuses: Mapping[int, str]) -> dict[int, Outcome]:
         """Convert the statuses that `run_script` returns into outcomes, both by `Message.id`.
 
         Also stores the ids of stream entries in `positions`.
         """
-        return {message_id: self._outcome(message_id, error) for message_id, error in errors.items()}
+        return {message_id: self._outcome(message_id, status) for message_id, status in statuses.items()}
 
-    def _outcome(self, message_id: int, error: str) -> Outcome:
-        if error == BEFORE:
+    def _outcome(self, message_id: int, status: str) -> Outcome:
+        if status == BEFORE:
             return ARRIVED
-        if error.startswith("AT "):
-            self.positions[message_id] = error.removeprefix("AT ")
+        if status.startswith("AT "):
+            self.positions[message_id] = status.removeprefix("AT ")
             return DELIVERED
         if message_id in self.refused:
             return self.refused[message_id]
-        return outcome_of(error, self.destination(message_id))
+        return outcome_of(status, self.destination(message_id))
 
     def destination(self, message_id: int) -> str:
         """Return the Redis key that a message is pushed to."""
@@ -166,7 +172,7 @@ class Plan:
             with suppress(Exception):
                 self._withdrawn[message.id] = push(message)[0].key
 
-    def _collect(self, messages: Sequence[Message], push: Callable[[Message], Push], ordered: bool) -> None:
+    def _group_pushes(self, messages: Sequence[Message], push: Callable[[Message], Push], ordered: bool) -> None:
         groups: dict[Command, _Group] = {}
         outcomes = BatchOutcomes(messages, ordered=ordered)
         for position in outcomes.undecided():
@@ -184,15 +190,15 @@ class Plan:
             if group is None or group.width != width or len(group.ids) == MAX_PER_COMMAND:
                 if ordered:
                     groups.clear()  # A message that joined an earlier group would overtake this one.
-                group = groups[command] = _Group(command, width, ordered or not command.many, [], [])
+                group = groups[command] = _Group(command, width, ordered or not command.variadic, [], [])
                 self._groups.append(group)
             group.ids.append(message.id)
             group.packed.append(packed)
-        decided = zip(messages, outcomes, strict=True)
-        self.refused |= {message.id: outcome for message, outcome in decided if outcome is not None}
+        message_outcomes = zip(messages, outcomes, strict=True)
+        self.refused |= {message.id: outcome for message, outcome in message_outcomes if outcome is not None}
 
 
-def _numbers(messages: Sequence[Message]) -> dict[int, int]:
+def _number_keys(messages: Sequence[Message]) -> dict[int, int]:
     """Number the distinct keys of the messages from 1. Return each message's number by its id; 0 if it has no key."""
     numbers: dict[str | None, int] = {None: 0}
     return {message.id: numbers.setdefault(message.key, len(numbers)) for message in messages}

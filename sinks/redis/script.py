@@ -18,7 +18,7 @@ from sinks.redis.plan import Part
 SCRIPT: Final = Path(__file__).with_name("fence.lua").read_bytes()
 SHA: Final = hashlib.sha1(SCRIPT, usedforsecurity=False).hexdigest()
 
-MARK_SECONDS: Final = 7 * 24 * 3600
+MARK_TTL_S: Final = 7 * 24 * 3600
 """Seconds after which a fence record expires if no worker deletes it. It must outlast any stall of a worker."""
 
 Call = Callable[..., list[Any]]
@@ -50,54 +50,54 @@ def run_script(
     arguments = _arguments(batch, part, settled, tag)
     wait = [request("WAIT", replicas, int(timeout * 500))] if replicas else []
     try:
-        answer, *confirmed = call(_packed(["EVALSHA", SHA, *arguments], part), *wait)
+        reply, *wait_replies = call(_pack_request(["EVALSHA", SHA, *arguments], part), *wait)
     except NoScriptError:
         # Known not to have run. EVAL loads it too.
-        answer, *confirmed = call(_packed(["EVAL", SCRIPT, *arguments], part), *wait)
-    match answer:
+        reply, *wait_replies = call(_pack_request(["EVAL", SCRIPT, *arguments], part), *wait)
+    match reply:
         case [b"revoked"]:
             raise ClaimRevoked(f"claim {batch.token} is revoked: a later claim holds its messages")
         case [b"refused", error]:
             raise SinkUnavailable(describe(error.decode(errors="replace")), unknown=False)
-        case [b"done", *listed]:
+        case [b"done", *statuses]:
             if replicas:
-                check_replicas(replicas, confirmed[0])
-            return {int(message_id): error.decode(errors="replace") for message_id, error in pairs(listed).items()}
+                check_replicas(replicas, wait_replies[0])
+            return {int(message_id): error.decode(errors="replace") for message_id, error in pairs(statuses).items()}
         case _:
             raise SinkUnavailable("unexpected answer from the script", unknown=True)
 
 
-def check_replicas(replicas: int, confirmed: Any) -> None:
-    """Raise `SinkUnavailable` unless `confirmed`, the reply to `WAIT`, counts at least `replicas`."""
-    if isinstance(confirmed, Exception):
-        raise SinkUnavailable(describe(confirmed), unknown=True)
-    if confirmed < replicas:
+def check_replicas(replicas: int, wait_reply: Any) -> None:
+    """Raise `SinkUnavailable` unless `wait_reply`, the reply to `WAIT`, counts at least `replicas`."""
+    if isinstance(wait_reply, Exception):
+        raise SinkUnavailable(describe(wait_reply), unknown=True)
+    if wait_reply < replicas:
         # The primary has it. Called again, the script pushes nothing, and the replicas get another chance.
-        raise SinkUnavailable(f"{confirmed} of {replicas} replicas confirmed in time", unknown=True)
+        raise SinkUnavailable(f"{wait_reply} of {replicas} replicas confirmed in time", unknown=True)
 
 
 def _arguments(batch: Batch, part: Part, settled: Sequence[UUID], tag: str | None) -> list[Argument]:
     """Return the script's keys and arguments, up to the commands. `fence.lua` describes them."""
-    members = {*part.ids, *part.refused}
-    earlier: dict[UUID, list[int]] = {}
+    part_ids = {*part.ids, *part.refused}
+    ids_by_prior_token: dict[UUID, list[int]] = {}
     for message in batch.messages:
-        if message.prior_tokens and message.id in members:
+        if message.prior_tokens and message.id in part_ids:
             for token in message.prior_tokens:
-                earlier.setdefault(token, []).append(message.id)
-    keys = [mark_key(token, tag) for token in (batch.token, *earlier, *settled)]
+                ids_by_prior_token.setdefault(token, []).append(message.id)
+    keys = [mark_key(token, tag) for token in (batch.token, *ids_by_prior_token, *settled)]
     if tag is not None:
         keys += part.keys
-    held = [_list(ids) for ids in earlier.values()]
-    lists = [_list(part.ids), _list(part.refused), _list(part.key_numbers)]
-    numbers = [MARK_SECONDS, len(earlier), len(settled)]
+    prior_id_lists = [_join_numbers(ids) for ids in ids_by_prior_token.values()]
+    lists = [_join_numbers(part.ids), _join_numbers(part.refused), _join_numbers(part.key_numbers)]
+    numbers = [MARK_TTL_S, len(ids_by_prior_token), len(settled)]
     whole_claim = tag is None and not batch.withheld
-    return [len(keys), *keys, *numbers, *lists, "" if whole_claim else "part", part.ledger, *held]
+    return [len(keys), *keys, *numbers, *lists, "" if whole_claim else "part", part.ledger, *prior_id_lists]
 
 
-def _list(numbers: Iterable[int]) -> str:
+def _join_numbers(numbers: Iterable[int]) -> str:
     return ",".join(map(str, numbers))
 
 
-def _packed(arguments: list[Argument], part: Part) -> bytes:
+def _pack_request(arguments: list[Argument], part: Part) -> bytes:
     count = b"*%d\r\n" % (len(arguments) + part.arguments)
     return b"".join([count, bulks(arguments), *part.packed])

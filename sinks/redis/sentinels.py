@@ -26,7 +26,7 @@ from sinks.redis.url import Address, Location, RedisOptions
 VIEW_TTL_S: Final = 1.0
 SILENT_SKIP_S: Final = 30.0
 """Seconds for which a sentinel that did not reply is skipped, if the others suffice."""
-DOWN: Final = {"s_down", "o_down"}
+DOWN_FLAGS: Final = {"s_down", "o_down"}
 CONNECTING_MS: Final = 3000
 """Milliseconds for which a replica counts although a sentinel has no connection to it. A former primary is in that
 state for a moment after each fail-over, and can then be promoted again.
@@ -42,7 +42,7 @@ class SentinelView:
     """The configuration epoch; a higher one is newer."""
     candidates: int
     """The number of replicas that could be promoted."""
-    replacing: bool = False
+    is_failing_over: bool = False
     """True while a fail-over is in progress."""
 
 
@@ -57,30 +57,30 @@ class SentinelFence(ServerFence):
     has it.
     """
 
-    def __init__(self, place: Location, config: SinkConfig[RedisOptions], cluster_refusal: str) -> None:
-        super().__init__(place, config, cluster_refusal)
-        self._place = place
-        self._service = place.service
+    def __init__(self, location: Location, config: SinkConfig[RedisOptions], cluster_refusal: str) -> None:
+        super().__init__(location, config, cluster_refusal)
+        self._location = location
+        self._service = location.service
         self._replicas = config.options.wait_replicas
         self._address: Address | None = None
-        self._sentinels = [RedisConnection(pool) for pool in sentinel_pools(place, config)]
+        self._sentinels = [RedisConnection(pool) for pool in sentinel_pools(location, config)]
         self._silent_until: dict[RedisConnection, float] = {}
         self._view: SentinelView | None = None
-        self._asked_at = 0.0
+        self._queried_at = 0.0
 
     def close(self) -> None:
         self._view = None
         for connection in (self.connection, *self._sentinels):
             connection.drop()
 
-    def find(self) -> int:
+    def locate_primary(self) -> int:
         view = self._fresh_view()
         if view.primary != self._address:
             if self._address is not None:
                 text = "redis_primary service=%s from=%s:%d to=%s:%d"
                 log.warning(text, self._service, *self._address, *view.primary, code="redis_primary_changed")
             self.connection.drop()
-            self.connection = RedisConnection(pool_at(self._place, self._config, view.primary))
+            self.connection = RedisConnection(pool_at(self._location, self._config, view.primary))
             self._address = view.primary
         return view.candidates if self._replicas is None else self._replicas
 
@@ -104,21 +104,21 @@ class SentinelFence(ServerFence):
             SinkUnavailable: too few of them confirm a primary, or it is being replaced.
         """
         now = time.monotonic()
-        if self._view is None or now - self._asked_at >= VIEW_TTL_S:
+        if self._view is None or now - self._queried_at >= VIEW_TTL_S:
             self._view = None
-            self._view = self._ask(now)
-            self._asked_at = now
+            self._view = self._query_sentinels(now)
+            self._queried_at = now
         return self._view
 
-    def _ask(self, now: float) -> SentinelView:
-        needed = (len(self._sentinels) + 1) // 2
+    def _query_sentinels(self, now: float) -> SentinelView:
+        quorum = (len(self._sentinels) + 1) // 2
         views: list[SentinelView] = []
         reason = ""
-        for connection in sorted(self._sentinels, key=lambda each: self._silent_until.get(each, 0.0)):
-            if len(views) >= needed and self._silent_until.get(connection, 0.0) > now:
+        for connection in sorted(self._sentinels, key=lambda sentinel: self._silent_until.get(sentinel, 0.0)):
+            if len(views) >= quorum and self._silent_until.get(connection, 0.0) > now:
                 break
             try:
-                views.append(self._ask_one(connection))
+                views.append(self._query_sentinel(connection))
             except _Unconfirmed as unconfirmed:
                 reason = str(unconfirmed)
             except SinkUnavailable as error:
@@ -126,27 +126,29 @@ class SentinelFence(ServerFence):
                 self._silent_until[connection] = now + SILENT_SKIP_S
             else:
                 self._silent_until.pop(connection, None)
-        if len(views) < needed:
+        if len(views) < quorum:
             if time.monotonic() - now >= SENTINEL_TIMEOUT_S:
-                self._wait_longer()
+                self._extend_timeouts()
             summary = f"{len(views)} of {len(self._sentinels)} sentinels confirm a primary of {self._service!r}"
-            raise SinkUnavailable(f"{summary}, {needed} must: {reason}", unknown=False)
-        if any(view.replacing for view in views):
+            raise SinkUnavailable(f"{summary}, {quorum} must: {reason}", unknown=False)
+        if any(view.is_failing_over for view in views):
             raise SinkUnavailable(f"the sentinels are replacing the primary of {self._service!r}", unknown=False)
         newest = max(views, key=lambda view: view.epoch)
         candidates = max(view.candidates for view in views if view.primary == newest.primary)
         return SentinelView(newest.primary, newest.epoch, candidates)
 
-    def _wait_longer(self) -> None:
+    def _extend_timeouts(self) -> None:
         """Give each sentinel its whole share of `send_timeout` from now on, because the network may only be slow."""
-        pools = sentinel_pools(self._place, self._config, self._config.send_timeout)
+        pools = sentinel_pools(self._location, self._config, self._config.send_timeout)
         for connection, pool in zip(self._sentinels, pools, strict=True):
             connection.drop()
             connection.pool = pool
 
-    def _ask_one(self, connection: RedisConnection) -> SentinelView:
-        words = ("GET-MASTER-ADDR-BY-NAME", "MASTER", "REPLICAS")
-        address, *answers = connection.call(*(request("SENTINEL", word, self._service) for word in words))
+    def _query_sentinel(self, connection: RedisConnection) -> SentinelView:
+        subcommands = ("GET-MASTER-ADDR-BY-NAME", "MASTER", "REPLICAS")
+        address, *answers = connection.call(
+            *(request("SENTINEL", subcommand, self._service) for subcommand in subcommands)
+        )
         for answer in answers:
             if isinstance(answer, redis.ResponseError):
                 raise _Unconfirmed(describe(answer))
@@ -156,20 +158,22 @@ class SentinelFence(ServerFence):
         master = _fields(answers[0])
         flags = set(master["flags"].split(","))
         # Once a replica is promoted, the address is the new one while the other fields still describe the old one.
-        same = primary == (master["ip"], int(master["port"]))
-        if same and (DOWN & flags or "disconnected" in flags):
+        is_same_primary = primary == (master["ip"], int(master["port"]))
+        if is_same_primary and (DOWN_FLAGS & flags or "disconnected" in flags):
             raise _Unconfirmed("it reports the primary as down")
-        candidates = sum(_promotable(each, primary) for each in map(_fields, answers[1]))
-        if not (same or DOWN & flags):
+        candidates = sum(_is_promotable(replica, primary) for replica in map(_fields, answers[1]))
+        if not (is_same_primary or DOWN_FLAGS & flags):
             candidates += 1  # The former primary is about to be listed as a replica.
-        return SentinelView(primary, int(master["config-epoch"]), candidates, same and "failover_in_progress" in flags)
+        return SentinelView(
+            primary, int(master["config-epoch"]), candidates, is_same_primary and "failover_in_progress" in flags
+        )
 
 
-def _fields(flat: list[bytes]) -> dict[str, str]:
-    return pairs([each.decode(errors="replace") for each in flat])
+def _fields(reply: list[bytes]) -> dict[str, str]:
+    return pairs([part.decode(errors="replace") for part in reply])
 
 
-def _promotable(replica: Mapping[str, str], primary: Address) -> bool:
+def _is_promotable(replica: Mapping[str, str], primary: Address) -> bool:
     """Return whether a replica may be promoted, as Redis's `sentinelSelectSlave` chooses.
 
     That may also be one whose link to the primary is down, and a former primary that is not demoted yet.
@@ -178,4 +182,4 @@ def _promotable(replica: Mapping[str, str], primary: Address) -> bool:
         return False
     flags = set(replica["flags"].split(","))
     is_gone = "disconnected" in flags and int(replica["last-ok-ping-reply"]) > CONNECTING_MS
-    return not (DOWN & flags or is_gone) and replica.get("slave-priority") != "0"
+    return not (DOWN_FLAGS & flags or is_gone) and replica.get("slave-priority") != "0"

@@ -53,10 +53,10 @@ class ResolvedName:
 
     def _resolve(self) -> None:
         try:
-            found = socket.getaddrinfo(*self._target, type=socket.SOCK_STREAM)
+            address_infos = socket.getaddrinfo(*self._target, type=socket.SOCK_STREAM)
         except OSError:
             return  # keep the last addresses, and so the connection
-        self._addresses = frozenset(str(address[0]) for *_, address in found)
+        self._addresses = frozenset(str(address[0]) for *_, address in address_infos)
 
 
 class ServerFence:
@@ -65,17 +65,17 @@ class ServerFence:
     `cluster_refusal` is the error text with which `open` refuses a cluster node.
     """
 
-    def __init__(self, place: Location, config: SinkConfig[RedisOptions], cluster_refusal: str) -> None:
-        self.connection = RedisConnection(pool_at(place, config))
+    def __init__(self, location: Location, config: SinkConfig[RedisOptions], cluster_refusal: str) -> None:
+        self.connection = RedisConnection(pool_at(location, config))
         """The connection to the last known primary."""
         self.largest_argument = LARGEST_ARGUMENT
         self._config = config
         self._cluster_refusal = cluster_refusal
-        host, port = place.options.get("host"), place.options.get("port", 6379)
-        self._name = ResolvedName(host, port) if host else None
+        host, port = location.options.get("host"), location.options.get("port", 6379)
+        self._resolved_name = ResolvedName(host, port) if host else None
 
     def open(self) -> None:
-        self.find()
+        self.locate_primary()
         self.connection.open()
         if read_info(self.connection, "cluster").get("cluster_enabled"):
             raise SinkUnavailable(self._cluster_refusal, unknown=False)
@@ -96,21 +96,21 @@ class ServerFence:
         """Push a batch, and return outcomes by id; a message without one is delivered. Raises as `Sink.send` does."""
         timeout = self._config.send_timeout
         try:
-            replicas = self.find()
-            failures = run_script(self.connection.call, batch, plan.whole(), batch.settled, replicas, timeout)
+            replicas = self.locate_primary()
+            statuses = run_script(self.connection.call, batch, plan.whole(), batch.settled, replicas, timeout)
             self.confirm(replicas)
         except SinkUnavailable:
             self.close()
             raise
-        return plan.outcomes(failures)
+        return plan.outcomes(statuses)
 
-    def find(self) -> int:
+    def locate_primary(self) -> int:
         """Make the next call go to the current primary, dropping the connection if that has moved.
 
         Return the number of replicas that must confirm a batch. Raises `SinkUnavailable` if the primary is not known.
         """
         peer = self.connection.peer
-        if peer and self._name and self._name.has_moved_from(peer):
+        if peer and self._resolved_name and self._resolved_name.has_moved_from(peer):
             log.info("redis_server moved from=%s: its name has another address now", peer, code="redis_moved")
             self.connection.drop()
         return self._config.options.wait_replicas or 0
@@ -135,8 +135,8 @@ def check_server(connection: RedisConnection) -> int:
     """Warn if the server may evict keys. Return its `proto-max-bulk-len` in bytes, or the default if that is hidden."""
     warn_of_eviction(str(read_info(connection, "memory").get("maxmemory_policy", "unknown")))
     try:
-        found = redis.Redis(connection_pool=connection.pool).config_get("proto-max-bulk-len")
-        return int(found["proto-max-bulk-len"] or LARGEST_ARGUMENT)
+        settings = redis.Redis(connection_pool=connection.pool).config_get("proto-max-bulk-len")
+        return int(settings["proto-max-bulk-len"] or LARGEST_ARGUMENT)
     except (redis.RedisError, KeyError):
         return LARGEST_ARGUMENT
 

@@ -17,10 +17,10 @@ from sinks.doctor import NOT_A_CLASS, Backlog, Finding
 from sinks.receipts import Tracked, Tracker
 from sinks.redis.connection import bulk
 from sinks.redis.doctor import Write
-from sinks.redis.fence import SAMPLE_JOBS, JobSink, scaled
+from sinks.redis.fence import SAMPLE_JOBS, JobSink, extrapolate
 from sinks.redis.plan import Command, Push, check_size
 from sinks.redis.results import SidekiqTracker
-from sinks.redis.sidekiq_job import KIND, OURS, QUEUE_NAMES, JobWriter, attributes, is_queue_name
+from sinks.redis.sidekiq_job import EXPECTED_QUEUE, KIND, RESERVED_ATTRIBUTES, JobWriter, attributes, is_queue_name
 from sinks.redis.sidekiq_workers import examine_workers
 from sinks.redis.url import RedisOptions, RedisUrl, no_cluster
 from sinks.shared.names import NamingOptions, is_ruby_class, listed
@@ -29,21 +29,20 @@ from sinks.template import Template
 from sinks.window import FailedJob, KeepsFailures, Load, Wanted
 from sinks.wire import DUE_AT, destination_of, digits_kept, due_at, replay_of
 
-FAILED_PAGE = 500
+FAILED_PAGE_SIZE = 500
 """The number of failed jobs that one request reads."""
 
 
 def _check_queue(queue: Template) -> Template:
     if not all(map(is_queue_name, queue.literals)):
-        raise ValueError(QUEUE_NAMES)
+        raise ValueError(EXPECTED_QUEUE)
     return queue
 
 
 def _check_retry(retry: Any) -> Any:
     if isinstance(retry, (str, float)):
-        with suppress(
-            ValueError
-        ):  # Otherwise pydantic would read "0" as false, with which Sidekiq discards failed jobs.
+        # Parse numbers first. pydantic would read "0" as false, which makes Sidekiq discard failed jobs.
+        with suppress(ValueError):
             retry = TypeAdapter(int).validate_python(retry)
     if isinstance(retry, int) and retry < 0:
         raise ValueError("true, false or a number of retries")
@@ -85,7 +84,7 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed, Re
 
     def __init__(self, config: SinkConfig[SidekiqOptions]) -> None:
         super().__init__(config)
-        config.options.queue.check("queue", config.name, is_queue_name, QUEUE_NAMES)
+        config.options.queue.check("queue", config.name, is_queue_name, EXPECTED_QUEUE)
 
     @classmethod
     def schedule_ahead_s(cls, options: SidekiqOptions) -> int | None:
@@ -97,7 +96,7 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed, Re
 
     def fingerprint(self) -> str:
         options = self.config.options
-        return f"{self.place} sidekiq {options.namespace or ''} queue {options.queue}"
+        return f"{self.location} sidekiq {options.namespace or ''} queue {options.queue}"
 
     def destination(self, message: Message) -> str | None:
         return None if DUE_AT in message.headers else self.key_of(message)
@@ -114,18 +113,20 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed, Re
 
         They are `wanted.queues`, else the sink's one fixed queue, else all of Sidekiq's queues except shadow queues.
         """
-        named = wanted.queues or [name for name in [self.config.options.queue.constant] if name]
+        queue_names = wanted.queues or [name for name in [self.config.options.queue.constant] if name]
         # Before the queues, so that a job which Sidekiq moves there meanwhile is not missed.
-        overdue = self._overdue(named) if wanted.depth else 0
-        queues = {name.encode() for name in named} or {
+        overdue = self._count_overdue(queue_names) if wanted.depth else 0
+        queues = {name.encode() for name in queue_names} or {
             name for name in self._read("SMEMBERS", self._key("queues")) if not name.endswith(b"-shadow")
         }
         keys = [self._key(f"queue:{name.decode(errors='replace')}") for name in queues]
         lengths = {key: self._read("LLEN", key) for key in keys}
-        times = [_time(self._read("LINDEX", key, -1), "enqueued_at") for key in keys if wanted.age and lengths[key]]
+        times = [
+            _time_field(self._read("LINDEX", key, -1), "enqueued_at") for key in keys if wanted.age and lengths[key]
+        ]
         return Load(sum(lengths.values()) + overdue, min(filter(None, times), default=None))
 
-    def _overdue(self, queues: Collection[str]) -> int:
+    def _count_overdue(self, queues: Collection[str]) -> int:
         """Return the number of due jobs in Sidekiq's sets `schedule` and `retry` that are for `queues`; if that is
         empty, for any but shadow queues. They stay there until a Sidekiq process polls, so for ever if none runs.
         """
@@ -136,9 +137,11 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed, Re
 
         overdue, now = 0, repr(time.time())
         for key in map(self._key, ("schedule", "retry")):
-            due = (key, "-inf", now)
-            total, sample = self._read_beside(("ZCOUNT", *due), ("ZRANGEBYSCORE", *due, "LIMIT", 0, SAMPLE_JOBS))
-            overdue += scaled([*map(is_measured, sample or ())], total or 0)
+            due_range = (key, "-inf", now)
+            total, sample = self._read_optional(
+                ("ZCOUNT", *due_range), ("ZRANGEBYSCORE", *due_range, "LIMIT", 0, SAMPLE_JOBS)
+            )
+            overdue += extrapolate([*map(is_measured, sample or ())], total or 0)
         return overdue
 
     def tracker(self, ledger: str, notes: dict[str, Any]) -> Tracker:
@@ -148,14 +151,14 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed, Re
         return self.config.options.retry is not False
 
     def failed_jobs(self, since: float) -> Iterator[FailedJob]:
-        if not self._open:
+        if not self._is_open:
             self.open()
         # A score is the time of the next try, or of the death. Neither is before the first failure.
         for key in map(self._key, ("retry", "dead")):
             total = self._read("ZCOUNT", key, repr(since), "+inf")
-            for offset in range(0, total, FAILED_PAGE):
-                for job in self._read("ZRANGEBYSCORE", key, repr(since), "+inf", "LIMIT", offset, FAILED_PAGE):
-                    if (_time(job, "failed_at") or 0) >= since:
+            for offset in range(0, total, FAILED_PAGE_SIZE):
+                for job in self._read("ZRANGEBYSCORE", key, repr(since), "+inf", "LIMIT", offset, FAILED_PAGE_SIZE):
+                    if (_time_field(job, "failed_at") or 0) >= since:
                         kind = _field(job, KIND) or _field(job, "wrapped") or _field(job, "class")
                         yield FailedJob(str(kind), str(_field(job, "error_class"))[:100])
 
@@ -164,11 +167,11 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed, Re
         (connection,) = self.fence.primaries(None)
         yield from examine_workers(connection, self._key(""), backlog)
         # A delivered message has left the outbox, so only Sidekiq still knows of it.
-        pages = self._read_beside(*(("ZRANGE", self._key(name), -SAMPLE_JOBS, -1) for name in ("retry", "dead")))
+        pages = self._read_optional(*(("ZRANGE", self._key(name), -SAMPLE_JOBS, -1) for name in ("retry", "dead")))
         jobs = [job for page in pages for job in page or ()]
         classes = {str(_field(job, "wrapped") or _field(job, "class")) for job in jobs if _is_name_error(job)}
-        if wrong := sorted(name for name in classes if not is_ruby_class(name)):
-            yield NOT_A_CLASS.found(f"Sidekiq has jobs that failed because they name no Ruby class: {listed(wrong)}")
+        if names := sorted(name for name in classes if not is_ruby_class(name)):
+            yield NOT_A_CLASS.found(f"Sidekiq has jobs that failed because they name no Ruby class: {listed(names)}")
 
     def _example_writes(self, destinations: Sequence[str]) -> list[Write]:
         queues = [key for key in destinations if key.startswith(self._key("queue:"))]
@@ -176,43 +179,45 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed, Re
 
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
         options = self.config.options
-        sink, largest, claimed_us = self.config.name, self.fence.largest_argument, batch.claimed_us
-        jobs = self._writer(claimed_us)
-        schedule = Command(self._key("schedule"), "ZADD", self._key("schedule"), many=True)
+        sink, max_bytes, claimed_us = self.config.name, self.fence.largest_argument, batch.claimed_us
+        writer = self._writer(claimed_us)
+        schedule = Command(self._key("schedule"), "ZADD", self._key("schedule"), variadic=True)
         lpush = cache(self._lpush)
 
         def push(message: Message) -> Push:
-            asked, at = (attributes(message.headers), due_at(message.headers)) if message.headers else ({}, None)
-            if at is not None and at * 1_000_000 <= claimed_us:
-                at = None
-            queue = asked.get("queue") or options.queue.render(message, sink)
+            overrides, run_at = (
+                (attributes(message.headers), due_at(message.headers)) if message.headers else ({}, None)
+            )
+            if run_at is not None and run_at * 1_000_000 <= claimed_us:
+                run_at = None
+            queue = overrides.get("queue") or options.queue.render(message, sink)
             if SHADOW in message.headers:
-                queue, asked = destination_of(message, queue), {**asked, "shadow": True}
+                queue, overrides = destination_of(message, queue), {**overrides, "shadow": True}
             if message.headers and (replay := replay_of(message)):
-                asked = {**asked, "replay": replay}
+                overrides = {**overrides, "replay": replay}
             command = lpush(queue)
-            job = jobs.write(message, queue, asked, scheduled=at is not None)
-            check_size(job, largest)
-            if at is not None:
-                return schedule, bulk(repr(at)) + bulk(job), 2
+            job = writer.write(message, queue, overrides, scheduled=run_at is not None)
+            check_size(job, max_bytes)
+            if run_at is not None:
+                return schedule, bulk(repr(run_at)) + bulk(job), 2
             return command, bulk(job), 1
 
         return push
 
     def render(self, message: Message) -> dict[str, str | None]:
-        return {"job": self._job(message).decode()}
+        return {"job": self._encode_job(message).decode()}
 
-    def _job(self, message: Message) -> bytes:
-        asked, template = attributes(message.headers), self.config.options.queue
-        queue = asked.get("queue") or template.render(message, self.config.name)
+    def _encode_job(self, message: Message) -> bytes:
+        overrides, template = attributes(message.headers), self.config.options.queue
+        queue = overrides.get("queue") or template.render(message, self.config.name)
         self._lpush(queue)  # It refuses an invalid name.
-        return self._writer(time.time_ns() // 1000).write(message, queue, asked, scheduled=False)
+        return self._writer(time.time_ns() // 1000).write(message, queue, overrides, scheduled=False)
 
     def preview(self, message: Message) -> Preview:
-        job = read_headers(self._job(message))
+        job = read_headers(self._encode_job(message))
         arguments, retry = digits_kept(job["args"]).encode(), {"retry": job.pop("retry")}
-        others = {name: value for name, value in job.items() if name not in OURS}
-        return Preview(job.get("wrapped") or job["class"], arguments, others, retry)
+        other_attributes = {name: value for name, value in job.items() if name not in RESERVED_ATTRIBUTES}
+        return Preview(job.get("wrapped") or job["class"], arguments, other_attributes, retry)
 
     def _writer(self, claimed_us: int) -> JobWriter:
         options = self.config.options
@@ -220,9 +225,9 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed, Re
 
     def _lpush(self, queue: str) -> Command:
         if not is_queue_name(queue):
-            raise self.config.options.queue.refusal(queue, QUEUE_NAMES)
+            raise self.config.options.queue.refusal(queue, EXPECTED_QUEUE)
         key = self._key(f"queue:{queue}")
-        return Command(key, "LPUSH", key, needs=("SADD", self._key("queues"), queue), many=True)
+        return Command(key, "LPUSH", key, prerequisite=("SADD", self._key("queues"), queue), variadic=True)
 
     def _key(self, name: str) -> str:
         namespace = self.config.options.namespace
@@ -241,11 +246,11 @@ def _field(job: bytes | None, name: str) -> Any:
         return None
 
 
-def _time(job: bytes | None, name: str) -> float | None:
+def _time_field(job: bytes | None, name: str) -> float | None:
     """Return a job's time `name` in seconds since 1970 (Sidekiq 8 writes milliseconds); None if it is not valid."""
     try:
-        at = _field(job, name)
-        seconds = at / 1000 if isinstance(at, int) else float(at)
+        timestamp = _field(job, name)
+        seconds = timestamp / 1000 if isinstance(timestamp, int) else float(timestamp)
     except (ValueError, TypeError, OverflowError):
         return None
     return seconds if math.isfinite(seconds) else None

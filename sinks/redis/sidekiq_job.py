@@ -21,7 +21,7 @@ WRAPPERS: Final = frozenset({ACTIVE_JOB_CLASS, "Sidekiq::ActiveJob::Wrapper"})
 """The values that the header `sidekiq` may give as `class`. With one, `kind` is the wrapped class, and the payload is
 the job's data as ActiveJob itself serialized it."""
 
-OURS: Final = frozenset({"class", "wrapped", "args", "jid", "created_at", "enqueued_at", "at"})
+RESERVED_ATTRIBUTES: Final = frozenset({"class", "wrapped", "args", "jid", "created_at", "enqueued_at", "at"})
 """Job attributes that the sink sets itself, and ignores in the header `sidekiq`.
 
 There are two exceptions: a `class` that is in `WRAPPERS`, and `wrapped` = false, which asks for a plain job in a sink
@@ -31,25 +31,25 @@ with `active_job`.
 KIND: Final = "outbox_kind"
 """The job attribute with the message's kind, if the class has another name."""
 
-QUEUE_NAMES: Final = "a queue's name: a text without control characters"
+EXPECTED_QUEUE: Final = "a queue's name: a text without control characters"
 _QUEUE_NAME: Final = re.compile(r"[^\x00-\x1f\x7f]+")
 _LOG_LEVELS: Final = frozenset({"debug", "info", "warn", "error", "fatal", "unknown"})
 
-RETRIES: Final = 25
+DEFAULT_RETRIES: Final = 25
 """The number of retries that Sidekiq makes if `retry` is true, or any other value that is no integer."""
-DEEPEST: Final = 100
+MAX_DEPTH: Final = 100
 """The most levels of arrays and objects in the JSON that Ruby's library reads and writes (`max_nesting`)."""
-_NUMBER: Final = re.compile(rb"(?<!\d)\d++(?:\.\d++(?:[eE][+-]?\d++)?|[eE][+-]?\d++)")
+_FLOAT: Final = re.compile(rb"(?<!\d)\d++(?:\.\d++(?:[eE][+-]?\d++)?|[eE][+-]?\d++)")
 """A JSON number that Ruby reads as a Float. Each run of digits is scanned once, however long it is."""
-_SHAPES: Final = bytes.maketrans(b"123456789E{", b"000000000e[")
+_NORMALIZE_TABLE: Final = bytes.maketrans(b"123456789E{", b"000000000e[")
 """Makes all digits, both exponent letters and both opening brackets alike, so that one search finds each."""
 _MANY_DIGITS: Final = b"0" * 200
 _ESCAPE: Final = re.compile(rb"\\(?:u[dD][89abAB]..\\u[dD][c-fC-F]..|(u[dD][89a-fA-F])|.)")
 """An escape in a JSON string. The group matches only half a surrogate pair."""
 _JOB_DATA_START: Final = re.compile(rb"\s*\[\s*\{")
 
-_JOB: Final = b'%b,"jid":"%b","created_at":%b%b,"args":%b}'
-_JOB_DATA: Final = (
+_JOB_FORMAT: Final = b'%b,"jid":"%b","created_at":%b%b,"args":%b}'
+_JOB_DATA_FORMAT: Final = (
     b'{"job_class":%b,"job_id":"%b","provider_job_id":null,"queue_name":%b,"priority":null,"arguments":%b,'
     b'"executions":0,"exception_executions":{},"enqueued_at":"%b"}'
 )
@@ -80,7 +80,7 @@ def _is_line_count(value: Any) -> bool:
 
 RULES: Final[Mapping[str, tuple[Callable[[Any], bool], str]]] = {
     # Sidekiq's client refuses these.
-    "queue": (is_queue_name, QUEUE_NAMES),
+    "queue": (is_queue_name, EXPECTED_QUEUE),
     "retry_for": (lambda value: is_number(value) and value <= 1_000_000_000, "seconds, up to 1000000000"),
     "tags": (lambda value: isinstance(value, list), "an array"),
     # With these a worker raises outside its handling of retries, and so loses the job.
@@ -108,25 +108,25 @@ _OFF_IF_FALSE: Final = RULES.keys() - {"queue", "cattr", "retries_used"}
 def attributes(headers: Mapping[str, Any]) -> dict[str, Any]:
     """Return the job attributes in the header `sidekiq`: `retry`, `queue`, `tags`, … Raises `Unsendable` if it is not
     an object, or Sidekiq would not take an attribute."""
-    asked = headers.get("sidekiq")
-    if asked is None:
+    header = headers.get("sidekiq")
+    if header is None:
         return {}
-    if not isinstance(asked, Mapping):
+    if not isinstance(header, Mapping):
         raise Unsendable('header "sidekiq" must be an object of job attributes')
-    for name, value in asked.items():
+    for name, value in header.items():
         is_absent = value is None or (value is False and name in _OFF_IF_FALSE)
         if name in RULES and not is_absent and not RULES[name][0](value):
             raise Unsendable(f'"{name}" in header "sidekiq": expected {RULES[name][1]}')
-    if type(asked.get("retry_count")) is int and is_number(asked.get("retry_for")) and not asked.get("failed_at"):
+    if type(header.get("retry_count")) is int and is_number(header.get("retry_for")) and not header.get("failed_at"):
         raise Unsendable('"failed_at" in header "sidekiq": expected a time beside "retry_count" and "retry_for"')
-    found = {name: value for name, value in asked.items() if name not in OURS}
-    if isinstance(asked.get("class"), str) and asked["class"] in WRAPPERS:
-        found["class"] = asked["class"]
-    elif asked.get("wrapped") is False:
-        found["wrapped"] = False
-    if is_number(found.get("retry_for")):
-        found["retry_for"] = int(found["retry_for"])  # as its client does
-    return found
+    job_attributes = {name: value for name, value in header.items() if name not in RESERVED_ATTRIBUTES}
+    if isinstance(header.get("class"), str) and header["class"] in WRAPPERS:
+        job_attributes["class"] = header["class"]
+    elif header.get("wrapped") is False:
+        job_attributes["wrapped"] = False
+    if is_number(job_attributes.get("retry_for")):
+        job_attributes["retry_for"] = int(job_attributes["retry_for"])  # as its client does
+    return job_attributes
 
 
 class JobWriter:
@@ -142,76 +142,82 @@ class JobWriter:
         self._name_of = name_of
         self._retry = retry
         self._active_job = active_job
-        self._enqueued = b',"enqueued_at":' + seconds(claimed_us)
+        self._enqueued_field = b',"enqueued_at":' + seconds(claimed_us)
         self._enqueued_text = rfc3339_bytes(claimed_us)
-        self._starts: dict[tuple[str, str, int | None], bytes] = {}
+        self._prefix_cache: dict[tuple[str, str, int | None], bytes] = {}
 
-    def write(self, message: Message, queue: str, asked: Mapping[str, Any], *, scheduled: bool) -> bytes:
+    def write(self, message: Message, queue: str, overrides: Mapping[str, Any], *, scheduled: bool) -> bytes:
         """Return a message's JSON as a Sidekiq job.
 
-        `asked` holds the job attributes from its header `sidekiq`; a `scheduled` job gets no `enqueued_at`. Raises
+        `overrides` holds the job attributes from its header `sidekiq`; a `scheduled` job gets no `enqueued_at`. Raises
         `Unsendable` if the message is not JSON, or Sidekiq could not read it.
         """
         runs = runs_left(message.headers) if message.headers else None
-        start = None if asked else self._starts.get((message.kind, queue, runs))
-        if start is None:
-            start = self._start(message.kind, queue, asked, runs)
-            if not asked:
-                self._starts[message.kind, queue, runs] = start
+        prefix = None if overrides else self._prefix_cache.get((message.kind, queue, runs))
+        if prefix is None:
+            prefix = self._json_prefix(message.kind, queue, overrides, runs)
+            if not overrides:
+                self._prefix_cache[message.kind, queue, runs] = prefix
         arguments = _arguments(message)
-        make_data = self._active_job and "class" not in asked and "wrapped" not in asked
-        _check_readable(arguments, DEEPEST - (3 if make_data else 1), "arguments")
-        if "class" in asked and not _JOB_DATA_START.match(arguments):
+        needs_job_data = self._active_job and "class" not in overrides and "wrapped" not in overrides
+        _check_readable(arguments, MAX_DEPTH - (3 if needs_job_data else 1), "arguments")
+        if "class" in overrides and not _JOB_DATA_START.match(arguments):
             raise Unsendable(
                 '"class" in header "sidekiq": expected the job data of ActiveJob, an object, as the payload'
             )
-        if make_data:
+        if needs_job_data:
             arguments = b"[%b]" % self._job_data(message, queue, arguments)
         jid = message.message_id.hex[:24].encode()
-        return _JOB % (start, jid, seconds(message.created_us), b"" if scheduled else self._enqueued, arguments)
+        return _JOB_FORMAT % (
+            prefix,
+            jid,
+            seconds(message.created_us),
+            b"" if scheduled else self._enqueued_field,
+            arguments,
+        )
 
-    def _start(self, kind: str, queue: str, asked: Mapping[str, Any], runs: int | None) -> bytes:
+    def _json_prefix(self, kind: str, queue: str, overrides: Mapping[str, Any], runs: int | None) -> bytes:
         """Return the start of a job's JSON, without the closing brace: its class, queue, `retry` and the attributes
-        `asked`. `runs` is what remains of a moved job's own limit."""
-        wrapper = asked.get("class", ACTIVE_JOB_CLASS if self._active_job and "wrapped" not in asked else None)
+        `overrides`. `runs` is what remains of a moved job's own limit."""
+        wrapper = overrides.get("class", ACTIVE_JOB_CLASS if self._active_job and "wrapped" not in overrides else None)
         # Data that ActiveJob has serialized names its class itself.
-        name = kind if "class" in asked else self._name_of(kind)
+        name = kind if "class" in overrides else self._name_of(kind)
         names = {"class": wrapper, "wrapped": name} if wrapper else {"class": name}
         if name != kind:
             names[KIND] = kind
         retry = self._retry if runs is None or self._retry is False else runs - 1
-        job = {**names, "retry": retry, **asked, "queue": queue}
+        job = {**names, "retry": retry, **overrides, "queue": queue}
         if not wrapper:
             job.pop("wrapped", None)
-        if (used := job.pop("retries_used", None)) and job["retry"]:
-            job["retry"] = max(0, (job["retry"] if type(job["retry"]) is int else RETRIES) - used)
-        start = digits_kept(job)[:-1].encode()
-        _check_readable(start, DEEPEST, 'attributes of header "sidekiq"')
-        return start
+        if (retries_used := job.pop("retries_used", None)) and job["retry"]:
+            job["retry"] = max(0, (job["retry"] if type(job["retry"]) is int else DEFAULT_RETRIES) - retries_used)
+        prefix = digits_kept(job)[:-1].encode()
+        _check_readable(prefix, MAX_DEPTH, 'attributes of header "sidekiq"')
+        return prefix
 
     def _job_data(self, message: Message, queue: str, arguments: bytes) -> bytes:
         """Return the job's data as `ActiveJob::Core#serialize` writes it; locale and time zone are the worker's own
         defaults."""
         job_class, job_id = json_text(self._name_of(message.kind)).encode(), uuid_bytes(message.message_id)
-        return _JOB_DATA % (job_class, job_id, json_text(queue).encode(), arguments, self._enqueued_text)
+        return _JOB_DATA_FORMAT % (job_class, job_id, json_text(queue).encode(), arguments, self._enqueued_text)
 
 
-def _check_readable(text: bytes, deepest: int, place: str) -> None:
+def _check_readable(text: bytes, max_depth: int, label: str) -> None:
     """Raise `Unsendable` if Ruby could not read this JSON text, or could not write it back for a retry.
 
     Args:
-        deepest: the most levels of arrays and objects.
-        place: the text's name in the error.
+        max_depth: the most levels of arrays and objects.
+        label: the text's name in the error.
     """
-    shapes = text.translate(_SHAPES)
-    if shapes.count(b"[") > deepest and (depth := nesting_depth(text)) > deepest:
-        raise Unsendable(f"{place} {depth} levels deep; a job holds at most {deepest}, as Ruby reads JSON")
+    normalized_text = text.translate(_NORMALIZE_TABLE)
+    if normalized_text.count(b"[") > max_depth and (depth := nesting_depth(text)) > max_depth:
+        raise Unsendable(f"{label} {depth} levels deep; a job holds at most {max_depth}, as Ruby reads JSON")
     # A regular expression for the same shapes takes ten times as long.
-    may_be_large = b"0e000" in shapes or b"0e+000" in shapes or _MANY_DIGITS in shapes
-    if may_be_large and any(math.isinf(float(number)) for number in _NUMBER.findall(without_strings(text))):
-        raise Unsendable(f"a number in the {place} is larger than any Float of Ruby")
+    may_be_large = b"0e000" in normalized_text or b"0e+000" in normalized_text or _MANY_DIGITS in normalized_text
+    if may_be_large and any(math.isinf(float(number)) for number in _FLOAT.findall(without_strings(text))):
+        raise Unsendable(f"a number in the {label} is larger than any Float of Ruby")
     if b"\\u" in text and any(_ESCAPE.findall(text)):
-        raise Unsendable(f"half a surrogate pair in the {place}: Ruby cannot hold it as UTF-8")
+        raise Unsendable(f"half a surrogate pair in the {label}: Ruby cannot hold it as UTF-8")
 
 
 def _arguments(message: Message) -> bytes:

@@ -30,12 +30,14 @@ def examine_workers(connection: RedisConnection, prefix: str, backlog: Backlog) 
 
     queue_prefix = f"{prefix}queue:"
     try:
-        live = processes()
-        served = {queue for process in live for queue in _queues_of(process)}
-        known = {name.decode(errors="replace") for name in read("SMEMBERS", f"{prefix}queues")}
-        waiting = {name for name in sorted(known - served)[:MAX_QUEUES] if read("LLEN", queue_prefix + name)}
+        live_processes = processes()
+        served_queues = {queue for process in live_processes for queue in _queues_of(process)}
+        all_queues = {name.decode(errors="replace") for name in read("SMEMBERS", f"{prefix}queues")}
+        nonempty_queues = {
+            name for name in sorted(all_queues - served_queues)[:MAX_QUEUES] if read("LLEN", queue_prefix + name)
+        }
         # Workers that are scaled to zero have left their counter behind.
-        if not live and not read("GET", f"{prefix}stat:processed"):
+        if not live_processes and not read("GET", f"{prefix}stat:processed"):
             for name in read_info(connection, "keyspace"):
                 if name.startswith("db") and processes(number := name.removeprefix("db")):
                     yield WRONG_DATABASE.found(
@@ -45,9 +47,11 @@ def examine_workers(connection: RedisConnection, prefix: str, backlog: Backlog) 
     except SinkUnavailable as error:
         yield NOT_CHECKED.found(f"whether Sidekiq listens to the queues: {error.reason}")
         return
-    coming = {key.removeprefix(queue_prefix) for key in backlog.destinations if backlog.messages}
-    if unserved := sorted(name for name in (waiting | coming) - served if not name.endswith("-shadow")):
-        yield NO_WORKERS.found(f"no running Sidekiq process listens to these queues: {listed(unserved)}")
+    backlog_queues = {key.removeprefix(queue_prefix) for key in backlog.destinations if backlog.messages}
+    if unserved_queues := sorted(
+        name for name in (nonempty_queues | backlog_queues) - served_queues if not name.endswith("-shadow")
+    ):
+        yield NO_WORKERS.found(f"no running Sidekiq process listens to these queues: {listed(unserved_queues)}")
 
 
 def _queues_of(process: dict[str, Any]) -> Iterator[str]:

@@ -24,19 +24,19 @@ from sinks.template import Template
 from sinks.window import Load, Wanted
 from sinks.wire import destination_of, header_text, rfc3339_bytes, uuid_bytes
 
-_ANY: Final = b"$%d\r\n%b\r\n"
-_FIELDS: Final = b"".join(bulk(name) + _ANY for name in ("message_id", "kind", "created_at", "payload"))
+_BULK_FORMAT: Final = b"$%d\r\n%b\r\n"
+_FIELDS_FORMAT: Final = b"".join(bulk(name) + _BULK_FORMAT for name in ("message_id", "kind", "created_at", "payload"))
 """The format of an entry's first four fields in RESP. It takes the length and the bytes of each value."""
-_KEY: Final = bulk("key") + _ANY
+_KEY_FORMAT: Final = bulk("key") + _BULK_FORMAT
 
-_COUNT: Final = "return #redis.call('XRANGE', KEYS[1], ARGV[1], '+', 'COUNT', ARGV[2])"
+_COUNT_SCRIPT: Final = "return #redis.call('XRANGE', KEYS[1], ARGV[1], '+', 'COUNT', ARGV[2])"
 
 READ_BACK_ENTRIES: Final = 200
 """The number of stream entries that `read_back` fetches in one request."""
 
 _RESERVED: Final = frozenset({"queues", "schedule", "retry", "dead", "processes"})
 _RESERVED_PREFIXES: Final = ("queue:", "stat:", "outbox-relay:")
-NAMES: Final = (
+EXPECTED_STREAM: Final = (
     "a stream's name without control characters, which is not Sidekiq's own (queues, queue:…, schedule, retry, dead, "
     "processes, stat:…) nor outbox-relay:…"
 )
@@ -69,7 +69,7 @@ class RedisStreamOptions(RedisOptions, StructuredOptions):
     def _check_stream(cls, stream: Template) -> Template:
         # Of a template only its beginning and its control characters are known before there is a message.
         if not is_stream_name(stream.constant or stream.text):
-            raise ValueError(NAMES)
+            raise ValueError(EXPECTED_STREAM)
         return stream
 
 
@@ -82,14 +82,14 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
     def __init__(self, config: SinkConfig[RedisStreamOptions]) -> None:
         super().__init__(config)
         if config.options.stream.text == "{sink}" and not is_stream_name(config.name):
-            raise BadOption("stream", f"{NAMES}; here the sink's name is the stream's")
-        config.options.stream.check("stream", config.name, is_stream_name, NAMES)
+            raise BadOption("stream", f"{EXPECTED_STREAM}; here the sink's name is the stream's")
+        config.options.stream.check("stream", config.name, is_stream_name, EXPECTED_STREAM)
         if config.options.consumer_groups and self.sole_destination is None:
             raise BadOption("consumer_groups", "this key only with one stream for all messages")
         self._envelope = structured(config)
 
     def fingerprint(self) -> str:
-        return f"{self.place} stream {self.config.options.stream}"
+        return f"{self.location} stream {self.config.options.stream}"
 
     @property
     def sole_destination(self) -> str | None:
@@ -97,17 +97,19 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
         return self.config.name if stream.text == "{sink}" else stream.constant
 
     def source(self, subscription: Subscription, owner: Owner) -> Source:
-        config, own = self.config, RedisStreamSink(self.config)
-        stream, *others = subscription.destinations_or(config.options.stream.text, config.name, "stream")
-        if others or not is_stream_name(stream) or (subscription.destinations and {"*", "?"} & {*stream}):
-            raise BadOption("consume", f"one stream in destinations, and a local sink for each further one: {NAMES}")
+        config, reader = self.config, RedisStreamSink(self.config)
+        stream, *other_streams = subscription.destinations_or(config.options.stream.text, config.name, "stream")
+        if other_streams or not is_stream_name(stream) or (subscription.destinations and {"*", "?"} & {*stream}):
+            raise BadOption(
+                "consume", f"one stream in destinations, and a local sink for each further one: {EXPECTED_STREAM}"
+            )
         return StreamSource(
             stream,
             subscription,
             owner,
-            own._reading,
-            own.close,
-            place=self.place,
+            reader._connected_fence,
+            reader.close,
+            location=self.location,
             timeout=config.send_timeout,
             maxlen=config.options.maxlen,
         )
@@ -120,20 +122,20 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
         return [("stream", ("XADD", key, "*", "kind", "")) for key in destinations]
 
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
-        largest, envelope, xadd = self.fence.largest_argument, self._envelope, cache(self._xadd)
+        max_bytes, envelope, xadd = self.fence.largest_argument, self._envelope, cache(self._xadd)
 
         def push(message: Message) -> Push:
             stream = self.key_of(message)
             if envelope is not None:
                 message = envelope.wrap(message).as_message(message)
-            return xadd(stream), *_entry(message, largest)
+            return xadd(stream), *_encode_entry(message, max_bytes)
 
         return push
 
     def _xadd(self, stream: str) -> Command:
         options = self.config.options
         if not is_stream_name(stream):
-            raise options.stream.refusal(stream, NAMES)
+            raise options.stream.refusal(stream, EXPECTED_STREAM)
         trim: list[Argument] = [] if options.maxlen is None else ["MAXLEN", "~", options.maxlen]
         return Command(stream, "XADD", stream, *trim, "*")
 
@@ -148,51 +150,53 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
 
     def read_back(self, destination: str, since_ms: int) -> Iterator[Stored]:
         self.open()
-        start, last = str(max(since_ms, 0)), self._last_id(destination)
-        while entries := self._read("XRANGE", destination, start, last, "COUNT", READ_BACK_ENTRIES):
-            for position, flat in entries:
-                fields = pairs(flat)
+        start, last_id = str(max(since_ms, 0)), self._last_id(destination)
+        while entries := self._read("XRANGE", destination, start, last_id, "COUNT", READ_BACK_ENTRIES):
+            for position, raw_fields in entries:
+                fields = pairs(raw_fields)
                 yield Stored(fields.get(b"message_id", b""), digest(fields.get(b"payload")), 0, position.decode())
             start = f"({entries[-1][0].decode()}"
 
     def checkpoint(self) -> Callable[[], bool]:
         self.open()
         stream = self.sole_destination or ""
-        last = self._last_id(stream)
-        return lambda: all(self._has_passed(stream, group, last) for group in self.config.options.consumer_groups)
+        last_id = self._last_id(stream)
+        return lambda: all(
+            self._has_consumed_up_to(stream, group, last_id) for group in self.config.options.consumer_groups
+        )
 
-    def _has_passed(self, stream: str, group: str, last: bytes) -> bool:
+    def _has_consumed_up_to(self, stream: str, group: str, last_id: bytes) -> bool:
         groups = map(pairs, self.fence.read(stream, request("XINFO", "GROUPS", stream)))
-        read = next((one[b"last-delivered-id"] for one in groups if one[b"name"] == group.encode()), None)
-        if read is None:
+        delivered_id = next((info[b"last-delivered-id"] for info in groups if info[b"name"] == group.encode()), None)
+        if delivered_id is None:
             raise SinkUnavailable(f"stream {stream} has no consumer group {group}", unknown=False)
-        unread = self._read("XRANGE", stream, b"(" + read, last, "COUNT", 1)
-        return not unread and not self._read("XPENDING", stream, group, "-", last, 1)
+        unread = self._read("XRANGE", stream, b"(" + delivered_id, last_id, "COUNT", 1)
+        return not unread and not self._read("XPENDING", stream, group, "-", last_id, 1)
 
     def consumers(self, destination: str, position: str) -> Sequence[Consumption]:
         self.open()
         groups = map(pairs, self.fence.read(destination, request("XINFO", "GROUPS", destination)))
-        return [self._consumption(destination, position, one[b"name"], one[b"last-delivered-id"]) for one in groups]
+        return [self._consumption(destination, position, info[b"name"], info[b"last-delivered-id"]) for info in groups]
 
-    def _consumption(self, stream: str, position: str, group: bytes, last: bytes) -> Consumption:
-        name, detail = group.decode(errors="replace"), f"last delivered id {last.decode()}"
-        if [*map(int, last.split(b"-"))] < [*map(int, position.split("-"))]:
+    def _consumption(self, stream: str, position: str, group: bytes, last_id: bytes) -> Consumption:
+        name, detail = group.decode(errors="replace"), f"last delivered id {last_id.decode()}"
+        if [*map(int, last_id.split(b"-"))] < [*map(int, position.split("-"))]:
             return Consumption(name, "unread", detail)
-        for _, consumer, idle_ms, times in self._read("XPENDING", stream, group, position, position, 1):
+        for _, consumer, idle_ms, deliveries in self._read("XPENDING", stream, group, position, position, 1):
             holder = consumer.decode(errors="replace")
-            return Consumption(name, "pending", f"delivery {times} to {holder}, {idle_ms / 1000:.1f} s ago")
+            return Consumption(name, "pending", f"delivery {deliveries} to {holder}, {idle_ms / 1000:.1f} s ago")
         return Consumption(name, "consumed", detail)
 
     def tracker(self, ledger: str, notes: dict[str, Any]) -> Tracker:
         groups, stream = self.config.options.consumer_groups, self.sole_destination
-        return StreamTracker(lambda key, packed: self._reading().read(key, packed), groups, stream, notes)
+        return StreamTracker(lambda key, packed: self._connected_fence().read(key, packed), groups, stream, notes)
 
     def _last_id(self, stream: str) -> bytes:
         entries = self._read("XREVRANGE", stream, "+", "-", "COUNT", 1)
         return bytes(entries[0][0]) if entries else b"0-0"
 
     def check_window(self, wanted: Wanted) -> None:
-        if self.sole_destination is None and (wanted.depth or wanted.age or self.place.kind == "cluster"):
+        if self.sole_destination is None and (wanted.depth or wanted.age or self.location.kind == "cluster"):
             raise BadOption("window", "a window only with one stream for all messages (on one server: or memory alone)")
 
     def waiting(self, wanted: Wanted) -> Load:
@@ -203,18 +207,20 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
         stream = self.sole_destination or ""
         if not (length := self._read("XLEN", stream)):
             return Load(0)
-        found = {one[b"name"]: one for one in map(pairs, self.fence.read(stream, request("XINFO", "GROUPS", stream)))}
-        names = [name.encode() for name in self.config.options.consumer_groups] or [*found] or [b""]
-        groups = [found.get(name, {b"last-delivered-id": b"0-0", b"lag": length}) for name in names]
-        slowest = min(groups, key=lambda group: tuple(map(int, group[b"last-delivered-id"].split(b"-"))))
-        unread, oldest = self._unread(stream, slowest, length, wanted)
+        groups_by_name = {
+            info[b"name"]: info for info in map(pairs, self.fence.read(stream, request("XINFO", "GROUPS", stream)))
+        }
+        names = [name.encode() for name in self.config.options.consumer_groups] or [*groups_by_name] or [b""]
+        groups = [groups_by_name.get(name, {b"last-delivered-id": b"0-0", b"lag": length}) for name in names]
+        slowest_group = min(groups, key=lambda group: tuple(map(int, group[b"last-delivered-id"].split(b"-"))))
+        unread, oldest = self._unread(stream, slowest_group, length, wanted)
         if not wanted.unacked:
             return Load(unread, oldest)
         # The group that has read the most may have acknowledged the least.
         unacked = (
-            (self._unread(stream, one, length, wanted)[0] or 0) + one[b"pending"]
-            for one in groups
-            if one.get(b"pending")
+            (self._unread(stream, info, length, wanted)[0] or 0) + info[b"pending"]
+            for info in groups
+            if info.get(b"pending")
         )
         return Load(max([unread or 0, *unacked]), oldest)
 
@@ -222,28 +228,28 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
         self, stream: str, group: dict[bytes, Any], length: int, wanted: Wanted
     ) -> tuple[int | None, float | None]:
         """Return the number of entries that a group of `XINFO GROUPS` has not read, and the time of the oldest."""
-        after, lag = b"(" + group[b"last-delivered-id"], group.get(b"lag")
-        if not (first := self._read("XRANGE", stream, after, "+", "COUNT", 1)):
+        start, lag = b"(" + group[b"last-delivered-id"], group.get(b"lag")
+        if not (first_unread := self._read("XRANGE", stream, start, "+", "COUNT", 1)):
             return 0, None
         if (lag is None or lag < 1) and wanted.depth:
             # Unknown before Redis 7, and after entries were deleted; wrong after a wrong ENTRIESREAD. Counted in the
             # server, so that they do not travel.
-            lag = self.fence.read(stream, request("EVAL", _COUNT, 1, stream, after, wanted.depth))
-        return None if lag is None else min(lag, length), int(first[0][0].split(b"-")[0]) / 1000
+            lag = self.fence.read(stream, request("EVAL", _COUNT_SCRIPT, 1, stream, start, wanted.depth))
+        return None if lag is None else min(lag, length), int(first_unread[0][0].split(b"-")[0]) / 1000
 
 
-def _entry(message: Message, largest: int) -> tuple[bytes, int]:
+def _encode_entry(message: Message, max_bytes: int) -> tuple[bytes, int]:
     """Return the field names and values of a message's stream entry, encoded in RESP, and their number.
 
-    Raises `Unsendable` if its data or a header has more than `largest` bytes, or it has too many headers.
+    Raises `Unsendable` if its data or a header has more than `max_bytes` bytes, or it has too many headers.
     """
     data, kind = message.data, message.kind.encode()
-    check_size(data, largest)
-    uuid, at = uuid_bytes(message.message_id), rfc3339_bytes(message.created_us)
-    packed, count = _FIELDS % (len(uuid), uuid, len(kind), kind, len(at), at, len(data), data), 8
+    check_size(data, max_bytes)
+    uuid, created_at = uuid_bytes(message.message_id), rfc3339_bytes(message.created_us)
+    packed, count = _FIELDS_FORMAT % (len(uuid), uuid, len(kind), kind, len(created_at), created_at, len(data), data), 8
     if message.key is not None:
         key = message.key.encode()
-        packed, count = packed + _KEY % (len(key), key), 10
+        packed, count = packed + _KEY_FORMAT % (len(key), key), 10
     if not message.headers:
         return packed, count
     if len(message.headers) > MAX_PER_COMMAND:
@@ -251,6 +257,6 @@ def _entry(message: Message, largest: int) -> tuple[bytes, int]:
     parts = [packed]
     for name, value in message.headers.items():
         text = header_text(value).encode()
-        check_size(text, largest)
+        check_size(text, max_bytes)
         parts += [bulk(f"header:{name}"), bulk(text)]
     return b"".join(parts), count + 2 * len(message.headers)

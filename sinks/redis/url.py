@@ -37,8 +37,8 @@ class Location:
         """Describe the servers and the database, without login and options. Equal for URLs that name the same ones."""
         database = self.options.get("db", 0)
         if self.kind == "server":
-            at = self.options.get("path") or f"{self.options.get('host')}:{self.options.get('port', _SERVER_PORT)}"
-            return f"redis {at}/{database}"
+            address = self.options.get("path") or f"{self.options.get('host')}:{self.options.get('port', _SERVER_PORT)}"
+            return f"redis {address}/{database}"
         hosts = ",".join(sorted(f"{host}:{port}" for host, port in self.addresses))
         return f"redis {self.kind} {hosts}/{self.service}/{database}"
 
@@ -51,7 +51,7 @@ class Location:
 
 def parse(url: str) -> Location:
     """Parse a Redis URL. Raises `ValueError` if it has none of the forms."""
-    url = _usual_scheme(url.strip())
+    url = _normalize_scheme(url.strip())
     parts = urlsplit(url)
     transport, _, kind = parts.scheme.partition("+")
     if not kind:
@@ -61,16 +61,16 @@ def parse(url: str) -> Location:
     path = [unquote(step) for step in parts.path.split("/")[1:]]
     match kind, path:
         case "sentinel", [service] if service:
-            return _place("sentinel", f"{transport}://{login}@/0?{parts.query}", hosts, service)
+            return _multi_host_location("sentinel", f"{transport}://{login}@/0?{parts.query}", hosts, service)
         case "sentinel", [service, db] if service and db.isdecimal():
-            return _place("sentinel", f"{transport}://{login}@/{db}?{parts.query}", hosts, service)
+            return _multi_host_location("sentinel", f"{transport}://{login}@/{db}?{parts.query}", hosts, service)
         case "cluster", [] | [""] | ["0"]:
-            return _place("cluster", f"{transport}://{login}@/0?{parts.query}", hosts)
+            return _multi_host_location("cluster", f"{transport}://{login}@/0?{parts.query}", hosts)
         case _:
             raise ValueError(parts.scheme)
 
 
-def _usual_scheme(url: str) -> str:
+def _normalize_scheme(url: str) -> str:
     """Return `url` with the scheme that redis-py knows, if it has Valkey's or Celery's name for it."""
     scheme, separator, rest = url.partition("://")
     scheme = re.sub("^valkey", "redis", scheme.lower())
@@ -90,19 +90,19 @@ def _check_server(parts: SplitResult) -> None:
         raise ValueError("the number of a database")
 
 
-def _place(kind: Kind, url: str, hosts: str, service: str = "") -> Location:
+def _multi_host_location(kind: Kind, url: str, hosts: str, service: str = "") -> Location:
     port = _SENTINEL_PORT if kind == "sentinel" else _SERVER_PORT
-    return Location(kind, parse_url(url), tuple(_address(host, port) for host in hosts.split(",")), service)
+    return Location(kind, parse_url(url), tuple(_parse_address(host, port) for host in hosts.split(",")), service)
 
 
-def _address(text: str, default_port: int) -> Address:
+def _parse_address(text: str, default_port: int) -> Address:
     parts = urlsplit(f"//{text}")
     if not parts.hostname or "@" in text:
         raise ValueError("a host")
     return parts.hostname, parts.port or default_port
 
 
-def _redis_url(url: str) -> str:
+def _validate_url(url: str) -> str:
     try:
         parse(url)
     except ValueError as error:
@@ -116,18 +116,18 @@ def _redis_url(url: str) -> str:
     return url
 
 
-def no_cluster(who: str) -> AfterValidator:
-    """Return a validator that refuses a Redis Cluster URL, with the error "`who` does not work on a Redis Cluster"."""
+def no_cluster(name: str) -> AfterValidator:
+    """Return a validator that refuses a Redis Cluster URL, with the error "`name` does not work on a Redis Cluster"."""
 
     def check(url: str) -> str:
         if parse(url).kind == "cluster":
-            raise ValueError(f"one server or sentinels: {who} does not work on a Redis Cluster")
+            raise ValueError(f"one server or sentinels: {name} does not work on a Redis Cluster")
         return url
 
     return AfterValidator(check)
 
 
-RedisUrl = Annotated[str, AfterValidator(_redis_url), Field(repr=False)]
+RedisUrl = Annotated[str, AfterValidator(_validate_url), Field(repr=False)]
 
 
 class RedisOptions(SinkOptions):

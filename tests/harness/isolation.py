@@ -33,8 +33,8 @@ from sinks.runtime.hosting.watcher import WATCHER
 
 REGISTERS = (
     jobs._places,
-    lifecycle._started,
-    endings._missing,
+    lifecycle._completed_start_hooks,
+    endings._logged_missing_kinds,
     memory._delivered,
     memory._hooks,
     signals._ours,

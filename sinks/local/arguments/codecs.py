@@ -36,7 +36,7 @@ class Mismatch(Exception):
 
 
 @contextmanager
-def inside(step: str) -> Iterator[None]:
+def error_path(step: str) -> Iterator[None]:
     """Put a step, such as ".city", before the path of a `Mismatch`."""
     try:
         yield
@@ -74,25 +74,27 @@ class PlainJson(Codec):
         if isinstance(value, dict):
             if not all(isinstance(key, str) for key in value):
                 raise Mismatch("expected text as keys, or an annotation that restores them, such as dict[int, str]")
-            return {key: self.encode(one) for key, one in value.items()}
+            return {key: self.encode(element) for key, element in value.items()}
         if isinstance(value, list | tuple):
-            return [self.encode(one) for one in value]
+            return [self.encode(element) for element in value]
         if value is None or isinstance(value, str | int | float):
             return value if type(value) in SCALARS else json.loads(json.dumps(value))
-        raise Mismatch(f"expected JSON, got {_name(value)}: convert it, or annotate it with a type that jobs convert")
+        raise Mismatch(
+            f"expected JSON, got {_type_name(value)}: convert it, or annotate it with a type that jobs convert"
+        )
 
     def decode(self, raw: Any) -> Any:
         if type(raw) is dict:
-            return {key: self.decode(one) for key, one in raw.items()}
+            return {key: self.decode(element) for key, element in raw.items()}
         if type(raw) is list:
-            return [self.decode(one) for one in raw]
+            return [self.decode(element) for element in raw]
         return float(raw) if type(raw) is Digits else raw
 
 
 PLAIN: Final = PlainJson()
 
 
-class Later(Codec):
+class LazyCodec(Codec):
     """An annotation that is read at its first use. So it may contain itself, or name what is defined further down."""
 
     def __init__(self, build: Callable[[], Codec]) -> None:
@@ -101,11 +103,11 @@ class Later(Codec):
     @cached_property
     def codec(self) -> Codec:
         try:
-            return settled(self._build())
+            return resolve_lazy(self._build())
         except (Mismatch, RecursionError):
             raise
         except Exception as error:  # noqa: BLE001 - an annotation can be any object
-            raise Mismatch(f"its annotation cannot be read: {_name(error)}") from None
+            raise Mismatch(f"its annotation cannot be read: {_type_name(error)}") from None
 
     def encode(self, value: Any) -> Any:
         return self.codec.encode(value)
@@ -114,8 +116,8 @@ class Later(Codec):
         return self.codec.decode(raw)
 
 
-def settled(codec: Codec) -> Codec:
-    return codec.codec if isinstance(codec, Later) else codec
+def resolve_lazy(codec: Codec) -> Codec:
+    return codec.codec if isinstance(codec, LazyCodec) else codec
 
 
 @dataclass
@@ -138,7 +140,7 @@ class Scalar(Codec):
                 return self.read(raw)
         raise Mismatch(f"expected a valid {self.cls.__name__}")
 
-    def writes(self, raw: Any) -> bool:
+    def round_trips(self, raw: Any) -> bool:
         """Return whether `encode` gives exactly this for some value. `decode` takes further forms."""
         with suppress(Mismatch):
             return bool(self.write(self.decode(raw)) == raw)
@@ -146,14 +148,14 @@ class Scalar(Codec):
 
 
 @dataclass
-class Member(Codec):
+class EnumCodec(Codec):
     """An enum, by its member's value. If JSON cannot hold all values, the members' names stand for them."""
 
     cls: type[Enum]
 
     @cached_property
     def _by_name(self) -> bool:
-        return any(type(one.value) not in SCALARS for one in self.cls)
+        return any(type(member.value) not in SCALARS for member in self.cls)
 
     def encode(self, value: Any) -> Any:
         if not isinstance(value, self.cls):
@@ -175,92 +177,92 @@ class LiteralValue(Codec):
     def encode(self, value: Any) -> Any:
         if value not in self.values:
             raise Mismatch("expected one of the values of its Literal")
-        return Member(type(value)).encode(value) if isinstance(value, Enum) else PLAIN.encode(value)
+        return EnumCodec(type(value)).encode(value) if isinstance(value, Enum) else PLAIN.encode(value)
 
     def decode(self, raw: Any) -> Any:
         for value in self.values:
-            if type(written := self.encode(value)) is type(raw) and written == raw:
+            if type(encoded_value := self.encode(value)) is type(raw) and encoded_value == raw:
                 return value
         raise Mismatch("expected one of the values of its Literal", is_other_version=True)
 
 
 @dataclass
-class Items(Codec):
+class CollectionCodec(Codec):
     """A list, a set, or a tuple of any length."""
 
     cls: Callable[[Iterable[Any]], Any]
-    item: Codec
+    item_codec: Codec
 
     def encode(self, value: Any) -> Any:
         is_set = self.cls in (set, frozenset)
         if not isinstance(value, Set if is_set else list | tuple | deque):
             raise _unexpected("a set" if is_set else "a list or a tuple", value)
-        with inside("[…]"):
-            items = [self.item.encode(one) for one in value]
+        with error_path("[…]"):
+            items = [self.item_codec.encode(element) for element in value]
         # The order of a set differs from process to process.
         return sorted(items, key=repr) if is_set else items
 
     def decode(self, raw: Any) -> Any:
         if type(raw) is not list:
             raise Mismatch("expected an array")
-        with inside("[…]"):
-            return _built(self.cls, [self.item.decode(one) for one in raw])
+        with error_path("[…]"):
+            return _construct(self.cls, [self.item_codec.decode(element) for element in raw])
 
 
 @dataclass
 class FixedTuple(Codec):
-    """A tuple with a type for each place. In a named tuple, the last `optional` places have defaults."""
+    """A tuple with a type for each place. In a named tuple, the last `default_count` places have defaults."""
 
     cls: type
-    places: Sequence[Codec]
-    optional: int = 0
+    item_codecs: Sequence[Codec]
+    default_count: int = 0
 
     def encode(self, value: Any) -> Any:
-        if not isinstance(value, self.cls) or len(value) != len(self.places):  # type: ignore[arg-type]
-            raise _unexpected(f"{self.cls.__name__} with {len(self.places)} items", value)
-        return list(self._each(value, "encode"))
+        if not isinstance(value, self.cls) or len(value) != len(self.item_codecs):  # type: ignore[arg-type]
+            raise _unexpected(f"{self.cls.__name__} with {len(self.item_codecs)} items", value)
+        return list(self._convert_items(value, "encode"))
 
     def decode(self, raw: Any) -> Any:
-        if type(raw) is not list or not 0 <= len(self.places) - len(raw) <= self.optional:
-            raise Mismatch(f"expected an array of {len(self.places)} items", is_other_version=type(raw) is list)
-        items = tuple(self._each(raw, "decode"))
-        return items if self.cls is tuple else _built(self.cls, *items)
+        if type(raw) is not list or not 0 <= len(self.item_codecs) - len(raw) <= self.default_count:
+            raise Mismatch(f"expected an array of {len(self.item_codecs)} items", is_other_version=type(raw) is list)
+        items = tuple(self._convert_items(raw, "decode"))
+        return items if self.cls is tuple else _construct(self.cls, *items)
 
-    def _each(self, items: Any, direction: str) -> Iterator[Any]:
-        for at, (codec, one) in enumerate(zip(self.places, items, strict=False)):
-            with inside(f"[{at}]"):
-                converted = getattr(codec, direction)(one)
+    def _convert_items(self, items: Any, direction: str) -> Iterator[Any]:
+        for index, (codec, element) in enumerate(zip(self.item_codecs, items, strict=False)):
+            with error_path(f"[{index}]"):
+                converted = getattr(codec, direction)(element)
             yield converted
 
 
 @dataclass
-class Table(Codec):
+class MappingCodec(Codec):
     """A mapping. A key that is no text is written as its JSON."""
 
     cls: Callable[[dict[Any, Any]], Any]
     key: Codec
-    item: Codec
+    item_codec: Codec
 
     def encode(self, value: Any) -> Any:
         if not isinstance(value, Mapping):
             raise _unexpected("a mapping", value)
-        with inside("[…]"):
-            return {self._write_key(key): self.item.encode(one) for key, one in value.items()}
+        with error_path("[…]"):
+            return {self._write_key(key): self.item_codec.encode(element) for key, element in value.items()}
 
     def decode(self, raw: Any) -> Any:
         if type(raw) is not dict:
             raise Mismatch("expected an object")
-        with inside("[…]"):
-            pairs = [(self._read_key(key), self.item.decode(one)) for key, one in raw.items()]
-            return self.cls(_built(dict, pairs))
+        with error_path("[…]"):
+            pairs = [(self._read_key(key), self.item_codec.decode(element)) for key, element in raw.items()]
+            return self.cls(_construct(dict, pairs))
 
     @cached_property
     def _checked_key(self) -> Codec:
-        return OneOf([self.key])
+        return UnionCodec([self.key])
 
     def _write_key(self, key: Any) -> str:
-        written = self._checked_key.encode(key)
-        return written if isinstance(written, str) else json.dumps(written, separators=(",", ":"))
+        encoded_key = self._checked_key.encode(key)
+        return encoded_key if isinstance(encoded_key, str) else json.dumps(encoded_key, separators=(",", ":"))
 
     def _read_key(self, text: str) -> Any:
         try:
@@ -286,143 +288,153 @@ class Dataclass(Codec):
     def encode(self, value: Any) -> Any:
         if type(value) is not self.cls:
             raise _unexpected(self.cls.__name__, value)
-        return self._each({name: getattr(value, name) for name in self.fields}, "encode")
+        return self._convert_fields({name: getattr(value, name) for name in self.fields}, "encode")
 
     def decode(self, raw: Any) -> Any:
         self._check_required(raw)
-        if unknown := len(raw.keys() - self.fields.keys()):
-            raise Mismatch(f"expected the fields of {self.cls.__name__}: {unknown} unknown", is_other_version=True)
-        return _built(self.cls, **self._each(raw, "decode"))
+        if unknown_count := len(raw.keys() - self.fields.keys()):
+            raise Mismatch(
+                f"expected the fields of {self.cls.__name__}: {unknown_count} unknown", is_other_version=True
+            )
+        return _construct(self.cls, **self._convert_fields(raw, "decode"))
 
-    def _check_required(self, given: Any) -> None:
-        if not isinstance(given, dict):
+    def _check_required(self, values: Any) -> None:
+        if not isinstance(values, dict):
             raise Mismatch(f"expected an object with the fields of {self.cls.__name__}")
-        if missing := ", ".join(name for name, one in self.fields.items() if one.is_required and name not in given):
+        if missing := ", ".join(
+            name for name, field in self.fields.items() if field.is_required and name not in values
+        ):
             raise Mismatch(f"expected the fields of {self.cls.__name__}: {missing} missing", is_other_version=True)
 
-    def _each(self, given: Mapping[str, Any], direction: str) -> dict[str, Any]:
+    def _convert_fields(self, values: Mapping[str, Any], direction: str) -> dict[str, Any]:
         converted = {}
-        for name, one in given.items():
+        for name, value in values.items():
             field = self.fields.get(name)
-            with inside(f".{name}" if field else "[…]"):
-                converted[name] = getattr(field.codec if field else PLAIN, direction)(one)
+            with error_path(f".{name}" if field else "[…]"):
+                converted[name] = getattr(field.codec if field else PLAIN, direction)(value)
         return converted
 
 
-class Keys(Dataclass):
+class TypedDictCodec(Dataclass):
     """A `TypedDict`. It may have further keys."""
 
     def encode(self, value: Any) -> Any:
         self._check_required(value)
         PLAIN.encode(dict.fromkeys(value))
-        return self._each(value, "encode")
+        return self._convert_fields(value, "encode")
 
     def decode(self, raw: Any) -> Any:
         self._check_required(raw)
-        return self._each(raw, "decode")
+        return self._convert_fields(raw, "decode")
 
 
 @dataclass
-class OneOf(Codec):
+class UnionCodec(Codec):
     """A union. JSON does not tell the member, so the first that takes a value gets it. Plain JSON comes last."""
 
-    given: Sequence[Codec]
+    alternatives: Sequence[Codec]
 
     @cached_property
     def members(self) -> list[Codec]:
-        found = [settled(one) for one in self.given]
-        flat = [inner for one in found for inner in (one.members if isinstance(one, OneOf) else [one])]
-        return sorted(flat, key=lambda one: isinstance(one, PlainJson))
+        codecs = [resolve_lazy(codec) for codec in self.alternatives]
+        members = [
+            member for codec in codecs for member in (codec.members if isinstance(codec, UnionCodec) else [codec])
+        ]
+        return sorted(members, key=lambda codec: isinstance(codec, PlainJson))
 
     def encode(self, value: Any) -> Any:
         # A Decimal takes a whole number too, and a date takes a datetime, but only if no other member does.
-        members = sorted(self.members, key=lambda one: isinstance(one, Scalar) and type(value) is not one.cls)
-        return self._first(members, value, "encode")
+        members = sorted(self.members, key=lambda codec: isinstance(codec, Scalar) and type(value) is not codec.cls)
+        return self._try_members(members, value, "encode")
 
     def decode(self, raw: Any) -> Any:
-        members = sorted(self.members, key=lambda one: isinstance(one, Scalar) and type(raw) is not str)
+        members = sorted(self.members, key=lambda codec: isinstance(codec, Scalar) and type(raw) is not str)
         # A datetime takes the text of a date too, but only if no other type writes that text.
-        scalars = [one for one in members if isinstance(one, Scalar)]
-        if len(scalars) > 1 and (writer := next((one for one in scalars if one.writes(raw)), None)):
-            members = [one for one in members if one is writer or not isinstance(one, Scalar)]
-        return self._first(members, raw, "decode")
+        scalars = [codec for codec in members if isinstance(codec, Scalar)]
+        if len(scalars) > 1 and (exact_codec := next((codec for codec in scalars if codec.round_trips(raw)), None)):
+            members = [codec for codec in members if codec is exact_codec or not isinstance(codec, Scalar)]
+        return self._try_members(members, raw, "decode")
 
-    def _first(self, members: Sequence[Codec], given: Any, direction: str) -> Any:
+    def _try_members(self, members: Sequence[Codec], value: Any, direction: str) -> Any:
         errors = []
-        for one in members:
-            if not isinstance(one, PlainJson) or isinstance(given, one.types):
+        for codec in members:
+            if not isinstance(codec, PlainJson) or isinstance(value, codec.types):
                 try:
-                    return getattr(one, direction)(given)
+                    return getattr(codec, direction)(value)
                 except Mismatch as error:
                     errors.append(error)
         if not errors:
-            raise _unexpected("a type that its annotation names, and that jobs convert", given)
+            raise _unexpected("a type that its annotation names, and that jobs convert", value)
         raise max(errors, key=lambda error: (error.is_refusal, error.is_other_version, len(error.path)))
 
 
-def check_same(sent: Any, arrived: Any) -> None:
+def check_same(original: Any, restored: Any) -> None:
     """Raise `Mismatch` unless a value arrives as it was sent. A list and a tuple count as the same."""
-    if (names := field_names(sent)) is not None and type(sent) is type(arrived):
-        for name in (*names, *_private_at_default(arrived)):
-            with inside(f".{name}"):
-                check_same(getattr(sent, name, None), getattr(arrived, name, None))
-    elif isinstance(sent, Mapping) and isinstance(arrived, Mapping) and sent.keys() == arrived.keys():
-        with inside("[…]"):
-            for key, one in sent.items():
-                check_same(one, arrived[key])
-    elif _are_alike_sequences(sent, arrived):
-        with inside("[…]"):
-            for pair in zip(sent, arrived, strict=True):
+    if (names := field_names(original)) is not None and type(original) is type(restored):
+        for name in (*names, *_private_names_with_default_value(restored)):
+            with error_path(f".{name}"):
+                check_same(getattr(original, name, None), getattr(restored, name, None))
+    elif isinstance(original, Mapping) and isinstance(restored, Mapping) and original.keys() == restored.keys():
+        with error_path("[…]"):
+            for key, value in original.items():
+                check_same(value, restored[key])
+    elif _are_comparable_sequences(original, restored):
+        with error_path("[…]"):
+            for pair in zip(original, restored, strict=True):
                 check_same(*pair)
-    elif hasattr(sent, "get_secret_value") and sent != arrived:
+    elif hasattr(original, "get_secret_value") and original != restored:
         raise Mismatch("expected no secret, because a payload is stored as plain text: pass what the job finds it by")
-    elif not _is_same_value(sent, arrived):
-        other = "with another value" if type(sent) is type(arrived) else f"as {_name(arrived)}"
-        raise Mismatch(f"expected a value that its JSON restores, but this {_name(sent)} would arrive {other}")
+    elif not _is_same_value(original, restored):
+        difference = "with another value" if type(original) is type(restored) else f"as {_type_name(restored)}"
+        raise Mismatch(
+            f"expected a value that its JSON restores, but this {_type_name(original)} would arrive {difference}"
+        )
 
 
 def field_names(value: Any) -> Iterable[str] | None:
     """Return the fields of a dataclass or a pydantic model that make up its value."""
     if is_dataclass(value):
-        return [one.name for one in fields(value) if one.init or one.compare]
-    declared = getattr(type(value), "model_fields" if hasattr(type(value), "model_dump") else "__fields__", None)
-    return [*declared, *(getattr(value, "model_extra", None) or ())] if isinstance(declared, dict) else None
+        return [field.name for field in fields(value) if field.init or field.compare]
+    model_fields = getattr(type(value), "model_fields" if hasattr(type(value), "model_dump") else "__fields__", None)
+    return [*model_fields, *(getattr(value, "model_extra", None) or ())] if isinstance(model_fields, dict) else None
 
 
-def _private_at_default(model: Any) -> Iterator[str]:
+def _private_names_with_default_value(model: Any) -> Iterator[str]:
     """Yield the private attributes that a model has not built for itself, as it would a lock. JSON has none of them."""
-    for name, one in getattr(type(model), "__private_attributes__", {}).items():
-        if one.default_factory is None and getattr(model, name, one.default) == one.default:
+    for name, attribute in getattr(type(model), "__private_attributes__", {}).items():
+        if attribute.default_factory is None and getattr(model, name, attribute.default) == attribute.default:
             yield name
 
 
-def _are_alike_sequences(sent: Any, arrived: Any) -> bool:
-    if not (isinstance(sent, list | tuple | deque) and isinstance(arrived, list | tuple | deque)):
+def _are_comparable_sequences(original: Any, restored: Any) -> bool:
+    if not (isinstance(original, list | tuple | deque) and isinstance(restored, list | tuple | deque)):
         return False
-    return len(sent) == len(arrived) and (type(sent) is type(arrived) or not hasattr(arrived, "_fields"))
+    return len(original) == len(restored) and (type(original) is type(restored) or not hasattr(restored, "_fields"))
 
 
-def _is_same_value(sent: Any, arrived: Any) -> bool:
-    if isinstance(sent, datetime | time) and isinstance(arrived, datetime | time):
+def _is_same_value(original: Any, restored: Any) -> bool:
+    if isinstance(original, datetime | time) and isinstance(restored, datetime | time):
         # In the hour that a clock repeats, times of different zones are never equal.
-        return sent.isoformat() == arrived.isoformat()
-    if isinstance(sent, Decimal) and isinstance(arrived, Decimal):
-        return sent.compare_total(arrived) == 0 or sent == arrived
-    if isinstance(arrived, Enum) or hasattr(arrived, "_fields"):
-        return sent is arrived
-    return bool(sent == arrived)
+        return original.isoformat() == restored.isoformat()
+    if isinstance(original, Decimal) and isinstance(restored, Decimal):
+        return original.compare_total(restored) == 0 or original == restored
+    if isinstance(restored, Enum) or hasattr(restored, "_fields"):
+        return original is restored
+    return bool(original == restored)
 
 
-def _built(cls: Any, /, *args: Any, **kwargs: Any) -> Any:
+def _construct(cls: Any, /, *args: Any, **kwargs: Any) -> Any:
     try:
         return cls(*args, **kwargs)
     except Exception as error:  # noqa: BLE001 - the application's constructor may quote the value
-        raise Mismatch(f"expected what {cls.__name__} takes, but it raised {_name(error)}", is_refusal=True) from None
+        raise Mismatch(
+            f"expected what {cls.__name__} takes, but it raised {_type_name(error)}", is_refusal=True
+        ) from None
 
 
 def _unexpected(expected: str, value: Any) -> Mismatch:
-    return Mismatch(f"expected {expected}, got {_name(value)}")
+    return Mismatch(f"expected {expected}, got {_type_name(value)}")
 
 
-def _name(value: Any) -> str:
+def _type_name(value: Any) -> str:
     return "float" if type(value) is Digits else type(value).__name__

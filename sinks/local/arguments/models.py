@@ -13,12 +13,12 @@ from typing import Any, Final
 
 from sinks.local.arguments.codecs import Codec, Mismatch, check_same
 
-_OTHER_VERSION: Final = frozenset(
+_VERSION_ERRORS: Final = frozenset(
     {"missing", "extra_forbidden", "enum", "literal_error", "union_tag_invalid", "unexpected_keyword_argument"}
     | {"value_error.missing", "value_error.extra", "type_error.enum", "value_error.const"}
 )
 """The types of pydantic's errors for a field or a member that is unknown or missing, in its versions 2 and 1."""
-_OTHER_FORM: Final = re.compile(
+_SHAPE_ERRORS: Final = re.compile(
     r"_(type|parsing|than|equal|short|long|mismatch|float|inexact)$|^type_error|\.(number|any_str)\."
 )
 """The types of its errors for a value that an annotation or a constraint rules out, whenever it is checked."""
@@ -35,7 +35,7 @@ def model_codec(cls: type) -> Codec | None:
     is_model = hasattr(cls, "__get_pydantic_core_schema__") or hasattr(cls, "__pydantic_validator__")
     if is_model and hasattr(sys.modules.get("pydantic"), "TypeAdapter"):
         return Model(cls)
-    return OldModel(cls) if hasattr(cls, "parse_obj") and hasattr(cls, "__fields__") else None
+    return PydanticV1Model(cls) if hasattr(cls, "parse_obj") and hasattr(cls, "__fields__") else None
 
 
 class Model(Codec):
@@ -80,42 +80,54 @@ class Model(Codec):
             value = self._load(json.dumps(raw))
         except Exception as error:  # noqa: BLE001 - a validator may raise anything
             raise self._mismatch(error) from None
-        if IS_FROM_MODEL.get() and (unknown := self._count_ignored(raw, value)):
-            raise Mismatch(f"expected the fields of {self._cls.__name__}: {unknown} unknown", is_other_version=True)
+        if IS_FROM_MODEL.get() and (unknown_count := self._count_ignored(raw, value)):
+            raise Mismatch(
+                f"expected the fields of {self._cls.__name__}: {unknown_count} unknown", is_other_version=True
+            )
         return value
 
     def _count_ignored(self, raw: Any, value: Any) -> int:
         """Return the number of fields in `raw`, at any depth, that have had no effect on the `value` made of it."""
-        ignored = 0
+        ignored_count = 0
         with suppress(Exception):  # A model that cannot be written again has nothing to compare with.
-            if (written := self._dump(value, by_alias=True)) == raw:
+            if (dumped_json := self._dump(value, by_alias=True)) == raw:
                 return 0
-            gone = set(_paths(raw)).difference(_paths(written), _paths(self._dump(value, by_alias=False)))
+            lost_paths = set(_key_paths(raw)).difference(
+                _key_paths(dumped_json), _key_paths(self._dump(value, by_alias=False))
+            )
             # An alias or a validator may have given a key's value to another field. So try each field without it.
-            fields = {tuple(step for step in path if type(step) is str): path for path in gone if path[:-1] not in gone}
-            given = self._dump(value, by_alias=False, exclude_unset=True)
+            fields = {
+                tuple(step for step in path if type(step) is str): path
+                for path in lost_paths
+                if path[:-1] not in lost_paths
+            }
+            baseline = self._dump(value, by_alias=False, exclude_unset=True)
             for path in fields.values():
                 with suppress(Exception):
-                    other = self._load(json.dumps(_without(raw, path)))
-                    ignored += self._dump(other, by_alias=False, exclude_unset=True) == given
-        return ignored
+                    reduced_model = self._load(json.dumps(_without_key(raw, path)))
+                    ignored_count += self._dump(reduced_model, by_alias=False, exclude_unset=True) == baseline
+        return ignored_count
 
     def _mismatch(self, error: Exception) -> Mismatch:
-        listed = getattr(error, "errors", None) if type(error).__name__ == "ValidationError" else None
-        errors: Any = listed() if callable(listed) else [{"type": type(error).__name__, "loc": ()}]
+        get_errors = getattr(error, "errors", None) if type(error).__name__ == "ValidationError" else None
+        errors: Any = get_errors() if callable(get_errors) else [{"type": type(error).__name__, "loc": ()}]
         # A validator's refusal counts first: each other member of a union has an error too.
-        refusals = [one for one in errors if one["type"] not in _OTHER_VERSION and not _OTHER_FORM.search(one["type"])]
-        first = (refusals or errors)[0]
-        problem = f"expected a valid {self._cls.__name__} ({first['type']})"
-        mismatch = Mismatch(problem, is_other_version=first["type"] in _OTHER_VERSION, is_refusal=bool(refusals))
+        refusals = [
+            detail
+            for detail in errors
+            if detail["type"] not in _VERSION_ERRORS and not _SHAPE_ERRORS.search(detail["type"])
+        ]
+        main_error = (refusals or errors)[0]
+        problem = f"expected a valid {self._cls.__name__} ({main_error['type']})"
+        mismatch = Mismatch(problem, is_other_version=main_error["type"] in _VERSION_ERRORS, is_refusal=bool(refusals))
         # The rest of the location may have keys of the payload.
         for name, field in (self._fields or {}).items():
-            if first["loc"] and first["loc"][0] in (name, field.alias):
+            if main_error["loc"] and main_error["loc"][0] in (name, field.alias):
                 mismatch.path = f".{name}"
         return mismatch
 
 
-class OldModel(Model):
+class PydanticV1Model(Model):
     """A model of pydantic 1."""
 
     def _prepare(self) -> None:
@@ -128,19 +140,19 @@ class OldModel(Model):
         return self._cls.parse_raw(text)
 
 
-def _paths(raw: Any, outer: _Path = ()) -> Iterator[_Path]:
+def _key_paths(raw: Any, prefix: _Path = ()) -> Iterator[_Path]:
     """Yield the path of each key in parsed JSON."""
-    for step, one in raw.items() if type(raw) is dict else enumerate(raw) if type(raw) is list else ():
+    for step, child in raw.items() if type(raw) is dict else enumerate(raw) if type(raw) is list else ():
         if type(step) is str:
-            yield (*outer, step)
-        yield from _paths(one, (*outer, step))
+            yield (*prefix, step)
+        yield from _key_paths(child, (*prefix, step))
 
 
-def _without(raw: Any, path: _Path) -> Any:
+def _without_key(raw: Any, path: _Path) -> Any:
     """Return parsed JSON without the key at this path."""
-    changed, step = raw.copy(), path[0]
+    copy, step = raw.copy(), path[0]
     if path[1:]:
-        changed[step] = _without(raw[step], path[1:])
+        copy[step] = _without_key(raw[step], path[1:])
     else:
-        del changed[step]
-    return changed
+        del copy[step]
+    return copy

@@ -20,7 +20,7 @@ class Scope:
     """The names that an annotation may use."""
 
     module: dict[str, Any]
-    near: Mapping[str, Any] = field(default_factory=dict)
+    local_names: Mapping[str, Any] = field(default_factory=dict)
     """The names of an enclosing function or class."""
     variables: Mapping[Any, Any] = field(default_factory=dict)
     """The codec of each type variable of a generic class."""
@@ -36,26 +36,26 @@ class Scope:
             raise Mismatch(problem, is_other_version=True) from None
 
     def __getitem__(self, name: str) -> Any:
-        for names in (self.near, self.module, vars(builtins)):
+        for names in (self.local_names, self.module, vars(builtins)):
             if name in names:
                 return names[name]
         # Only the statements that give this name are run. The others may be slow, or for type checkers alone.
-        found: dict[str, Any] = {}
-        for one in _checking_only(self.module["__name__"]).get(name, ()):
-            code = compile(ast.Module([one], []), "<annotation>", "exec")
-            exec(code, dict(self.module), ChainMap(found, self))  # type: ignore[arg-type]  # noqa: S102
-        return found[name]
+        namespace: dict[str, Any] = {}
+        for statement in _type_checking_definitions(self.module["__name__"]).get(name, ()):
+            code = compile(ast.Module([statement], []), "<annotation>", "exec")
+            exec(code, dict(self.module), ChainMap(namespace, self))  # type: ignore[arg-type]  # noqa: S102
+        return namespace[name]
 
 
 def local_types(function: Any) -> dict[str, Any]:
     """Return the types among the variables of the running function that defines `function`, as a test may."""
-    outer, is_nested, _ = getattr(function, "__qualname__", "").rpartition(".<locals>.")
+    outer_name, is_nested, _ = getattr(function, "__qualname__", "").rpartition(".<locals>.")
     frame = inspect.currentframe() if is_nested else None
-    while frame is not None and frame.f_code.co_qualname != outer:
+    while frame is not None and frame.f_code.co_qualname != outer_name:
         frame = frame.f_back
     variables = {} if frame is None else frame.f_locals
     # `isinstance` would evaluate lazy objects.
-    return {name: one for name, one in variables.items() if issubclass(type(one), type) or _is_alias(one)}
+    return {name: value for name, value in variables.items() if issubclass(type(value), type) or _is_alias(value)}
 
 
 def _is_alias(value: Any) -> bool:
@@ -65,24 +65,24 @@ def _is_alias(value: Any) -> bool:
 
 
 @lru_cache(256)
-def _checking_only(module: str) -> dict[str, list[ast.stmt]]:
+def _type_checking_definitions(module: str) -> dict[str, list[ast.stmt]]:
     """Return the imports and aliases under a module's `if TYPE_CHECKING`, by the name that they give."""
-    found: dict[str, list[ast.stmt]] = {}
+    definitions: dict[str, list[ast.stmt]] = {}
     for block in ast.walk(ast.parse(inspect.getsource(sys.modules[module]))):
         if isinstance(block, ast.If) and ast.unparse(block.test).endswith("TYPE_CHECKING"):
-            for name, one in (pair for statement in block.body for pair in _definitions(statement)):
-                found.setdefault(name, []).append(ast.fix_missing_locations(one))
-    return found
+            for name, definition in (pair for statement in block.body for pair in _definitions(statement)):
+                definitions.setdefault(name, []).append(ast.fix_missing_locations(definition))
+    return definitions
 
 
-def _definitions(one: ast.stmt) -> Iterator[tuple[str, ast.stmt]]:
-    match one:
+def _definitions(statement: ast.stmt) -> Iterator[tuple[str, ast.stmt]]:
+    match statement:
         case ast.Import():
-            for alias in one.names:
+            for alias in statement.names:
                 yield alias.asname or alias.name.partition(".")[0], ast.Import([alias])
         case ast.ImportFrom():
-            for alias in one.names:
-                yield alias.asname or alias.name, ast.ImportFrom(one.module, [alias], one.level)
+            for alias in statement.names:
+                yield alias.asname or alias.name, ast.ImportFrom(statement.module, [alias], statement.level)
         case ast.Assign([ast.Name(name)], value) | ast.AnnAssign(ast.Name(name), _, ast.expr() as value):
             yield name, ast.Assign([ast.Name(name, ast.Store())], value)
         case _:

@@ -14,23 +14,23 @@ from inspect import Parameter, Signature
 from typing import Any, Final, get_args
 from urllib.parse import quote, unquote
 
-from sinks.local.arguments.annotations import codec_of, evaluated, form_of
+from sinks.local.arguments.annotations import codec_of, evaluate_annotation, form_of
 from sinks.local.arguments.codecs import (
     PLAIN,
     SCALARS,
     Codec,
     Dataclass,
     Digits,
-    Keys,
-    Later,
-    Member,
+    EnumCodec,
+    LazyCodec,
     Mismatch,
-    OneOf,
+    TypedDictCodec,
+    UnionCodec,
     check_same,
-    inside,
-    settled,
+    error_path,
+    resolve_lazy,
 )
-from sinks.local.arguments.models import IS_FROM_MODEL, Model, OldModel
+from sinks.local.arguments.models import IS_FROM_MODEL, Model, PydanticV1Model
 from sinks.local.arguments.names import Scope, local_types
 from sinks.local.arguments.unset import restore_unset, unset_notes
 
@@ -47,70 +47,74 @@ class Plan:
     """The codecs of a function's parameters. Each annotation is read once, when its argument is first converted."""
 
     def __init__(self, function: Callable[..., Any], signature: Signature) -> None:
-        inner = inspect.unwrap(function)
-        inner = getattr(inner, "func", inner)  # Of a `partial`.
-        module = getattr(inner, "__globals__", None) or vars(inspect.getmodule(inner) or inspect)
-        self._scope = Scope(module, local_types(inner))
+        target = inspect.unwrap(function)
+        target = getattr(target, "func", target)  # Of a `partial`.
+        module = getattr(target, "__globals__", None) or vars(inspect.getmodule(target) or inspect)
+        self._scope = Scope(module, local_types(target))
         parameters = list(signature.parameters.values())
-        self._rest = parameters.pop() if parameters and parameters[-1].kind is Parameter.VAR_KEYWORD else None
-        self._codecs = {one.name: codec_of(one.annotation, self._scope) for one in parameters}
+        self._kwargs_parameter = (
+            parameters.pop() if parameters and parameters[-1].kind is Parameter.VAR_KEYWORD else None
+        )
+        self._codecs = {parameter.name: codec_of(parameter.annotation, self._scope) for parameter in parameters}
 
     def encode(self, name: str, value: Any) -> tuple[Any, bool]:
         """Return an argument as JSON, and whether the worker has to restore it. Raises `Mismatch`."""
-        label, codec = self._find(name)
-        with inside(label):
+        label, codec = self._label_and_codec(name)
+        with error_path(label):
             try:
-                return _encoded(codec, value)
+                return _encode_and_verify(codec, value)
             except RecursionError:
                 raise Mismatch("expected a value that is not nested too deeply, and does not contain itself") from None
 
     def decode(self, name: str, raw: Any) -> Any:
         """Return an argument as its annotation has it. Raises `Mismatch`."""
-        label, codec = self._find(name)
-        with inside(label):
+        label, codec = self._label_and_codec(name)
+        with error_path(label):
             # A parameter with the default None is often annotated without it.
             return None if raw is None else codec.decode(raw)
 
     def restore(self, name: str, raw: Any, notes: Iterable[str]) -> Any:
         """Return an argument that `encode` has converted, as the caller passed it. Raises `Mismatch`."""
-        label, codec = self._find(name)
+        label, codec = self._label_and_codec(name)
         token = IS_FROM_MODEL.set(True)
         try:
-            with inside(label):
-                if is_plain(value := codec.decode(raw)) and _names_class(settled(codec)):
+            with error_path(label):
+                if is_plain(value := codec.decode(raw)) and _is_union_with_class(resolve_lazy(codec)):
                     raise Mismatch("expected the members and fields of its class", is_other_version=True)
         finally:
             IS_FROM_MODEL.reset(token)
         restore_unset(value, notes)
         return value
 
-    def _find(self, name: str) -> tuple[str, Codec]:
+    def _label_and_codec(self, name: str) -> tuple[str, Codec]:
         """Return what an error calls an argument, and its codec. The name of a further argument is data."""
         if name in self._codecs:
             return name, self._codecs[name]
-        if self._rest is None:
+        if self._kwargs_parameter is None:
             return "", PLAIN
-        return f"**{self._rest.name}", Later(lambda: self._further(name))
+        return f"**{self._kwargs_parameter.name}", LazyCodec(lambda: self._extra_argument_codec(name))
 
-    def _further(self, name: str) -> Codec:
-        is_unpacked, codec = self._rest_codec
+    def _extra_argument_codec(self, name: str) -> Codec:
+        is_unpacked, codec = self._kwargs_codec
         if not is_unpacked:
             return codec
-        return codec.fields[name].codec if isinstance(codec, Keys) and name in codec.fields else PLAIN
+        return codec.fields[name].codec if isinstance(codec, TypedDictCodec) and name in codec.fields else PLAIN
 
     @cached_property
-    def _rest_codec(self) -> tuple[bool, Codec]:
-        annotation = evaluated(self._rest and self._rest.annotation, self._scope)
+    def _kwargs_codec(self) -> tuple[bool, Codec]:
+        annotation = evaluate_annotation(self._kwargs_parameter and self._kwargs_parameter.annotation, self._scope)
         is_unpacked = form_of(annotation) == "Unpack"
-        return is_unpacked, settled(codec_of(get_args(annotation)[0] if is_unpacked else annotation, self._scope))
+        return is_unpacked, resolve_lazy(codec_of(get_args(annotation)[0] if is_unpacked else annotation, self._scope))
 
 
-def _names_class(codec: Codec) -> bool:
+def _is_union_with_class(codec: Codec) -> bool:
     """Return whether a codec is a union such as `Status | str`, whose plain member would take what the class lacks."""
-    return isinstance(codec, OneOf) and any(type(one) in (Member, Dataclass, Model, OldModel) for one in codec.members)
+    return isinstance(codec, UnionCodec) and any(
+        type(member) in (EnumCodec, Dataclass, Model, PydanticV1Model) for member in codec.members
+    )
 
 
-def _encoded(codec: Codec, value: Any) -> tuple[Any, bool]:
+def _encode_and_verify(codec: Codec, value: Any) -> tuple[Any, bool]:
     try:
         raw = codec.encode(value)
     except Mismatch:
@@ -120,30 +124,30 @@ def _encoded(codec: Codec, value: Any) -> tuple[Any, bool]:
         if value is not None:
             codec.decode(value)
         return value, False
-    check_same(value, arrived := codec.decode(raw))
-    return raw, not is_plain(arrived)
+    check_same(value, restored_value := codec.decode(raw))
+    return raw, not is_plain(restored_value)
 
 
-def header_of(converted: Mapping[str, Any], *, is_typed: bool) -> str:
+def header_of(arguments: Mapping[str, Any], *, is_typed: bool) -> str:
     """Return the value of the header `TYPED` for these arguments. It is ASCII, which every broker takes.
 
     With `typed=True`, each argument gets an empty note. Releases up to 1.11.0 also name the JSON that a caller has
     written itself for such a job, and that may have keys which the job's model is meant to ignore.
     """
     entries = []
-    for name, value in converted.items():
-        quoted, notes = quote(name, safe=""), [""] * is_typed + unset_notes(value)
-        entries += [quoted, *(f"{quoted}:{note}" for note in notes)]
+    for name, value in arguments.items():
+        quoted_name, notes = quote(name, safe=""), [""] * is_typed + unset_notes(value)
+        entries += [quoted_name, *(f"{quoted_name}:{note}" for note in notes)]
     return ",".join(entries)
 
 
 def named_in(header: Any, names: Iterable[str]) -> dict[str, list[str]]:
     """Return those of these names that the value of the header `TYPED` lists, each with its notes."""
-    listed: dict[str, list[str]] = {}
+    notes_by_name: dict[str, list[str]] = {}
     for entry in header.split(",") if isinstance(header, str) else ():
         name, colon, note = entry.strip().partition(":")
-        listed.setdefault(unquote(name), []).extend([note] if colon else [])
-    return {name: listed[name] for name in names if name in listed}
+        notes_by_name.setdefault(unquote(name), []).extend([note] if colon else [])
+    return {name: notes_by_name[name] for name in names if name in notes_by_name}
 
 
 def is_plain(value: Any) -> bool:

@@ -40,9 +40,9 @@ def _write_duration(value: timedelta) -> str:
 def _read_duration(raw: Any) -> timedelta:
     if not isinstance(raw, str):
         return timedelta(seconds=raw)
-    if found := _DURATION.fullmatch(raw):
-        seconds = sum(Decimal(amount or 0) * unit for amount, unit in zip(found.groups()[1:], _UNITS_S, strict=True))
-        return timedelta(microseconds=round(seconds * 10**6)) * (-1 if found[1] else 1)
+    if match := _DURATION.fullmatch(raw):
+        seconds = sum(Decimal(amount or 0) * unit for amount, unit in zip(match.groups()[1:], _UNITS_S, strict=True))
+        return timedelta(microseconds=round(seconds * 10**6)) * (-1 if match[1] else 1)
     if raw.strip().lower().startswith("p"):
         raise ValueError
     return timedelta(seconds=parse_duration(raw))
@@ -53,8 +53,8 @@ def _read_decimal(raw: Any) -> Decimal:
 
 
 TEXT_TYPES: Final = {
-    one.cls: one
-    for one in (
+    codec.cls: codec
+    for codec in (
         Scalar(UUID, str, UUID),
         Scalar(date, _write_date, date.fromisoformat),
         Scalar(datetime, lambda value: value.isoformat(), datetime.fromisoformat),

@@ -19,18 +19,22 @@ from sinks.local.arguments.codecs import SCALARS, field_names
 
 def unset_notes(value: Any) -> list[str]:
     """Return the notes of all models in a value. They are ASCII, and have no comma."""
-    digits: defaultdict[str, list[str]] = defaultdict(list)
-    for path, name, given in _model_fields(value, ""):
-        digits[path].append("0" if name in given else "1")
-    return [f"{path}:{''.join(own)}" if "0" in own else path for path, own in digits.items() if "1" in own]
+    flags_by_path: defaultdict[str, list[str]] = defaultdict(list)
+    for path, name, fields_set in _model_fields(value, ""):
+        flags_by_path[path].append("0" if name in fields_set else "1")
+    return [
+        f"{path}:{''.join(flags)}" if "0" in flags else path for path, flags in flags_by_path.items() if "1" in flags
+    ]
 
 
 def restore_unset(value: Any, notes: Iterable[str]) -> None:
     """Mark the fields of a value's models as unset, as `unset_notes` has found them in the caller's value."""
-    digits = {path: iter(own) if own else repeat("1") for path, _, own in (note.partition(":") for note in notes)}
-    for path, name, given in _model_fields(value, "") if digits else ():
-        if path in digits and next(digits[path], "0") == "1":
-            given.discard(name)
+    flags_by_path = {
+        path: iter(flags) if flags else repeat("1") for path, _, flags in (note.partition(":") for note in notes)
+    }
+    for path, name, fields_set in _model_fields(value, "") if flags_by_path else ():
+        if path in flags_by_path and next(flags_by_path[path], "0") == "1":
+            fields_set.discard(name)
 
 
 def _model_fields(value: Any, path: str) -> Iterator[tuple[str, str, set[str]]]:
@@ -38,14 +42,14 @@ def _model_fields(value: Any, path: str) -> Iterator[tuple[str, str, set[str]]]:
     if type(value) in SCALARS:
         return
     if (names := field_names(value)) is not None:
-        given = getattr(value, "model_fields_set" if hasattr(value, "model_dump") else "__fields_set__", None)
+        fields_set = getattr(value, "model_fields_set" if hasattr(value, "model_dump") else "__fields_set__", None)
         for name in names:
             # The name of an extra field is data.
             is_declared = name not in (getattr(value, "model_extra", None) or ())
-            inner = f"{path}.{quote(name, safe='') if is_declared else '*'}".removeprefix(".")
-            if given is not None and is_declared:
-                yield inner, name, given
-            yield from _model_fields(getattr(value, name, None), inner)
+            field_path = f"{path}.{quote(name, safe='') if is_declared else '*'}".removeprefix(".")
+            if fields_set is not None and is_declared:
+                yield field_path, name, fields_set
+            yield from _model_fields(getattr(value, name, None), field_path)
     elif isinstance(value, Mapping | Set | list | tuple | deque):
         # The order of a set differs from process to process.
         items = (
@@ -55,5 +59,5 @@ def _model_fields(value: Any, path: str) -> Iterator[tuple[str, str, set[str]]]:
             if isinstance(value, Set)
             else value
         )
-        for one in items:
-            yield from _model_fields(one, path)
+        for element in items:
+            yield from _model_fields(element, path)

@@ -21,7 +21,7 @@ from sinks.redis.errors import client_refused
 from sinks.redis.slots import NO_ANSWER, ClusterServers
 from sinks.redis.url import Address, Location
 
-Add = Callable[[Mapping[int, EncodedJob], Callable[..., list[Any]], int, str], None]
+AddJobs = Callable[[Mapping[int, EncodedJob], Callable[..., list[Any]], int, str], None]
 """Adds jobs and sets their outcomes. It takes the jobs by position, the function that calls their node, the number of
 replicas to wait for, and a key by which the call is routed."""
 
@@ -33,30 +33,30 @@ _NO_TIME: Final = Retry("not sent: no time was left", counted=False)
 class ClusterQueues(ClusterServers):
     """The BullMQ queues of one sink on a cluster. Raises `BadOption` if the sink's only queue has no hash tag."""
 
-    def __init__(self, place: Location, config: SinkConfig[BullMqOptions], maker: JobMaker) -> None:
-        super().__init__(place, config)
+    def __init__(self, location: Location, config: SinkConfig[BullMqOptions], maker: JobMaker) -> None:
+        super().__init__(location, config)
         self._maker = maker
-        self._sole = config.options.queue.constant
-        if self._sole and not _HASH_TAG.match(maker.key(self._sole, "")):
+        self._sole_queue = config.options.queue.constant
+        if self._sole_queue and not _HASH_TAG.match(maker.key(self._sole_queue, "")):
             raise BadOption("prefix", _NEEDS_TAG)
-        self._failed: set[Address | None] = set()
+        self._failed_nodes: set[Address | None] = set()
         """The nodes that failed a call of the last send. None stands for slots that no node serves."""
 
-    def find(self) -> None:
+    def locate_primary(self) -> None:
         """Read the slot layout again if it is old, or may have changed. Raises `SinkUnavailable`."""
-        self._cluster.refresh(at_once=bool(self._failed))
+        self._cluster.refresh(force=bool(self._failed_nodes))
 
-    def add(self, batch: Batch, jobs: Mapping[int, EncodedJob], outcomes: BatchOutcomes, add: Add) -> None:
+    def add(self, batch: Batch, jobs: Mapping[int, EncodedJob], outcomes: BatchOutcomes, add: AddJobs) -> None:
         """Add `jobs`, given by their positions, and set their outcomes. Raises `SinkUnavailable` if every call failed
         for a reason that concerns the whole sink.
         """
-        self.find()
+        self.locate_primary()
         deadline = time.monotonic() + self._config.send_timeout
         errors: dict[Address | None, SinkUnavailable] = {}
-        answered = unknown = False
-        for queue, positions in self._calls(batch, jobs):
-            part = {position: jobs[position] for position in positions if outcomes[position] is None}
-            if not part or batch.lost():
+        any_succeeded = is_in_doubt = False
+        for queue, positions in self._plan_calls(batch, jobs):
+            queue_jobs = {position: jobs[position] for position in positions if outcomes[position] is None}
+            if not queue_jobs or batch.lost():
                 continue
             key = self._maker.key(queue, "meta")
             node = self._cluster.owner(slot_of(key))
@@ -67,47 +67,50 @@ class ClusterQueues(ClusterServers):
                 outcome = Defer(errors[node].reason, queue)
             elif time.monotonic() > deadline:
                 outcome = _NO_TIME
-            elif error := self._call(part, key, add):
-                errors[node], unknown, outcome = error, unknown or error.unknown, Defer(error.reason, queue)
+            elif error := self._add_to_queue(queue_jobs, key, add):
+                errors[node], is_in_doubt, outcome = error, is_in_doubt or error.unknown, Defer(error.reason, queue)
                 if error.unknown and batch.receipts is not None:
-                    batch.receipts.in_doubt.update(batch.messages[position].id for position in part)
+                    batch.receipts.in_doubt.update(batch.messages[position].id for position in queue_jobs)
             else:
-                answered = True
+                any_succeeded = True
                 continue
-            for position in part:
+            for position in queue_jobs:
                 if outcomes[position] is None:
                     outcomes[position] = outcome
-        self._failed = set(errors)
-        if errors and not answered:
-            first = next(iter(errors.values()))
-            if self._sole or errors.keys() >= self._cluster.nodes or client_refused(first.reason):
-                raise SinkUnavailable(first.reason, unknown=unknown) from first
+        self._failed_nodes = set(errors)
+        if errors and not any_succeeded:
+            first_error = next(iter(errors.values()))
+            if self._sole_queue or errors.keys() >= self._cluster.nodes or client_refused(first_error.reason):
+                raise SinkUnavailable(first_error.reason, unknown=is_in_doubt) from first_error
 
-    def _calls(self, batch: Batch, jobs: Mapping[int, EncodedJob]) -> list[tuple[str, list[int]]]:
+    def _plan_calls(self, batch: Batch, jobs: Mapping[int, EncodedJob]) -> list[tuple[str, list[int]]]:
         """Return the queue and the positions of each call, in the order of the calls. On an ordered sink, a job is in
         a later round than the jobs of its key before it in other queues.
         """
         calls: defaultdict[tuple[int, str], list[int]] = defaultdict(list)
-        last: dict[str, tuple[int, str]] = {}
+        last_call_by_key: dict[str, tuple[int, str]] = {}
         for position, job in jobs.items():
             call, key = (0, job.queue), batch.messages[position].key
             if self._config.ordered and key is not None:
-                number, queue = last.get(key, call)
-                call = last[key] = number + (queue != job.queue), job.queue
+                round_number, queue = last_call_by_key.get(key, call)
+                call = last_call_by_key[key] = round_number + (queue != job.queue), job.queue
             calls[call].append(position)
 
-        def turn(call: tuple[int, str]) -> tuple[int, bool]:
+        def call_order(call: tuple[int, str]) -> tuple[int, bool]:
             # A node that does not answer must not use up the time of the others.
-            return call[0], self._cluster.owner(slot_of(self._maker.key(call[1], ""))) in self._failed
+            return call[0], self._cluster.owner(slot_of(self._maker.key(call[1], ""))) in self._failed_nodes
 
-        return [(call[1], calls[call]) for call in sorted(calls, key=turn)]
+        return [(call[1], calls[call]) for call in sorted(calls, key=call_order)]
 
-    def _call(self, jobs: Mapping[int, EncodedJob], key: str, add: Add) -> SinkUnavailable | None:
+    def _add_to_queue(self, jobs: Mapping[int, EncodedJob], key: str, add: AddJobs) -> SinkUnavailable | None:
         """Add jobs of the queue that has the Redis key `key`. Return the error if the call failed."""
-        slot, wanted = slot_of(key), self._config.options.wait_replicas
+        slot, wait_replicas = slot_of(key), self._config.options.wait_replicas
         try:
             add(
-                jobs, partial(self._cluster.call, slot), self._cluster.replicas(slot) if wanted is None else wanted, key
+                jobs,
+                partial(self._cluster.call, slot),
+                self._cluster.replicas(slot) if wait_replicas is None else wait_replicas,
+                key,
             )
         except SinkUnavailable as error:
             self._cluster.drop(slot)

@@ -20,7 +20,7 @@ from pydantic import ValidationError
 
 from relay.basics.private_parts import private_parts
 from sinks.base import BadOption, Message, SinkConfig, Unsendable, read_headers
-from sinks.redis.bullmq.options import QUEUE_NAMES, BullMqOptions, JobOptions, is_queue_name
+from sinks.redis.bullmq.options import EXPECTED_QUEUE, BullMqOptions, JobOptions, is_queue_name
 from sinks.shared.attempts import runs_left
 from sinks.shared.preview import Preview
 from sinks.wire import destination_of, digits_kept, idempotency_key
@@ -57,22 +57,22 @@ class EncodedJob(NamedTuple):
     """The job's id, name and time in MessagePack; its data; its options in MessagePack."""
 
 
-def _call(name: str, keys: list[str], args: list[Any], client: None) -> tuple[tuple[str, ...], list[Any]]:
+def _capture_call(name: str, keys: list[str], args: list[Any], client: None) -> tuple[tuple[str, ...], list[Any]]:
     return (name, *keys), args
 
 
-_CONNECTION: Final = SimpleNamespace(conn=None, commands={name: partial(_call, name) for name in _SCRIPTS})
+_STUB_CONNECTION: Final = SimpleNamespace(conn=None, commands={name: partial(_capture_call, name) for name in _SCRIPTS})
 
 
 @lru_cache(maxsize=1024)
-def _queue(prefix: str, name: str) -> SimpleNamespace:
+def _stub_queue(prefix: str, name: str) -> SimpleNamespace:
     """Return what a `Job` needs of its queue."""
-    backend = RedisBackend(name, _CONNECTION, prefix=prefix)
+    backend = RedisBackend(name, _STUB_CONNECTION, prefix=prefix)
     return SimpleNamespace(backend=backend, qualifiedName=backend.qualifiedName)
 
 
 with private_parts("bullmq"):
-    _ = [getattr(_queue("bull", "probe").backend.scripts, name) for name in _SCRIPTS]
+    _ = [getattr(_stub_queue("bull", "probe").backend.scripts, name) for name in _SCRIPTS]
 
 
 class JobMaker:
@@ -80,7 +80,7 @@ class JobMaker:
 
     def __init__(self, config: SinkConfig[BullMqOptions]) -> None:
         self._config = config
-        self._defaults = config.options.job_options.given()
+        self._defaults = config.options.job_options.explicit_options()
         if config.ordered and self._defaults.get("lifo"):
             raise BadOption("job_options", 'options without lifo, which would break order = "key"')
 
@@ -89,24 +89,26 @@ class JobMaker:
         template = self._config.options.queue
         name = template.render(message, self._config.name)
         if not is_queue_name(name):
-            raise template.refusal(name, QUEUE_NAMES)
+            raise template.refusal(name, EXPECTED_QUEUE)
         return destination_of(message, name)
 
     def key(self, queue: str, name: str) -> str:
         """Return the Redis key of a job's id, or of a part of the queue such as `wait`."""
-        return f"{_queue(self._config.options.prefix, queue).qualifiedName}:{name}"
+        return f"{_stub_queue(self._config.options.prefix, queue).qualifiedName}:{name}"
 
     def make(self, message: Message, now_ms: int) -> EncodedJob:
         """Return a message's job, added at `now_ms` since 1970. Raises `Unsendable` if it can never be sent."""
         if message.payload is None:
             raise Unsendable("a body of bytes: the data of a job is JSON")
         name = self.queue_of(message)
-        queue = _queue(self._config.options.prefix, name)
+        queue = _stub_queue(self._config.options.prefix, name)
         job_id = idempotency_key(message)
-        given = self._options(message)
-        if 0 < given.get("sizeLimit", 0) < len(message.payload):  # Only Node's client checks this.
-            raise Unsendable(f"the payload has {len(message.payload)} bytes, and sizeLimit is {given['sizeLimit']}")
-        job = Job(queue, self._config.options.name_of(message.kind), None, {**given, "jobId": job_id})
+        job_options = self._job_options(message)
+        if 0 < job_options.get("sizeLimit", 0) < len(message.payload):  # Only Node's client checks this.
+            raise Unsendable(
+                f"the payload has {len(message.payload)} bytes, and sizeLimit is {job_options['sizeLimit']}"
+            )
+        job = Job(queue, self._config.options.name_of(message.kind), None, {**job_options, "jobId": job_id})
         job.timestamp = now_ms
         scripts = queue.backend.scripts
         add = scripts.addPrioritizedJob if job.priority else scripts.addStandardJob
@@ -116,22 +118,22 @@ class JobMaker:
     def preview(self, message: Message) -> Preview:
         """Return the name, the data and the options of a message's job. Raises `Unsendable` as `make` does."""
         self.make(message, 0)
-        options = self._options(message)
+        options = self._job_options(message)
         retry = {"attempts": 1} | {name: options[name] for name in ("attempts", "backoff") if name in options}
         headers = read_headers(options.get("outboxHeaders", "{}"))
         return Preview(self._config.options.name_of(message.kind), message.payload, headers, retry)
 
-    def _options(self, message: Message) -> dict[str, Any]:
+    def _job_options(self, message: Message) -> dict[str, Any]:
         options = dict(self._defaults)
         headers = dict(message.headers)
         if runs := runs_left(headers):
             options["attempts"] = runs
-        if (given := headers.pop(HEADER, None)) is not None:
+        if (overrides := headers.pop(HEADER, None)) is not None:
             try:
-                options |= JobOptions.model_validate(given).given()
+                options |= JobOptions.model_validate(overrides).explicit_options()
             except ValidationError as error:
-                place = "".join(f".{step}" for step in error.errors()[0]["loc"][:1])
-                raise Unsendable(f'header "{HEADER}{place}": not a job option that can be set, or not valid') from None
+                field = "".join(f".{step}" for step in error.errors()[0]["loc"][:1])
+                raise Unsendable(f'header "{HEADER}{field}": not a job option that can be set, or not valid') from None
             for name in ("priority", "lifo") if self._config.ordered and message.key is not None else ():
                 if options.get(name, 0) != self._defaults.get(name, 0):
                     raise Unsendable(f'header "{HEADER}.{name}": it would break the order of the key')

@@ -13,15 +13,15 @@ from sinks.redis.url import RedisOptions
 from sinks.shared.names import NamingOptions
 from sinks.template import Template
 
-QUEUE_NAMES: Final = 'a queue\'s name without ":" and control characters'
+EXPECTED_QUEUE: Final = 'a queue\'s name without ":" and control characters'
 
 
-def _whole(value: Any) -> Any:
+def _whole_float_to_int(value: Any) -> Any:
     """Return `3.0` as `3`: JavaScript knows no difference, and PostgreSQL's `extract` writes the former."""
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
-Count = Annotated[int, Field(ge=0, lt=2**53), BeforeValidator(_whole)]
+Count = Annotated[int, Field(ge=0, lt=2**53), BeforeValidator(_whole_float_to_int)]
 Amount = Count | Annotated[float, Field(ge=0, lt=2**53)]
 Text = Annotated[str, Field(max_length=1000)]
 Setting = Text | bool | Annotated[int, Field(gt=-(2**53), lt=2**53)] | Annotated[float, Field(gt=-(2**53), lt=2**53)]
@@ -75,7 +75,7 @@ class JobOptions(_Strict):
     """The maximum number of times that BullMQ's workers try a job."""
     backoff: Count | Backoff | None = None
     """The delay between those attempts. A number is a fixed delay in milliseconds."""
-    priority: Annotated[int, Field(ge=0, lt=2**21), BeforeValidator(_whole)] | None = None
+    priority: Annotated[int, Field(ge=0, lt=2**21), BeforeValidator(_whole_float_to_int)] | None = None
     """The job's priority in BullMQ. A lower number runs first."""
     lifo: bool | None = None
     """If true, a job goes to the front of its queue."""
@@ -93,7 +93,7 @@ class JobOptions(_Strict):
     sizeLimit: Count | None = None
     """The maximum size of a job's data, in bytes."""
 
-    def given(self) -> dict[str, Any]:
+    def explicit_options(self) -> dict[str, Any]:
         """Return the options that are set, as BullMQ's client takes them."""
         return self.model_dump(exclude_none=True)
 
@@ -112,5 +112,5 @@ class BullMqOptions(NamingOptions, RedisOptions):
     @classmethod
     def _check_queue(cls, queue: Template) -> Template:
         if not is_queue_name(queue.example()):
-            raise ValueError(QUEUE_NAMES)
+            raise ValueError(EXPECTED_QUEUE)
         return queue

@@ -8,12 +8,12 @@ from typing import Any, Final
 from sinks.receipts import FINISHED, JobResult, SentJob, Tracker
 from sinks.redis.connection import pairs, request
 
-PAGE: Final = 500
+PAGE_SIZE: Final = 500
 """The number of jobs that one request reads."""
 MAX_EVENTS: Final = 20_000
 """The number of a queue's newest events that are read. BullMQ keeps about 10,000 by default."""
 
-_STATES: Final = """
+_STATES_SCRIPT: Final = """
 local states = {}
 for at = 2, #ARGV do
   local job = ARGV[1] .. ARGV[at]
@@ -26,7 +26,7 @@ end
 return states
 """
 # A job that somebody has retried meanwhile is no longer in the set, and stays.
-_REMOVE: Final = """
+_REMOVE_SCRIPT: Final = """
 local removed = 0
 for at = 2, #ARGV do
   if redis.call('ZREM', KEYS[1], ARGV[at]) == 1 then
@@ -68,23 +68,30 @@ class BullMqTracker(Tracker):
         return [job for job, state in zip(jobs, self._states(destination, jobs), strict=True) if state == b"failed"]
 
     def remove(self, destination: str, jobs: Sequence[SentJob]) -> int:
-        return sum(self._run(_REMOVE, destination, "failed", jobs))
+        return sum(self._run_in_pages(_REMOVE_SCRIPT, destination, "failed", jobs))
 
-    def _run(self, script: str, queue: str, part: str, jobs: Sequence[SentJob]) -> Iterator[Any]:
+    def _run_in_pages(self, script: str, queue: str, part: str, jobs: Sequence[SentJob]) -> Iterator[Any]:
         """Yield the script's reply for each page of the jobs. Its key is this part of the queue."""
         key, ids = self._key(queue, part), [job.position for job in jobs]
-        for at in range(0, len(ids), PAGE):
-            yield self._read(key, request("EVAL", script, 1, key, self._key(queue, ""), *ids[at : at + PAGE]))
+        for start in range(0, len(ids), PAGE_SIZE):
+            yield self._read(
+                key, request("EVAL", script, 1, key, self._key(queue, ""), *ids[start : start + PAGE_SIZE])
+            )
 
     def _states(self, queue: str, jobs: Sequence[SentJob]) -> Iterator[bytes]:
         ids = [job.position.encode() for job in jobs]
-        states = [state for page in self._run(_STATES, queue, "completed", jobs) for state in page]
-        ended = self._ended(queue) if b"removed" in states else {}
-        return (ended.get(job, state) if state == b"removed" else state for job, state in zip(ids, states, strict=True))
+        states = [state for page in self._run_in_pages(_STATES_SCRIPT, queue, "completed", jobs) for state in page]
+        final_events = self._final_events(queue) if b"removed" in states else {}
+        return (
+            final_events.get(job, state) if state == b"removed" else state
+            for job, state in zip(ids, states, strict=True)
+        )
 
-    def _ended(self, queue: str) -> dict[bytes, bytes]:
+    def _final_events(self, queue: str) -> dict[bytes, bytes]:
         """Return the last event "completed" or "failed" of each job, by its id."""
         key = self._key(queue, "events")
-        newest = self._read(key, request("XREVRANGE", key, "+", "-", "COUNT", MAX_EVENTS))
-        events = (pairs(fields) for _, fields in reversed(newest))
-        return {one[b"jobId"]: one[b"event"] for one in events if one.get(b"event") in (b"completed", b"failed")}
+        entries = self._read(key, request("XREVRANGE", key, "+", "-", "COUNT", MAX_EVENTS))
+        events = (pairs(fields) for _, fields in reversed(entries))
+        return {
+            event[b"jobId"]: event[b"event"] for event in events if event.get(b"event") in (b"completed", b"failed")
+        }

@@ -32,7 +32,7 @@ from sinks.receipts import Receipt, Tracked, Tracker, digest
 from sinks.redis.bullmq.cluster import ClusterQueues
 from sinks.redis.bullmq.doctor import examine_version
 from sinks.redis.bullmq.jobs import SCRIPT, SHA, EncodedJob, JobMaker
-from sinks.redis.bullmq.options import QUEUE_NAMES, BullMqOptions, is_queue_name
+from sinks.redis.bullmq.options import EXPECTED_QUEUE, BullMqOptions, is_queue_name
 from sinks.redis.bullmq.results import BullMqTracker
 from sinks.redis.connection import Argument, request
 from sinks.redis.doctor import examine_server, examine_writes
@@ -62,15 +62,15 @@ class BullMqSink(Sink[BullMqOptions], Measured, Tracked, Examined, Previewed):
     def __init__(self, config: SinkConfig[BullMqOptions]) -> None:
         """Raises `ValueError` if redis-py does not know an option of `client`."""
         super().__init__(config)
-        self._place = parse(config.options.url)
+        self._location = parse(config.options.url)
         self._maker = JobMaker(config)
         self._server: ServerFence | ClusterQueues
-        if self._place.kind == "cluster":
-            self._server = ClusterQueues(self._place, config, self._maker)
+        if self._location.kind == "cluster":
+            self._server = ClusterQueues(self._location, config, self._maker)
         else:
-            server = SentinelFence if self._place.kind == "sentinel" else ServerFence
-            self._server = server(self._place, config, _CLUSTER_REFUSAL)
-        self._open = False
+            server_class = SentinelFence if self._location.kind == "sentinel" else ServerFence
+            self._server = server_class(self._location, config, _CLUSTER_REFUSAL)
+        self._is_open = False
 
     @classmethod
     def deduplication_s(cls, options: BullMqOptions) -> float:
@@ -78,7 +78,7 @@ class BullMqSink(Sink[BullMqOptions], Measured, Tracked, Examined, Previewed):
         return math.inf
 
     def fingerprint(self) -> str:
-        return f"{self._place} bullmq {self.config.options.prefix} queue {self.config.options.queue}"
+        return f"{self._location} bullmq {self.config.options.prefix} queue {self.config.options.queue}"
 
     @property
     def sole_destination(self) -> str | None:
@@ -92,7 +92,7 @@ class BullMqSink(Sink[BullMqOptions], Measured, Tracked, Examined, Previewed):
 
     def open(self) -> None:
         self._server.open()
-        self._open = True
+        self._is_open = True
 
     def ask(self) -> bool:
         self.close()
@@ -100,7 +100,7 @@ class BullMqSink(Sink[BullMqOptions], Measured, Tracked, Examined, Previewed):
         return True
 
     def close(self) -> None:
-        self._open = False
+        self._is_open = False
         self._server.close()
 
     def send(self, batch: Batch) -> Sequence[Outcome]:
@@ -119,7 +119,7 @@ class BullMqSink(Sink[BullMqOptions], Measured, Tracked, Examined, Previewed):
         if isinstance(self._server, ClusterQueues):
             self._server.add(batch, jobs, outcomes, partial(self._add, batch, outcomes))
         else:
-            replicas = self._server.find()
+            replicas = self._server.locate_primary()
             self._add(batch, outcomes, jobs, self._server.connection.call, replicas)
             self._server.confirm(replicas)
         return outcomes.complete()
@@ -136,7 +136,7 @@ class BullMqSink(Sink[BullMqOptions], Measured, Tracked, Examined, Previewed):
         """Add jobs in one call, and set their outcomes. `keys` is empty, or on a cluster has a key of their queue.
         Raises `SinkUnavailable`.
         """
-        statuses = self._run(call, [len(keys), *keys, *self._arguments(batch, jobs)], replicas)
+        statuses = self._run_script(call, [len(keys), *keys, *self._arguments(batch, jobs)], replicas)
         for (position, job), status in zip(jobs.items(), statuses, strict=True):
             if status and status != BEFORE:
                 outcome = outcome_of(status, job.queue)
@@ -157,55 +157,55 @@ class BullMqSink(Sink[BullMqOptions], Measured, Tracked, Examined, Previewed):
         for position, job in jobs.items():
             key = batch.messages[position].key
             lane = f"k{key}" if self.config.ordered and key is not None else ""
-            number = scripts.setdefault(job.script, len(scripts) + 1)
-            arguments += (number, lane, self._maker.key(job.queue, job.id), *job.arguments)
+            script_number = scripts.setdefault(job.script, len(scripts) + 1)
+            arguments += (script_number, lane, self._maker.key(job.queue, job.id), *job.arguments)
         return [json_text(list(scripts)), *arguments]
 
-    def _run(self, call: Callable[..., list[Any]], arguments: Sequence[Argument], replicas: int) -> list[str]:
+    def _run_script(self, call: Callable[..., list[Any]], arguments: Sequence[Argument], replicas: int) -> list[str]:
         """Run the script, wait for the replicas, and return each job's status. Raises `SinkUnavailable`."""
         wait = [request("WAIT", replicas, int(self.config.send_timeout * 500))] if replicas else []
         try:
-            statuses, *confirmed = call(request("EVALSHA", SHA, *arguments), *wait)
+            statuses, *wait_replies = call(request("EVALSHA", SHA, *arguments), *wait)
         except NoScriptError:
-            statuses, *confirmed = call(request("EVAL", SCRIPT, *arguments), *wait)
+            statuses, *wait_replies = call(request("EVAL", SCRIPT, *arguments), *wait)
         if replicas:
-            check_replicas(replicas, confirmed[0])
+            check_replicas(replicas, wait_replies[0])
         return [status.decode(errors="replace") for status in statuses]
 
     def check_window(self, wanted: Wanted) -> None:
-        by_queue = wanted.depth or (wanted.memory and self._place.kind == "cluster")
+        by_queue = wanted.depth or (wanted.memory and self._location.kind == "cluster")
         if by_queue and not (wanted.queues or self.sole_destination):
             raise BadOption("window.queues", 'the queues to count, such as ["default"], because messages choose theirs')
         if not all(map(is_queue_name, wanted.queues)):
-            raise BadOption("window.queues", QUEUE_NAMES)
+            raise BadOption("window.queues", EXPECTED_QUEUE)
 
-    def _reading(self) -> ServerFence | ClusterQueues:
+    def _connected_server(self) -> ServerFence | ClusterQueues:
         """Return the server, connected to the current primary."""
-        if not self._open:
+        if not self._is_open:
             self.open()
-        self._server.find()
+        self._server.locate_primary()
         return self._server
 
     def tracker(self, ledger: str, notes: dict[str, Any]) -> Tracker:
-        return BullMqTracker(lambda key, packed: self._reading().read(key, packed), self._maker.key)
+        return BullMqTracker(lambda key, packed: self._connected_server().read(key, packed), self._maker.key)
 
     def load(self, wanted: Wanted) -> Load:
-        self._reading()
+        self._connected_server()
         queues = {*wanted.queues} or {self.sole_destination or ""}
         depth = sum(map(self._depth, queues)) if wanted.depth else None
         # On a cluster, the fullest of the queues' nodes counts.
-        keys = {self._maker.key(queue, "") if self._place.kind == "cluster" else "" for queue in queues}
+        keys = {self._maker.key(queue, "") if self._location.kind == "cluster" else "" for queue in queues}
         return Load(depth, memory=max(memory_used(self._server, key) for key in keys) if wanted.memory else None)
 
     def _depth(self, queue: str) -> int:
         """Return the number of a queue's jobs that wait for a worker, also if it is paused, and are due."""
         seconds, _ = self._server.read("", request("TIME"))
         # A delayed job's score is its time in milliseconds, times 4096.
-        due = (int(seconds) + 1) * 1000 * 4096
+        max_due_score = (int(seconds) + 1) * 1000 * 4096
         # In the direction in which jobs move, so that one which moves meanwhile is not missed.
-        delayed = int(self._read(queue, "ZCOUNT", "delayed", "-inf", due))
+        delayed_count = int(self._read(queue, "ZCOUNT", "delayed", "-inf", max_due_score))
         counts = (("LLEN", "paused"), ("ZCARD", "prioritized"), ("LLEN", "wait"))
-        return delayed + sum(int(self._read(queue, command, name)) for command, name in counts)
+        return delayed_count + sum(int(self._read(queue, command, name)) for command, name in counts)
 
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
         self.open()

@@ -153,7 +153,7 @@ def test_a_long_stream_is_counted_or_else_estimated(outbox, redis_url, redis_cli
         pipeline.xgroup_create("orders", shop.group, f"{began_ms + 990}-0").execute()
     assert (measure(shop).messages, measure(shop).oldest_seconds >= 99) == (900, True)
     # Time is up after the first page.
-    clock = iter((0.0, 0.0, redis_lag.COUNTING_S))
+    clock = iter((0.0, 0.0, redis_lag.COUNT_BUDGET_S))
     monkeypatch.setattr(redis_lag, "time", type("Time", (), {"monotonic": clock.__next__, "time": time.time}))
     assert measure(shop).messages == pytest.approx(900, abs=5)
 

@@ -9,7 +9,7 @@ import pytest
 import redis
 
 from sinks.base import DELIVERED, Batch, ClaimRevoked, Defer, Delivered, Message, SinkUnavailable
-from sinks.redis.script import MARK_SECONDS, mark_key
+from sinks.redis.script import MARK_TTL_S, mark_key
 from sinks.redis.server import ServerFence
 from sinks.template import Template
 from sinks.testing import batch, message
@@ -37,7 +37,7 @@ def test_mark_says_done_and_lives_for_days(redis_url: str, redis_client: redis.R
     # Relays of other versions know it by this name.
     assert redis_client.exists(f"outbox-relay:mark:{claim.token.hex}")
     left = int(redis_client.ttl(mark_key(claim.token)))
-    assert MARK_SECONDS - (time.monotonic() - began) - 1 <= left <= MARK_SECONDS
+    assert MARK_TTL_S - (time.monotonic() - began) - 1 <= left <= MARK_TTL_S
 
 
 def test_failures_are_in_the_mark_and_come_back_when_asked_again(redis_url: str, redis_client: redis.Redis) -> None:

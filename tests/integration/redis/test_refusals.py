@@ -14,8 +14,8 @@ import redis
 
 from sinks.base import DELIVERED, Defer, Reject, Sink, SinkConfig, SinkUnavailable
 from sinks.redis.script import mark_key
-from sinks.redis.sidekiq_job import QUEUE_NAMES
-from sinks.redis.stream import NAMES, RedisStreamOptions, RedisStreamSink
+from sinks.redis.sidekiq_job import EXPECTED_QUEUE
+from sinks.redis.stream import EXPECTED_STREAM, RedisStreamOptions, RedisStreamSink
 from sinks.testing import batch, message
 from tests.harness.redis_sinks import jobs, marks, payloads, sidekiq, streams
 from tests.servers.base import LOCALHOST, free_port, port_open, run_server, wait_until
@@ -239,7 +239,7 @@ def test_stream_named_by_data_takes_nobody_s_place(redis_url: str, redis_client:
     """Sidekiq's commands would fail on a stream. The same way could go: our own marks, names that no tool can show."""
     with streams(redis_url) as sink:
         outcomes = sink.send(batch([message(1, headers={"to": name}), message(2)]))
-    assert outcomes[0] == Reject(f'"{{header.to:orders}}" gives {json.dumps(name)}; expected {NAMES}')
+    assert outcomes[0] == Reject(f'"{{header.to:orders}}" gives {json.dumps(name)}; expected {EXPECTED_STREAM}')
     assert outcomes[1] == DELIVERED
     found: Any = redis_client.keys("*")
     assert len(found) == 2, "the other message and the mark"
@@ -253,7 +253,7 @@ def test_queue_named_by_data_has_no_control_characters(
     with sidekiq(redis_url) as sink:
         outcomes = sink.send(batch([message(1, headers=header(name)), message(2)]))
     assert isinstance(outcomes[0], Reject)
-    assert QUEUE_NAMES in outcomes[0].reason
+    assert EXPECTED_QUEUE in outcomes[0].reason
     assert redis_client.smembers("queues") == {b"default"}
 
 

@@ -156,7 +156,7 @@ def test_nothing_is_sent_while_the_primary_is_being_replaced(group: Sentinel, mo
 def test_a_silent_sentinel_is_not_waited_for_each_time(group: Sentinel, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sentinels, "VIEW_TTL_S", 0.0)
     monkeypatch.setattr(sentinels, "SILENT_SKIP_S", 3600.0)
-    ask, unanswered = sentinels.SentinelFence._ask_one, []
+    ask, unanswered = sentinels.SentinelFence._query_sentinel, []
 
     def counted(self: Any, connection: Any) -> Any:
         try:
@@ -165,7 +165,7 @@ def test_a_silent_sentinel_is_not_waited_for_each_time(group: Sentinel, monkeypa
             unanswered.append(connection)
             raise
 
-    monkeypatch.setattr(sentinels.SentinelFence, "_ask_one", counted)
+    monkeypatch.setattr(sentinels.SentinelFence, "_query_sentinel", counted)
     group.sentinels[0].server.freeze()
     with streams(group.url) as sink:
         for _ in range(15):

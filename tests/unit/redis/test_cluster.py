@@ -41,5 +41,5 @@ def test_no_node_is_asked_after_the_time_of_a_send(
     node.call.side_effect = SinkUnavailable("no answer for 3 seconds", unknown=True)
     replace_time(monkeypatch, module, monotonic=lambda: 3 * node.call.call_count)
     with pytest.raises(SinkUnavailable):
-        cluster.refresh(at_once=True)
+        cluster.refresh(force=True)
     assert node.call.call_count == 2
