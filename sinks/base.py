@@ -42,7 +42,7 @@ from sinks.contract.outcomes import Traced as Traced
 from sinks.contract.outcomes import Unsendable as Unsendable
 from sinks.receipts import Receipts
 
-if not TYPE_CHECKING:  # A type checker would take every misspelled name for a moved one.
+if not TYPE_CHECKING:  # If a type checker saw `__getattr__`, it would accept every misspelled name.
     __getattr__ = moved(__name__, {"never_lost": "sinks.base:never", "never_stopping": "sinks.base:never"})
 
 SHADOW = "relay.shadow"
@@ -57,13 +57,13 @@ number."""
 
 
 class Number(float):
-    """A number in a header that keeps the digits it was written with, as `text`: a float alone would lose some."""
+    """A number in a header. `text` keeps the original digits, because a float may lose precision."""
 
     def __init__(self, text: str) -> None:
         self.text = text
 
 
-_HEADERS_DECODER = json.JSONDecoder(parse_float=Number)  # `json.loads` would build one for each message.
+_HEADERS_DECODER = json.JSONDecoder(parse_float=Number)  # `json.loads` would build a decoder for each message.
 
 
 def read_headers(text: bytes | bytearray | str) -> Any:
@@ -78,19 +78,19 @@ class Message(NamedTuple):
     kind: str
     key: str | None
     payload: bytes | None
-    """JSON text, byte for byte as the application wrote it. Splice it; do not parse and dump it."""
+    """JSON text, byte for byte as the application wrote it. Embed it as it is, without parsing and serializing it."""
     body: bytes | None
     """The content of a message that is not JSON, such as Avro or Protobuf; None if it has a `payload`."""
     headers: Mapping[str, Any]
     """The message's headers, parsed from JSON. A number with a fraction or an exponent is a `Number`."""
     message_id: UUID
-    """The same for every copy that is ever sent: the idempotency key."""
+    """The idempotency key, which stays the same across retries and duplicates."""
     attempts: int
     """The number of this attempt, from 1. Uncounted sends, such as those in an outage, are not included."""
     created_us: int
     """The time of the insert by the database's clock, in microseconds since 1970."""
     prior_tokens: tuple[UUID, ...] = ()
-    """Tokens of earlier claims of this message whose outcome was never learnt."""
+    """The tokens of this message's earlier claims whose outcome is unknown."""
 
     @property
     def data(self) -> bytes:
@@ -109,7 +109,7 @@ class Cancellation:
     lost: Callable[[], bool] = never
     """Returns True once another relay may own the batch's messages."""
     stopping: Callable[[], bool] = never
-    """Returns True once the relay is shutting down, or the send has had its time."""
+    """Returns True once the relay is shutting down, or the send has used up its time budget."""
 
 
 NEVER = Cancellation()
@@ -125,13 +125,15 @@ class Batch:
     claimed_us: int
     """The time of the claim by the database's clock, in microseconds since 1970."""
     settled: Sequence[UUID] = ()
-    """Tokens of this worker's earlier claims that are settled for good.
+    """The tokens of this worker's earlier claims that are permanently settled.
 
     A fenced sink may delete their fence records.
     """
     withdrawn: frozenset[int] = frozenset()
-    """Ids of messages that are given up and must not be sent; only for a fenced sink. The sink stops earlier claims
-    from delivering them, and returns `Delivered(before=True)` for those already delivered, `Reject` for the rest."""
+    """The ids of messages that the relay has given up on, and that must not be sent. Only a fenced sink gets these. The
+    sink stops earlier claims from delivering them. It returns `Delivered(before=True)` for those that were already
+    delivered, and `Reject` for the rest.
+    """
     cancellation: Cancellation = field(default=NEVER, compare=False)
     receipts: Receipts | None = field(default=None, compare=False)
     """Set during a cut-over and for a sink with history: the sink records here where each message went."""
@@ -155,8 +157,8 @@ class Batch:
     ) -> None:
         """The arguments are the fields.
 
-        `lost` and `stopping` are the deprecated form of `cancellation`; functions in the fifth and sixth position are
-        taken for them.
+        `lost` and `stopping` are the deprecated form of `cancellation`. Functions passed as the fifth and sixth
+        positional arguments are treated as `lost` and `stopping`.
         """
         if callable(withdrawn):
             lost, withdrawn = withdrawn, frozenset()
@@ -176,10 +178,11 @@ class Batch:
         return self.cancellation.lost()
 
     def stopping(self) -> bool:
-        """Return True once the relay is shutting down, or this send has had its time. A sink that spends long on each
-        message checks this before each one, starts no further message, and returns `Defer` without a destination for
-        the rest. The relay does not take that for an outage. A send's time is usually up two seconds after the first
-        call of this method."""
+        """Return True once the relay is shutting down, or this send has used up its time budget. A slow sink checks
+        this before each message. If it is True, the sink starts no further message, and returns `Defer` without a
+        destination for the rest. The relay does not treat that as an outage. The budget usually ends two seconds after
+        the first call of this method.
+        """
         return self.cancellation.stopping()
 
 
@@ -196,7 +199,7 @@ class SinkConfig(Generic[OptionsT_co]):
     send_timeout: float = 10.0
     """Seconds within which every call to the broker must end."""
     ordered: bool = False
-    """True if the relay promises order by key: no message may overtake an earlier one of its key that failed."""
+    """True if the sink is ordered by key. No message may then overtake a failed earlier message with the same key."""
     client: Mapping[str, Any] = field(default_factory=dict)
     """Options for the broker's client library, passed on unchanged."""
 
@@ -246,7 +249,7 @@ class Sink(ABC, Generic[OptionsT_co]):
     shadows: ClassVar[bool] = False
     """True if the sink can send shadow copies to separate `-shadow` destinations; see `sinks.wire.destination_of`."""
     secrets_interval_s: ClassVar[float | None] = None
-    """It has no effect. The relay replaces every sink whose `${file:…}` secrets have changed."""
+    """This attribute has no effect. The relay replaces every sink whose `${file:…}` secrets have changed."""
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
@@ -279,14 +282,15 @@ class Sink(ABC, Generic[OptionsT_co]):
 
     @classmethod
     def deduplication_s(cls, options: Any) -> float | None:
-        """Return the seconds for which the broker accepts a repeated `message_id` but drops the message; None if it
-        never does, and `math.inf` if no time limits it. `relay dead requeue --wait` then does not claim that such a
-        message was delivered."""
+        """Return the broker's deduplication window: the seconds during which it acknowledges a repeated `message_id`
+        but drops the message. Return None if the broker does not deduplicate, and `math.inf` if the window is
+        unlimited. `relay dead requeue --wait` uses this to avoid reporting a dropped message as delivered.
+        """
         return None
 
     @classmethod
     def defaults(cls, options: Any) -> Mapping[str, Any]:
-        """Return this sink's own defaults, given `options`, for keys that every sink has, such as `batch_messages`."""
+        """Return this sink's defaults for the settings that all sinks share, such as `batch_messages`."""
         return {}
 
     def fingerprint(self) -> str:

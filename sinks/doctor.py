@@ -32,10 +32,10 @@ class Kind(NamedTuple):
 
 
 class BuiltInKind(Kind):
-    """A kind with the further texts of its section in the manual. `Kind` is public, and stays a tuple of five."""
+    """A `Kind` with extra texts for the manual. They are in a subclass because `Kind` must keep its five fields."""
 
     when: str
-    """The condition under which the doctor reports it, as Markdown."""
+    """The condition under which the doctor reports the finding, as Markdown."""
     check: str
     """What to look at before the remedy, as Markdown."""
 
@@ -88,7 +88,7 @@ NOT_A_CLASS: Final = BuiltInKind.on_page(
 
 
 class Backlog(NamedTuple):
-    """A summary of a sink's due messages in the outbox, for `Examined.examine`. Without a database, all is zero."""
+    """A summary of a sink's due messages, for `Examined.examine`. Without a database, all figures are zero."""
 
     messages: int = 0
     """The number of due messages; an estimate if there are many."""
@@ -101,9 +101,9 @@ class Backlog(NamedTuple):
     destinations: tuple[str, ...] = ()
     """Topics, queues or streams that the sink is known to need, as `Sink.destination` names them."""
     has_window: bool = False
-    """True if the sink has a `window`, so that the relay sends only as much as the broker has room for."""
+    """True if the sink has a `window`, which limits the number of unconsumed messages in the broker."""
     lease: float = 0.0
-    """The sink's `lease` in seconds: about so long after a relay's crash, its messages are sent again."""
+    """The sink's `lease` in seconds. A crashed relay's messages are sent again after about this time."""
     consumed: tuple[str, ...] = ()
     """The topics, queues or streams that local sinks read through this sink."""
 

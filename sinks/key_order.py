@@ -1,8 +1,8 @@
 """Order by key within one batch.
 
-Where `SinkConfig.ordered` is true, a sink must not send a message after an earlier one of its key that was not
-delivered. `BatchOutcomes` keeps that rule: as soon as such a message has its outcome, the later ones of its key have
-theirs. A sink that sends one message after another is this loop::
+If `SinkConfig.ordered` is true, a sink must not send a message after an undelivered message with the same key.
+`BatchOutcomes` enforces this: when a message fails, the later messages of its key immediately get the outcome
+`AFTER_FAILURE`. A sink that sends one message at a time needs only this loop::
 
     outcomes = BatchOutcomes(batch.messages, ordered=self.config.ordered)
     for position in outcomes.undecided():
@@ -26,7 +26,7 @@ NOT_SENT: Final = Defer("not sent")
 
 
 class BatchOutcomes:
-    """Collects the outcomes of a batch, indexed by each message's position in it; None until one is set.
+    """Collects the outcomes of a batch, indexed by message position. An outcome is None until it is set.
 
     Args:
         ordered: if True, setting any outcome but `Delivered` also sets `AFTER_FAILURE` for the later messages of that
@@ -68,9 +68,9 @@ class BatchOutcomes:
         return (position for position, outcome in enumerate(self._outcomes) if outcome is None)
 
     def waves(self) -> Iterator[list[int]]:
-        """Yield the positions without an outcome in groups that may be in flight together, for a broker that can refuse
-        one message and take the next. If `ordered`, a group has at most one message of each key; else there is one
-        group. Set the outcomes of a group before taking the next, or stop.
+        """Yield the positions without an outcome in *waves*: groups of messages that may be in flight together. Use
+        this for a broker that can refuse one message and accept the next. If `ordered` is true, a wave has at most one
+        message of each key. Otherwise there is a single wave. Set a wave's outcomes before you take the next wave.
         """
         waves: defaultdict[int, list[int]] = defaultdict(list)
         last_wave_by_key: dict[str, int] = {}
@@ -99,7 +99,6 @@ class BatchOutcomes:
 
     @cached_property
     def _positions_by_key(self) -> dict[str, list[int]]:
-        """The positions of each key's messages."""
         positions: dict[str, list[int]] = {}
         for position, message in enumerate(self._messages):
             if message.key is not None:

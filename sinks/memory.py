@@ -1,6 +1,6 @@
 """A sink that keeps messages in memory: for tests, for benchmarks, and as the shortest example of a sink.
 
-Messages stay, by sink name, until `forget` is called. A test can decide the outcomes by a hook.
+Messages are kept by sink name until `forget` is called. A test can choose the outcomes with a hook.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Durations and sizes as people write them: `"30s"` is 30.0 seconds, `"4MiB"` is 4194304 bytes.
 
-Every form that the product prints is read back. docs/reference/input.md lists the forms.
+Every format that the relay prints can also be parsed. docs/reference/input.md lists the formats.
 
 The grammar is our own. `pytimeparse` does not read milliseconds, `durationpy` does not read `7 days`, and
 `humanfriendly` does not read `1h30m`. Pydantic's `ByteSize` reads `1,5MB` as one byte.
@@ -52,11 +52,11 @@ _BYTES_PER_UNIT: Final = {
 }
 _SIZE: Final = re.compile(rf"({NUMBER})[ .]?([a-z]*)")
 _DATE_FORMATS: Final = {4: ("%Y",), 6: ("%Y%m", "%y%m%d"), 8: ("%Y%m%d", "%d%m%Y", "%m%d%Y")}
-"""The ways to write a date with digits alone, by their number."""
+"""The date formats that consist only of digits, by the number of digits."""
 
 
 def ambiguity(value: object, *, max_days: int = LONGEST // _DAY) -> str | None:
-    """Return a sentence with both readings of a duration that people often mean differently, or None for any other.
+    """Return a sentence that explains both meanings of an ambiguous duration, or None if it is not ambiguous.
 
     `"6M"` gives `"6M" means 6 minutes (write 6m), not 6 months (write 180d)`. A number without a unit is seconds, but
     may be meant as a date (`20260701`) or, if it is at most `max_days`, as days.
@@ -129,7 +129,7 @@ def about_size(size: int) -> str:
 
 
 def _parse_compact_date(text: str) -> datetime | None:
-    """Return the date that the digits `text` spell, if any. With under eight digits, it must be within ten years."""
+    """Parse digits as a date, or return None. A date of under eight digits must be within ten years of today."""
     this_year = datetime.now(UTC).year
     years = range(1970, 2100) if len(text) == 8 else range(this_year - 10, this_year + 11)
     for date_format in _DATE_FORMATS.get(len(text), ()):

@@ -28,8 +28,7 @@ class Receipt:
     destination: str | None
     """Topic, queue or stream."""
     digest: int
-    """The `digest` of the payload. For a `Readable` sink, that of the bytes that are read back, including their
-    envelope."""
+    """The `digest` of the payload. A `Readable` sink hashes the bytes that it reads back, including the envelope."""
     position: str | None = None
     """The broker's identifier of this copy: `partition:offset`, a stream entry's id, an SQS message id or a job id.
 
@@ -44,16 +43,16 @@ class Receipts:
     ledger: str | None
     """The unique name of this database's ledger, of letters, digits and hyphens.
 
-    A `Counting` sink keeps its counts of pushes under it. None if the receipts are only for history: then nothing is
-    counted.
+    A `Counting` sink stores its push counts under this name. It is None if the receipts are only for the history, in
+    which case nothing is counted.
     """
     by_id: dict[int, Receipt] = field(default_factory=dict)
     """Receipts by `Message.id`. The relay ignores those of undelivered messages."""
     in_doubt: set[int] = field(default_factory=set)
     """Ids of messages that the broker may have although it did not confirm them; a sink without a fence fills it in.
 
-    A cut-over's rollback does not return them to the native table. If it is empty, `SinkUnavailable(unknown=True)` puts
-    the whole batch in doubt.
+    A cut-over's rollback does not return these messages to the native table. If the set is empty,
+    `SinkUnavailable(unknown=True)` puts the whole batch in doubt.
     """
 
 
@@ -73,8 +72,8 @@ class Readable(ABC):
 
     @abstractmethod
     def read_back(self, destination: str, since_ms: int) -> Iterator[Stored]:
-        """Yield the copies that a destination holds, each partition in order; none if it does not exist. Consumes
-        nothing.
+        """Yield the copies in a destination, in order within each partition, without consuming them. Yield nothing if
+        the destination does not exist.
 
         Args:
             since_ms: milliseconds since 1970; older copies may be left out.
@@ -108,11 +107,11 @@ class Consumed(ABC):
 
     @abstractmethod
     def checkpoint(self) -> Callable[[], bool]:
-        """Note where the sink's destinations end now. Return a function that asks the broker whether all of the
-        `consumer_groups` have consumed everything up to there.
+        """Record the current end positions of the sink's destinations. Return a function that asks the broker whether
+        all `consumer_groups` have reached those positions.
 
         Raises:
-            SinkUnavailable: also from the returned function: the broker did not answer, or does not know a group.
+            SinkUnavailable: the broker did not answer, or does not know a group. The returned function raises it too.
         """
 
 
@@ -139,7 +138,7 @@ class Traceable(ABC):
 
 
 class SentJob(NamedTuple):
-    """A job that a cut-over has delivered, as its ledger has it."""
+    """The ledger's record of a job that a cut-over has delivered."""
 
     id: int
     """The `Message.id`."""
@@ -158,7 +157,7 @@ class JobResult(NamedTuple):
     is_expected: bool = True
     """False if nobody should wait for the result, as with a job that the broker has scheduled for later."""
     is_settling: bool = False
-    """True if the job seems to have finished, and only the broker's evidence is still due. The job is not late."""
+    """True if the job seems to have finished, but the broker has not confirmed it yet. It does not count as late."""
 
 
 FINISHED = JobResult("finished")
@@ -167,20 +166,20 @@ FINISHED = JobResult("finished")
 class Tracker(ABC):
     """A reader of the results of jobs. Its methods raise `SinkUnavailable` if the broker does not answer, or refuses.
 
-    Their `jobs` are all those of `destination` that were not reported as finished yet, in the order of delivery.
+    The argument `jobs` lists all jobs of `destination` that have not been reported as finished, in delivery order.
     """
 
     loses_jobs: ClassVar[bool] = False
     """True if a job can leave the broker without having finished. The subclass then overrides `gone`."""
 
     def begin(self) -> None:
-        """Note where the consumers stand before a ramp's first step.
+        """Record the consumers' positions before a ramp's first step.
 
         Raises `SinkUnavailable`, with the cause and the remedy, if later checks could not prove that jobs finish.
         """
 
     def observe(self, now: float) -> None:
-        """Note what has changed in the broker. Each check calls this before `results`, also if it has no jobs.
+        """Record what has changed in the broker. Each check calls this before `results`, even if it has no jobs.
 
         `now` is the database's time, in seconds since 1970.
         """
@@ -194,7 +193,7 @@ class Tracker(ABC):
         return ()
 
     def remove(self, destination: str, jobs: Sequence[SentJob]) -> int:
-        """Remove the jobs from the broker's list of given-up jobs, as they were sent again. Return how many it had."""
+        """Remove jobs that were sent again from the broker's list of dead jobs. Return the number removed."""
         return 0
 
 
@@ -210,5 +209,5 @@ class Tracked(ABC):
             notes: JSON values that the tracker may change. They are stored with the ramp, for its later checks.
 
         Raises:
-            BadOption: with this sink's options there is no evidence.
+            BadOption: the results of jobs cannot be tracked with this sink's options.
         """

@@ -1,4 +1,4 @@
-"""Deprecated: the former place of `sinks.redis.stream`."""
+"""Deprecated: this module has moved to `sinks.redis.stream`."""
 
 from sinks.basics.deprecation import moved
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 REFERENCE: Final = "payload-reference"
 """The header whose value is the URL of a message's body."""
 REFERENCE_NAMES: Final = frozenset({REFERENCE, f"header:{REFERENCE}"})
-"""The names under which consumers find that header: its own, and that of its field in a Redis stream."""
+"""The names under which consumers find that header: as a header, and as a field of a Redis stream entry."""
 
 
 class Reference(str):
@@ -57,7 +57,8 @@ class Referring(ABC):
 
     def with_reference(self, message: Message, reference: Reference) -> Message:
         """Return the message to send once its body is stored. By default it has the header `REFERENCE`."""
-        # Not empty: that would delete a key from a compacted topic, and tell a person nothing.
+        # Send a stub, because an empty body would delete the key from a compacted topic, and would not help a person
+        # who inspects the message.
         stub = json.dumps({REFERENCE: reference}).encode()
         payload, body = (None, stub) if message.payload is None else (stub, None)
         return message._replace(payload=payload, body=body, headers={**message.headers, REFERENCE: reference})

@@ -1,4 +1,4 @@
-"""Deprecated: the former place of `sinks.redis.sidekiq`."""
+"""Deprecated: this module has moved to `sinks.redis.sidekiq`."""
 
 from sinks.basics.deprecation import moved
 

@@ -1,8 +1,8 @@
 """Templates that make a destination's name from a message: `"{header.queue:default}"`.
 
 `PLACES` lists the placeholders. A header's value must be a string, a number or a boolean. `{key:DEFAULT}` and
-`{header.NAME:DEFAULT}` give a default for when the message has none. An empty header `queue` counts as none, because
-tables of jobs write the default queue so. `{{` and `}}` are braces.
+`{header.NAME:DEFAULT}` use DEFAULT if the message lacks the key or the header. An empty `queue` header also gets the
+default, because job tables often store their default queue as an empty string. `{{` and `}}` are literal braces.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ _PIECE = re.compile(r"(?P<brace>\{\{|\}\})|\{(?P<place>[^{}]*)\}|(?P<text>[^{}]+
 
 
 class TemplateError(Unsendable):
-    """The message lacks what the template asks for. The text names it, and holds none of the message's data."""
+    """The message lacks a value that the template needs. The error names the placeholder, but quotes no data."""
 
 
 class Template:
-    """A text with placeholders, such as `"orders.{kind}"`, that `render` fills in from a message. Two are equal when
-    their texts are.
+    """A text with placeholders, such as `"orders.{kind}"`, that `render` fills in from a message. Templates with the
+    same text are equal.
 
     Raises:
         ValueError: a placeholder is unknown, or a brace has no partner; the text says what was expected.
@@ -56,8 +56,11 @@ class Template:
         return {piece["place"].partition(":")[0] for piece in _PIECE.finditer(self.text) if piece["place"]}
 
     def example(self, sink: str = "x") -> str:
-        """Return the text with the default, or else `x`, for each placeholder. If that is no valid name, the fault is
-        in the configuration, and no message should die of it."""
+        """Return a sample name, in which each placeholder is replaced by its default or by a dummy value.
+
+        Sinks validate this sample at start-up, so that a bad template is reported as a configuration error instead of
+        making messages dead.
+        """
         blank_message = Message(0, "x", None, None, None, {}, UUID(int=0), 1, 0)
 
         def fill(part: Placeholder) -> str:
@@ -88,7 +91,7 @@ class Template:
         return name
 
     def refusal(self, name: str, expected: str) -> Unsendable:
-        """Return the error for a message whose rendered `name` is invalid. `expected` describes a valid one."""
+        """Return the error for a message whose rendered `name` is invalid. `expected` describes a valid name."""
         return Unsendable(f'"{self.text}" gives {quoted(name)}; expected {expected}')
 
     def check(self, option: str, sink: str, is_valid: Callable[[str], bool], expected: str) -> None:

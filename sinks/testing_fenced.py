@@ -1,4 +1,4 @@
-"""Deprecated: the former place of `sinks.testing`."""
+"""Deprecated: this module has moved to `sinks.testing`."""
 
 from sinks.basics.deprecation import moved
 

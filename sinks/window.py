@@ -1,8 +1,8 @@
-"""An optional part of the contract: how much a broker holds that its consumers have not taken yet.
+"""An optional part of the contract: measuring the backlog that waits for consumers in a broker.
 
-A sink that is `Measured` can have a `window`. About once a second one relay calls `load`, on an object that sends
-nothing and was not opened. After a failure that object is closed, and then asked again. A ramp
-`--without finished` calls `load` too, and asks a sink that `KeepsFailures` which jobs have failed.
+A `Measured` sink can have a `window`. About once a second, one relay calls `load` on a separate sink instance, which is
+not opened and sends nothing. After a failure, the relay closes that instance and then reuses it. A ramp with `--without
+finished` also calls `load`, and reads the failed jobs of a `KeepsFailures` sink.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ class Load(NamedTuple):
     depth: int | None = None
     """The number of messages in the broker that no consumer has taken; None if it was not measured.
 
-    It must include every such message that the broker confirmed before the measurement, also those of other producers
-    and those that the broker's clients keep outside the queue itself.
+    The count must include every such message that the broker confirmed before the measurement. That includes other
+    producers' messages, and messages that the broker's clients keep outside the queue itself.
     """
     oldest: float | None = None
     """The arrival time of the oldest message that no consumer has taken, in seconds since 1970; None if there is none,
@@ -48,19 +48,19 @@ class Measured(ABC):
     """A mixin for a sink that can measure its broker's backlog (`Load`), and so can have a `window`."""
 
     measures: ClassVar[frozenset[str]] = frozenset({"depth"})
-    """The fields of `Wanted` that this sink supports. Any other in a `window` is an error of the configuration."""
+    """The fields of `Wanted` that this sink supports. Using any other field in a `window` is a configuration error."""
 
     def check_window(self, wanted: Wanted) -> None:
         """Check that this sink can measure `wanted` with its options, without connecting.
 
         Raises:
-            BadOption: it cannot.
+            BadOption: the sink cannot take these measurements.
         """
 
     @abstractmethod
     def load(self, wanted: Wanted) -> Load:
-        """Return the broker's load. Be cheap: keep the connection for the next call. Each request ends within
-        `send_timeout`.
+        """Return the broker's load. This is called often, so keep the connection open between calls. Each request must
+        end within `send_timeout`.
 
         Raises:
             SinkUnavailable: the broker did not answer, or refused.

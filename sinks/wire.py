@@ -19,14 +19,14 @@ _ENCODERS: Final = {
     ascii_only: json.JSONEncoder(ensure_ascii=ascii_only, allow_nan=False, separators=(",", ":"))
     for ascii_only in (False, True)
 }
-"""By `ascii_only`. `json.dumps` would build one for each call."""
+"""The encoders by `ascii_only`. `json.dumps` would build a new encoder for each call."""
 
 
 def json_text(value: Any, *, ascii_only: bool = False) -> str:
     """Return `value` as compact JSON. Non-ASCII characters are escaped only if `ascii_only`.
 
     Raises:
-        ValueError: it holds NaN or Infinity, which no JSON reader has to take.
+        ValueError: the value contains NaN or Infinity, which are not valid JSON.
     """
     return _ENCODERS[bool(ascii_only)].encode(value)
 
@@ -84,8 +84,10 @@ consumers."""
 
 
 def due_at(headers: Mapping[str, Any]) -> float | None:
-    """Return a message's due time in seconds since 1970, or None for now. Raises `Unsendable` if the header is no
-    number."""
+    """Return a message's due time in seconds since 1970, or None if it is due now.
+
+    Raises `Unsendable` if the header is not a number.
+    """
     timestamp = headers.get(DUE_AT)
     if timestamp is None or is_number(timestamp):
         return timestamp
@@ -102,8 +104,10 @@ def destination_of(message: Message, name: str) -> str:
 
 
 def check_not_apart(message: Message) -> None:
-    """Raise `Unsendable` if a message is a shadow copy for a `-shadow` destination. A sink that has none calls this,
-    because a consumer would run the copy."""
+    """Raise `Unsendable` if a message is a shadow copy for a `-shadow` destination.
+
+    A sink without shadow destinations calls this, because its consumers would run the copy as a real job.
+    """
     if message.headers.get(SHADOW) == "apart":
         raise Unsendable('a shadow copy: this sink cannot keep it apart from real jobs, and needs shadow = "marked"')
 
@@ -120,7 +124,10 @@ def rfc3339_bytes(microseconds: int) -> bytes:
 
 @lru_cache(maxsize=1024)
 def _timestamp_format(second: int) -> bytes:
-    """Return a format string for the microseconds of this second. The messages of a batch share few seconds."""
+    """Return this second's timestamp with a placeholder for the microseconds.
+
+    The result is cached, because the messages of a batch are usually created within a few seconds.
+    """
     return datetime.fromtimestamp(second, UTC).isoformat()[:19].encode() + b".%06dZ"
 
 
@@ -139,9 +146,9 @@ def replay_of(message: Message) -> int | None:
 
 
 def idempotency_key(message: Message) -> str:
-    """Return the `message_id`, with `_NUMBER` in a replay, which a receiver must not drop as a copy of the original.
+    """Return the `message_id`. A replay gets the suffix `_NUMBER`, so that receivers do not drop it as a duplicate.
 
-    It has no dot, which Standard Webhooks forbids in an id, and no colon, which BullMQ forbids.
+    The separator is an underscore, because Standard Webhooks forbids dots in an id, and BullMQ forbids colons.
     """
     text, replay = uuid_bytes(message.message_id).decode(), replay_of(message)
     return f"{text}_{replay}" if replay else text

@@ -1,1 +1,1 @@
-"""The lowest layer of `sinks`: small tools that know no sink, and need only the standard library."""
+"""The lowest layer of `sinks`: small utilities that depend on no sink, and need only the standard library."""

@@ -1,4 +1,4 @@
-"""Names of earlier releases that have moved."""
+"""Keeps moved names importable from the modules that had them in earlier releases."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ def moved(module: str, new_locations: Mapping[str, str]) -> Callable[[str], Any]
     """Return a module `__getattr__` that imports a moved name on first use, with a `DeprecationWarning`.
 
     Args:
-        module: the name of that module.
+        module: the name of the module that gets the `__getattr__`.
         new_locations: the new location of each former name, as `module:name`.
     """
 

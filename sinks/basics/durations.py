@@ -1,4 +1,4 @@
-"""The reading of durations. A job's decorator needs it, so this module imports only the standard library."""
+"""Parses durations. The `@job` decorator needs this module, so it imports only the standard library."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ SECONDS_PER_UNIT: Final = {
     for name in names.split()
 }
 _BARE_NUMBER: Final = re.compile(NUMBER)
-# The point before a unit is Ruby's: `7.days`.
+# A dot before the unit is allowed for Ruby's syntax: `7.days`.
 _TERM: Final = re.compile(rf"({NUMBER})[ .]?([^\W\d_]+),? ?(?:and )?")
 _CLOCK: Final = re.compile(r"([0-9]+):([0-5][0-9]):([0-5][0-9](?:\.[0-9]+)?)")
 _MONTHS: Final = re.compile(r"[0-9][ .]?mo(?:s|ns?|nths?)?(?![a-z])|y(?:rs?|ears?)? ?[0-9]+ ?m(?![a-z])|^p[0-9y]+m")
@@ -68,14 +68,17 @@ def parse_duration(value: object) -> float:
 
 
 def trimmed(value: object) -> str:
-    """Return a number or a string as trimmed text, with each run of whitespace as one space. Anything else is empty."""
+    """Return a number or a string as trimmed text with collapsed whitespace. Return "" for any other value."""
     if isinstance(value, str):
         return " ".join(value.split()) if len(value) <= _MAX_CHARACTERS else ""
     return format(Decimal(repr(value)), "f") if isinstance(value, (int, float)) and not isinstance(value, bool) else ""
 
 
 def _sum_terms(text: str) -> Decimal | None:
-    """Return the seconds of terms with falling units, such as `1h 30m` or `2 days, 1:30:00`. None if malformed."""
+    """Return the total seconds of terms such as `1h 30m` or `2 days, 1:30:00`, or None if the text is malformed.
+
+    Each unit must be smaller than the previous unit.
+    """
     seconds, previous_unit, offset = Decimal(0), Decimal("Infinity"), 0
     while offset < len(text):
         if previous_unit >= DAY and (clock := _CLOCK.fullmatch(text, offset)):

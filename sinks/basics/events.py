@@ -6,7 +6,7 @@ import logging
 from typing import Any, ClassVar, Final
 
 RELAY_HANDLER: Final = "outbox-relay"
-"""The name of the handler that a relay gives the root logger, unless an application gives it one of its own."""
+"""The name of the handler that a relay adds to the root logger, unless the application installs its own handler."""
 
 
 class Events(logging.LoggerAdapter[logging.Logger]):
@@ -15,7 +15,7 @@ class Events(logging.LoggerAdapter[logging.Logger]):
     """
 
     relay_logger: ClassVar[logging.Logger | None] = None
-    """The logger of a running relay, which then gets all events. An application's logging set-up cannot reach it."""
+    """The logger of a running relay. If set, it gets all events, regardless of the application's logging set-up."""
 
     def __init__(self, name: str) -> None:
         super().__init__(logging.getLogger(name))

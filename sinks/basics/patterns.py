@@ -15,7 +15,7 @@ def matches(pattern: str, name: str) -> bool:
 
 def overlap(first: str, second: str) -> bool:
     """Return whether some name matches both patterns."""
-    # Each pair has the lengths of two beginnings that can stand for the same text.
+    # A pair (i, j) means that some text matches both `first[:i]` and `second[:j]`.
     matching_prefixes = {(0, 0)}
     for i in range(len(first) + 1):
         for j in range(len(second) + 1):
@@ -38,6 +38,7 @@ def like(pattern: str) -> str:
 def covers(pattern: str, kind: str) -> bool:
     """Return whether `pattern` matches every kind that the pattern `kind` matches.
 
-    A `pattern` with `?` covers only itself, because `?` would match a `*` in `kind`, which stands for more.
+    A `pattern` with `?` covers only itself. Otherwise its `?` would match a `*` in `kind`, although `*` can stand for
+    more than one character.
     """
     return pattern == kind or ("?" not in pattern and matches(pattern, kind))

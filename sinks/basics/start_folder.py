@@ -1,4 +1,4 @@
-"""The folder in which a relay has started. Its relative paths keep their meaning although a job calls `os.chdir`."""
+"""Remembers the relay's initial working directory, so that relative paths still work after a job calls `os.chdir`."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Final
 
 
 class StartFolder:
-    """The start folder of this process. Until `keep` is called, the current folder stands for it."""
+    """The initial working directory of this process. Until `keep` is called, the current directory is used."""
 
     kept = ""
     config_folder = ""
-    """The folder that replaces it for the configuration file, after a deployment has swapped a symbolic link."""
+    """The folder in which to find the configuration file instead, after a deployment has swapped a symbolic link."""
 
     def keep(self) -> None:
         self.kept = os.getcwd()

@@ -53,8 +53,8 @@ class ChildProgram:
 
     def run(self) -> None:
         """Import the application. Then run each message that the parent sends and reply, until it sends None."""
-        # The relay decides what a stop signal means, so the running handler goes on. SIG_IGN would not do: programs
-        # that a handler starts would inherit it.
+        # Only the relay acts on stop signals, so the running handler continues. Do not use SIG_IGN, because the
+        # handler's subprocesses would inherit it.
         for signum in (signal.SIGINT, signal.SIGTERM):
             signals.handle(signum, lambda signum, frame: STOP_SIGNAL.note())
         try:
@@ -95,13 +95,15 @@ class ChildProgram:
         conclude = partial(failures.conclude, error, work.message, execution.stop_outcome)
         if execution.interrupter is None or not failures.hooks:
             return conclude()
-        with ThreadPoolExecutor(
-            1
-        ) as hook_executor:  # In this thread, a hook could commit what the job has left half done.
+        # Run the hooks in another thread. In this thread, they could commit the job's unfinished transaction.
+        with ThreadPoolExecutor(1) as hook_executor:
             return hook_executor.submit(copy_context().run, conclude).result()
 
     def _wake(self, execution: Execution) -> None:
-        """Signal a job that has reached no safe place in time. That harms no other job: the child is then replaced."""
+        """Interrupt a job with a signal if it takes too long to reach a safe point.
+
+        This cannot harm other jobs, because the child is replaced afterwards.
+        """
         if not IS_TESTED or (execution.interrupter is not None and execution.interrupter.waited_s() >= TICK_S / 2):
             signal.pthread_kill(self._main_thread.ident, INTERRUPT_SIGNAL)
 
@@ -138,10 +140,11 @@ class ChildProgram:
             if stop is not None and stop.outcome is not None:
                 cancel_all(KILL_DELAY_S)  # The job may have left threads behind.
             self._inbox.put(None)
-            self._connection.recv()  # Wait for the relay's end: no thread or `on_stop` may outlive it.
+            # Wait until the relay disconnects, because no thread or `on_stop` hook may outlive the relay.
+            self._connection.recv()
         except (EOFError, OSError):
             pass
-        finally:  # Also after a fault of ours: a child that does not listen could not be stopped.
+        finally:  # Exit after an unexpected error too, because a child that no longer listens cannot be stopped.
             self._abandon()
 
     def _abandon(self) -> None:
@@ -165,6 +168,6 @@ def _kill_process_group() -> None:
 
 
 if __name__ == "__main__":
-    if sys.argv[2:]:  # The relay may have started before an upgrade of the package.
+    if sys.argv[2:]:  # A relay that started before an upgrade of the package may not pass the pipe.
         write_on_request(int(sys.argv[2]))
     ChildProgram(Connection(int(sys.argv[1]))).run()

@@ -17,7 +17,7 @@ class Declarations:
     """The declarations of one sink's jobs.
 
     Args:
-        limits: by kind, as the process that has imported the jobs reports them.
+        limits: the jobs' limits by kind, as reported by the process that imported the jobs.
     """
 
     def __init__(self, config: SinkConfig[LocalOptions], limits: HandlerMap[Limits]) -> None:
@@ -26,7 +26,7 @@ class Declarations:
         self._has_warned_of_key = config.ordered
 
     def rewrite(self, call: Call) -> Rewrite | None:
-        """Return the outcome of a message that must be written again before it runs; None if it may run."""
+        """Return a `Rewrite` if the message must be updated with its job's options first, or None if it can run now."""
         message, config = call.messages[0], self._config
         if (limits := self._limits.handler(message.kind)) is None or (job_options := limits.declared) is None:
             return None
@@ -47,7 +47,8 @@ class Declarations:
 def _must_store_max_attempts(call: Call, max_attempts: int) -> bool:
     """Return whether the sink's `max_attempts` and the job's disagree on whether this attempt is the last.
 
-    After a crash, another relay knows only the row, so that needs the job's limit. A broker's message has no row.
+    If so, the job's limit must be stored in the row, because the relay that recovers from a crash sees only the row. A
+    message consumed from a broker has no row.
     """
     message, origin = call.messages[0], call.origin
     limits_disagree = (message.attempts >= max_attempts) != (message.attempts >= origin.max_attempts)

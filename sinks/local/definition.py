@@ -1,4 +1,4 @@
-"""The worker's side of a function with the decorator `relay.jobs.job`. It needs only the standard library."""
+"""Runs functions that are decorated with `relay.jobs.job`. This module needs only the standard library."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Misfit(JobFailure):
 
 
 class Limits(NamedTuple):
-    """A job's own limits. None stands for the sink's."""
+    """The limits that a job declares. None means that the sink's setting applies."""
 
     timeout_s: float | None = None
     max_attempts: int | None = None
@@ -44,7 +44,7 @@ class Limits(NamedTuple):
 
 
 class JobBackoff(NamedTuple):
-    """The bounds of a job's random delay before a retry. They mean what `base` and `max` of a sink's backoff mean."""
+    """The bounds of a job's random delay before a retry, like `base` and `max` in a sink's backoff."""
 
     base_s: float
     max_s: float
@@ -60,11 +60,11 @@ class JobDefinition:
     queue: str | None = None
     """The name of the local sink that runs the job. With None, the routes decide."""
     backoff: JobBackoff | None = None
-    """The job's own delays between attempts. None stands for the sink's."""
+    """The job's delays between attempts. None means that the sink's backoff applies."""
     reject_on: tuple[type[BaseException], ...] = ()
     """The exceptions that make the job dead at once."""
     typed: bool | None = None
-    """Which annotated arguments get their types back: all, none, or with None those that the writer converted."""
+    """True restores the types of all annotated arguments, False of none, and None of those the writer converted."""
 
     def __init__(self, function: Callable[..., Any], kind: str, limits: Limits) -> None:
         self.function = function
@@ -87,7 +87,7 @@ class JobDefinition:
         return result
 
     def handle(self, message: Message) -> Any:
-        """Run the job for a message, which is its `current_message` meanwhile. Return the function's result."""
+        """Run the job with `message` as its `current_message`, and return the function's result."""
         running = Running(message)
         token = RUNNING.set(running)
         try:
@@ -105,7 +105,8 @@ class JobDefinition:
         if message.body is not None:
             raise Reject("expected a JSON payload with the job's arguments, got bytes")
         is_typed = TYPED in message.headers if self.typed is None else self.typed
-        # Parse anew: the job may change its arguments, and that must not change `message.payload`. It is also faster.
+        # Parse the JSON again, so that a job that modifies its arguments does not modify `message.payload`. This is
+        # also faster.
         payload = (parse_exactly if is_typed else _parse_json)(message.data.decode())
         args: Sequence[Any]
         args, kwargs = ((), payload) if type(payload) is dict else (payload if type(payload) is list else [payload], {})
@@ -131,7 +132,8 @@ class JobDefinition:
                 return self.plan.decode(name, raw) if self.typed or header == ALL else PLAIN.decode(raw)
             except Mismatch as error:
                 reason = f"{MISFIT}: {error.path}: {error}"
-                # The writer has checked the form of what it converted, so it must have another version of the job.
+                # The writer validated the arguments that it converted. If such an argument has the wrong shape here,
+                # the writer must have another version of the job.
                 if error.is_other_version or (name in notes_by_name and not error.is_refusal):
                     raise Misfit(reason, crc32(reason.encode())) from None
                 raise JobFailure(reason) from None
@@ -150,9 +152,9 @@ class JobDefinition:
             raise
 
     def _raise_if_signature_mismatch(self, error: TypeError, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
-        """Raise `Misfit` if the function never began, because the arguments do not fit it.
+        """Raise `Misfit` if the function never started because the arguments do not match its signature.
 
-        That is not checked before the call, because a decorator may add or take arguments.
+        The signature is not checked before the call, because a decorator may add or remove arguments.
         """
         frames = [frame.f_code for frame, _ in walk_tb(error.__traceback__)]
         if len(frames) > 1 and getattr(self._unwrapped_function, "__code__", frames[1]) in frames:
@@ -166,7 +168,7 @@ class JobDefinition:
         ]
         missing_names = [name for name in required_names if name not in kwargs]
         unknown_names = sorted(kwargs.keys() - names) if len(names) == len(self.signature.parameters) else []
-        # An unknown name is part of the payload, so only their number is given.
+        # Unknown names are payload data, so the error reports only their count.
         extra_count = len(unknown_names) + len(args[len(names) :])
         problems = [f"{', '.join(missing_names)} missing"] * bool(missing_names) + [f"{extra_count} unknown"] * bool(
             extra_count

@@ -1,7 +1,7 @@
 """Looks after Django's database connections around an application's functions, as Django does around a request.
 
-Django keeps one connection for each thread, and replaces a lost or old one only when a request begins or ends. A job is
-no request, so its thread would keep a lost connection for good.
+Django keeps one connection for each thread, and replaces a lost or expired connection only when a request begins or
+ends. A job is not a request, so its thread would keep a lost connection forever.
 
 This module never loads Django itself. The application may import Django at any time, even in a job. So each call checks
 again whether `django.db` has been imported.
@@ -35,7 +35,8 @@ of this name in `sys.modules`.
 def with_healthy_connections(
     function: Callable[..., Any], *, is_async: bool = False, keeps_tenant: bool = False
 ) -> Callable[..., Any]:
-    """Return a handler or hook that gets no lost connection, and leaves none that is too old or in a transaction.
+    """Wrap a handler or hook so that it never gets a lost connection, and leaves no expired connection or open
+    transaction behind.
 
     With `keeps_tenant`, a tenant that a synchronous function activates stays active after the call.
     """
@@ -68,7 +69,7 @@ def _replace_if_lost(connection: Any, **_: Any) -> None:
     pool = None if connection.settings_dict["CONN_HEALTH_CHECKS"] else _pool(connection)
     if pool and not connection.is_usable():
         connection.close()
-        pool.check()  # The others are probably lost too.
+        pool.check()  # The pool's other connections are probably lost too.
         connection.connect()
 
 
@@ -87,8 +88,8 @@ class _OrmThread:
     def __init__(self) -> None:
         self._running_jobs = 0
         self._queued_checks: set[bool] = set()
-        """The `may_close` argument of each call of `_check_connections` that is queued for the thread and has not started. One
-        queued call for each value is enough, however many jobs ask for a check of the connections.
+        """The `may_close` argument of each queued call of `_check_connections` that has not started. One queued call
+        for each value is enough, however many jobs request a check.
         """
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -163,7 +164,7 @@ def _call_with_checks(function: Callable[..., T], *arguments: object, keeps_tena
 def _check_connections(*, may_close: bool = True) -> list[str]:
     """Close this thread's broken and old connections, and have the others checked before their next use.
 
-    Returns the aliases of those that are inside `atomic`, which are left alone.
+    Connections inside `atomic` are left alone, and their aliases are returned.
     """
     if (handler := _connection_handler()) is None:
         return []
@@ -172,7 +173,7 @@ def _check_connections(*, may_close: bool = True) -> list[str]:
         if connection.in_atomic_block:
             in_transaction.append(connection.alias)
             continue
-        with suppress(Exception):  # A failure to close is no failure of the job.
+        with suppress(Exception):  # An error while closing must not fail the job.
             if may_close:
                 connection.close_if_unusable_or_obsolete()
             elif connection.connection is not None and _pool(connection) and not connection.is_usable():

@@ -20,15 +20,15 @@ PATH: Final = "OUTBOX_RELAY_DJANGO_PATH"
 """The variable in which `manage.py relay` passes its `sys.path` on to child processes."""
 
 _failure: BaseException | None = None
-"""Why the apps could not be loaded. Django allows one try in a process, and a second would hide the cause."""
+"""The error from loading the apps. Django allows one attempt per process, and a second would hide the cause."""
 
 
 @contextmanager
 def django_set_up() -> Iterator[None]:
-    """Set Django up if the environment names its settings. The block imports the application.
+    """Set Django up if the environment names a settings module. Import the application inside this block.
 
     Raises:
-        NotImportable: the project's apps cannot be loaded, or the block needs settings that cannot.
+        NotImportable: the project's apps failed to load, or the block needs settings that failed to load.
     """
     if not os.environ.get(SETTINGS) or not find_spec("django") or _is_ready():
         yield
@@ -64,7 +64,8 @@ def _load_apps() -> None:
             import_module("django").setup()
         except (Exception, SystemExit) as error:  # noqa: BLE001 - the apps are the application's code
             _failure = error
-    # `LOGGING` disables the loggers that exist already, unless it says otherwise. Under `manage.py`, ours come later.
+    # By default, Django's `LOGGING` disables all existing loggers, so enable the relay's loggers again. Under
+    # `manage.py`, they are created after the set-up and are not affected.
     for name in list(logging.root.manager.loggerDict):
         if name.partition(".")[0] in ("relay", "sinks"):
             logging.getLogger(name).disabled = False
@@ -73,7 +74,7 @@ def _load_apps() -> None:
 
 
 def _describe(error: BaseException) -> str:
-    # These texts name only code. Others may quote a secret that the settings were reading.
+    # Import and syntax errors mention only code. Other errors may quote a secret that the settings were reading.
     is_safe = isinstance(error, ImportError | SyntaxError)
     text = f"{type(error).__name__}: {error}" if is_safe else describe_error(error)
     return f"{SETTINGS} {os.environ[SETTINGS]}: {text}"

@@ -1,5 +1,5 @@
-"""The doctor's check of a local sink. It reads the application's source, and runs none of it: the doctor may have
-the rights of the database's owner.
+"""The doctor's check of a local sink. It reads the application's source but never runs it, because the doctor may have
+the privileges of the database's owner.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Turns the end of a handler into an outcome, and calls the hooks of a failure."""
+"""Turns a handler's result or exception into an outcome, and calls the failure hooks."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from sinks.runtime.hosting.stop_signal import STOP_SIGNAL
 log = Events("sinks.local")
 
 MAX_LOGGED_KINDS: Final = 100
-"""The most kinds without a handler that are logged. Writers choose kinds, so their number has no bound."""
+"""The maximum number of kinds to log as having no handler. Writers can invent any number of kinds."""
 
 SIGNALLED: Final = base.Retry("stopped: it failed right after its relay's stop signal", counted=False)
 
@@ -35,14 +35,14 @@ class RunResult(NamedTuple):
 
     outcome: base.Outcome
     traceback: str | None = None
-    """The text for the log, if the job has failed in a way that it did not ask for."""
+    """The traceback for the log, if the job failed unexpectedly."""
 
 
 DONE: Final = RunResult(base.DELIVERED)
 
 
 class Failures(NamedTuple):
-    """The hooks and options with which a sink turns a job's exception into an `RunResult`."""
+    """The hooks and options with which a sink turns a job's exception into a `RunResult`."""
 
     hooks: Mapping[str, Callable[..., Any]]
     wait: Wait
@@ -51,7 +51,7 @@ class Failures(NamedTuple):
     """None in a relay whose jobs run in child processes, because it does not import the application."""
 
     def conclude(self, error: BaseException, message: Message, stop_outcome: base.Outcome | None = None) -> RunResult:
-        """Call the hooks, and return the ending of a run that has raised `error`. This clears the error's frames.
+        """Call the hooks, and return the result of a run that has raised `error`. This clears the error's frames.
 
         Args:
             stop_outcome: the outcome of a job that was stopped. Only the job's own `Reject` overrides it.
@@ -74,7 +74,8 @@ class Failures(NamedTuple):
 
     def _conclude(self, error: BaseException, message: Message) -> RunResult:
         if isinstance(error, Misfit) and not self._rejects_misfits(message.kind):
-            # Defer to a made-up destination, so that only payloads with this mismatch are parked, and not their kind.
+            # Defer to a synthetic destination, so that the relay parks only the payloads with this mismatch, and not
+            # all messages of the kind.
             return RunResult(base.Defer(str(error), f"{message.kind} (arguments {error.group:08x})"))
         request = _outcome_request(error)
         outcome = _requested_outcome(request or error, message.kind)
@@ -110,7 +111,7 @@ class Failures(NamedTuple):
         return handler is not None and _is_one_of(error, handler.reject_on)
 
     def _rejects_misfits(self, kind: str) -> bool:
-        """Return whether `reject_on` names `JobFailure` itself. A mere `Exception` must not reject misfits."""
+        """Return whether `reject_on` lists `JobFailure` itself. Listing `Exception` must not reject a `Misfit`."""
         handler = None if self.handlers is None else self.handlers.handler(kind)
         return handler is not None and JobFailure in handler.reject_on
 
@@ -130,18 +131,18 @@ class Failures(NamedTuple):
 
 
 def internal_error_result(error: BaseException) -> RunResult:
-    """Return the ending of a run after an exception outside its handler."""
+    """Return the result of a run after an exception outside its handler."""
     reason = f"{type(error).__name__} outside the job's function"
     return RunResult(base.Retry(reason), "".join([*format_tb(error.__traceback__), reason]))
 
 
 def not_started(error: Exception) -> RunResult:
-    """Return the ending of a job for which there is no thread or process."""
+    """Return the result of a job for which no thread or process could be started."""
     return RunResult(base.Defer(error.reason if isinstance(error, base.SinkUnavailable) else f"not started: {error}"))
 
 
 def no_handler(kind: str) -> RunResult:
-    """Return the ending of a message whose kind has no handler, and log that kind once."""
+    """Return the result of a message whose kind has no handler, and log that kind once."""
     if kind not in _logged_missing_kinds and len(_logged_missing_kinds) < MAX_LOGGED_KINDS:
         _logged_missing_kinds.add(kind)
         log.warning("no handler for kind %s", kind, code="handler_missing")
@@ -151,7 +152,8 @@ def no_handler(kind: str) -> RunResult:
 def _timed_out(reason: str, error: BaseException) -> TimedOut:
     """Return the failure of a job that has ended with `error` after its timeout."""
     failure = TimedOut(reason).with_traceback(error.__traceback__)
-    # If the job has turned the interrupt into another exception, only that one's chain shows where the job was.
+    # If the job turned the interrupt into another exception, keep that exception's chain. Nothing else shows where the
+    # job was interrupted.
     failure.__context__ = error if isinstance(error, Exception | BaseExceptionGroup) else error.__context__
     return failure
 
@@ -164,7 +166,10 @@ def _is_one_of(error: BaseException, classes: tuple[type[BaseException], ...]) -
 
 
 def _outcome_request(error: BaseException) -> BaseException | None:
-    """Return the exception that asks for an outcome. A `TaskGroup` wraps it in a group, which must have no others."""
+    """Return the `Retry`, `Snooze`, `Reject` or `Defer` that the job raised, or None.
+
+    A `TaskGroup` wraps exceptions in a group. A group counts only if it contains no other types of exception.
+    """
     if isinstance(error, BaseExceptionGroup):
         requests = [_outcome_request(member) for member in error.exceptions]
         return None if None in requests else requests[0]
@@ -184,7 +189,7 @@ def _requested_outcome(error: BaseException, kind: str) -> base.Retry | base.Rej
             return base.Reject(_plain_str(error.reason))
         if isinstance(error, Defer):
             return base.Defer(_plain_str(error.reason), kind)
-    except Exception:  # noqa: BLE001 - a subclass of the application's may lack what ours set
+    except Exception:  # noqa: BLE001 - an application's subclass may lack these attributes
         text = "handler for kind %s raised a %s whose reason cannot be read"
         log.warning(text, kind, type(error).__name__, code="handler_error_unreadable")
     return None

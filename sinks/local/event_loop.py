@@ -22,7 +22,7 @@ Wait = Callable[[Coroutine[Any, Any, BaseException | None]], BaseException | Non
 
 
 class SharedLoop(EventLoop):
-    """The event loop of async handlers. It records their programs, and notices when one of them blocks it."""
+    """The event loop of async handlers. It tracks their subprocesses, and detects a handler that blocks the loop."""
 
     def __init__(self) -> None:
         super().__init__("async handlers", _log_loop_restart)
@@ -69,9 +69,9 @@ def wait_in_this_thread(
 
 @contextmanager
 def _other_loop_suspended() -> Iterator[None]:
-    """Let an event loop run in a thread in which another one is marked as running.
+    """Let an event loop run in a thread in which another loop is registered as running.
 
-    Playwright's synchronous API leaves that mark between its calls, and needs it again for the next one.
+    Playwright's synchronous API leaves its loop registered between calls, and needs it again for the next call.
     """
     other_loop = asyncio._get_running_loop()
     asyncio._set_running_loop(None)

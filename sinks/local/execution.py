@@ -23,7 +23,9 @@ from sinks.local.spans import TRACEPARENT, end_span, start_span
 from sinks.local.tracing import TracedThread, this_thread
 
 FINISH_S: Final = 1.0
-"""The seconds that a stopped job has to return, if it may just have committed. An interrupt would repeat its work."""
+"""The seconds that a stopped job gets to return if it may just have committed. An interrupt at that point would cause a
+retry, which would repeat the committed work.
+"""
 LOST: Final = Retry("stopped: its lease was lost", counted=False)
 
 _NO_RESULT: Final = object()
@@ -45,7 +47,7 @@ class Execution(Running):
     task: asyncio.Task[Any] | None = None
     """The task of an async handler; None before and after its run."""
     interrupter: Interrupter | None = None
-    """Set once a plain handler has to stop, or an async one that blocks its loop."""
+    """Set once a synchronous handler has to stop, or an async handler that blocks its loop has to stop."""
     _lock: threading.Lock = field(default_factory=threading.Lock)
     _thread: TracedThread | None = None
     """The thread of a plain handler; None before and after its run."""
@@ -103,7 +105,7 @@ class Execution(Running):
         )
 
     def raise_if_due(self) -> None:
-        """Raise `Interrupted` if the handler runs and has to stop. It is for a signal handler in the job's thread."""
+        """Raise `Interrupted` if the running handler has to stop. A signal handler calls this in the job's thread."""
         if self.must_stop and self._thread is not None and not (self.is_interrupted or self._may_finish()):
             raise Interrupted
 
@@ -141,7 +143,7 @@ class Execution(Running):
     async def run_async(
         self, handler: Callable[[Message], Awaitable[Any]], task: asyncio.Task[Any] | None = None
     ) -> BaseException | None:
-        """Await a handler in the current task, and return its exception or None. A known `task` saves its look-up."""
+        """Await a handler in the current task, and return its exception or None. Passing `task` saves a look-up."""
         RUNNING.set(self)
         PROGRAMS.set(self.programs)
         if is_traced := TRACEPARENT in self.message.headers:
@@ -164,7 +166,7 @@ class Execution(Running):
         return interrupt
 
     def _set_running_in(self, thread: TracedThread | None, task: asyncio.Task[Any] | None) -> None:
-        """Note where the handler runs from now on. With neither a thread nor a task, it has ended."""
+        """Record the thread or task that runs the handler. If both are None, the handler has ended."""
         with self._lock:
             if self.must_stop:
                 if thread is not None or task is not None:
@@ -179,29 +181,31 @@ class Execution(Running):
             self.task.cancel()
 
     def _next_interrupt(self, task: asyncio.Task[Any] | None = None) -> BaseException | None:
-        """Return the interrupt for the job's thread, or for one of its tasks; None if it must not get one now."""
+        """Return the exception that interrupts the job's thread or `task`, or None if no interrupt is allowed now."""
         if self.is_interrupted or self._may_finish():
             return None
         self.is_interrupted = task is None or task is self.task
         return Interrupted() if task is None else asyncio.CancelledError()
 
     def _may_finish(self) -> bool:
-        """Return whether the job is within its `FINISH_S`. It gets none after a cancel or a lost lease."""
+        """Return whether the job is within its `FINISH_S` grace period. A cancel or a lost lease allows no grace."""
         if self.interrupter is None or not self.interrupter.may_have_committed or self._has_aborted_work():
             return False
         self._finish_by = min(self._finish_by, (now := time.monotonic()) + FINISH_S)
         return now < self._finish_by and isinstance(self.stop_outcome, Retry) and self.stop_outcome != LOST
 
     def _has_aborted_work(self) -> bool:
-        """Return whether the relay has ended a query or a program of the job."""
+        """Return whether the relay has aborted a query or a subprocess of the job."""
         has_failed_query = self.interrupter is not None and self.interrupter.queries.has_failed_query
         return has_failed_query or self.programs.has_signalled_any
 
     def _missed_interrupt(
         self, interrupt_class: type[BaseException], error: BaseException | None = None
     ) -> BaseException | None:
-        """Return an interrupt for a job whose query or program was cut short, and that has not ended with one; else
-        None. Neither its return nor its `error` counts. Any other job that returns has done its work.
+        """Return an interrupt if the relay aborted the job's query or subprocess, but no interrupt ended the job.
+
+        Such a job's work is incomplete, so the interrupt replaces its return value or its `error`. For any other job,
+        return None.
         """
         if self.interrupter is None or not self._has_aborted_work() or (error is not None and self.is_interrupted):
             return None
@@ -209,7 +213,7 @@ class Execution(Running):
 
 
 def _refuse_unstarted(result: object) -> None:
-    """Raise `JobFailure` if a handler has returned its work instead of doing it."""
+    """Raise `JobFailure` if a handler returned a coroutine or a generator that never ran."""
     if iscoroutine(result) and result.cr_frame is not None:
         result.close()
         raise JobFailure("the handler returned a coroutine, which never ran: an await is missing")

@@ -1,4 +1,4 @@
-"""What the frames of a job's stack belong to. A stack is a list of frames, the innermost first."""
+"""Classifies the frames of a job's stack. A stack is a list of frames, innermost first."""
 
 from __future__ import annotations
 
@@ -31,7 +31,9 @@ SHARED_STATE_MODULES: Final = tuple(
         *("urllib3.connectionpool", "urllib3.poolmanager", "urllib3._collections", "httpcore", "redis.connection"),
     )
 )
-"""The modules whose locks or pools all jobs use. No job is interrupted inside one, so list none that wraps jobs."""
+"""The modules whose locks or pools all jobs share. A job is never interrupted while such a module is on its stack, so
+do not list a module that wraps whole jobs.
+"""
 
 _RELAY_PATHS: Final = tuple(f"{Path(__file__).parents[2] / name}{os.sep}" for name in ("sinks", "relay"))
 _STDLIB_PATHS: Final = ("<", sysconfig.get_path("stdlib") + os.sep)
@@ -53,19 +55,19 @@ def is_relay_frame(frame: FrameType) -> bool:
 
 
 def is_application(frame: FrameType, packages: Collection[str] = ()) -> bool:
-    """Return whether a frame's code is in one of the application's `packages`, or else is not installed."""
+    """Return whether a frame runs application code: code in `packages`, or outside all installed libraries."""
     file = frame.f_code.co_filename
     is_library = file.startswith(_STDLIB_PATHS) or any(folder in file for folder in _SITE_PACKAGES)
     return not is_relay_frame(frame) and (not is_library or module_of(frame).partition(".")[0] in packages)
 
 
 def uses_shared_state(stack: Iterable[FrameType]) -> bool:
-    """Return whether a stack may be in the middle of changing what other jobs use too."""
+    """Return whether a stack may be in the middle of changing state that other jobs share."""
     return any(f"{module_of(frame)}.".startswith(SHARED_STATE_MODULES) for frame in stack)
 
 
 def is_finalizing(stack: Iterable[FrameType]) -> bool:
-    """Return whether the garbage collector has called a function of a stack. Python would drop its exception."""
+    """Return whether a stack is inside a finalizer, where Python would swallow an exception."""
     for frame in stack:
         code = frame.f_code
         # A weak reference's callback gets that reference, which is dead by then.
@@ -86,7 +88,7 @@ def is_cleaning_up(stack: Sequence[FrameType], offset: int | None = None) -> boo
     """Return whether a stack is in a `finally` or `except` block, or enters or leaves a `with` block.
 
     Args:
-        offset: the place in the innermost frame, instead of its current one.
+        offset: the bytecode offset to check in the innermost frame, instead of its current offset.
     """
     return any(
         frame.f_code.co_name in ("__enter__", "__aenter__")

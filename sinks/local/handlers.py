@@ -25,7 +25,7 @@ class NotImportable(Exception):
     """A function of the application cannot be used. The text names the function and the cause."""
 
     def trace(self, options: LocalOptions) -> str | None:
-        """Return the cause's traceback for the log. Unlike the text, it is neither stored nor served."""
+        """Return the cause's traceback. It is only logged, whereas the error's text is also stored and served."""
         return None if self.__cause__ is None else format_error(self.__cause__, with_text=options.log_error_text)
 
 
@@ -39,8 +39,9 @@ class Handler(NamedTuple):
 
 
 class HandlerMap(Generic[T]):
-    """Finds the entry of a kind: its own, else that of the first pattern that matches. In a pattern, * stands for any
-    run of characters, and ? for one."""
+    """Looks up an entry by kind. An exact match wins, and then the first matching pattern. In a pattern, `*` matches
+    any characters, and `?` matches one character.
+    """
 
     def __init__(self, by_kind: Mapping[str, T]) -> None:
         self.by_kind = dict(by_kind)
@@ -62,7 +63,7 @@ class Application(NamedTuple):
 
 
 def load(options: LocalOptions) -> Application:
-    """Import what a sink's options name. Adds the start folder to `sys.path`.
+    """Import the jobs, handlers and hooks that a sink's options name. Adds the start folder to `sys.path`.
 
     Raises:
         NotImportable: an import fails, or gives something that could never run a message.
@@ -103,7 +104,7 @@ def _import_object(key: str, name: str) -> Any:
     try:
         return pkgutil.resolve_name(name if ":" in name else f"{name}:")
     except BaseException as error:
-        # These texts name only code. Others may quote a secret that the module was reading.
+        # These errors mention only code. Other errors may quote a secret that the module was reading.
         is_safe = (
             isinstance(error, ImportError | AttributeError | SyntaxError) or type(error).__module__ == "relay.errors"
         )
@@ -113,16 +114,16 @@ def _import_object(key: str, name: str) -> Any:
 
 
 def _validate_function(name: str, target: Any, argument_count: int) -> Callable[..., Any]:
-    """Return `target`, which must be a function that takes so many positional arguments."""
+    """Check that `target` is a function that accepts `argument_count` positional arguments, and return it."""
     if not callable(target):
         raise NotImportable(f"{name}: expected a function, got {type(target).__name__}")
     function: Callable[..., Any] = target
     if isgeneratorfunction(function) or isasyncgenfunction(function):
         raise NotImportable(f"{name}: expected a function without yield: a generator would never run")
     try:
-        # A decorator may supply arguments, so the signature of what it wraps says nothing.
+        # A decorator may supply arguments, so check the wrapper's signature and not the wrapped function's.
         function_signature = signature(function, follow_wrapped=False)
-    except (TypeError, ValueError):  # Some built-in functions have none.
+    except (TypeError, ValueError):  # Some built-in functions have no signature.
         return function
     try:
         function_signature.bind(*[None] * argument_count)

@@ -28,7 +28,7 @@ class InChild(Run):
         super().__init__(call, runner, identity)
         self._child_of_thread = child_of_thread
         self._child: ChildProcess | None = None
-        """The child while it works for this run. The lock keeps a late stop from reaching its next job."""
+        """The child process, while it runs this job. The lock keeps a late stop from reaching the child's next job."""
         self._is_sent = self._is_abandoned = False
         self._lock = threading.Lock()
         self._last_stop: Stop | None = None
@@ -39,7 +39,7 @@ class InChild(Run):
     def _run(self) -> Report:
         child = self._child_of_thread()
         try:
-            child.prepare()  # Its imports do not count against the time limit.
+            child.prepare()  # The child's imports do not count against the job's timeout.
         except (base.SinkUnavailable, OSError) as error:
             return partial(self.end, not_started(error))
         kind = self.call.messages[0].kind
@@ -68,7 +68,7 @@ class InChild(Run):
                 self._child, self._is_sent, self._is_abandoned = None, False, False
 
     def _handle_child_death(self, child: ChildProcess, message: Message, reason: str) -> RunResult:
-        """Return the ending of a job whose child is gone. A new child calls the hooks and applies `reject_on`."""
+        """Return the result of a job whose child has died. A new child calls the hooks and applies `reject_on`."""
         options, stop_outcome = self._runner.options, self._stop_outcome
         if isinstance(stop_outcome, base.Retry) and stop_outcome.counted:
             failure: JobFailure = with_stack(TimedOut(stop_outcome.reason), child.last_stack)

@@ -1,4 +1,4 @@
-"""The runs in the relay's own process: a plain function in a thread, and an async function as a task."""
+"""Runs handlers in the relay's own process: a synchronous function in a thread, and an async function as a task."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ log = Events("sinks.local")
 
 
 class InRelay(Run):
-    """What the runs in a thread and in a task share: both stop their job through an `Execution`."""
+    """The base class of `InThread` and `InTask`, which both stop their job through an `Execution`."""
 
     _execution: Execution | None = None
     """None until the handler starts. Building it earlier would give the garbage collector more objects to scan."""
@@ -84,20 +84,21 @@ class InRelay(Run):
                 log.warning("job does not stop, and keeps its message", code="handler_stuck", **self._log_fields())
             else:  # The job has ended just now.
                 stuck_jobs.pop(self, None)
-        # Only `concurrency` stuck jobs release their slots, which limits the threads. With more, `/livez` fails.
+        # At most `concurrency` stuck jobs release their slots, which bounds the number of threads. If more jobs are
+        # stuck, `/livez` fails.
         if self in list(stuck_jobs)[: self._runner.options.concurrency]:
             self.call.release_slot()
         self.end_queries()
 
     def _conclude(self, execution: Execution, error: BaseException | None, failures: Failures) -> Report:
-        """Wait for the programs of an interrupted job, and call the hooks. Both may block."""
+        """Wait for the subprocesses of an interrupted job, and call the hooks. Both steps may block."""
         if execution.must_stop:
             execution.programs.end(self._cleanup_deadline())
         result = DONE if error is None else failures.conclude(error, execution.message, execution.stop_outcome)
         return partial(self.end, result)
 
     def _conclude_in_pool(self, work: Work, execution: Execution, error: BaseException | None) -> None:
-        """Have another thread of the pool do `work`, which concludes the run. Without one, the hooks are left out."""
+        """Conclude the run by calling `work` in a pool thread. If no thread can be started, skip the hooks."""
         try:
             self._runner.threads.run(partial(copy_context().run, work), self.fail)
         except RuntimeError:
@@ -110,13 +111,13 @@ def _will_time_out(block: Block | None) -> bool:
 
 
 class InThread(InRelay):
-    """The run of a plain function in a thread of the pool. A stop raises `Interrupted` at the next safe place.
+    """The run of a synchronous function in a pool thread. A stop raises `Interrupted` at the next safe point.
 
     The thread of a stopped job then ends, because its thread-local state may be half changed.
     """
 
     def start(self) -> None:
-        # A new context, or the job would see the variables of the thread's last job.
+        # Use a new context, so that the job does not see the context variables of the thread's previous job.
         self._runner.threads.run(partial(Context().run, self._run), self.fail)
 
     def _run(self) -> Report:
@@ -126,9 +127,9 @@ class InThread(InRelay):
         if execution.interrupter is None:
             return self._conclude(execution, error, self._runner.failures)
         self._runner.threads.retire()
-        execution.interrupter = None  # It refers to the job's frames.
+        execution.interrupter = None  # The interrupter would keep the job's frames alive.
         if error is not None:
-            wake()  # The job may have started a program since the last check.
+            wake()  # The job may have started a subprocess since the last check.
         self._conclude_in_pool(
             partial(self._conclude_after_join, threading.current_thread(), execution, error), execution, error
         )
@@ -142,7 +143,7 @@ class InThread(InRelay):
         return self._conclude(execution, error, self._runner.failures)
 
     def _wake(self, native_id: int, programs: Programs) -> None:
-        """Terminate the job's programs. A thread that waits for one cannot be interrupted until it has ended."""
+        """Terminate the job's subprocesses, because a thread cannot be interrupted while it waits for a subprocess."""
         programs.add_started_by_thread(native_id, time.monotonic() - self._deadline + self._timeout_s())
         programs.signal(signal.SIGTERM)
 
@@ -157,7 +158,7 @@ class InTask(InRelay):
         self._event_loop.call(self._create_task)
 
     def _create_task(self) -> None:
-        # A new context, or the job would see the variables of the previous job, whose end has started this one.
+        # The end of one job can start the next, so use a new context to avoid inheriting its context variables.
         try:
             self._task = self._event_loop.loop.create_task(self._run(), context=Context())
         except BaseException as error:  # noqa: BLE001 - an application may have set the loop's task factory

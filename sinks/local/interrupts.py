@@ -1,7 +1,8 @@
-"""Stops the work of one thread: it cancels its query, and has it raise an exception where that is safe.
+"""Stops the work of one thread, by cancelling its query and making it raise an exception at a safe point.
 
-The thread raises it itself, at one of the `Places` of the application's code. A library is interrupted only if it does
-not return. Nothing is interrupted while the stack is in `logging`, a pool or the like, or in a finalizer.
+The thread raises the exception itself, at one of the `SafePoints` in the application's code. Library code is
+interrupted only if it does not return. Nothing is interrupted inside a finalizer, or inside code with shared state,
+such as `logging` or a connection pool.
 """
 
 from __future__ import annotations
@@ -27,16 +28,17 @@ from sinks.local.queries import Canceller, query_of
 from sinks.local.tracing import IS_TESTED, TracedThread, stack_from, stacks
 
 PATIENCE_S: Final = 0.25
-"""The seconds after which a library's loop is interrupted, and so is cleanup that began before the stop."""
+"""The seconds to wait before interrupting a library's loop, or cleanup that began before the stop."""
 PATIENCE_CALLS: Final = 10_000
 """A library that recurses without a loop is interrupted after this many calls."""
 
 
 class Interrupter:
-    """Stops the *work* of a thread: all that it does in calls from `base`, which is a frame or a function's code.
+    """Stops a thread's *work*, which is everything called from `base`. `base` is a frame or a code object.
 
     Args:
-        error: builds the exception. It returns None after the job's interrupt. Without it, only queries are cancelled.
+        error: returns the exception to raise, or None if the job must not be interrupted now. If this argument is
+            omitted, only queries are cancelled.
     """
 
     def __init__(
@@ -63,7 +65,7 @@ class Interrupter:
         self._lock = threading.Lock()
 
     def advance(self, *, is_overdue: bool = False) -> bool:
-        """Watch the thread's current frames, cancel its query, and return whether it has one. Call this repeatedly.
+        """Watch the thread's frames and cancel its query. Return whether a query is running. Call this repeatedly.
 
         Args:
             is_overdue: True if the time to clean up is over.
@@ -89,7 +91,8 @@ class Interrupter:
             if query is not None and (may_interrupt or is_overdue):
                 self.queries.cancel(query, self.stack)
             self.is_postponed = query is not None or not may_interrupt
-            now = time.monotonic()  # The thread could not stop at a safe place before it was watched.
+            # Read the clock again, because the thread could not stop at a safe point until it was watched.
+            now = time.monotonic()
             self._waits_since = now if self.is_postponed else min(self._waits_since, now)
             return query is not None
 
@@ -102,11 +105,11 @@ class Interrupter:
                 self._first_seen = {}
 
     def waited_s(self) -> float:
-        """Return the seconds since the first `advance`, or since the thread was last spared."""
+        """Return the seconds since the first `advance`, or since the interrupt was last postponed."""
         return max(0.0, time.monotonic() - self._waits_since)
 
     def stack(self) -> list[FrameType]:
-        """Return the frames of the work; none if the thread does something else."""
+        """Return the frames of the work, or an empty list if the thread is outside `base`."""
         return self._above_base(stacks(self._thread.ident).get(self._thread.ident, []))
 
     def _above_base(self, stack: list[FrameType]) -> list[FrameType]:
@@ -155,10 +158,10 @@ class Interrupter:
         if uses_shared_state(stack):
             self._library_calls = 0
             return False
-        # At an `except` clause, judge by the place in the `try` block that has raised the exception.
+        # At an `except` clause, check the instruction in the `try` block that raised the exception.
         traceback = sys.exc_info()[2] if offset in points.clauses else None
         in_cleanup = is_cleaning_up(stack, traceback.tb_lasti if traceback else offset)
-        # Cleanup is interrupted only in a loop, so that it gets to release what it holds.
+        # Cleanup is interrupted only in a loop, so that it can release its resources.
         if not self._may_interrupt(in_cleanup=in_cleanup) or (in_cleanup and offset not in points.loops):
             return False
         return not is_finalizing(stack)

@@ -1,4 +1,4 @@
-"""The log's line at the end of each job, for the key `log_jobs`."""
+"""Logs the end of each job, if `log_jobs` is set."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ log = Events("sinks.local")
 
 
 def log_end(outcome: base.Outcome, seconds: float, is_last_attempt: bool, **fields: Any) -> None:
-    """Log the end of a job that has run for so many seconds. `fields` name the job and its attempt."""
+    """Log a job's outcome and duration. `fields` identify the job and its attempt."""
     name = _outcome_label(outcome, is_last_attempt)
     log.info("job ended", code="job_ended", **fields, outcome=name, duration_seconds=round(seconds, 6))
 

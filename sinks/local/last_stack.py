@@ -30,7 +30,10 @@ def new_pipe() -> tuple[int, int]:
 
 
 def write_on_request(pipe: int) -> None:
-    """In the child, answer `request`. Linux gives a process's signal to its main thread, which runs the job."""
+    """Make the child write its stack to `pipe` whenever the parent calls `request`.
+
+    Linux delivers the signal to the main thread, which is the thread that runs the job.
+    """
     os.set_inheritable(pipe, False)
     faulthandler.register(SIGNAL, pipe, all_threads=False)
 
@@ -41,7 +44,7 @@ def request(pid: int) -> None:
 
 
 def read(pipe: int) -> Stack:
-    """Return the stack that the child has written last; an empty one if it has written none."""
+    """Return the last stack that the child wrote, or an empty list."""
     try:
         text = os.read(pipe, MAX_BYTES).decode(errors="replace").rpartition("Stack (")[2]
     except BlockingIOError:

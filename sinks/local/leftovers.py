@@ -1,7 +1,7 @@
-"""Frees what an interrupted plain job has left open, so that later jobs do not wait for it.
+"""Frees the resources that an interrupted synchronous job has left open, so that they do not block later jobs.
 
-An interrupt passes `except Exception`, so a transaction may stay open in a thread-local session. The job's thread ends,
-and the garbage collector then rolls that transaction back.
+`except Exception` does not catch an interrupt, so a transaction may stay open in a thread-local session. After the
+job's thread has ended, garbage collection rolls that transaction back.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _collected_at = -math.inf
 
 
 def free_leftovers(thread: threading.Thread, error: BaseException | None) -> None:
-    """Wait for the end of a job's thread. Then free what that thread, and the frames of the job's `error`, refer to."""
+    """Wait for a job's thread to end. Then free the objects held by that thread and by the frames of `error`."""
     global _collected_at  # noqa: PLW0603
     thread.join()
     for chained_error in () if error is None else chain_of(error):
@@ -37,7 +37,7 @@ def free_leftovers(thread: threading.Thread, error: BaseException | None) -> Non
 
 
 def _close_responses(error: BaseException) -> None:
-    """Close the downloads in an error's frames. urllib3's pool never gets back the connection of an abandoned one."""
+    """Close the HTTP responses in an error's frames. Otherwise their connections never return to urllib3's pool."""
     for frame, _ in walk_tb(error.__traceback__):
         for value in list(frame.f_locals.values()):
             response: Any = value.raw if _is_instance(value, "requests", "Response") else value

@@ -20,11 +20,11 @@ from sinks.runtime.hosting.watcher import WATCHER
 log = Events("sinks.local")
 
 _completed_start_hooks: set[str] = set()
-"""The hooks that have run. Workers, sinks and reloads in one process share them."""
+"""The `on_start` hooks that have run. Each runs once per process, across all workers, sinks and reloads."""
 
 
 def start_application(options: LocalOptions, wait: Wait) -> Application:
-    """Set Django up, import the application, call `on_start`, and leave `on_stop` with the watcher.
+    """Set Django up, import the application, call `on_start`, and register `on_stop` with the watcher.
 
     Raises:
         NotImportable: an import or `on_start` has failed.
@@ -53,7 +53,10 @@ def log_import_failure(reason: str, trace: str | None) -> None:
 
 
 def _with_connection_checks(application: Application) -> Application:
-    """Wrap the functions so that they get working Django connections. `run_jobs` leaves those to the test."""
+    """Wrap the handlers and hooks so that they get working Django connections.
+
+    The test helper `run_jobs` skips this step, because a test manages its own connections.
+    """
     handlers = {
         kind: handler._replace(run=with_healthy_connections(handler.run, is_async=handler.is_async))
         for kind, handler in application.handlers.by_kind.items()

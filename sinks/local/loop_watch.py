@@ -1,4 +1,4 @@
-"""Notices that the event loop of async jobs is blocked, and by whom. The watcher's checks drive it."""
+"""Detects when the event loop of async jobs is blocked, and by which job. The watcher thread runs the checks."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ log = Events("sinks.local")
 LOG_AFTER_S: Final = 0.5
 """The seconds after which a block is logged."""
 LOG_INTERVAL_S: Final = 60.0
-"""The seconds for which the same kind and place are not logged again."""
+"""The minimum seconds between two warnings for the same kind and function."""
 
 
 class Block(NamedTuple):

@@ -1,8 +1,7 @@
 """The API for an application's handlers: the message, and the exceptions that choose an outcome.
 
-A handler that returns has done its work, whatever it returns. It may raise `Retry`, `Snooze`, `Reject` or `Defer`; any
-other exception is a `Retry`. The local sink turns each into an outcome of `sinks.base`, which is a value that a sink
-returns.
+A handler that returns has succeeded, whatever its return value. It may raise `Retry`, `Snooze`, `Reject` or `Defer`.
+Any other exception counts as a `Retry`. The local sink converts these exceptions to the outcomes of `sinks.base`.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from uuid import UUID, uuid4
 from sinks.contract.declared import MARK
 
 if TYPE_CHECKING:
-    # An application may import its handlers where only the standard library is installed with them.
+    # An application must be able to import its handlers without the relay's dependencies installed.
     from sinks import base
 
 
@@ -27,7 +26,7 @@ class Retry(Exception):
 
     Args:
         reason: shown by `relay dead` and in logs: keep the message's data out of it.
-        after: the least delay; a number is seconds. The relay's own backoff may be longer.
+        after: the minimum delay, as a `timedelta` or in seconds. The relay's backoff may be longer.
     """
 
     def __init__(self, reason: str = "the handler asked for another attempt", after: float | timedelta = 0.0) -> None:
@@ -37,11 +36,11 @@ class Retry(Exception):
 
 
 class Snooze(Exception):
-    """Raised by a handler to run again later, without using an attempt. Only this message waits, and in an ordered sink
-    the later ones of its key.
+    """Raised by a handler to run again later, without using an attempt. Other messages do not wait, except for later
+    messages with the same key in an ordered sink.
 
     Args:
-        after: the delay, at least a second; a number is seconds.
+        after: the delay, as a `timedelta` or in seconds. The message waits for at least one second.
         reason: shown by `relay messages show`: keep the message's data out of it.
     """
 
@@ -83,11 +82,11 @@ class TimedOut(JobFailure):
 
 
 class ProcessDied(JobFailure):
-    """The error that hooks get for a job whose child process has ended, as by a crash or a lack of memory."""
+    """The error that hooks get for a job whose child process has died, for example by running out of memory."""
 
 
 class Message:
-    """A message as a handler gets it. JSON is parsed when it is first asked for.
+    """The message that a handler receives. Its JSON payload is parsed on first access.
 
     It has the `kind`, `key` and `headers` that the application wrote.
     """
@@ -149,7 +148,7 @@ class Message:
 
     @property
     def args(self) -> list[Any]:
-        """The payload as a job's arguments: an array as it is, anything else as the only one."""
+        """The payload as a list of arguments. A payload that is not an array becomes the only argument."""
         return self.payload if isinstance(self.payload, list) else [self.payload]
 
     @property

@@ -35,7 +35,7 @@ class LocalOptions(base.SinkOptions):
     consume: Consume | None = None
     """A broker from which this sink also takes messages, such as `{ sink = "orders", group = "billing" }`."""
     runs_twice: Names = ()
-    """The patterns of the kinds that this sink runs on purpose, although their function gets each message twice."""
+    """Patterns of the kinds whose function is meant to get each message twice."""
     executor: Literal["thread", "process"] = "thread"
     """Where handlers run: in threads of the relay, or in child processes.
 

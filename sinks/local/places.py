@@ -1,7 +1,7 @@
-"""The places in a function at which an interrupt is safe: those at which its author has to expect an exception anyway.
+"""Finds a function's *safe points* for an interrupt: the instructions where its author must expect an exception anyway.
 
-An exception elsewhere can skip cleanup. Neither the gap between `acquire()` and `try`, nor the call with which `with`
-leaves its block, is covered by a handler.
+An exception elsewhere can skip cleanup. For example, no exception handler covers the gap between `acquire()` and `try`,
+or the call of `__exit__` at the end of a `with` block.
 """
 
 from __future__ import annotations
@@ -23,15 +23,17 @@ class SafePoints(NamedTuple):
     calls: frozenset[int]
     """The calls. An interrupt there looks as if the called function had raised it."""
     loops: frozenset[int]
-    """The start of a loop's round."""
+    """The start of each loop iteration."""
     clauses: frozenset[int]
     """The test of an `except` clause. An interrupt looks as if the `try` block had raised it."""
     cleanup: frozenset[int]
-    """All that is in a `finally` or `except` block, and the exit of a `with` block."""
+    """The instructions in `finally` and `except` blocks, and the exits of `with` blocks."""
     steps: frozenset[int]
-    """The offsets at which a thread checks for its stop. It passes one before it can return anything to a pool."""
+    """The offsets at which a thread checks whether it must stop. A thread always passes such an offset before it can
+    return a connection to a pool.
+    """
     handlers: frozenset[int]
-    """The offsets at which the function goes on after an exception."""
+    """The offsets at which the function resumes after an exception."""
 
 
 @lru_cache(maxsize=1024)
@@ -44,7 +46,7 @@ def safe_points_of(code: CodeType) -> SafePoints:
     )
     calls = frozenset(instr.offset for instr in instructions if instr.opname in _CALLS)
     loops, clauses = frozenset(flow.loops()), frozenset(flow.clauses())
-    # A calling frame may point into the cache entries behind its instruction.
+    # Include the inline cache entries after each instruction, because a calling frame may point into them.
     cleanup = frozenset(
         offset
         for start in {*flow.handlers(), *_with_exit_offsets(instructions)}
@@ -56,7 +58,7 @@ def safe_points_of(code: CodeType) -> SafePoints:
 
 @lru_cache(maxsize=1024)
 def resume_offsets(code: CodeType, offset: int) -> frozenset[int]:
-    """Return the offsets at which a function that waits in the instruction at `offset` goes on."""
+    """Return the offsets at which a function can resume after blocking in the instruction at `offset`."""
     instructions = list(dis.get_instructions(code))
     current = [instr for instr in instructions if instr.offset <= offset][-1:]
     # The end of a `for` loop skips up to two instructions at its target.
@@ -67,13 +69,13 @@ def resume_offsets(code: CodeType, offset: int) -> frozenset[int]:
 
 
 class _ControlFlow(NamedTuple):
-    """A function's instructions, and the offset behind each."""
+    """A function's instructions by offset, and the offset that follows each instruction."""
 
     by_offset: Mapping[int, dis.Instruction]
     next_offset: Mapping[int, int]
 
     def reachable_from(self, starts: Collection[int], until: str = "") -> set[int]:
-        """Return what can run after `starts` without an exception, up to an instruction with the name `until`."""
+        """Return the offsets reachable from `starts` without an exception, stopping at the opcode named `until`."""
         seen, pending = set(), list(starts)
         while pending:
             if (offset := pending.pop()) in seen or offset not in self.by_offset:
@@ -87,7 +89,7 @@ class _ControlFlow(NamedTuple):
         return seen
 
     def handlers(self) -> Iterator[int]:
-        """Yield all that handles an exception, and the copies of `finally` blocks that run without one."""
+        """Yield the offsets in exception handlers, and in the copies of `finally` blocks on the normal path."""
         starts = [instr.offset for instr in self.by_offset.values() if instr.opname == "PUSH_EXC_INFO"]
         handler_offsets = self.reachable_from(starts, until="POP_EXCEPT")
         sources = {(instr.opname, instr.positions) for instr in map(self.by_offset.__getitem__, handler_offsets)}
@@ -121,7 +123,10 @@ class _ControlFlow(NamedTuple):
                 yield tests[0]
 
     def _test_of_clause(self, offset: int) -> int | None:
-        """Return the test of the clause that starts here; None if it catches everything, or there is none."""
+        """Return the offset of the type test in the `except` clause at `offset`.
+
+        Return None if no clause starts there, or if the clause catches everything.
+        """
         while (instr := self.by_offset[offset]).opname.startswith(("LOAD_", "BUILD_TUPLE", "EXTENDED_ARG")):
             if instr.argval == "BaseException":
                 return None
@@ -130,7 +135,7 @@ class _ControlFlow(NamedTuple):
 
 
 def _with_exit_offsets(instructions: list[dis.Instruction]) -> Iterator[int]:
-    """Yield the calls of `__exit__(None, None, None)`, and what awaits those of `__aexit__`."""
+    """Yield the offsets that call `__exit__(None, None, None)`, or that call and await `__aexit__`."""
     none_count, is_exit = 0, False
     for instr in instructions:
         is_none = instr.opname.startswith("LOAD_") and instr.argrepr == "None"  # The name depends on Python's version.

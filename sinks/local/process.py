@@ -59,7 +59,7 @@ class Abandon:
 
 
 def dump_result(result: RunResult) -> bytes:
-    """Encode an ending as JSON. Unlike a pickle, that brings none of the application's objects into the relay."""
+    """Encode a result as JSON. A pickle could bring the application's objects into the relay."""
     return json.dumps([type(result.outcome).__name__, asdict(result.outcome), result.traceback]).encode()
 
 
@@ -84,11 +84,11 @@ class _ProcessHandle(NamedTuple):
             if timeout <= 0:
                 return False
             if self.process.poll() is not None:
-                return self.connection.poll()  # It may have answered just before.
+                return self.connection.poll()  # The child may have replied just before it exited.
         return True
 
     def kill(self) -> None:
-        """Kill the child, and whatever its jobs have started: the child leads a process group of its own."""
+        """Kill the child's process group, which includes the subprocesses of its jobs."""
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(self.process.pid, signal.SIGKILL)
 
@@ -145,20 +145,20 @@ class ChildProcess:
     def stop(self, stop: Stop | Abandon) -> None:
         """Pass a stop to the running job. Another thread calls this."""
         if (child := self._child) is not None:
-            with suppress(OSError):  # It may be gone already.
+            with suppress(OSError):  # The child may have exited already.
                 child.connection.send(stop)
             if isinstance(stop, Stop) and stop.by_force:
                 last_stack.request(child.process.pid)
 
     def kill(self) -> None:
-        """Kill the child, with the running handler and the programs that it started. Another thread calls this."""
+        """Kill the child, including the running handler and its subprocesses. Another thread calls this."""
         if (child := self._child) is not None:
             child.kill()
 
     def close(self) -> None:
-        """Let the child run `on_stop` and exit. Then kill what it has left behind."""
+        """Let the child run `on_stop` and exit. Then kill its remaining subprocesses."""
         if (child := self._child) is not None:
-            with suppress(OSError):  # It may be gone already.
+            with suppress(OSError):  # The child may have exited already.
                 child.connection.send(None)
             with suppress(subprocess.TimeoutExpired):
                 child.process.wait(exit_timeout_s(self._options))
@@ -221,7 +221,7 @@ def exit_timeout_s(options: LocalOptions) -> float:
 
 
 def describe_exit(code: int) -> str:
-    """Return the words for a child's return code, which is negative if a signal killed it."""
+    """Describe a child's return code, which is negative if a signal killed the child."""
     if code >= 0:
         return f"ended with exit code {code}"
     names = {member.value: member.name for member in signal.Signals}  # Most real-time signals have no name.

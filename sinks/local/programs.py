@@ -1,5 +1,5 @@
-"""The programs that a job in the relay's own process has started, and the threads that work for an async job. They
-outlast an interrupt, but must not run beside the job's next attempt.
+"""Tracks the *programs* (subprocesses) of a job in the relay's own process, and the helper threads of an async job.
+Both survive an interrupt, but must not overlap with the job's next attempt.
 
 The programs are found in /proc, so only on Linux. A job in a child process has a process group instead.
 
@@ -49,10 +49,10 @@ class Programs:
 
     def __init__(self) -> None:
         self._start_times: dict[int, float] = {}
-        """The start time of each program, by its process id. It tells the program from a later one with that id."""
+        """The start time of each program by process id, to detect an id that a later process has reused."""
         self._signalled: Collection[tuple[int, int]] = ()
         self._threads_to_notify: Collection[int] = ()
-        """The native ids of the threads that have started a signalled program, until `raise_if_terminated` has raised in them."""
+        """The native ids of the threads whose program was signalled, until `raise_if_terminated` has run in them."""
         self.threads: dict[int, HelperThread] = {}
         """The threads that work for an async job, by native id."""
         self.is_ending = False
@@ -64,15 +64,15 @@ class Programs:
         return bool(self._signalled)
 
     def add(self, pid: int, since: float = 0.0) -> None:
-        """Add a process, unless it has ended or was started before `since`, in seconds since the machine's start."""
+        """Add a process, unless it has ended or was started before `since`, in seconds since boot."""
         if (start := _start_time(pid)) is not None and start >= since:
             self._start_times[pid] = start
 
     def add_started_by_thread(self, native_id: int, seconds: float) -> None:
-        """Add the programs that a thread of this process has started in the last `seconds`. A signal must follow."""
+        """Add the programs that a thread has started in the last `seconds`. The caller must then signal them."""
         previous_count = len(self._start_times)
         for pid in _children(Path(f"/proc/self/task/{native_id}")):
-            # A pool of `multiprocessing` would wait for good for the results of a worker that is killed.
+            # Skip `multiprocessing` workers, because their pool would wait forever for a killed worker's results.
             command = _read(Path(f"/proc/{pid}/cmdline"))
             if command != _read(Path("/proc/self/cmdline")) and b"from multiprocessing." not in command:
                 self.add(pid, time.clock_gettime(time.CLOCK_BOOTTIME) - seconds - 1 / os.sysconf("SC_CLK_TCK"))
@@ -85,16 +85,16 @@ class Programs:
             return
         self._threads_to_notify = set(self._threads_to_notify) - {native_id}
         if native_id in self.threads:
-            # Other jobs use this thread later, so `except Exception` must get to roll back.
+            # Other jobs reuse this thread, so raise an ordinary exception that lets `except Exception` roll back.
             raise ChildProcessError("the relay has ended the program, because its job has to stop")
         if (running := RUNNING.get()) is not None and not running.is_interrupted:
             raise Interrupted
 
     def signal(self, signum: int) -> None:
-        """Send a signal to the programs, and to all that these have started. Only SIGKILL is sent again."""
+        """Send a signal to the programs and their descendants. Only SIGKILL is sent to a process more than once."""
         for native_id, helper in list(self.threads.items()):
             self.add_started_by_thread(native_id, time.monotonic() - helper.since)
-        # What a program starts after the signal belongs to its cleanup.
+        # Skip programs that already got this signal, because their new children are part of their cleanup.
         pids = [pid for pid in self._running_pids() if signum == signal.SIGKILL or (pid, signum) not in self._signalled]
         for pid in pids:
             for child in (child_pid for task in _tasks(pid) for child_pid in _children(task) if child_pid not in pids):
@@ -122,7 +122,10 @@ PROGRAMS: Final[ContextVar[Programs | None]] = ContextVar("programs of the runni
 
 @cache
 def patch_subprocess_waits() -> None:
-    """Make the standard library's waits for a program call `Programs.tell`. All of `subprocess` waits in one method."""
+    """Patch `Popen.wait` and `os.system` to call `Programs.raise_if_terminated`.
+
+    All functions of `subprocess` wait through `Popen.wait`.
+    """
     for owner, name in ((subprocess.Popen, "wait"), (os, "system")):
         setattr(owner, name, _wrap_wait(getattr(owner, name)))
 
@@ -139,7 +142,10 @@ def _wrap_wait(wait: Callable[..., int]) -> Callable[..., int]:
 
 
 def record_programs(loop: asyncio.AbstractEventLoop) -> None:
-    """Make a loop add what a task starts to `PROGRAMS`. All tasks share a thread, so /proc cannot tell them apart."""
+    """Patch a loop to record each task's programs and helper threads in `PROGRAMS`.
+
+    All tasks share one thread, so /proc cannot show which task started a program.
+    """
     recorders: dict[str, Callable[..., Any]] = {
         "subprocess_exec": _start_recorded,
         "subprocess_shell": _start_recorded,
@@ -179,7 +185,7 @@ async def _start_recorded(start: Callable[..., Awaitable[tuple[Any, Any]]], /, *
 
 
 def _start_time(pid: int) -> float | None:
-    """Return the start of a running process in seconds since the machine's start; None if it has ended."""
+    """Return a process's start time in seconds since boot, or None if the process has ended."""
     # The fields are those of proc_pid_stat(5), from the third on.
     fields = _read(Path(f"/proc/{pid}/stat")).rpartition(b")")[2].split()
     return int(fields[19]) / os.sysconf("SC_CLK_TCK") if fields and fields[0] not in (b"Z", b"X") else None

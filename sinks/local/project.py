@@ -1,4 +1,4 @@
-"""Searches the source in the current folder for what a sink's own modules do not show. It runs none of it."""
+"""Searches the source in the current folder for jobs and `using(…)` calls, without running any of it."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ from typing import Final, NamedTuple
 from sinks.local.source import SKIPPED_PACKAGES, SourceJob, SourceReader, parse
 
 MAX_FILES: Final = 5000
-"""The most modules that are searched. The current folder may be any, such as a user's home."""
+"""The maximum number of modules to search. The current folder could be huge, such as a user's home."""
 TEST_PREFIXES: Final = ("test_", "tests", "conftest")
-"""The beginnings of the names of modules and packages that are left out."""
+"""Modules and packages whose names have these prefixes are skipped."""
 
 
 class Project(NamedTuple):
-    """What the modules of the current folder have."""
+    """The jobs and job options found in the current folder."""
 
     jobs: Collection[SourceJob] = ()
-    """The jobs of all modules, also of those that no sink lists."""
+    """The jobs of all modules, including the modules that no sink lists."""
     used_options: Collection[tuple[str, str]] = ()
     """The names of the function and of the option, for each call such as `send_receipt.using(key=…)`."""
 

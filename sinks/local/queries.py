@@ -1,7 +1,7 @@
 """Finds the query that a thread waits for, and cancels it in PostgreSQL.
 
-The server does not notice that a client has stopped waiting, nor even that its process is gone. Nothing here imports a
-driver, or changes one: a thread's stack tells its connection.
+The server keeps running a query after its client has stopped waiting, or has even exited. This module neither imports
+nor patches a driver. It finds the connection by inspecting the thread's stack.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Query(NamedTuple):
     """A running query."""
 
     frame: FrameType
-    """The frame that waits for it."""
+    """The frame that waits for the query."""
     connection: Any
 
 
@@ -51,9 +51,11 @@ class Canceller:
     def __init__(self) -> None:
         self.has_failed_query = False
         self._callers: Collection[FrameType] = ()
-        """The frames that wait for the cancelled query, until one of them goes on."""
+        """The frames that wait for the cancelled query. They are cleared when any of them resumes."""
         self._cancel_lock = threading.Lock()
-        """Held during a cancel. The thread waits for it, or the cancel could hit the connection's next user."""
+        """Held during a cancel. The job's thread waits for this lock, so that the cancel cannot hit the connection's
+        next user.
+        """
 
     def cancel(self, query: Query, stack: Callable[[], Sequence[FrameType]]) -> None:
         """Begin to cancel a query, unless a cancel is under way. `stack` returns the thread's current frames."""
@@ -61,7 +63,8 @@ class Canceller:
             return
         is_started = False
         try:
-            # Look again: the thread may have left the query before the lock was taken, but now it waits for the lock.
+            # Check again, because the query may have ended before the lock was taken. From now on, the thread cannot
+            # get past its next step.
             callers = stack_from(query.frame)
             if query_of(stack()) == query and not may_belong_to_other_thread(query):
                 self._callers = callers
@@ -77,14 +80,14 @@ class Canceller:
             with self._cancel_lock:
                 pass
         if frame in self._callers:
-            # After an error, the first step of the callers is the start of a handler.
+            # If the query failed, the caller resumes at the start of an exception handler.
             self.has_failed_query |= offset in safe_points_of(frame.f_code).handlers
             self._callers = ()
 
 
 def query_of(stack: Sequence[FrameType]) -> Query | None:
     """Return the query of psycopg or psycopg2 that a stack waits for."""
-    with suppress(Exception):  # Its thread goes on meanwhile, and may close the connection.
+    with suppress(Exception):  # The thread keeps running, and may close the connection meanwhile.
         return _query_of(stack)
     return None
 
@@ -92,7 +95,7 @@ def query_of(stack: Sequence[FrameType]) -> Query | None:
 def _query_of(stack: Sequence[FrameType]) -> Query | None:
     for frame in stack:
         if frame.f_code.co_qualname == "Connection.wait" and module_of(frame).startswith("psycopg."):
-            # Its callers hold the connection's lock, so the query is this thread's.
+            # The callers of `wait` hold the connection's lock, so the query belongs to this thread.
             connection = frame.f_locals.get("self")
             return Query(frame, connection) if connection and connection.pgconn.transaction_status == _ACTIVE else None
     active_connections = [
@@ -102,7 +105,7 @@ def _query_of(stack: Sequence[FrameType]) -> Query | None:
 
 
 def may_belong_to_other_thread(query: Query) -> bool:
-    """Return whether a query may be another thread's. psycopg2 does not tell which user of a connection runs it."""
+    """Return whether another thread may own the query. psycopg2 does not show who is using a shared connection."""
     if not _is_psycopg2(query.connection, "connection"):
         return False
     with suppress(Exception):
@@ -117,7 +120,10 @@ def may_belong_to_other_thread(query: Query) -> bool:
 
 
 def start_cancel(query: Query, on_end: Callable[[], None] = lambda: None) -> threading.Thread:
-    """Cancel a query in a new thread, because that needs a new connection. Raises `RuntimeError` without a thread."""
+    """Cancel a query in a new thread, because a cancel has to open a connection.
+
+    Raises `RuntimeError` if no thread can be started.
+    """
 
     def cancel() -> None:
         try:
@@ -136,7 +142,7 @@ def start_cancel(query: Query, on_end: Callable[[], None] = lambda: None) -> thr
 
 
 def cancel_all(seconds: float) -> None:
-    """Cancel the queries of all threads, and wait at most so long. It is for a process that has run a single job."""
+    """Cancel the queries of all threads, and wait at most `seconds`. Use this only in a process with a single job."""
     deadline = time.monotonic() + seconds
     for thread in [start_cancel(query) for query in map(query_of, stacks().values()) if query is not None]:
         thread.join(max(0.0, deadline - time.monotonic()))
@@ -190,7 +196,10 @@ def _is_psycopg2(value: object, name: str) -> bool:
 
 
 def _cancel_through_libpq(connection: Any) -> None:
-    """psycopg2's own `cancel` keeps the GIL, so a server that does not answer would freeze the whole process."""
+    """Cancel a query through libpq directly.
+
+    psycopg2's `cancel` holds the GIL, so an unresponsive server would freeze the whole process.
+    """
     libpq = ctypes.CDLL(sys.modules["psycopg2._psycopg"].__file__)
     pointer, error_buffer = ctypes.c_void_p, ctypes.create_string_buffer(256)
     request = pointer(ctypes.PYFUNCTYPE(pointer, pointer)(("PQgetCancel", libpq))(connection.pgconn_ptr))

@@ -1,4 +1,4 @@
-"""What a running job can ask about itself. Like `message.py`, it needs only the standard library."""
+"""Gives a running job access to its own state. Like `message.py`, this module needs only the standard library."""
 
 from __future__ import annotations
 

@@ -42,7 +42,7 @@ Report = Callable[[], None]
 
 @dataclass(slots=True)
 class Runner:
-    """What the runs of one instance of a sink share."""
+    """The state that all runs of one sink instance share."""
 
     sink: str
     options: LocalOptions
@@ -107,7 +107,7 @@ class Run(Watched):
 
     @abstractmethod
     def _on_cleanup_timeout(self) -> None:
-        """Act on a job whose time to clean up is over. This is repeated at each check."""
+        """Handle a job that has exceeded `cleanup_timeout`. This is repeated at each check."""
 
     def stuck_place(self, after: float) -> tuple[str, int] | None:
         runner = self._runner
@@ -129,7 +129,7 @@ class Run(Watched):
         return Message(row, row.attempts >= max_attempts)
 
     def end(self, result: RunResult) -> None:
-        """Log the run's ending, and report its outcome, even if the log fails. Only the first outcome counts."""
+        """Log the run's result, and report its outcome even if logging fails. Only the first outcome counts."""
         outcome, runner = result.outcome, self._runner
         if WATCHER.runs.get(self._identity) is self:
             del WATCHER.runs[self._identity]
@@ -154,7 +154,7 @@ class Run(Watched):
         return replace(retry, max_attempts=self._limits.max_attempts)
 
     def fail(self, error: BaseException) -> None:
-        """End the run after an exception outside the handler. Each of its steps, in any thread, is guarded by this."""
+        """End the run after an exception outside the handler. Every step of a run reports such errors here."""
         self.end(internal_error_result(error))
 
     def _log_fields(self) -> dict[str, Any]:

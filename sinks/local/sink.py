@@ -42,7 +42,7 @@ from sinks.runtime.scheduling.batches import ScheduledSink
 log = Events("sinks.local")
 
 DEFAULT_PREFETCH: Final = 1000
-"""The default for the most jobs that a worker claims ahead. It claims that many only if they are quick."""
+"""The default limit on the jobs that a worker claims ahead. A worker reaches it only if the jobs are quick."""
 STILL_RUNNING: Final = base.Retry("not started: an earlier run in this process has not ended", counted=False)
 
 
@@ -124,7 +124,7 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
         else:
             call.end([no_handler(kind).outcome])
             return
-        # After a lost lease, this process may claim a message again whose first run does not stop.
+        # After a lost lease, this process may claim a message again while its first run is still going.
         if WATCHER.runs.setdefault(identity, run) is not run:
             call.end([STILL_RUNNING])
             return
@@ -148,7 +148,7 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
         self._runner.threads.close(exit_timeout_s(self._options) + 1)
 
     def _identity(self, call: Call) -> Hashable:
-        """Return what no two running jobs of a process may share: the key in an ordered sink, or else the message."""
+        """Return the identity that must be unique among running jobs: an ordered message's key, or else its id."""
         message = call.messages[0]
         is_keyed = self.config.ordered and message.key is not None
         return self.config.name, message.key if is_keyed else message.message_id.int

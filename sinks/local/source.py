@@ -1,5 +1,5 @@
-"""Reads an application's jobs from its source, and runs none of it: the caller may have the rights of the database's
-owner. What only a run could tell is `UNKNOWN`.
+"""Reads an application's jobs from its source without running it, because the caller may have the privileges of the
+database's owner. Values that are known only at run time are `UNKNOWN`.
 """
 
 from __future__ import annotations
@@ -40,13 +40,13 @@ class SourceJob(NamedTuple):
 
     kind: str
     function: str
-    """Its `module:name`."""
+    """The function's `module:name`."""
     parameters: tuple[str, ...]
     required: tuple[str, ...]
     takes_any: bool
-    """True if it has `**kwargs`, or a further decorator, which may change its parameters."""
+    """True if the function has `**kwargs`, or another decorator that may change its parameters."""
     declared: Mapping[str, Any]
-    """The decorator's keyword arguments that are not None. A value that is no literal is `UNKNOWN`."""
+    """The decorator's keyword arguments that are not None. A value that is not a literal is `UNKNOWN`."""
 
     @property
     def queue(self) -> str | Unknown | None:
@@ -58,15 +58,15 @@ class SinkSource(NamedTuple):
     """The jobs in the modules of one sink."""
 
     jobs: Mapping[str, SourceJob]
-    """By kind."""
+    """The jobs by kind."""
     opaque: frozenset[str]
-    """The modules that may have further jobs, because they are missing here, or make jobs when they run."""
+    """The modules that may have undetected jobs, because their source is missing or they create jobs dynamically."""
 
 
 @dataclass(slots=True)
 class _Module:
     jobs: dict[str, SourceJob] = field(default_factory=dict)
-    """The jobs that it defines, by their names."""
+    """The jobs that the module defines, by function name."""
     imports: list[tuple[str, str | None, str]] = field(default_factory=list)
     """The module, the name and the alias of each import. The name is None for a whole module."""
     is_opaque: bool = False
@@ -84,17 +84,17 @@ class SourceReader:
         return SinkSource(jobs, frozenset(filter(self._is_opaque, options.jobs)))
 
     def named(self, reference: str) -> Iterator[SourceJob]:
-        """Yield the job that a `module:function` stands for, if it is one."""
+        """Yield the job that a `module:function` refers to, or nothing if the function is not a job."""
         module, _, name = reference.partition(":")
         return self.jobs_in(module, name)
 
     def jobs_in(self, module: str, job_name: str = "*", importers: frozenset[str] = frozenset()) -> Iterator[SourceJob]:
-        """Yield the job that a module has under the name `job_name`, or with "*" all of them."""
+        """Yield the job that a module defines or imports as `job_name`. "*" yields all of the module's jobs."""
         if module in importers:
             return
         module_info = self._module(module)
         yield from (job for name, job in module_info.jobs.items() if job_name in ("*", name))
-        # A library's own star imports lead through much of it, and hardly to a job.
+        # Do not follow star imports inside libraries. They lead to many modules, and rarely to a job.
         follows_stars = not importers or any(_package(module) == _package(importer) for importer in importers)
         for origin, name, alias in module_info.imports:
             if name == "*" and follows_stars:
@@ -103,7 +103,7 @@ class SourceReader:
                 yield from self.jobs_in(origin, str(name), importers | {module})
 
     def _is_opaque(self, module: str) -> bool:
-        # An imported module may have a decorator of the application's own, which calls ours.
+        # An imported module may define a custom decorator that wraps `@job`.
         module_info = self._module(module)
         return module_info.is_opaque or any(self._module(origin).is_opaque for origin, _, _ in module_info.imports)
 
@@ -171,7 +171,7 @@ class _ModuleParser:
         self._name, self._package = name, package
         self._module = _Module()
         self._origins: dict[str, str] = {}
-        """The full name of what each imported name stands for."""
+        """The fully qualified name of each imported name."""
         self._constants: dict[str, Any] = {}
 
     def read(self, tree: ast.Module) -> _Module:
@@ -218,7 +218,7 @@ class _ModuleParser:
         return isinstance(node, ast.Name) and ".".join([self._origins.get(node.id, ""), *names[::-1]]) in DECORATORS
 
     def _parse_job(self, function: Function) -> SourceJob | None:
-        """Return None for a function that is no job, or whose kind the source does not give."""
+        """Return the job that a function defines, or None if it is not a job or its kind cannot be determined."""
         decorator = next(iter(function.decorator_list), None)
         if decorator is None or not self._is_decorator(
             decorator.func if isinstance(decorator, ast.Call) else decorator

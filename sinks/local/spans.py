@@ -1,7 +1,7 @@
 """The OpenTelemetry span of one attempt of a job. It is a child of the span that has enqueued the job.
 
-The span belongs to the application's tracer provider, or else to the relay's. Only a job with the header `traceparent`
-gets one, and the first such job imports the library.
+The span belongs to the application's tracer provider, or else to the relay's. Only jobs with a `traceparent` header get
+a span, and OpenTelemetry is imported when the first such job runs.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _set_up_lock: Final = threading.Lock()
 
 
 class _Tracers:
-    """The library, and the tracers of this process. Raises `ImportError` if the library is missing."""
+    """The tracers of this process. The constructor raises `ImportError` if OpenTelemetry is not installed."""
 
     def __init__(self) -> None:
         from opentelemetry import context, trace
@@ -78,7 +78,7 @@ def _tracers() -> _Tracers | None:
 
 
 def start_span(message: Message) -> None:
-    """Make a span of this job the current one in the job's context, unless it has one."""
+    """Start a span and make it current in the job's context, unless the job already has a span."""
     if _span_of(message) is not None:
         return
     try:

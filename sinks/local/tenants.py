@@ -18,7 +18,7 @@ def active_tenants() -> dict[str, tuple[Any, bool]]:
 
 
 def restore_tenants(saved_tenants: Mapping[str, tuple[Any, bool]]) -> None:
-    """Go back to a result of `active_tenants`. Connections that it lacks go back to the public schema."""
+    """Restore the tenants that `active_tenants` returned. All other connections return to the public schema."""
     # Setting a tenant clears Django's cache of content types, so unchanged connections are left alone.
     for connection in _connections():
         if connection.alias in saved_tenants:

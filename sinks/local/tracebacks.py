@@ -1,4 +1,4 @@
-"""The words for an application's exception. Unless asked, they leave out its text, which may quote a payload."""
+"""Formats an application's exceptions. Their text is omitted unless requested, because it may quote a payload."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from sinks.local.last_stack import Stack
 from sinks.local.message import JobFailure
 
 MAX_EXCEPTIONS: Final = 20
-"""The most exceptions of a chain or a group that a traceback has."""
+"""The maximum number of chained or grouped exceptions in a traceback."""
 MAX_TEXT_LENGTH: Final = 2000
-"""The most characters of an exception's text, with its notes, that a traceback has."""
+"""The maximum length of an exception's text and notes in a traceback."""
 MAX_LINE_LENGTH: Final = 200
 _DETAIL_LEVELS: Final = ((60, MAX_TEXT_LENGTH), (24, 1000), (8, 300), (2, 100))
-"""Ever smaller limits on each exception's frames and text. A traceback uses the first pair with which it fits."""
+"""Decreasing limits on each exception's frame count and text length. A traceback uses the first pair that fits."""
 
 _STACK_ATTRIBUTE: Final = "_relay_stack"
 _ROOT: Final = Path(__file__).parents[2]
@@ -84,7 +84,7 @@ def format_error(error: BaseException, *, with_text: bool) -> str:
 
 
 def with_stack(failure: JobFailure, stack: Stack) -> JobFailure:
-    """Return a failure with the frames of a process that is gone, in place of a traceback. A pickle keeps them."""
+    """Attach a dead process's stack to a failure, and return the failure. Unlike a traceback, it survives pickling."""
     vars(failure)[_STACK_ATTRIBUTE] = [_Frame(*frame, Path(frame[0]).parent.name) for frame in stack]
     return failure
 
@@ -96,12 +96,12 @@ def release_frames(error: BaseException) -> None:
 
 
 def chain_of(error: BaseException) -> Iterator[BaseException]:
-    """Yield an exception and all that it refers to, also a context that it suppresses."""
+    """Yield an exception with its causes, group members and contexts, including suppressed contexts."""
     return (exc for _, exc in _chain(error, include_suppressed=True))
 
 
 def _chain(error: BaseException, *, include_suppressed: bool = False) -> Iterator[tuple[str, BaseException]]:
-    """Yield an exception and all that it refers to, each once and with a heading."""
+    """Yield an exception with its causes, group members and contexts, each once and with a heading."""
     pending: list[tuple[str, BaseException | None]] = [("Traceback", error)]
     seen = set()
     while pending:
@@ -119,7 +119,7 @@ def _chain(error: BaseException, *, include_suppressed: bool = False) -> Iterato
 
 
 def _frames(error: BaseException) -> list[_Frame]:
-    """Return an exception's frames from the application's first one on, without ours."""
+    """Return an exception's frames, starting at the first application frame and omitting the relay's frames."""
     frames = [
         _Frame(frame.f_code.co_filename, line or 0, frame.f_code.co_name, _package(frame))
         for frame, line in walk_tb(error.__traceback__)
@@ -135,14 +135,14 @@ def _package(frame: FrameType) -> str:
 
 
 def _application_frames(frames: list[_Frame]) -> list[_Frame]:
-    """Return the application's frames. If it is installed like a library, they are those of the first package."""
+    """Return the application's frames. If all code is installed, assume that the first package is the application."""
     candidates = [frame for frame in frames if frame.may_be_the_application]
     project_frames = [frame for frame in candidates if not frame.is_installed]
     return project_frames or [frame for frame in candidates if frame.package == candidates[0].package]
 
 
 def _format_frames(frames: list[_Frame], max_frames: int) -> str:
-    """Return the lines of at most so many frames. It prefers the first, the last and the application's frames."""
+    """Format at most `max_frames` frames, preferring the first, the last and the application's frames."""
     app_frames = set(_application_frames(frames)) if len(frames) > max_frames else ()
     last = len(frames) - 1
     ranked_indexes = sorted(
@@ -155,7 +155,7 @@ def _format_frames(frames: list[_Frame], max_frames: int) -> str:
             lines.append(f"  [Frames left out: {index - next_index}]\n")
         frame, next_index = frames[index], index + 1
         lines.append(f'  File "{_escaped(frame.file)}", line {frame.line}, in {_escaped(frame.function)}\n')
-        # Code that was generated, as from a template, may have been made of a payload.
+        # Quote only real source files, because generated code, such as a template's, may contain payload data.
         is_source = frame.file.endswith(".py") and os.path.isfile(frame.file)
         if is_source and (source := linecache.getline(frame.file, frame.line).strip()):
             lines.append(f"    {_escaped(source)}\n")
@@ -167,7 +167,7 @@ def _type_name(error: BaseException) -> str:
 
 
 def _text(error: BaseException, with_text: bool) -> str:
-    """Return what follows an exception's name: its text and its notes."""
+    """Return an exception's text and notes, formatted to follow its type name."""
     if not (with_text or isinstance(error, JobFailure)):
         return ""
     try:

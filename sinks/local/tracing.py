@@ -1,4 +1,4 @@
-"""Makes another thread call a function at each step of the functions that it is in. An unwatched thread pays nothing.
+"""Makes another thread run a callback at each step of the functions on its stack. Unwatched threads have no overhead.
 
 Python 3.12 has `sys.monitoring` for that. In 3.11 a thread can set only its own trace function, except through C.
 """
@@ -20,7 +20,7 @@ IS_TESTED: Final = sys.implementation.name == "cpython" and sys.version_info < (
 """True on a Python whose bytecode `tests/harness/interrupted.py` has checked. On any other, no thread is watched."""
 
 Step = Callable[[FrameType, int], None]
-"""A function that gets a frame, and the offset of its next instruction. Its exception is raised there."""
+"""A callback that gets a frame and the offset of its next instruction. Its exceptions propagate into that frame."""
 
 _local: Final = threading.local()
 _lock: Final = threading.RLock()
@@ -33,10 +33,13 @@ class _Watchable:
         self.ident, self.native_id = threading.get_ident(), threading.get_native_id()
         self.step: Step | None = None
         self.codes: dict[int, CodeType] = {}
-        """The watched functions by `id`, because the hash of code is slow."""
+        """The watched code objects by `id`, because hashing a code object is slow."""
 
     def watch(self, frames: Collection[FrameType], step: Step) -> None:
-        """Have the thread call `step` at `Places.steps` of these frames' functions too. The thread must be alive."""
+        """Add these frames' functions to those in which the thread calls `step`, at the offsets `SafePoints.steps`.
+
+        The thread must be alive.
+        """
         if not IS_TESTED:
             return
         with _lock:
@@ -65,8 +68,10 @@ if sys.version_info >= (3, 12):
     """The monitored functions by `id`, each with the offsets that some thread needs."""
 
     class TracedThread(_Watchable):
-        """Python monitors a function for all threads, and each event slows them. So while a thread *rests* in a
-        blocking call, which may be for good, only the ways out of that call have events.
+        """A thread that is watched through `sys.monitoring`.
+
+        Python monitors a function for all threads, and each event slows them down. A blocking call may never return. So
+        while the thread is blocked, events are enabled only at the offsets where it can resume.
         """
 
         is_blocked = has_moved = False
@@ -119,7 +124,7 @@ if sys.version_info >= (3, 12):
             sys.monitoring.restart_events()
 
     def _tool_id() -> int:
-        # Python keeps the other numbers for debuggers, coverage, profilers and optimizers.
+        # Try 4 and 3 first, because Python reserves the other ids for debuggers, coverage, profilers and optimizers.
         for tool_id in (4, 3, 2, 5):
             if sys.monitoring.get_tool(tool_id) is None:
                 sys.monitoring.use_tool_id(tool_id, _TOOL_NAME)
@@ -145,7 +150,8 @@ else:
         _state: Callable[..., object] = ctypes.PYFUNCTYPE(ctypes.c_void_p)(("PyThreadState_Get", ctypes.pythonapi))
         _SetTrace: Final = ctypes.PYFUNCTYPE(ctypes.c_int, ctypes.c_void_p, _Tracer, ctypes.c_void_p)
         _set_trace: Callable[..., object] = _SetTrace(("_PyEval_SetTrace", ctypes.pythonapi))
-    except AttributeError:  # A build may not export them. A job that overruns is then stuck, as in a call of C.
+    except AttributeError:
+        # Some builds do not export these functions. A job that times out is then stuck, as it would be in C code.
         _state = _set_trace = lambda *_: None
 
     class TracedThread(_Watchable):
@@ -160,7 +166,7 @@ else:
 
         def trace(self, frame: FrameType, event: str, argument: object) -> Any:
             if (step := self.step) is None:
-                with _lock:  # Or this could undo a new `watch`.
+                with _lock:  # Without the lock, this could undo a concurrent `watch`.
                     if self.step is None:
                         sys.settrace(None)
                 return None
@@ -196,14 +202,14 @@ def stack_from(frame: FrameType | None) -> list[FrameType]:
 
 
 def stacks(thread_id: int | None = None) -> dict[int, list[FrameType]]:
-    """Return the stack of each thread, or of `thread_id` one, by its `ident`."""
+    """Return the stacks of all threads by `ident`, or only the stack of `thread_id`."""
     with _lock, _without_collection():
         return {ident: stack_from(top) for ident, top in sys._current_frames().items() if thread_id in (None, ident)}
 
 
 @contextmanager
 def _without_collection() -> Iterator[None]:
-    """Python 3.11 may collect garbage while it builds another thread's frames, and then deadlock."""
+    """Pause garbage collection on Python 3.11, where it can deadlock while another thread's frames are built."""
     if must_pause_gc := sys.version_info < (3, 12) and gc.isenabled():
         gc.disable()
     try:

@@ -1,10 +1,11 @@
 """A connection to NATS that publishes to JetStream, many messages at a time.
 
-It reads the acknowledgements itself. With nats-py's `publish_async`, a denied subject or a lost connection would only
-show as a time-out.
+The connection reads the acknowledgements itself. With nats-py's `publish_async`, a denied subject or a lost connection
+would only show as a time-out.
 
-Instead of using a spare id after a stream was full, the sink could make the stream's leader step down. But that needs
-an operator's permission, and disturbs other publishers. Revisit spare ids when NATS 2.11 is out of use.
+A message that a full stream has refused may need a spare id (see `_retry_with_spare_ids`). The sink could instead make
+the stream's leader step down, but that needs an operator's permission, and disturbs other publishers. Revisit spare ids
+when NATS 2.11 is out of use.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from sinks.shared.pipelined.options import Address
 
 PING_INTERVAL_S: Final = 20
 LOOKUP_AFTER_S: Final = 0.5
-"""The wait for acknowledgements after which the sink asks whether their subjects have a stream at all."""
+"""The seconds to wait for acknowledgements before looking up whether the subjects have a stream at all."""
 MAX_LOOKUPS: Final = 100
 FORGETS_REFUSED_IDS: Final = (2, 12)
 """The first version of NATS in which a full stream does not keep the id of a message that it refuses."""
@@ -48,11 +49,12 @@ class Refused(Exception):
 
 
 class NatsConnection(Connection[Publication]):
-    """A connection with one inbox, in which each answer has its own subject."""
+    """A connection with one inbox, in which each reply has its own subject."""
 
     def __init__(self, config: SinkConfig[NatsOptions], address: Address) -> None:
         super().__init__()
-        # It logs tracebacks of its parser, which can quote what the server sent. The relay logs each reason once.
+        # Silence nats-py, because its parser's tracebacks can quote data from the server. The relay logs each failure
+        # once itself.
         logging.getLogger("nats").setLevel(logging.CRITICAL + 1)
         self._config = config
         self._address = address
@@ -61,17 +63,23 @@ class NatsConnection(Connection[Publication]):
         self._inbox = ""
         self._reply_ids = count()
         self._pending_replies: dict[str, tuple[str, Callable[[Msg | None], None]]] = {}
-        """By reply subject: the subject that was published to, and what takes the answer, or None for a denial."""
+        """Maps a reply subject to the published subject and a callback. The callback gets None if the publish is
+        denied.
+        """
         self._last_error: Exception | None = None
         self._in_process: dict[str, list[Publication]] = {}
-        """By stream: the messages of the current wave whose id it knows, although it has stored nothing under it."""
+        """The current wave's messages that were reported as "in process", by stream. The stream knows their ids, but
+        has not stored them.
+        """
         self._abandoned_replies: deque[str] = deque(maxlen=MAX_LOOKUPS)
         """The reply subjects of the latest messages that were deferred because a look-up found no stream."""
         self._trusts_lookups = True
-        """False once a stream has acknowledged one of those: it is in another domain or account, or mapped."""
+        """False once a stream has acknowledged an abandoned message. Look-ups cannot see that stream, because it is in
+        another domain or account, or behind a subject mapping.
+        """
         self.domain = config.options.domain
         self.api = f"$JS.{self.domain}.API" if self.domain else "$JS.API"
-        """The beginning of the subjects of the JetStream API."""
+        """The subject prefix of the JetStream API."""
 
     @property
     def max_payload(self) -> int:
@@ -85,7 +93,7 @@ class NatsConnection(Connection[Publication]):
                 name=f"outbox-relay {self._config.name}",
                 error_cb=self._on_error,
                 closed_cb=self._on_closed,
-                # After a reconnect it would send its buffer, whatever has become of the claim.
+                # After a reconnect, nats-py would send its buffered messages even if their claim has been lost.
                 allow_reconnect=False,
                 max_reconnect_attempts=1,
                 reconnect_time_wait=0,
@@ -98,13 +106,14 @@ class NatsConnection(Connection[Publication]):
             await self._client.subscribe(f"{self._inbox}.*", cb=self._on_reply)
         except Exception as error:  # noqa: BLE001 - also the errors of ssl and nkeys
             self.fail(errors.describe(self._last_error or error))
-        await asyncio.sleep(0)  # The subscription leaves, or the ping would overtake it.
+        await asyncio.sleep(0)  # Let the client send the subscription, so that the ping cannot overtake it.
         await self.ping()
 
     async def publish(self, wave: Sequence[Publication], transfer: Transfer) -> None:
         limit = self.max_payload
         for message in wave:
-            # nats-py compares only the body, and the server would close the connection.
+            # Check the size with headers. nats-py checks only the body, and the server closes the connection if a
+            # message is too large.
             if message.size > limit:
                 reason = f"{message.size:,} bytes with headers: max_payload allows {limit:,}"
                 transfer.answered(message, Reject(reason, too_large=True))
@@ -137,7 +146,7 @@ class NatsConnection(Connection[Publication]):
         """Send a request to the server's API, and return its answer.
 
         Raises:
-            Refused: also if no answer has come when `time.monotonic()` is `deadline`.
+            Refused: the request failed, or no reply arrived by `deadline`, a `time.monotonic()` value.
         """
         response = errors.read_json(
             await self._send_and_wait(subject, json.dumps(content).encode() if content else b"", None, deadline)
@@ -167,7 +176,8 @@ class NatsConnection(Connection[Publication]):
         except SinkUnavailable as error:
             unanswered = [message for message in messages if message.position in transfer.in_flight]
             if errors.MAX_PAYLOAD in error.reason and unanswered:
-                # An account can have a lower limit than the greeting says. If any message is over it, the largest is.
+                # An account's limit can be lower than the server announced. Only the largest message is certain to
+                # exceed it.
                 largest = max(unanswered, key=lambda message: message.size)
                 reason = f"{largest.size:,} bytes with headers: {errors.MAX_PAYLOAD}"
                 transfer.answered(largest, Reject(reason, too_large=True))
@@ -192,8 +202,8 @@ class NatsConnection(Connection[Publication]):
             await self._publish_once(spares, transfer)
 
     async def _finish_earlier_writes(self, transfer: Transfer) -> bool:
-        """Wait until the streams of `_in_process` have stored or refused all that was sent to them. Return False if one
-        does not answer.
+        """Wait until the streams of `_in_process` have stored or refused all earlier messages. Return False if a stream
+        does not reply.
         """
         for stream, (first_message, *_) in list(self._in_process.items()):
             try:
@@ -219,7 +229,7 @@ class NatsConnection(Connection[Publication]):
     async def _send_and_wait(
         self, subject: str, body: bytes, headers: dict[str, str] | None, deadline: float | None
     ) -> Msg:
-        """Publish, and return the first answer. Raises `Refused` if that is denied, or none has come by `deadline`."""
+        """Publish, and return the first reply. Raises `Refused` on a denial, or if no reply arrives by `deadline`."""
         replies: list[Msg | None] = []
 
         def on_reply(reply: Msg | None) -> None:
@@ -239,7 +249,7 @@ class NatsConnection(Connection[Publication]):
     async def _send(
         self, subject: str, body: bytes, headers: dict[str, str] | None, on_reply: Callable[[Msg | None], None]
     ) -> str:
-        """Publish with a new reply subject, and return that."""
+        """Publish a message, and return its new reply subject."""
         reply_subject = f"{self._inbox}.{next(self._reply_ids)}"
         self._pending_replies[reply_subject] = subject, on_reply
         try:
@@ -286,7 +296,8 @@ class NatsConnection(Connection[Publication]):
                 del transfer.in_flight[message.position]
                 self._in_process.setdefault(str(errors.read_json(reply).get("stream")), []).append(message)
             elif message.spare and isinstance(result[0], Reject):
-                # Only the longer id may have made it too large. Its own id is free again after the duplicate window.
+                # The message may be too large only because the spare id is longer. Retry it, because its original id is
+                # free again after the duplicate window.
                 transfer.answered(message, errors.IN_PROCESS)
             else:
                 transfer.answered(message, *result)

@@ -16,7 +16,9 @@ from sinks.nats.subjects import matches
 from sinks.quantities import about_duration, about_size
 
 LEASES_IN_WINDOW: Final = 2
-"""The least duplicate window, in leases. A message is sent again when its lease has run out and the claim is reaped."""
+"""The minimum duplicate window, as a multiple of the lease. After a crash, a message is sent again once its lease has
+expired and its claim has been reaped.
+"""
 
 _kind: Final = partial(BuiltInKind.on_page, "nats")
 
@@ -47,8 +49,8 @@ DUPLICATE_WINDOW: Final = _kind(
 REFUSES: Final = _kind(
     "nats_stream_refuses",
     "problem",
-    "The stream acknowledges no message, so they wait in the outbox.",
-    "Turn no_ack off. Give a full stream room. Replace a sealed one.",
+    "The stream does not acknowledge messages, so they wait in the outbox.",
+    "Turn no_ack off. Raise the limits of a full stream. Replace a sealed stream.",
     when="The stream has `no_ack`, is sealed, or is full and has the discard policy `new`.",
     check="`nats stream info STREAM` shows the settings and the size.",
 )
@@ -82,13 +84,13 @@ SIZE: Final = _kind(
 
 
 async def examine(connection: NatsConnection, pattern: str, backlog: Backlog) -> list[Finding]:
-    """Return the findings about the subjects of the backlog or, if it has none, about all that `pattern` matches."""
+    """Return the findings about the backlog's subjects, or about all subjects of `pattern` if there is no backlog."""
     findings = await _examine_permissions(connection, backlog)
     if backlog.largest > connection.max_payload:
         limit, largest = about_size(connection.max_payload), about_size(backlog.largest)
-        findings.append(SIZE.found(f"the server's max_payload is {limit}; a message that waits has {largest}"))
+        findings.append(SIZE.found(f"the server's max_payload is {limit}; a waiting message has {largest}"))
     if not backlog.destinations and pattern == ">":
-        return [*findings, NOT_CHECKED.found("streams: messages choose their subjects, and none waits")]
+        return [*findings, NOT_CHECKED.found("streams: subjects depend on the messages, and none is waiting")]
     streams: dict[str, None] = {}
     try:
         for subject in backlog.destinations or (pattern,):
@@ -97,7 +99,7 @@ async def examine(connection: NatsConnection, pattern: str, backlog: Backlog) ->
             if not names:
                 findings.append(await _missing_stream_finding(connection, subject))
         for name in streams:
-            # With several streams, the largest message may be for another one.
+            # With several streams, the largest message may belong to a different stream.
             largest_bytes = backlog.largest if len(streams) == 1 else 0
             findings += _examine_stream(await stream_info(connection, name), backlog, largest_bytes)
     except Refused as error:
@@ -109,7 +111,7 @@ async def examine(connection: NatsConnection, pattern: str, backlog: Backlog) ->
 
 
 async def _missing_stream_finding(connection: NatsConnection, subject: str) -> Finding:
-    """Return the finding for a subject that no listed stream has. Where there are domains, another one may have it."""
+    """Return the finding for a subject without a stream. If the server has domains, the stream may be in another."""
     what = f'no stream has the subject "{subject}"'
     with suppress(Refused):
         if not connection.domain and (domain := (await connection.request("$JS.API.INFO", {})).get("domain")):
@@ -144,7 +146,7 @@ def _examine_stream(info: Mapping[str, Any], backlog: Backlog, largest: int) -> 
         yield VOLATILE.found(f"{stream} is kept in memory", command)
     if config["discard"] == "old" and limits and not backlog.has_window:
         yield VOLATILE.found(f"{stream} deletes its oldest messages when it is full, consumed or not", command)
-    # Neither the discard policy alone nor a window, which counts the whole stream, prevents these two.
+    # The next two losses happen even with the discard policy "new", or with a window, which counts the whole stream.
     if (limit := config.get("max_msgs_per_subject", 0)) > 0 and not config.get("discard_new_per_subject"):
         yield VOLATILE.found(
             f"{stream} keeps only the last {limit:,} of each subject's messages, consumed or not", command
@@ -152,7 +154,7 @@ def _examine_stream(info: Mapping[str, Any], backlog: Backlog, largest: int) -> 
     if config["retention"] != "limits" and (age := config.get("max_age", 0) / 1e9):
         yield VOLATILE.found(f"{stream} deletes a message that is not consumed within {about_duration(age)}", command)
     if 0 < config.get("max_msg_size", 0) < largest:
-        what = f"{stream} takes {about_size(config['max_msg_size'])}; a message that waits has {about_size(largest)}"
+        what = f"{stream} takes {about_size(config['max_msg_size'])}; a waiting message has {about_size(largest)}"
         yield SIZE.found(what, command)
 
 

@@ -1,4 +1,4 @@
-"""The outcomes of JetStream's answers. None counts as an attempt.
+"""Maps JetStream's replies to outcomes. None of these outcomes counts as an attempt.
 
 | answer | cause | outcome |
 | --- | --- | --- |
@@ -46,7 +46,7 @@ MAX_PAYLOAD: Final = "maximum payload violation"
 
 
 def read_json(reply: Msg) -> Mapping[str, Any]:
-    """Return an answer's JSON object; an empty one if it is anything else."""
+    """Return a reply's JSON object, or an empty dict if the reply is anything else."""
     try:
         content = json.loads(reply.data.decode())
     except (ValueError, RecursionError):
@@ -55,7 +55,7 @@ def read_json(reply: Msg) -> Mapping[str, Any]:
 
 
 def code_of(reply: Msg) -> object:
-    """Return the `err_code` of an answer; None if it is no error of JetStream."""
+    """Return the `err_code` of a reply, or None if the reply is not a JetStream error."""
     error = read_json(reply).get("error")
     return error.get("err_code") if isinstance(error, dict) else None
 
@@ -63,7 +63,7 @@ def code_of(reply: Msg) -> object:
 def read_acknowledgement(reply: Msg, subject: str) -> tuple[Outcome, str | None] | None:
     """Return the outcome of a message to `subject`, and `STREAM:SEQUENCE` if it is stored.
 
-    None if the answer is not JetStream's: any subscriber of the subject can reply.
+    Return None if the reply is not from JetStream. Any subscriber of the subject can send a reply.
     """
     if reply.headers and (status := reply.headers.get("Status")):
         return Defer(NO_STREAM if status == NO_RESPONDERS else f"NATS answered with status {status}", subject), None

@@ -1,4 +1,4 @@
-"""The NATS sink's configuration keys, and the login that follows from them."""
+"""The NATS sink's settings, and the login arguments derived from them."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class NatsOptions(BrokerOptions):
     credentials_file: str | None = None
     """A `.creds` file with a user's JWT and NKey seed, or a file with only the seed."""
     domain: str | None = None
-    """The JetStream domain that has the streams, if it is not that of the servers in `url`, as behind a leaf node."""
+    """The JetStream domain of the streams, if it differs from that of the servers in `url`, as with a leaf node."""
     inbox_prefix: str = "_INBOX"
     """The prefix of the subjects on which acknowledgements arrive. The user must be allowed to subscribe there."""
     tls_first: bool = False
@@ -93,5 +93,6 @@ def _read_credentials(path: str) -> dict[str, Any]:
         raise BadOption("credentials_file", expected)
     if jwt is None:
         return {"nkeys_seed_str": seed[1]}
-    # Not the path: nats-py keeps the CR of a Windows line end, and loops forever over a file without a JWT.
+    # Pass normalized text instead of the path, because nats-py keeps the CR of Windows line endings, and loops forever
+    # on a file without a JWT.
     return {"user_credentials": RawCredentials(f"BEGIN NATS USER JWT\n{jwt[1]}\nBEGIN USER NKEY SEED\n{seed[1]}\n")}

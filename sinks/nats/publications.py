@@ -14,11 +14,14 @@ from sinks.wire import replay_of
 
 _HEADER_NAME: Final = re.compile(r"(?!(?i:nats-.*|kv-operation|status|description)\Z)[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 """Matches the header names that a writer may use. The server acts on `Nats-…` and `KV-Operation`, and client libraries
-take `Status` and `Description` for the server's."""
+assume that `Status` and `Description` come from the server.
+"""
 _HEADER_VALUE: Final = re.compile(r"[!-~](?:[ -~]*[!-~])?")
 """Matches the values that every client library reads back unchanged."""
 _RESERVED_PREFIX: Final = "Nats-"
-"""Server 2.9 finds its headers by a text search, even inside another header's name or value."""
+"""This text must be escaped everywhere, because NATS 2.9 finds its own headers by a text search that also matches
+inside other headers' names and values.
+"""
 _ID_HEADER: Final = "Nats-Msg-Id"
 _TO_ENCODE: Final = re.compile(r"[^!#$&-~]")
 
@@ -34,10 +37,10 @@ class Publication(NamedTuple):
     size: int
     """The bytes of the body and the headers, as the server counts them for `max_payload`."""
     spare: int = 0
-    """The number of the spare id in its `Nats-Msg-Id`; 0 if it has its own."""
+    """The number of the spare id in `Nats-Msg-Id`, or 0 for the original id."""
 
     def with_next_id(self) -> Publication:
-        """Return the publication under its next spare id: its own id with `#1`, then `#2`, and so on."""
+        """Return a copy with the next spare id, which is the original id followed by `#1`, then `#2`, and so on."""
         current_id = self.headers[_ID_HEADER]
         next_id = f"{current_id.removesuffix(f'#{self.spare}') if self.spare else current_id}#{self.spare + 1}"
         size = self.size + len(next_id) - len(current_id)
@@ -50,7 +53,7 @@ class Publication(NamedTuple):
 
 
 class PublicationMaker:
-    """Encodes messages by one sink's options. Raises `BadOption` if `subject` can give no valid subject."""
+    """Encodes messages for one sink. Raises `BadOption` if the option `subject` cannot produce a valid subject."""
 
     def __init__(self, config: SinkConfig[NatsOptions]) -> None:
         options = config.options
@@ -64,8 +67,8 @@ class PublicationMaker:
         subject = self.subjects.of(message)
         body, content_type, attributes, user_headers = self._content.make(message)
         message_id = str(message.message_id)
-        # A stream drops a second message with this id whatever its subject, so the id must differ for the copy of
-        # another sink, and for a replay.
+        # A stream deduplicates by this id regardless of the subject. So the id includes the sink and the replay number,
+        # to keep another sink's copy or a replay from being dropped.
         replay = replay_of(message)
         headers = {_ID_HEADER: f"{message_id}:{self._sink}:{replay}" if replay else f"{message_id}:{self._sink}"}
         if self._envelope == "raw":

@@ -1,7 +1,7 @@
 """The results of a cut-over's jobs in JetStream: a message has finished when its consumers have acknowledged it.
 
-A consumer's floor of acknowledgements also passes the messages before its start, and those that the stream has deleted.
-So each check notes the `Gaps`.
+A consumer's ack floor also moves past messages that precede its start, and messages that the stream has deleted. Those
+were never processed, so each check records them as `Gaps`.
 """
 
 from __future__ import annotations
@@ -26,13 +26,14 @@ class NatsTracker(Tracker):
 
     Args:
         call: runs a coroutine function with the sink's connection.
-        pattern: a subject with wildcards that matches all those of the sink.
-        notes: its key "streams" has the gaps, by stream and consumer. A ramp that an earlier release began has none.
+        pattern: a wildcard subject that matches all of the sink's subjects.
+        notes: the ramp's stored state. Its key "streams" holds the gaps by stream and consumer, and is missing if an
+            earlier release began the ramp.
     """
 
     def __init__(self, call: Callable[..., Any], pattern: str, notes: dict[str, Any]) -> None:
         self._call, self._pattern, self._notes = call, pattern, notes
-        # Each job may have a subject of its own, so a stream is asked only once.
+        # Cache the consumers by stream, because each job may have a different subject in the same stream.
         self._consumers = cache(self._update_gaps)
         self._is_first_check = False
 

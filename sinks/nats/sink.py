@@ -27,7 +27,7 @@ from sinks.shared.pipelined.sink import PipelinedSink
 from sinks.window import Load, Measured, Wanted
 
 LONGEST_DUPLICATE_WINDOW_S: Final = 86_400.0
-"""The assumed limit of a stream's duplicate window, which the sink's options do not tell."""
+"""The assumed maximum of a stream's duplicate window. The real value is not in the sink's options."""
 
 
 class NatsSink(PipelinedSink[NatsOptions, Publication, NatsConnection], Measured, Tracked, Examined, Referring):
@@ -82,7 +82,8 @@ class NatsSink(PipelinedSink[NatsOptions, Publication, NatsConnection], Measured
     async def _depth(self, wanted: Wanted, connection: NatsConnection) -> int:
         try:
             streams = {*wanted.queues} or await streams_of(connection, self._maker.subjects.pattern)
-            if not streams:  # They may be elsewhere, and full: a depth of 0 would open the window without a word.
+            # The streams may be in another domain, and full. Reporting a depth of 0 would silently open the window.
+            if not streams:
                 raise Refused(f'no stream found for "{self._maker.subjects.pattern}": create it, or set the key domain')
             return sum([await depth_of(connection, stream) for stream in streams])
         except Refused as error:

@@ -9,7 +9,7 @@ from sinks.nats.connection import NatsConnection
 
 
 async def streams_of(connection: NatsConnection, subject: str) -> list[str]:
-    """Return the names of the streams that store a subject, or any that a subject with wildcards matches.
+    """Return the names of the streams that store a subject, which may contain wildcards.
 
     The server lists only the streams of one account and domain, so a stream elsewhere may store the subject too.
     """
@@ -27,13 +27,13 @@ async def consumers_of(connection: NatsConnection, stream: str) -> list[Any]:
 
 
 def filters_of(consumer: Mapping[str, Any]) -> tuple[str, ...]:
-    """Return the subjects that a consumer gets, with wildcards. An empty text stands for all."""
+    """Return a consumer's subject filters. An empty string matches all subjects."""
     config = consumer["config"]
     return tuple(sorted(config.get("filter_subjects") or [config.get("filter_subject", "")]))
 
 
 async def depth_of(connection: NatsConnection, stream: str) -> int:
-    """Return the number of a stream's messages that a consumer has yet to get; without consumers, all of them.
+    """Return the number of a stream's messages that consumers have not received. Without consumers, all count.
 
     Consumers with the same filter get the same messages, so the slowest counts. Those with different filters add up.
     """

@@ -12,7 +12,7 @@ from sinks.shared.pipelined.names import DottedTemplate, examples
 from sinks.template import Template
 
 MAX_SUBJECT_BYTES: Final = 1000
-"""The most bytes of a subject. The server closes a connection for a protocol line of over 4,096 bytes."""
+"""The maximum size of a subject. The server closes the connection if a protocol line exceeds 4,096 bytes."""
 
 EXPECTED_SUBJECT: Final = (
     f"a subject of at most {MAX_SUBJECT_BYTES:,} bytes, without empty tokens, spaces, quotes, backslashes, * or >, "
@@ -33,10 +33,10 @@ class Subjects:
         self._dotted = DottedTemplate(template, sink, _escape)
         prefix, placeholder, _ = template.text.replace("{sink}", sink).partition("{")
         self.pattern = prefix[: prefix.rfind(".") + 1] + ">" if placeholder else prefix
-        """A subject with a wildcard that matches all that the template can give, and possibly more."""
+        """A wildcard subject that matches every subject that the template can produce, and possibly more."""
 
     def of(self, message: Message) -> str:
-        """Return a message's subject. Raises `Unsendable` if the template gives no valid one."""
+        """Return a message's subject. Raises `Unsendable` if the rendered subject is invalid."""
         subject = self._dotted.render(message)
         if self._template.constant is None and not _is_subject(subject):
             raise self._template.refusal(subject, EXPECTED_SUBJECT)
@@ -44,7 +44,7 @@ class Subjects:
 
 
 def matches(pattern: str, subject: str) -> bool:
-    """Return whether a subject with wildcards matches one without."""
+    """Return whether a wildcard pattern matches a literal subject."""
     tokens = [{"*": r"[^.]+", ">": ".+"}.get(token) or re.escape(token) for token in pattern.split(".")]
     return re.fullmatch(r"\.".join(tokens), subject) is not None
 

@@ -1,8 +1,8 @@
 """A connection to RabbitMQ that publishes with confirms, many at a time.
 
-A channel error does not say which message caused it, and the confirms that were due are lost with the channel. The
-unconfirmed messages are then published one by one until the error comes again, which can duplicate those before the
-cause. To make that rare, a message that is likely to be refused is published alone from the start.
+A channel error does not say which message caused it, and outstanding confirms are lost with the channel. To find the
+faulty message, the sink publishes the unconfirmed messages one by one until the error recurs. That can duplicate the
+messages before it. To make this rare, a message that is likely to be refused is published alone from the start.
 
 A connection that the broker has blocked is kept. When its alarm ends, the broker reads what is in a blocked socket,
 even a closed one. So a new connection for each probe would deliver one more copy of the probe's messages.
@@ -58,15 +58,15 @@ class RabbitConnection(Connection[Publication]):
         self._parameters = _parameters(config, address)
         self._drop_unroutable = config.options.unroutable == "drop"
         self._exchange = None if config.options.exchange_template else config.options.exchange
-        """The exchange without which the whole sink is unavailable; None if messages choose theirs."""
+        """The sink's fixed exchange, whose absence makes the whole sink unavailable. None if it is a template."""
         self._working_exchanges = {self._exchange}
-        """The sink's exchange, and the others that have taken a message on this connection."""
+        """The sink's exchange, and all exchanges that have accepted a message on this connection."""
         self._publisher: _Publisher | None = None
         self._request_channel: _Channel | None = None
         self._denied_keys: set[str] = set()
         self._large_message_bytes = LARGE_MESSAGE_BYTES
         self.blocked: str | None = None
-        """The broker's reason for reading nothing from this connection, such as "low on memory"; None if it reads."""
+        """The reason why the broker has blocked this connection, such as "low on memory", or None."""
 
     async def open(self) -> None:
         connection = self._pika = AsyncioConnection(
@@ -130,7 +130,7 @@ class RabbitConnection(Connection[Publication]):
         RabbitMQ checks the exchange and the permissions at once, but passes a message to queues only on commit.
 
         Raises:
-            Refused: it would refuse a real message too.
+            Refused: RabbitMQ would refuse a real message too.
         """
         channel = await self._new_channel()
         await channel.request("tx_select")
@@ -143,7 +143,7 @@ class RabbitConnection(Connection[Publication]):
 
     async def _new_channel(self) -> _Channel:
         if not self._pika.is_open:
-            await self.until(lambda: False)  # It raises the reason.
+            await self.until(lambda: False)  # This raises the error that closed the connection.
         channel = _Channel(self, self._pika.channel(on_open_callback=self.wake))
         await self.until(lambda: channel.pika.is_open)
         return channel
@@ -156,7 +156,7 @@ class RabbitConnection(Connection[Publication]):
             await self._changed.wait()
 
     async def _publish_part(self, part: list[Publication], transfer: Transfer) -> ChannelClosedByBroker | None:
-        """Publish messages, and wait for their confirms. Return the channel error if one of them caused one."""
+        """Publish messages, and wait for their confirms. Return the channel error that a message caused, if any."""
         self._raise_if_blocked()
         if self._publisher is None or not self._publisher.channel.pika.is_open:
             self._publisher = _Publisher(await self._new_channel(), drop_unroutable=self._drop_unroutable)
@@ -170,7 +170,7 @@ class RabbitConnection(Connection[Publication]):
         finally:
             publisher.forget()
         if not is_answered:
-            # A late channel error would be taken for that of a later message.
+            # Close the channel, so that a late channel error is not blamed on a later message.
             channel.pika.close()
             self._raise_if_blocked()
             await self.ping()
@@ -200,7 +200,8 @@ class RabbitConnection(Connection[Publication]):
         return outcome
 
     def _raise_if_blocked(self) -> None:
-        # On a new connection, each probe would leave a further copy in a socket that the broker reads later.
+        # `Paused` keeps the connection open. With a new connection for each probe, every probe would leave another copy
+        # in a socket that the broker reads later.
         if self.blocked:
             raise Paused(f"RabbitMQ blocks publishers: {self.blocked}")
 
@@ -245,7 +246,7 @@ class _Channel:
 class _Publisher:
     """A channel in confirm mode. It matches the broker's answers with the messages.
 
-    With `drop_unroutable`, a message that the broker returns as unroutable is done.
+    With `drop_unroutable`, a message that the broker returns as unroutable counts as delivered.
     """
 
     def __init__(self, channel: _Channel, *, drop_unroutable: bool) -> None:
@@ -271,7 +272,7 @@ class _Publisher:
             self._unconfirmed[self._last_tag] = message, transfer
 
     def forget(self) -> None:
-        """Ignore further answers to what was published."""
+        """Ignore any late confirms and returns for the messages published so far."""
         self._unconfirmed.clear()
         self._returned.clear()
 
@@ -288,7 +289,7 @@ class _Publisher:
                 continue
             message, transfer = self._unconfirmed.pop(tag)
             if isinstance(method, Basic.Nack):
-                transfer.doubt([message])  # Other queues of the exchange may have taken it.
+                transfer.doubt([message])  # Other queues of the exchange may have accepted the message.
                 transfer.answered(message, Defer(errors.NACKED, message.destination))
             elif not (self._returned and _identity(message, message.properties) in self._returned):
                 transfer.answered(message, DELIVERED)
@@ -301,7 +302,7 @@ class _Publisher:
 
 
 def _identity(address: Publication | Basic.Return, properties: pika.BasicProperties) -> tuple[object, ...]:
-    """Return what tells a returned message from the others. A task of Celery's client has no `message_id`."""
+    """Return the fields that identify a returned message. Tasks from Celery's client have no `message_id`."""
     return properties.message_id, properties.correlation_id, address.exchange, address.routing_key
 
 
@@ -312,7 +313,7 @@ def _parameters(config: SinkConfig[RabbitMqOptions], address: Address) -> pika.C
         port=address.port,
         virtual_host=options.virtual_host,
         heartbeat=None if options.heartbeat is None else math.ceil(options.heartbeat),
-        # The sink gives up first.
+        # These limits are a backstop, because the sink's own deadline comes first.
         socket_timeout=config.send_timeout,
         stack_timeout=config.send_timeout,
         client_properties={"connection_name": f"outbox-relay {config.name}"},

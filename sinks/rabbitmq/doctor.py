@@ -75,7 +75,7 @@ async def examine_queue(connection: RabbitConnection, options: RabbitMqOptions, 
 async def examine_publishing(
     connection: RabbitConnection, options: RabbitMqOptions, addresses: Sequence[tuple[str, str]]
 ) -> list[Finding]:
-    """Return what keeps the sink from publishing to these pairs of exchange and routing key. "" is any key."""
+    """Return the findings about publishing to these pairs of exchange and routing key. An empty key means any key."""
     findings: list[Finding] = []
     for exchange, key in addresses:
         try:

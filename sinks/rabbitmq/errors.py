@@ -1,4 +1,4 @@
-"""The outcomes of RabbitMQ's refusals. None counts as an attempt.
+"""Maps RabbitMQ's refusals to outcomes. None of these outcomes counts as an attempt.
 
 | the broker | cause | outcome |
 | --- | --- | --- |
@@ -31,7 +31,7 @@ NOT_FOUND: Final = 404
 PRECONDITION_FAILED: Final = 406
 
 DROPPED: Final = Delivered()
-"""The outcome of an event without a subscriber. The sink tells it from `DELIVERED` by its identity."""
+"""The outcome of an event without a subscriber. It equals `DELIVERED`, so the sink compares it with `is`."""
 
 NACKED: Final = "RabbitMQ refused the message (basic.nack): a queue is full, or has failed"
 UNCONFIRMED: Final = "no confirmation, although RabbitMQ responds: a queue may have lost its quorum, or be overloaded"

@@ -16,12 +16,12 @@ from sinks.shared.pipelined.options import BrokerOptions, Location, Scheme
 from sinks.template import Template
 
 MAX_NAME_BYTES: Final = 255
-"""The most bytes of AMQP's short strings: names, routing keys and most properties."""
+"""The maximum size in bytes of an AMQP short string, the type of names, routing keys and most properties."""
 EXPECTED_EXCHANGE: Final = (
     f"an exchange's name of at most {MAX_NAME_BYTES} bytes, and none of RabbitMQ's or Celery's own"
 )
 _RESERVED_EXCHANGE: Final = re.compile(r"celeryev|.*\.pidbox|amq\.rabbitmq\..*|amq\.default", re.DOTALL)
-"""Matches the exchanges of Celery's events and remote control, of RabbitMQ's logs and traces, and the default one."""
+"""Matches the exchanges for Celery's events and remote control, RabbitMQ's logs and traces, and `amq.default`."""
 
 
 def is_exchange_for_messages(name: str) -> bool:
@@ -79,21 +79,21 @@ class RabbitMqOptions(NamingOptions, BrokerOptions):
                 raise ValueError(f"a template with a placeholder that gives {EXPECTED_EXCHANGE}")
         elif len(exchange.encode()) > MAX_NAME_BYTES:
             raise ValueError(f"the name of an exchange, of at most {MAX_NAME_BYTES} bytes, or a template")
-        # RabbitMQ's tools show the default exchange under this name, but nothing can be published to it.
+        # RabbitMQ's tools call the default exchange "amq.default", but publishers must use the empty name.
         return "" if exchange == "amq.default" else exchange
 
     @field_validator("json_types", "content_types")
     @classmethod
     def _only_for_celery(cls, types: tuple[str, ...], info: ValidationInfo) -> tuple[str, ...]:
         if types and info.data.get("envelope", "celery") != "celery":
-            raise ValueError(f'no {info.field_name} but with envelope = "celery"')
+            raise ValueError(f'no {info.field_name} unless envelope = "celery"')
         return types
 
     @model_validator(mode="after")
     def _names_only_for_celery(self) -> Self:
         keys = [key for key in NAMING_KEYS if getattr(self, key) != NamingOptions.model_fields[key].default]
         if keys and self.envelope != "celery":
-            raise ValueError(f'no {keys[0]} but with envelope = "celery"')
+            raise ValueError(f'no {keys[0]} unless envelope = "celery"')
         return self
 
     @field_validator("properties")

@@ -1,4 +1,4 @@
-"""The table `properties`: templates for the AMQP properties that a message does not have by itself."""
+"""The `properties` setting: templates for optional AMQP properties."""
 
 from __future__ import annotations
 
@@ -14,7 +14,9 @@ from sinks.quantities import LONGEST, parse_duration
 from sinks.template import Template, TemplateError
 
 DIRECT_REPLY: Final = "amq.rabbitmq.reply-to"
-"""The `reply_to` for which RabbitMQ closes a channel without a consumer, which duplicates the unconfirmed messages."""
+"""The direct reply-to address. RabbitMQ closes a channel that uses it without consuming replies, and that would
+duplicate the channel's unconfirmed messages.
+"""
 
 _NUMBER: Final = re.compile(r"\s*([0-9]{1,15})(?:\.0+)?\s*")
 
@@ -54,7 +56,7 @@ class Properties(SinkOptions):
             return None
         if name == "expiration" and _NUMBER.fullmatch(template.text):
             raise ValueError('a duration with a unit, such as "60s": AMQP counts milliseconds, and other keys seconds')
-        # Every placeholder without a default gets a digit, which suits each of the properties.
+        # Replace each placeholder that has no default with "1", which is valid in every property.
         example = re.sub(r"\{[^{}:]*\}", "1", template.text)
         if not re.fullmatch(r"\{[^{}]*:\}", example):
             _parse_property(name, Template(example).example())
@@ -81,7 +83,7 @@ def properties_of(message: Message, templates: dict[str, Template], sink: str) -
 
 
 def _parse_property(name: str, text: str) -> int | str:
-    """Return a property's value as pika takes it. Raises `ValueError` with a description of the valid ones."""
+    """Convert a property's text to the value that pika needs. Raises `ValueError`, which describes valid values."""
     number = _NUMBER.fullmatch(text)
     if name == "priority":
         if number is None or int(number[1]) > 255:

@@ -22,7 +22,7 @@ from sinks.shared.pipelined.names import DottedTemplate, examples
 
 PERSISTENT: Final = 2
 VIA: Final = " via exchange "
-"""The text between the routing key and the exchange, in the destination of a message that chooses its exchange."""
+"""Separates the routing key from the exchange in a destination, if the exchange depends on the message."""
 
 _RESERVED_HEADER: Final = re.compile(
     r"B?CC|x-(?:death|delay|delivery-count|acquired-count|received-from|shovelled"
@@ -34,7 +34,7 @@ _RESERVED_CELERY_QUEUE: Final = re.compile(r"celeryev\..*|.*\.pidbox", re.DOTALL
 """Matches the queues of Celery's events and remote control."""
 _TEXT_PROPERTIES: Final = ("correlation_id", "reply_to", "expiration", "message_id", "type", "user_id", "app_id")
 _MAX_DEPTH: Final = 30
-"""The most levels of tables and arrays in a task's headers. pika encodes 32."""
+"""The maximum nesting depth of a task's headers. pika can encode 32 levels."""
 _FIXED_BYTES: Final = 128
 """An upper bound for the framing of a content header, the `message_id` and the properties of fixed size."""
 
@@ -44,7 +44,7 @@ class Publication(NamedTuple):
 
     position: int
     destination: str
-    """The routing key; with `VIA` and the exchange, if the message chooses that."""
+    """The routing key. If the exchange depends on the message, `VIA` and the exchange follow."""
     exchange: str
     routing_key: str
     body: bytes
@@ -56,7 +56,7 @@ class Publication(NamedTuple):
 
 
 class PublicationMaker:
-    """Encodes messages by one sink's options. Raises `BadOption` if `routing_key` can give no valid key."""
+    """Encodes messages for one sink. Raises `BadOption` if `routing_key` cannot produce a valid key."""
 
     def __init__(self, config: SinkConfig[RabbitMqOptions]) -> None:
         self._config = config
@@ -71,10 +71,10 @@ class PublicationMaker:
                 raise BadOption("routing_key", expected)
 
     def routing_key_of(self, message: Message) -> str:
-        """Return a message's routing key. Raises `Unsendable` if the template gives no valid one."""
+        """Return a message's routing key. Raises `Unsendable` if the rendered key is invalid."""
         if self._options.exchange:
             key = self._dotted.render(message)
-        else:  # It is a queue's name, in which a dot means nothing.
+        else:  # With the default exchange, the key is a queue name, so dots need no escaping.
             key = self._key_template.render(message, self._config.name)
         if self._key_template.constant is None and (expected := self._routing_key_problem(key)):
             raise self._key_template.refusal(key, expected)
@@ -112,7 +112,7 @@ class PublicationMaker:
             if text_fields.get("reply_to") == DIRECT_REPLY:
                 raise Unsendable(f'header "celery.reply_to": expected a queue, not {DIRECT_REPLY}')
             size = _size_of_field(headers, 0) if client else _size_of_task_headers(headers)
-            # In an ordered sink, the later messages of its key would wait with it.
+            # An ordered sink does not wait for the task's eta, because that would delay all later messages of the key.
             wait_s = 0.0 if self._config.ordered else early_s(message, headers)
         else:
             body, text_fields["content_type"], attributes, headers = self._content.make(message)
@@ -120,9 +120,8 @@ class PublicationMaker:
             size = sum([len(name.encode()) + len(text.encode()) + 6 for name, text in headers.items()])
         if self._properties:
             for name, value in properties_of(message, self._properties, self._config.name).items():
-                (text_fields if isinstance(value, str) else fixed_fields).setdefault(
-                    name, value
-                )  # A task's own comes first.
+                # A property that the task sets takes precedence over the sink's template.
+                (text_fields if isinstance(value, str) else fixed_fields).setdefault(name, value)
         for name, text in text_fields.items():
             length = len(text.encode())
             if length > MAX_NAME_BYTES:
@@ -146,7 +145,8 @@ class PublicationMaker:
                 raise self._exchange_template.refusal(exchange, EXPECTED_EXCHANGE)
             return f"{key}{VIA}{exchange}", exchange, key
         exchange, key = client.exchange, client.routing_key
-        # With the default template and exchange, a writer can reach every queue anyway.
+        # A task may choose its exchange only if the sink has the default routing, which already lets a writer reach
+        # every queue.
         if (
             self._key_template.text != "{header.queue:celery}"
             or sink_exchange not in ("", exchange)
@@ -160,7 +160,7 @@ class PublicationMaker:
         return key if sink_exchange else f"{key}{VIA}{exchange}", exchange, key
 
     def _routing_key_problem(self, key: str) -> str | None:
-        """Return a description of the valid routing keys if `key` is none of them."""
+        """Return a description of valid routing keys if `key` is invalid, or else None."""
         if not 0 < len(key.encode()) <= MAX_NAME_BYTES:
             return f"a routing key of 1 to {MAX_NAME_BYTES} bytes"
         if self._options.exchange:
@@ -181,19 +181,19 @@ def _amqp_headers(headers: dict[str, Any]) -> dict[str, Any]:
     """Return the headers of a task of Celery's client, with times, decimals and bytes as AMQP's own types."""
     if {"CC", "BCC"} & headers.keys():
         raise Unsendable('header "celery.headers": expected no CC or BCC, by which RabbitMQ would route')
-    # A retry repeats the headers that RabbitMQ has added to the first delivery.
+    # Drop reserved headers, because Celery's retry copies the headers that RabbitMQ added to the first delivery.
     task_headers = {
         name: value for name, value in headers.items() if name == "x-delay" or not _RESERVED_HEADER.fullmatch(name)
     }
     for name in {"argsrepr", "kwargsrepr"} & task_headers.keys():
-        # These texts for logs quote the arguments, where JSON allows half of a surrogate pair.
+        # These headers quote the task's arguments, which may contain lone surrogates that UTF-8 cannot encode.
         task_headers[name] = task_headers[name] and str(task_headers[name]).encode(errors="backslashreplace").decode()
     decoded_headers: dict[str, Any] = decode(json.dumps(task_headers).encode(), (), 'header "celery.headers"')
     return decoded_headers
 
 
 def _amqp_properties(task_properties: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return the properties of a task of Celery's client that AMQP has: the texts, and the numbers."""
+    """Return the AMQP properties of a task from Celery's client, as text properties and numeric properties."""
     text_fields = {name: task_properties[name] for name in _TEXT_PROPERTIES if task_properties.get(name) is not None}
     limits = {"delivery_mode": 3, "priority": 2**8, "timestamp": 2**63}
     numbers = {name: task_properties[name] for name in limits if task_properties.get(name) is not None}
@@ -219,7 +219,7 @@ def _size_of_task_headers(headers: dict[str, Any]) -> int:
 
 
 def _size_of_field(value: Any, depth: int) -> int:
-    """Return an upper bound for the bytes of a JSON value in an AMQP table. Raises `Unsendable` if none holds it."""
+    """Return an upper bound for a value's size in an AMQP table. Raises `Unsendable` if AMQP cannot encode it."""
     if depth > _MAX_DEPTH:
         raise Unsendable(f"a task's headers: expected at most {_MAX_DEPTH} levels")
     match value:

@@ -100,10 +100,10 @@ class RabbitMqSink(PipelinedSink[RabbitMqOptions, Publication, RabbitConnection]
         if options.exchange:
             yield NOT_CHECKED.found(f'the bindings and queues of exchange "{options.exchange}": AMQP cannot list them')
         elif not backlog.destinations:
-            yield NOT_CHECKED.found("queues: messages choose theirs, and none waits")
+            yield NOT_CHECKED.found("queues: they depend on the messages, and no message is waiting")
         for queue in () if options.exchange else destinations:
             yield from self.call(partial(examine_queue, options=options, name=queue))
-        # Last, because an alarm blocks a connection once it publishes.
+        # Check publishing last, because during an alarm the broker blocks a connection as soon as it publishes.
         addresses = [(options.exchange, key) for key in destinations or [""]]
         yield from self.call(partial(examine_publishing, options=options, addresses=addresses))
 

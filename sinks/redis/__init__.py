@@ -1,3 +1,5 @@
-"""Redis Streams, Sidekiq and Celery, fenced: a batch is one call of one script that refuses a stale sender. Start with
-`stream.py`, then `fence.py`, `plan.py` (what is pushed), `script.py` (one call) and `fence.lua`.
+"""The fenced sinks for Redis Streams, Sidekiq and Celery. Each batch is one call of a script that rejects stale
+senders.
+
+Start with `stream.py`. Then read `fence.py`, `plan.py` (the commands), `script.py` (the call) and `fence.lua`.
 """

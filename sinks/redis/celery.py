@@ -41,8 +41,9 @@ _RESERVED: Final = frozenset({"", "unacked", "unacked_index", "unacked_mutex"})
 _RESERVED_PREFIXES: Final = ("_kombu.", "celery-task-meta-", "celery-taskset-meta-", "chord-unlock-")
 
 SEPARATORS: Final = ("\x06\x16", ":")
-"""The texts between a queue's name and a priority, in the key of the list for that priority: kombu's default, and the
-transport option `sep` as Celery's manual suggests it."""
+"""The separators between a queue's name and a priority in a Redis key: kombu's default, and the value that Celery's
+manual suggests for the transport option `sep`.
+"""
 
 
 def is_queue_name(name: str) -> bool:

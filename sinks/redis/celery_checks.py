@@ -1,4 +1,4 @@
-"""The former place of `sinks.shared.envelopes.celery_checks`."""
+"""Deprecated: this module has moved to `sinks.shared.envelopes.celery_checks`."""
 
 from sinks.basics.deprecation import moved
 

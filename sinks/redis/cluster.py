@@ -1,4 +1,4 @@
-"""A Redis Cluster, for one sender: which node serves a slot, and calls to it.
+"""Tracks which node of a Redis Cluster serves each slot, and routes one sender's calls to that node.
 
 redis-py's own cluster client is not used: it retries by itself, but the relay must know what became of each request.
 """
@@ -22,7 +22,7 @@ from sinks.redis.errors import moved_to
 from sinks.redis.url import Address, Location
 
 MAX_REDIRECTS: Final = 3
-"""The most nodes that one call tries while it follows MOVED redirections."""
+"""The maximum number of nodes that one call tries while it follows MOVED redirections."""
 LAYOUT_TTL_S: Final = 1.0
 """Seconds for which the cluster's slot layout is used before it is read again."""
 DEMOTION_S: Final = 3.0
@@ -46,8 +46,8 @@ class _AnyHeaders(dict[str, Any]):
 
 
 def maps_to_one_slot(key_of: Callable[[Message], str], *, per_key: bool) -> bool:
-    """Return whether the keys that `key_of` gives messages always hash to one slot; with `per_key`, only for messages with
-    the same key.
+    """Return whether `key_of` maps all messages to Redis keys in the same slot. With `per_key`, only messages with the
+    same message key have to share a slot.
 
     This is tested with sample messages that have nothing in common, or nothing but their key.
     """
@@ -91,7 +91,7 @@ class SlotRange(NamedTuple):
 
 def _parse_ranges(reply: list[Any], queried_node: Address) -> list[SlotRange]:
     """Parse the `CLUSTER SLOTS` reply of the node `queried_node`. The reply leaves out failed replicas."""
-    # A node that does not know its own name gives none.
+    # A node that does not know its own host name leaves it empty.
     return sorted(
         SlotRange(first, last, (host.decode() if host else queried_node[0], port), len(replicas))
         for first, last, (host, port, *_), *replicas in reply
@@ -121,8 +121,10 @@ class Cluster:
             self._connection(address)
 
     def refresh(self, *, force: bool) -> None:
-        """Read the slot layout again if it is older than `LAYOUT_TTL_S`, or `force`. Raises `SinkUnavailable` if no
-        node reports a working cluster."""
+        """Read the slot layout again if it is older than `LAYOUT_TTL_S`, or if `force` is set.
+
+        Raises `SinkUnavailable` if no node reports a working cluster.
+        """
         if force or time.monotonic() - self._read_at >= LAYOUT_TTL_S:
             self.read_layout()
 
@@ -141,12 +143,13 @@ class Cluster:
             except SinkUnavailable as error:
                 reason = error.reason
             else:
-                # A node that a partition cut off still names itself; a denied CLUSTER INFO proves nothing.
+                # A partitioned node still lists itself as a primary, so check the cluster's state too. If CLUSTER INFO
+                # is denied, trust the layout.
                 if not isinstance(info, bytes) or b"cluster_state:fail" not in info:
                     self._store_layout(_parse_ranges(reply, address), now)
                     return connection
                 reason = f"{address[0]}:{address[1]} reports CLUSTERDOWN"
-            self._connections[address] = self._connections.pop(address)  # the next time it is asked last
+            self._connections[address] = self._connections.pop(address)  # Ask this node last next time.
         raise SinkUnavailable(reason, unknown=False)
 
     def _store_layout(self, ranges: list[SlotRange], now: float) -> None:
@@ -174,7 +177,7 @@ class Cluster:
         return {slot_range.owner for slot_range in self._ranges}
 
     def primaries(self, slot: int | None) -> list[RedisConnection]:
-        """Return the connection to the primary of `slot` in a list; with None, those to all primaries."""
+        """Return a list with the connection to the primary of `slot`, or to every primary if `slot` is None."""
         return [self._connection(node) for node in sorted(self.nodes) if slot is None or node == self.owner(slot)]
 
     def call(self, slot: int, *requests: bytes) -> list[Any]:
@@ -201,7 +204,7 @@ class Cluster:
         return self._connections[address]
 
     def drop(self, slot: int | None = None) -> None:
-        """Close the connection to the node that serves a slot, or all; the next call makes new ones."""
+        """Close the connection to the primary of `slot`, or all connections. The next call reconnects."""
         owner = None if slot is None else self.owner(slot)
         for address, connection in self._connections.items():
             if slot is None or address == owner:

@@ -1,4 +1,4 @@
-"""One connection to Redis, for one sender. redis-py's own retries are off: the relay alone sends again."""
+"""One sender's connection to Redis. redis-py's retries are disabled, because only the relay may resend."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ with private_parts("redis"):
 Argument = bytes | str | int
 
 SENTINEL_TIMEOUT_S: Final = 1.0
-"""The wait for a sentinel's reply, in seconds, as long as enough of the sentinels are that fast."""
+"""The timeout for a sentinel's reply, in seconds. It is raised if too few sentinels reply that quickly."""
 _TLS_HINTS: Final = TlsHints("redis", "rediss", "client.ssl_ca_certs", "client.ssl_certfile and ssl_keyfile")
 
 
 class RedisConnection:
     """A connection to one Redis server, for requests that are already encoded in RESP.
 
-    It fails with `SinkUnavailable`, whose `unknown` says whether the server may have executed them.
+    Failures raise `SinkUnavailable`, whose `unknown` says whether the server may have executed the requests.
     """
 
     def __init__(self, pool: redis.ConnectionPool) -> None:
@@ -95,7 +95,7 @@ class RedisConnection:
 
 def _peer_address(connection: Any) -> str | None:
     try:
-        name = connection._sock.getpeername()  # redis-py has no other way to ask
+        name = connection._sock.getpeername()  # redis-py has no public API for this.
     except (AttributeError, OSError):
         return None
     return str(name[0]) if isinstance(name, tuple) else None
@@ -121,7 +121,7 @@ def request(*arguments: Argument) -> bytes:
 def bulk(argument: Argument) -> bytes:
     """Encode one argument as a bulk string (RESP, https://redis.io/docs/latest/develop/reference/protocol-spec/).
 
-    Packed here and not by redis-py: a batch has up to a dozen arguments a message, and this takes a third of the time.
+    This is three times as fast as redis-py's encoder, which matters with up to a dozen arguments per message.
     """
     data = argument if isinstance(argument, bytes) else str(argument).encode()
     return b"$%d\r\n%b\r\n" % (len(data), data)
@@ -132,8 +132,10 @@ def bulks(arguments: Iterable[Argument]) -> bytes:
 
 
 def pool_at(location: Location, config: SinkConfig, address: Address | None = None) -> redis.ConnectionPool:
-    """Return a connection pool for a URL's server, or for its node at `address`. Raises `ValueError` if redis-py
-    refuses an option of `client`, and `BadOption` for one of the URL's query."""
+    """Return a connection pool for a URL's server, or for its node at `address`.
+
+    Raises `ValueError` if redis-py refuses an option in `client`, and `BadOption` if it refuses a URL parameter.
+    """
     try:
         return _build_pool(location, config, address)
     except ValueError as error:
@@ -148,7 +150,7 @@ def pool_at(location: Location, config: SinkConfig, address: Address | None = No
 
 
 def _refused_parameter(location: Location, config: SinkConfig, problem: str) -> str | None:
-    """Return the parameter of the URL without which `problem` goes away, if there is one."""
+    """Return the URL parameter that causes `problem`, if any, by leaving out each parameter in turn."""
     for name in sorted(location.options.keys() - {"connection_class", "path"}):
         other_options = {key: value for key, value in location.options.items() if key != name}
         try:
@@ -166,7 +168,7 @@ def _build_pool(location: Location, config: SinkConfig, address: Address | None)
     if address is not None:
         user_options |= {"host": address[0], "port": address[1]}
     options = {"protocol": 2, "socket_keepalive": True, **user_options, **_timeout_options(config.send_timeout)}
-    if "path" in options:  # a Unix socket has no such option
+    if "path" in options:  # Unix sockets have no keepalive option.
         del options["socket_keepalive"]
     return _validated_pool(
         lambda: redis.ConnectionPool(**options, redis_connect_func=_handshake, decode_responses=False)
@@ -182,7 +184,7 @@ def sentinel_pools(
     tls = {name: value for name, value in user_options.items() if name.startswith("ssl")}
     if "connection_class" in location.options:
         tls["ssl"] = True
-    # All of them together must leave time for the primary itself.
+    # Even if every sentinel times out, part of `send_timeout` must remain for the primary.
     timeouts = _timeout_options(min(max_timeout_s, config.send_timeout / (len(location.addresses) + 1)))
     options = {"protocol": 2, **tls, **user_options.get("sentinel_kwargs", {}), **timeouts, "decode_responses": False}
 

@@ -26,7 +26,7 @@ _kind: Final = partial(BuiltInKind.on_page, "redis")
 EVICTION: Final = _kind(
     "redis_eviction",
     "problem",
-    "The relay deletes a message when Redis has acknowledged it. If Redis evicts it, nobody has it.",
+    "The relay deletes a message when Redis has acknowledged it. If Redis then evicts it, the message is lost.",
     "Set maxmemory-policy to noeviction, also in redis.conf. Keep caches on another server.",
     when="`maxmemory-policy` is not `noeviction`. When Redis is full, an `allkeys-*` policy can evict messages. A "
     "`volatile-*` policy can evict the [fence records](../../start/concepts.md) that prevent duplicates.",
@@ -54,7 +54,7 @@ SAVE_FAILED: Final = _kind(
 MEMORY: Final = _kind(
     "redis_memory",
     "problem",
-    "A full Redis refuses writes, also those of consumers, or evicts messages.",
+    "A full Redis refuses writes, including those of consumers, or evicts messages.",
     "Raise maxmemory if the host has the memory, add consumers, or give the sink a window.",
     when="The used memory plus the estimated size of the sink's due messages exceeds 90% of `maxmemory`. Without "
     "`maxmemory`, the limit is the host's memory. If the sink has a window, only the used memory counts.",

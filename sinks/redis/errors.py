@@ -1,9 +1,9 @@
-"""Classifies Redis errors. This is the only place where its error texts are read.
+"""Classifies Redis errors by their texts.
 
-The same refusal has several spellings. Of a command inside a script, Redis 6.2 says
-``@user_script: 7: -OOM command not allowed …``, Redis 7 and Valkey ``OOM command not allowed …``; redis-py takes the
-code away from the texts that it knows and makes a class of it. All seen with Redis 6.2, 7.0 and 8.0, Valkey 8.1
-and 9.1.
+The same error has several spellings. For a command inside a script, Redis 6.2 reports ``@user_script: 7: -OOM command
+not allowed …``, while Redis 7 and Valkey report ``OOM command not allowed …``. redis-py strips the error codes that it
+knows, and raises a specific exception class instead. These spellings were observed with Redis 6.2, 7.0 and 8.0, and
+Valkey 8.1 and 9.1.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ BEHIND = "BEHIND"
 BEFORE = "BEFORE"
 """The script's status for a message that an earlier claim had pushed, and that it did not push again."""
 
-# The whole server is unavailable or refuses this client: no message's fault.
+# These errors mean that the whole server is unavailable or refuses this client, so no message is at fault.
 _SERVER_UNAVAILABLE = re.compile(
     r"(?:^|[\s-])(?:OOM|READONLY|LOADING|MISCONF|NOREPLICAS|MASTERDOWN|CLUSTERDOWN|TRYAGAIN|MOVED|ASK|CROSSSLOT|BUSY"
     r"|NOAUTH|WRONGPASS|DENIED)\b|Script attempted to access"
@@ -94,7 +94,7 @@ def moved_to(reason: str) -> tuple[str, int] | None:
 
 def outcome_of(error: str, key: str) -> Outcome:
     """Return the outcome of a message whose push to the Redis key `key` failed with `error`: `Reject` if the message is
-    too large, `Retry` if its time is no number, else `Defer`.
+    too large, `Retry` if its scheduled time is not a number, and otherwise `Defer`.
 
     Nothing else in a message can make a push fail, so an unknown error, such as a provider's quota, costs no attempt.
     """

@@ -11,7 +11,7 @@ this package calls a *mark*:
 This holds as long as Redis keeps what it acknowledged. If an earlier call for the same batch got no answer, a refusal
 of the next call does not show whether the first was executed.
 
-A mark for each message would double the memory that a small job needs.
+Marks are per batch, because a mark for each message would double the memory that a small job needs.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from sinks.window import Load, Measured, Wanted
 log = Events("sinks.redis")
 
 SAMPLE_JOBS = 500
-"""The most jobs of a key that a window reads to learn their queues. It takes the others to be alike."""
+"""The maximum number of jobs that a window samples from a key to find their queues. The rest is extrapolated."""
 
 RedisOptionsT_co = TypeVar("RedisOptionsT_co", bound=RedisOptions, covariant=True)
 
@@ -202,12 +202,12 @@ class JobSink(RedisSink[RedisOptionsT_co], Counting):
         return Receipt(plan.destination(message.id), digest(message.data), self.job_id(message))
 
     def _read_optional(self, *commands: tuple[Argument, ...]) -> list[Any]:
-        """Return the replies to commands that read keys beside the queues, in one round trip; None for each refusal.
+        """Run optional read commands in one round trip. Return their replies, with None for each refused command.
 
         A refusal does not fail the measurement, because a Redis user may be limited to the queues. It is logged once.
         """
         (connection,) = self.fence.primaries(None)  # These sinks refuse a cluster.
-        # Only an error of the first request is raised, so that is one which every sink may send.
+        # `call` raises only for the first request, so begin with a no-op that every sink is allowed to run.
         _, *replies = connection.call(request("EVAL", "return 0", 0), *(request(*command) for command in commands))
         for command, reply in zip(commands, replies, strict=True):
             if isinstance(reply, Exception) and not str(reply).startswith("WRONGTYPE"):
@@ -231,5 +231,5 @@ def _warn_of_refusal(sink: str, command: str) -> None:
 
 
 def extrapolate(sample: Sequence[bool], total: int) -> int:
-    """Return how many of `total` jobs count, if `sample` says for some of them whether they do. It rounds up."""
+    """Extrapolate the share of true values in `sample` to `total` jobs, rounding up."""
     return -(-sum(sample) * max(total, len(sample)) // len(sample)) if sample else 0

@@ -14,14 +14,14 @@ from sinks.redis.connection import Argument, pairs
 log = Events("sinks.redis")
 
 FUNCTIONS: Final = Path(__file__).with_name("lag.lua").read_text("utf-8")
-"""The Lua functions that a script may begin with."""
+"""Lua helper functions, which are prepended to the scripts that need them."""
 AT_OLDEST: Final = "0-1"
-"""The position of a group that is to begin at the oldest entry, and has no claim to those that were deleted before."""
+"""The position of a group that starts at the oldest entry. Entries deleted before then do not count as lost."""
 PAGE_SIZE: Final = 250
 PAGE_BYTES: Final = 1_000_000
-"""One script counts at most `PAGE_SIZE` entries, and about so many bytes. Redis serves nobody else meanwhile."""
+"""A script counts at most `PAGE_SIZE` entries, and about this many bytes, because it blocks all other clients."""
 COUNT_BUDGET_S: Final = 1.0
-"""The seconds for which unread entries are counted, where Redis does not know their number. The rest is estimated."""
+"""The seconds to spend on counting unread entries if Redis does not report the lag. The rest is estimated."""
 
 _STATE_SCRIPT: Final = f"""{FUNCTIONS}
 local key = KEYS[1]
@@ -37,8 +37,9 @@ local unread = not first and 0 or is_all_unread and stream['length'] or group['l
 local last = stream['last-generated-id']
 return {{unread, pending[1], lost, first and first[1] or false, pending[2], last, stream['length']}}
 """
-"""It returns the unread entries or -1, the pending ones, the number of `loss_of`, the ids of the first unread, the
-first pending and the last entry, and the stream's length."""
+"""The script returns the unread count (-1 if unknown), the pending count, the result of `loss_of`, the ids of the first
+unread, first pending and last entries, and the stream's length.
+"""
 _COUNT_SCRIPT: Final = """
 local page = redis.call('XRANGE', KEYS[1], '(' .. ARGV[1], '+', 'COUNT', ARGV[2])
 local bytes = 1
@@ -68,7 +69,8 @@ class StreamLag:
     def start_of_new_group(self) -> list[Argument]:
         """Return the last arguments of `XGROUP CREATE`.
 
-        Entries that are gone already count as lost only for a stream's first group, because then no group has run them.
+        Entries that were already deleted count as lost only for a stream's first group, because no other group can have
+        processed them.
         """
         is_first = not (self._call("EXISTS", self._stream) and self._call("XINFO", "GROUPS", self._stream))
         return [0] if is_first else self.start_at_oldest()
@@ -82,12 +84,12 @@ class StreamLag:
         return [AT_OLDEST] if entries_added is None else [AT_OLDEST, "ENTRIESREAD", entries_added - stream[b"length"]]
 
     def report_skipped(self, lost: int) -> None:
-        """Report the loss that a read has skipped, if there is one. `lost` is the number of `take_loss`."""
+        """Report any deleted entries that a read has skipped. `lost` is the result of `take_loss` in `lag.lua`."""
         if count := self._lost_count(lost):
             self._report(count, str(lost) if lost > 0 else "an unknown number of")
 
     def report_deleted(self, entry_ids: Collection[bytes]) -> list[bytes]:
-        """Report and return those of these pending entries that the stream has deleted."""
+        """Report which of these pending entries the stream has deleted, and return their ids."""
         if deleted_ids := [
             entry_id for entry_id in entry_ids if not self._call("XRANGE", self._stream, entry_id, entry_id)
         ]:
@@ -95,7 +97,8 @@ class StreamLag:
         return deleted_ids
 
     def _lost_count(self, lost: int) -> int:
-        # Only a full stream is trimmed by the sink. Otherwise somebody has tidied up behind the group.
+        # A negative value means that a loss is only possible, and gives the stream's length. The sink trims only a full
+        # stream. If the stream is shorter, assume that somebody deleted entries that the group had already read.
         return lost if lost >= 0 else int(self._maxlen is not None and -lost >= self._maxlen)
 
     def _report(self, count: int, count_text: str) -> None:
@@ -104,7 +107,7 @@ class StreamLag:
         self._observer.note_loss(count)
 
     def _count_unread(self, first_id: bytes, last_id: bytes, length: int) -> int:
-        """Return about how many entries there are from the id `first_id` on."""
+        """Estimate the number of entries from `first_id` to the end of the stream."""
         total, limit, cursor, deadline = 1, 4, first_id, time.monotonic() + COUNT_BUDGET_S
         while time.monotonic() < deadline:
             page_count, cursor, size = self._call("EVAL", _COUNT_SCRIPT, 1, self._stream, cursor, limit)

@@ -15,9 +15,9 @@ from sinks.redis.connection import Argument, bulks
 from sinks.redis.errors import BEFORE, outcome_of
 
 MAX_PER_COMMAND: Final = 1000
-"""The most messages in one Redis command, and the most headers of a stream entry.
+"""The maximum number of messages in one Redis command, and of headers in a stream entry.
 
-Sidekiq pushes as many jobs at once, and Lua can pass only about 8,000 arguments to a function.
+Sidekiq uses the same batch size, and Lua can pass only about 8,000 arguments to a function.
 """
 
 
@@ -26,8 +26,9 @@ class _TooLarge(Unsendable):
 
 
 def check_size(data: bytes, limit: int) -> None:
-    """Raise `Unsendable` if `data` has more than `limit` bytes. The server would close the connection instead, which
-    looks like an outage."""
+    """Raise `Unsendable` if `data` exceeds `limit` bytes. Otherwise the server would close the connection, which looks
+    like an outage.
+    """
     if len(data) > limit:
         raise _TooLarge(f"too large: {len(data)} bytes, and this Redis takes {limit} (proto-max-bulk-len)")
 
@@ -36,9 +37,9 @@ class Command:
     """The fixed part of a Redis command that pushes messages, such as `LPUSH key`, encoded as arguments of `fence.lua`.
 
     Args:
-        key: the Redis key that it pushes to.
+        key: the Redis key that the command pushes to.
         command: the command's name and arguments, without those of the messages.
-        prerequisite: a command to run before it, which must succeed too.
+        prerequisite: another command that must succeed first.
         variadic: True if the command takes several messages at once.
     """
 
@@ -66,7 +67,6 @@ class _Group:
     command: Command
     width: int
     one_call_per_message: bool
-    """True if the command is called for each message, and False if once for all."""
     ids: list[int]
     packed: list[bytes]
 
@@ -105,8 +105,8 @@ class Part:
 class Plan:
     """The Redis commands that push one batch, and the outcomes of the messages that are not pushed.
 
-    `push` encodes one message. Messages share a call where possible; if `ordered`, each has its own, in id order.
-    `ledger` is the result of `RedisSink.ledger_argument`.
+    `push` encodes one message. Messages share a Redis command where possible. If `ordered` is true, each message gets
+    its own command, in id order. `ledger` is the result of `RedisSink.ledger_argument`.
     """
 
     def __init__(self, batch: Batch, push: Callable[[Message], Push], *, ordered: bool, ledger: str) -> None:
@@ -129,8 +129,10 @@ class Plan:
         return Part(self._groups, list(self.refused), self._key_numbers, self._ledger)
 
     def parts(self, slot_of: Callable[[str], int]) -> dict[int, Part]:
-        """Split the plan by cluster slot. Withdrawn messages go with their destination's slot; other refused ones are
-        in no part."""
+        """Split the plan by cluster slot.
+
+        A withdrawn message goes to its destination's slot. Other refused messages are left out.
+        """
         groups: defaultdict[int, list[_Group]] = defaultdict(list)
         for group in self._groups:
             groups[slot_of(group.command.key)].append(group)
@@ -182,8 +184,8 @@ class Plan:
             except Unsendable as error:
                 outcomes[position] = Reject(str(error), too_large=isinstance(error, _TooLarge))
                 continue
-            except Exception as error:  # noqa: BLE001 - what one message raises must not stop its neighbours
-                # Only the class: a foreign text may quote the message's data.
+            except Exception as error:  # noqa: BLE001 - one message's error must not stop the rest of the batch
+                # Report only the exception's class, because its text may quote the message's data.
                 outcomes[position] = Retry(f"the message could not be encoded: {type(error).__name__}")
                 continue
             group = groups.get(command)

@@ -1,10 +1,12 @@
 """The results of a cut-over's jobs in Sidekiq and Celery, whose queues keep no trace of a job that was fetched.
 
-The sink gives each moved job the field `relay_result`, with the value `LEDGER:GROUP:INDEX`: the message's id is
-GROUP * 10,000 + INDEX. The worker then sets bits in the key `outbox-relay:pushes:LEDGER:GROUP:results`, where each job
-has four: started, failed, finished, and handed over to a queue outside this Redis. It keeps an error's class under that
-key with `:INDEX` appended. While a Celery task runs, there is also a key with `:INDEX:running`. The workers' code is in
-`relay/celery/results.py` and in the gem's `sidekiq/results.rb`.
+The sink gives each moved job the field `relay_result`, with the value `LEDGER:GROUP:INDEX`, where the message's id is
+GROUP * 10,000 + INDEX. The worker then sets bits in the key `outbox-relay:pushes:LEDGER:GROUP:results`. Each job has
+four bits: started, failed, finished, and handed over to a queue outside this Redis.
+
+The worker stores an error's class under the same key with `:INDEX` appended. While a Celery task runs, there is also a
+key that ends in `:INDEX:running`. The workers' code is in `relay/celery/results.py` and in the gem's
+`sidekiq/results.rb`.
 """
 
 from __future__ import annotations
@@ -35,14 +37,17 @@ def tag_of(ledger: str, message: int) -> str:
 
 
 def with_tag(headers: Any, path: Sequence[str], tag: str) -> Any:
-    """Return a copy of `headers` with `FIELD` in the object at `path`. An invalid value stays, to be rejected."""
+    """Return a copy of `headers` with `FIELD` in the object at `path`.
+
+    A value that is not an object is left unchanged, so that the encoder rejects it later.
+    """
     if not isinstance(headers := {} if headers is None else headers, Mapping):
         return headers
     return {**headers, **({path[0]: with_tag(headers.get(path[0]), path[1:], tag)} if path else {FIELD: tag})}
 
 
 class WorkerRecords(Tracker):
-    """A tracker that reads what workers have recorded. `prefix` begins the keys of the job library."""
+    """A tracker that reads the results that workers have recorded. `prefix` is the job library's key prefix."""
 
     loses_jobs = True
     recorder: ClassVar[str]
@@ -92,10 +97,10 @@ class WorkerRecords(Tracker):
 
     @abstractmethod
     def _live_jobs(self, destination: str) -> Iterator[bytes]:
-        """Yield the texts of the jobs that workers have or will get, at least those that were sent to `destination`."""
+        """Yield the JSON of running and waiting jobs, including at least those that were sent to `destination`."""
 
     def _scan_list(self, key: str | bytes) -> Iterator[bytes]:
-        # From the end at which jobs are pushed, so that pushes and pops make it skip no job.
+        # Start at the end where jobs are pushed, so that concurrent pushes and pops cannot make the scan skip a job.
         for start in count(0, PAGE_SIZE):
             if not (page := self._read("LRANGE", key, start, start + PAGE_SIZE - 1)):
                 return
@@ -118,9 +123,9 @@ class WorkerRecords(Tracker):
         return self._connect().call(request(*command))[0]
 
     def _read_strings(self, requests: Sequence[bytes]) -> Iterator[bytes]:
-        """Yield the reply to each request; an empty text if there is no such key, or this user may not read it."""
+        """Yield the reply to each request, or empty bytes if the key is missing or this user may not read it."""
         for start in range(0, len(requests), PAGE_SIZE):
-            # Only an error of the first request is raised.
+            # `call` raises only for the first request, so begin with a no-op.
             _, *replies = self._connect().call(request("EVAL", "return 0", 0), *requests[start : start + PAGE_SIZE])
             yield from (reply if isinstance(reply, bytes) else b"" for reply in replies)
 

@@ -33,18 +33,19 @@ def mark_key(token: UUID, tag: str | None = None) -> str:
 def run_script(
     call: Call, batch: Batch, part: Part, settled: Sequence[UUID], replicas: int, timeout: float, tag: str | None = None
 ) -> dict[int, str]:
-    """Push `part` of a batch by running `fence.lua` through `call`. Return a status by `Message.id` for each message
-    that has one: an error, `BEFORE` if an earlier claim pushed it, or `AT` and its stream entry's id. The others were
-    pushed.
+    """Push `part` of a batch by running `fence.lua` through `call`, and return statuses by `Message.id`.
+
+    A status is an error, `BEFORE` if an earlier claim pushed the message, or `AT` followed by a stream entry's id.
+    Messages without a status were pushed.
 
     Args:
         settled: tokens of settled claims, whose fence records the script deletes.
         replicas: the number of replicas that must confirm the push.
         timeout: the send time-out in seconds; half of it is the wait for replicas.
-        tag: hash tag of the slot, in a cluster; None: the part is the whole batch.
+        tag: the slot's hash tag in a cluster, or None if the part is the whole batch.
 
     Raises:
-        SinkUnavailable: nothing of it is known to be delivered.
+        SinkUnavailable: no message of the part is known to be delivered.
         ClaimRevoked: a later claim holds these messages.
     """
     arguments = _arguments(batch, part, settled, tag)
@@ -52,7 +53,7 @@ def run_script(
     try:
         reply, *wait_replies = call(_pack_request(["EVALSHA", SHA, *arguments], part), *wait)
     except NoScriptError:
-        # Known not to have run. EVAL loads it too.
+        # The script has not run, so it is safe to send it in full. EVAL also caches it for the next call.
         reply, *wait_replies = call(_pack_request(["EVAL", SCRIPT, *arguments], part), *wait)
     match reply:
         case [b"revoked"]:
@@ -68,11 +69,11 @@ def run_script(
 
 
 def check_replicas(replicas: int, wait_reply: Any) -> None:
-    """Raise `SinkUnavailable` unless `wait_reply`, the reply to `WAIT`, counts at least `replicas`."""
+    """Raise `SinkUnavailable` unless the reply to `WAIT` confirms at least `replicas` replicas."""
     if isinstance(wait_reply, Exception):
         raise SinkUnavailable(describe(wait_reply), unknown=True)
     if wait_reply < replicas:
-        # The primary has it. Called again, the script pushes nothing, and the replicas get another chance.
+        # The primary has the batch. A repeated call pushes nothing, and waits for the replicas again.
         raise SinkUnavailable(f"{wait_reply} of {replicas} replicas confirmed in time", unknown=True)
 
 

@@ -28,14 +28,14 @@ SILENT_SKIP_S: Final = 30.0
 """Seconds for which a sentinel that did not reply is skipped, if the others suffice."""
 DOWN_FLAGS: Final = {"s_down", "o_down"}
 CONNECTING_MS: Final = 3000
-"""Milliseconds for which a replica counts although a sentinel has no connection to it. A former primary is in that
-state for a moment after each fail-over, and can then be promoted again.
+"""The milliseconds for which a replica counts as promotable although a sentinel has no connection to it. A former
+primary is briefly in that state after each fail-over, and can then be promoted again.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class SentinelView:
-    """The primary and its replicas as one sentinel reports them, or as all do together."""
+    """The primary and its replicas, as reported by one sentinel or combined from several."""
 
     primary: Address
     epoch: int
@@ -97,11 +97,11 @@ class SentinelFence(ServerFence):
     def _fresh_view(self) -> SentinelView:
         """Return the combined view of the sentinels, at most `VIEW_TTL_S` old.
 
-        At least half of them must reply: a promotion needs a majority, so one of those that replied knows of it. Among
-        the replies, the newest configuration wins.
+        At least half of the sentinels must reply. A promotion needs a majority, so at least one reply then reflects it.
+        The reply with the newest configuration wins.
 
         Raises:
-            SinkUnavailable: too few of them confirm a primary, or it is being replaced.
+            SinkUnavailable: too few sentinels confirm a primary, or a fail-over is in progress.
         """
         now = time.monotonic()
         if self._view is None or now - self._queried_at >= VIEW_TTL_S:
@@ -157,7 +157,8 @@ class SentinelFence(ServerFence):
         primary = (address[0].decode(), int(address[1]))
         master = _fields(answers[0])
         flags = set(master["flags"].split(","))
-        # Once a replica is promoted, the address is the new one while the other fields still describe the old one.
+        # Right after a promotion, the address is the new primary's, but the other fields still describe the old
+        # primary.
         is_same_primary = primary == (master["ip"], int(master["port"]))
         if is_same_primary and (DOWN_FLAGS & flags or "disconnected" in flags):
             raise _Unconfirmed("it reports the primary as down")
@@ -176,7 +177,7 @@ def _fields(reply: list[bytes]) -> dict[str, str]:
 def _is_promotable(replica: Mapping[str, str], primary: Address) -> bool:
     """Return whether a replica may be promoted, as Redis's `sentinelSelectSlave` chooses.
 
-    That may also be one whose link to the primary is down, and a former primary that is not demoted yet.
+    This includes a replica whose link to the primary is down, and a former primary that is not demoted yet.
     """
     if (replica["ip"], int(replica["port"])) == primary:
         return False

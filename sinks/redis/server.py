@@ -55,7 +55,7 @@ class ResolvedName:
         try:
             address_infos = socket.getaddrinfo(*self._target, type=socket.SOCK_STREAM)
         except OSError:
-            return  # keep the last addresses, and so the connection
+            return  # Keep the last addresses, so that a DNS failure does not drop the connection.
         self._addresses = frozenset(str(address[0]) for *_, address in address_infos)
 
 
@@ -93,7 +93,7 @@ class ServerFence:
         return self.connection.call(packed)[0]
 
     def push(self, batch: Batch, plan: Plan) -> dict[int, Outcome]:
-        """Push a batch, and return outcomes by id; a message without one is delivered. Raises as `Sink.send` does."""
+        """Push a batch, and return outcomes by id. Unlisted messages are delivered. Raises as `Sink.send` does."""
         timeout = self._config.send_timeout
         try:
             replicas = self.locate_primary()
@@ -143,8 +143,7 @@ def check_server(connection: RedisConnection) -> int:
 
 @cache
 def warn_of_eviction(policy: str) -> None:
-    """Log the risk of a `maxmemory-policy`, once a process for each policy. `"unknown"` means that the server hides
-    it."""
+    """Log the risk of a `maxmemory-policy` once per process. `"unknown"` means that the server hides its policy."""
     text = "redis_eviction policy=%s: %s"
     if policy == "unknown":
         log.info(text, policy, "it should be noeviction, or Redis may drop what it acknowledged", code="redis_eviction")

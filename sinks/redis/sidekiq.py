@@ -111,10 +111,10 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed, Re
     def waiting(self, wanted: Wanted) -> Load:
         """Return the number of jobs that wait in or for the measured queues, and the oldest enqueue time in them.
 
-        They are `wanted.queues`, else the sink's one fixed queue, else all of Sidekiq's queues except shadow queues.
+        The measured queues are `wanted.queues`, or else the sink's fixed queue, or else all but the shadow queues.
         """
         queue_names = wanted.queues or [name for name in [self.config.options.queue.constant] if name]
-        # Before the queues, so that a job which Sidekiq moves there meanwhile is not missed.
+        # Count overdue jobs first, so that a job that Sidekiq moves to its queue meanwhile is not missed.
         overdue = self._count_overdue(queue_names) if wanted.depth else 0
         queues = {name.encode() for name in queue_names} or {
             name for name in self._read("SMEMBERS", self._key("queues")) if not name.endswith(b"-shadow")
@@ -127,8 +127,10 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed, Re
         return Load(sum(lengths.values()) + overdue, min(filter(None, times), default=None))
 
     def _count_overdue(self, queues: Collection[str]) -> int:
-        """Return the number of due jobs in Sidekiq's sets `schedule` and `retry` that are for `queues`; if that is
-        empty, for any but shadow queues. They stay there until a Sidekiq process polls, so for ever if none runs.
+        """Count the due jobs for `queues` in Sidekiq's sets `schedule` and `retry`.
+
+        If `queues` is empty, all but the shadow queues count. Due jobs stay in these sets until a Sidekiq process
+        polls, which never happens if Sidekiq is not running.
         """
 
         def is_measured(job: bytes) -> bool:
@@ -153,7 +155,8 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed, Re
     def failed_jobs(self, since: float) -> Iterator[FailedJob]:
         if not self._is_open:
             self.open()
-        # A score is the time of the next try, or of the death. Neither is before the first failure.
+        # A job's score is the time of its next retry or of its death. Both follow its first failure, so jobs with a
+        # score below `since` can be skipped.
         for key in map(self._key, ("retry", "dead")):
             total = self._read("ZCOUNT", key, repr(since), "+inf")
             for offset in range(0, total, FAILED_PAGE_SIZE):
@@ -210,7 +213,7 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed, Re
     def _encode_job(self, message: Message) -> bytes:
         overrides, template = attributes(message.headers), self.config.options.queue
         queue = overrides.get("queue") or template.render(message, self.config.name)
-        self._lpush(queue)  # It refuses an invalid name.
+        self._lpush(queue)  # This raises `Unsendable` if the queue's name is invalid.
         return self._writer(time.time_ns() // 1000).write(message, queue, overrides, scheduled=False)
 
     def preview(self, message: Message) -> Preview:
@@ -239,7 +242,7 @@ def _is_name_error(job: bytes) -> bool:
 
 
 def _field(job: bytes | None, name: str) -> Any:
-    """Return a field of a job's JSON; None if it has none, or is no JSON object."""
+    """Return a field of a job's JSON, or None if the field is missing or the job is not a JSON object."""
     try:
         return json.loads(job or b"")[name]
     except (ValueError, TypeError, KeyError, RecursionError):

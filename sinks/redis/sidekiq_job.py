@@ -36,13 +36,13 @@ _QUEUE_NAME: Final = re.compile(r"[^\x00-\x1f\x7f]+")
 _LOG_LEVELS: Final = frozenset({"debug", "info", "warn", "error", "fatal", "unknown"})
 
 DEFAULT_RETRIES: Final = 25
-"""The number of retries that Sidekiq makes if `retry` is true, or any other value that is no integer."""
+"""The number of retries that Sidekiq makes if `retry` is true, or any other value that is not an integer."""
 MAX_DEPTH: Final = 100
-"""The most levels of arrays and objects in the JSON that Ruby's library reads and writes (`max_nesting`)."""
+"""The maximum nesting depth that Ruby's JSON library reads and writes (`max_nesting`)."""
 _FLOAT: Final = re.compile(rb"(?<!\d)\d++(?:\.\d++(?:[eE][+-]?\d++)?|[eE][+-]?\d++)")
 """A JSON number that Ruby reads as a Float. Each run of digits is scanned once, however long it is."""
 _NORMALIZE_TABLE: Final = bytes.maketrans(b"123456789E{", b"000000000e[")
-"""Makes all digits, both exponent letters and both opening brackets alike, so that one search finds each."""
+"""Maps all digits to `0`, `E` to `e`, and `{` to `[`, so that a plain substring search finds every variant."""
 _MANY_DIGITS: Final = b"0" * 200
 _ESCAPE: Final = re.compile(rb"\\(?:u[dD][89abAB]..\\u[dD][c-fC-F]..|(u[dD][89a-fA-F])|.)")
 """An escape in a JSON string. The group matches only half a surrogate pair."""
@@ -79,30 +79,30 @@ def _is_line_count(value: Any) -> bool:
 
 
 RULES: Final[Mapping[str, tuple[Callable[[Any], bool], str]]] = {
-    # Sidekiq's client refuses these.
+    # Sidekiq's client refuses invalid values of these attributes.
     "queue": (is_queue_name, EXPECTED_QUEUE),
     "retry_for": (lambda value: is_number(value) and value <= 1_000_000_000, "seconds, up to 1000000000"),
     "tags": (lambda value: isinstance(value, list), "an array"),
-    # With these a worker raises outside its handling of retries, and so loses the job.
+    # An invalid value here makes a worker raise outside its retry handling, which loses the job.
     "retry_queue": (lambda value: _is_text(value) and value != "", "a queue's name"),
     "log_level": (_is_log_level, "debug, info, warn, error, fatal, unknown, or a whole number"),
     "backtrace": (_is_line_count, "true, false or a number of lines"),
     "profile": (lambda value: _is_text(value) or is_number(value), "a text"),
     "profiler_options": (lambda value: isinstance(value, dict), "an object"),
     "retry_count": (lambda value: type(value) is int and value >= 0, "a whole number"),
-    # With these a page of the Web UI fails for all its jobs.
+    # An invalid value here breaks a whole page of the Web UI.
     "failed_at": (is_number, "a time as a number"),
     "retried_at": (is_number, "a time as a number"),
     "error_message": (_is_text, "a text"),
     "cattr": (lambda value: isinstance(value, (dict, list)), "an object or an array"),
-    # The sink's own.
+    # Only the sink reads this attribute.
     "retries_used": (lambda value: type(value) is int and value >= 0, "a whole number"),
 }
 """For each job attribute, a check of its value and a description of valid values. Other attributes are not checked.
 The gem has the same rules, in `job_attributes.rb`."""
 
 _OFF_IF_FALSE: Final = RULES.keys() - {"queue", "cattr", "retries_used"}
-"""The attributes for which Sidekiq takes false as it takes null: as absent."""
+"""The attributes that Sidekiq treats as absent if they are false."""
 
 
 def attributes(headers: Mapping[str, Any]) -> dict[str, Any]:
@@ -125,7 +125,7 @@ def attributes(headers: Mapping[str, Any]) -> dict[str, Any]:
     elif header.get("wrapped") is False:
         job_attributes["wrapped"] = False
     if is_number(job_attributes.get("retry_for")):
-        job_attributes["retry_for"] = int(job_attributes["retry_for"])  # as its client does
+        job_attributes["retry_for"] = int(job_attributes["retry_for"])  # Sidekiq's client does the same.
     return job_attributes
 
 
@@ -149,7 +149,7 @@ class JobWriter:
     def write(self, message: Message, queue: str, overrides: Mapping[str, Any], *, scheduled: bool) -> bytes:
         """Return a message's JSON as a Sidekiq job.
 
-        `overrides` holds the job attributes from its header `sidekiq`; a `scheduled` job gets no `enqueued_at`. Raises
+        `overrides` holds the job attributes from the header `sidekiq`. A `scheduled` job gets no `enqueued_at`. Raises
         `Unsendable` if the message is not JSON, or Sidekiq could not read it.
         """
         runs = runs_left(message.headers) if message.headers else None
@@ -177,10 +177,12 @@ class JobWriter:
         )
 
     def _json_prefix(self, kind: str, queue: str, overrides: Mapping[str, Any], runs: int | None) -> bytes:
-        """Return the start of a job's JSON, without the closing brace: its class, queue, `retry` and the attributes
-        `overrides`. `runs` is what remains of a moved job's own limit."""
+        """Return the start of a job's JSON, without the closing brace: its class, queue, `retry` and `overrides`.
+
+        `runs` is the number of attempts that a job moved from another queue has left.
+        """
         wrapper = overrides.get("class", ACTIVE_JOB_CLASS if self._active_job and "wrapped" not in overrides else None)
-        # Data that ActiveJob has serialized names its class itself.
+        # Data that ActiveJob has serialized already contains the class name, so do not rename the kind.
         name = kind if "class" in overrides else self._name_of(kind)
         names = {"class": wrapper, "wrapped": name} if wrapper else {"class": name}
         if name != kind:
@@ -206,13 +208,13 @@ def _check_readable(text: bytes, max_depth: int, label: str) -> None:
     """Raise `Unsendable` if Ruby could not read this JSON text, or could not write it back for a retry.
 
     Args:
-        max_depth: the most levels of arrays and objects.
+        max_depth: the maximum nesting depth of arrays and objects.
         label: the text's name in the error.
     """
     normalized_text = text.translate(_NORMALIZE_TABLE)
     if normalized_text.count(b"[") > max_depth and (depth := nesting_depth(text)) > max_depth:
         raise Unsendable(f"{label} {depth} levels deep; a job holds at most {max_depth}, as Ruby reads JSON")
-    # A regular expression for the same shapes takes ten times as long.
+    # Look for long numbers with substring searches first, because a regular expression takes ten times as long.
     may_be_large = b"0e000" in normalized_text or b"0e+000" in normalized_text or _MANY_DIGITS in normalized_text
     if may_be_large and any(math.isinf(float(number)) for number in _FLOAT.findall(without_strings(text))):
         raise Unsendable(f"a number in the {label} is larger than any Float of Ruby")

@@ -1,4 +1,4 @@
-"""The check of `relay doctor` that a Sidekiq process listens where the jobs go."""
+"""The `relay doctor` check that a Sidekiq process listens to each queue that gets jobs."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from sinks.redis.server import read_info
 from sinks.shared.names import listed
 
 MAX_QUEUES: Final = 100
-"""The number of queues without a worker whose lengths are read."""
+"""The maximum number of unserved queues whose length is checked."""
 
 
 def examine_workers(connection: RedisConnection, prefix: str, backlog: Backlog) -> Iterator[Finding]:
@@ -36,7 +36,7 @@ def examine_workers(connection: RedisConnection, prefix: str, backlog: Backlog) 
         nonempty_queues = {
             name for name in sorted(all_queues - served_queues)[:MAX_QUEUES] if read("LLEN", queue_prefix + name)
         }
-        # Workers that are scaled to zero have left their counter behind.
+        # If `stat:processed` exists, Sidekiq has used this database, and its workers are merely scaled to zero.
         if not live_processes and not read("GET", f"{prefix}stat:processed"):
             for name in read_info(connection, "keyspace"):
                 if name.startswith("db") and processes(number := name.removeprefix("db")):

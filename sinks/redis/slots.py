@@ -35,7 +35,7 @@ NO_ANSWER: Final = (redis.ConnectionError, redis.TimeoutError)
 
 
 class ClusterServers:
-    """The servers of a Redis Cluster, with the methods of `ServerFence` that push nothing."""
+    """The servers of a Redis Cluster, with the same methods for connecting and reading as `ServerFence`."""
 
     def __init__(self, location: Location, config: SinkConfig[RedisOptions]) -> None:
         self._cluster = Cluster(location, config)
@@ -107,7 +107,8 @@ class SlotFence(ClusterServers):
 
     def _push_parts(self, batch: Batch, parts: Mapping[int, Part]) -> dict[int, dict[int, str] | SinkUnavailable]:
         """Push each part. Return, by slot, the result of `run_script` or the error that prevented one."""
-        self._cluster.refresh(force=bool(self._unresponsive_nodes))  # another node may serve their slots by now
+        # Another node may have taken over the slots of an unresponsive node.
+        self._cluster.refresh(force=bool(self._unresponsive_nodes))
         results: dict[int, dict[int, str] | SinkUnavailable] = {}
         settled_tokens: dict[int, list[UUID]] = {}
         for token in batch.settled:
@@ -115,7 +116,7 @@ class SlotFence(ClusterServers):
                 settled_tokens.setdefault(slot, []).append(token)
         node_errors: dict[Address | None, SinkUnavailable] = {}
         deadline = time.monotonic() + self._config.send_timeout
-        # Nodes that do not answer come last: they must not use up the time of the others.
+        # Call unresponsive nodes last, so that they do not use up the time of healthy nodes.
         for slot in sorted(parts, key=lambda slot: self._cluster.owner(slot) in self._unresponsive_nodes):
             node = self._cluster.owner(slot)
             if slot in self._replies:
@@ -166,5 +167,5 @@ class SlotFence(ClusterServers):
     def _delete_marks(self, settled_tokens: Mapping[int, Sequence[UUID]]) -> None:
         """Delete the fence records of settled claims, whose tokens are given by slot. Failures are ignored."""
         for slot, tokens in settled_tokens.items():
-            with suppress(SinkUnavailable):  # marks expire anyway
+            with suppress(SinkUnavailable):  # The marks expire anyway.
                 self._cluster.call(slot, *[request("DEL", mark_key(token, TAGS[slot])) for token in tokens])

@@ -1,10 +1,12 @@
 """Reads a Redis stream as a member of a consumer group.
 
-An entry belongs to whoever has claimed it within the last lease. So all members use one consumer name, and Redis keeps
-no name of a process that has ended. The number of an entry's deliveries tells a member whether it still has it.
+An entry belongs to the member that claimed it within the last lease period. All members therefore share one consumer
+name, so that Redis does not accumulate the names of dead processes. A member detects that it has lost an entry by a
+change in the entry's delivery count.
 
-Redis spreads a key's entries over all members. In an ordered sink, only the member that has the group's *turn* reads.
-The turn is a key with a lease. Every command checks it in the same script, so a member that wakes up changes nothing.
+Redis spreads a key's entries over all members. So in an ordered sink, only the member that holds the group's *turn*
+reads. The turn is a lock: a Redis key with a lease. Each command checks the turn atomically in a script, so a stalled
+member that has lost the turn cannot change anything.
 """
 
 from __future__ import annotations
@@ -39,11 +41,11 @@ from sinks.shared.envelopes.reading import (
 
 CONSUMER: Final = "outbox-relay"
 IN_DOUBT_CONSUMER: Final = "outbox-relay-doubtful"
-"""The consumer name of the entries that were given back, and that a member may have stored in the outbox."""
+"""The consumer name for released entries that a member may already have stored in the outbox."""
 MAX_IDS: Final = 1000
-"""The most entries in one command. A script can pass on 8,000 arguments."""
+"""The maximum number of entries in one command. A Lua script can pass at most about 8,000 arguments."""
 CHECK_INTERVAL_S: Final = 1.0
-"""The seconds between two looks for abandoned entries, and for a free turn."""
+"""The seconds between searches for abandoned entries. A member checks for a free turn four times as often."""
 MIN_BLOCK_S: Final = 0.01
 
 _TURN_LUA, _SOURCE_LUA = (Path(__file__).with_name(name).read_text("utf-8") for name in ("turn.lua", "source.lua"))
@@ -56,7 +58,10 @@ _FIELDS: Final = {b"message_id": "message_id", b"kind": "kind", b"created_at": "
 
 
 class StreamSource(Source):
-    """One member. `servers` returns its own connections, to the current primary, and `disconnect` closes them."""
+    """One member of a consumer group.
+
+    `servers` returns the member's connections to the current primary, and `disconnect` closes them.
+    """
 
     def __init__(
         self,
@@ -81,12 +86,12 @@ class StreamSource(Source):
         self._lease: BrokerLease | None = None
         """None until this member has joined, and in an ordered sink has the turn."""
         self._leased: dict[bytes, int] = {}
-        """The entries that this member has, each with the number of its deliveries."""
+        """The delivery count of each entry that this member holds, by entry id."""
         self._to_acknowledge: list[bytes] = []
         self._to_release: dict[bytes, str] = {}
-        """The entries to give back, each with the consumer name that it gets."""
+        """The entries to release, each with the consumer name to assign it to."""
         self._reclaim_cursor: bytes | None = None
-        """The id after which the search for abandoned entries goes on; None between two searches."""
+        """The id after which the search for abandoned entries continues, or None between searches."""
         self._check_at = self._renew_at = 0.0
 
     def fetch(self, most: int, wait_s: float) -> Sequence[Record]:
@@ -103,7 +108,8 @@ class StreamSource(Source):
             if "NOGROUP" in error.reason or "NOTURN" in error.reason:
                 self.close()
             elif self._ordered:
-                # After a lost reply, entries are pending that this member has not seen. They come before later ones.
+                # A lost reply leaves pending entries that this member has never seen. To keep the order, claim them
+                # before reading new entries. The new epoch invalidates commands that are still in flight.
                 self._reclaim_cursor, self._epoch = b"0-0", self._epoch + 1
             if "NOTURN" not in error.reason:
                 raise
@@ -153,7 +159,7 @@ class StreamSource(Source):
             return None
         return f'stream "{self._stream}" in group "{self._group}". Give each sink its own consume.group'
 
-    # The membership.
+    # Group membership.
 
     @property
     def _token(self) -> str:
@@ -174,7 +180,7 @@ class StreamSource(Source):
         return self._lease
 
     def _create_group(self) -> None:
-        # Check before creating the group, because an error reply would cost the connection.
+        # Check before creating the group, because an error reply makes `RedisConnection` disconnect.
         if not self._send("EXISTS", self._stream) or self._group_info() is None:
             try:
                 self._send("XGROUP", "CREATE", self._stream, self._group, *self._lag.start_of_new_group(), "MKSTREAM")
@@ -217,7 +223,7 @@ class StreamSource(Source):
                 ]
             ):
                 arguments = self._with_deliveries(ids)
-                # Even if the reply is lost, another member may have them from now on.
+                # Forget the entries first, because another member may take them even if the reply is lost.
                 for entry_id in ids:
                     del self._leased[entry_id]
                 self._lag.report_deleted(self._run_operation("release", consumer, *arguments)[1])
@@ -238,7 +244,7 @@ class StreamSource(Source):
         reply = self._run_operation("read", CONSUMER, limit, self._subscription.fetch_bytes)
         if isinstance(reply, list):
             self._lag.report_skipped(reply.pop())
-            # After a rewind or a fail-over, entries that this member still has come again.
+            # Skip entries that this member already holds. Redis delivers them again after a rewind or a fail-over.
             leased = self._leased
             return [
                 self._record_of(lease, entry_id, raw_fields, 1)
@@ -253,7 +259,7 @@ class StreamSource(Source):
         return []
 
     def _claim_abandoned(self, lease: BrokerLease, limit: int, cursor: bytes) -> list[Record]:
-        """Take the next entries whose lease has run out. With the turn, that is all entries that are pending."""
+        """Claim the next entries whose lease has expired. The holder of the turn claims all pending entries."""
         idle_ms = 0 if self._ordered else self._lease_ms
         pending = self._send_fenced("XPENDING", self._stream, self._group, "IDLE", idle_ms, b"(" + cursor, "+", limit)
         candidates = {entry_id: (owner, count) for entry_id, owner, _, count in pending if entry_id not in self._leased}
@@ -266,7 +272,8 @@ class StreamSource(Source):
             self._reclaim_cursor = tried_ids[-1]
         else:
             self._reclaim_cursor = pending[-1][0] if len(pending) == limit else None
-        # The missing entries are another member's by now, or deleted. Redis 6 keeps deleted ones pending until an XACK.
+        # Entries that could not be claimed were taken by another member, or deleted. Acknowledge the deleted entries,
+        # because Redis 6 keeps them pending until then.
         self._to_acknowledge += self._lag.report_deleted({*tried_ids} - entries.keys())
         records = []
         for position, raw_fields in entries.items():

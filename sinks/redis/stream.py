@@ -43,7 +43,7 @@ EXPECTED_STREAM: Final = (
 
 
 def is_stream_name(name: str) -> bool:
-    """Return whether `name` is a safe stream name: printable, and no key of Sidekiq or of the relay."""
+    """Return whether `name` is a safe stream name: printable, and not reserved by Sidekiq or the relay."""
     return name not in _RESERVED and not name.startswith(_RESERVED_PREFIXES) and name.isprintable()
 
 
@@ -67,7 +67,7 @@ class RedisStreamOptions(RedisOptions, StructuredOptions):
     @field_validator("stream")
     @classmethod
     def _check_stream(cls, stream: Template) -> Template:
-        # Of a template only its beginning and its control characters are known before there is a message.
+        # Without a message, a template can only be checked for a reserved prefix and for control characters.
         if not is_stream_name(stream.constant or stream.text):
             raise ValueError(EXPECTED_STREAM)
         return stream
@@ -232,8 +232,8 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
         if not (first_unread := self._read("XRANGE", stream, start, "+", "COUNT", 1)):
             return 0, None
         if (lag is None or lag < 1) and wanted.depth:
-            # Unknown before Redis 7, and after entries were deleted; wrong after a wrong ENTRIESREAD. Counted in the
-            # server, so that they do not travel.
+            # Redis does not know the lag before version 7 or after deletions, and a bad ENTRIESREAD makes it wrong. So
+            # count the entries, in a script that avoids transferring them.
             lag = self.fence.read(stream, request("EVAL", _COUNT_SCRIPT, 1, stream, start, wanted.depth))
         return None if lag is None else min(lag, length), int(first_unread[0][0].split(b"-")[0]) / 1000
 

@@ -27,8 +27,10 @@ class StreamTracker(Tracker):
 
     Args:
         read: takes a key and a packed request about it, and returns the reply.
-        stream: the sink's one stream; None if messages choose theirs. Such a stream is followed from its first job on.
-        notes: its key "streams" has the gaps, by stream and group. A ramp that an earlier release began has none.
+        stream: the sink's only stream, or None if it depends on the message. In that case, each stream is tracked from
+            its first job on.
+        notes: the ramp's stored state. Its key "streams" holds the gaps by stream and group, and is missing if an
+            earlier release began the ramp.
     """
 
     def __init__(
@@ -58,7 +60,7 @@ class StreamTracker(Tracker):
     def results(self, destination: str, jobs: Sequence[SentJob]) -> Sequence[JobResult]:
         if not jobs:
             return []
-        # Before the pending lists, so that an entry which is read meanwhile does not look acknowledged.
+        # Read the groups before their pending lists, so that an entry delivered in between does not look acknowledged.
         groups = self._read_groups(destination)
         results = [FINISHED if groups else JobResult("unknown", "the stream has no consumer group")] * len(jobs)
         first_id = min((job.position for job in jobs), key=_id_as_int)
@@ -104,7 +106,7 @@ class StreamTracker(Tracker):
             elif not group[b"consumers"] or (count is None and gaps.note["counted"]):
                 gaps.move(_next_unread(group), _MOVED)
             else:
-                # What the last check found both unread and trimmed, the group cannot have read since.
+                # Entries that were both unread and trimmed at the last check cannot have been read since.
                 gaps.move(min(_next_unread(group), max(gaps.next, gaps.note["oldest"])), _TRIMMED)
                 gaps.move(_next_unread(group))
             gaps.note.update(

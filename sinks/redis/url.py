@@ -34,7 +34,7 @@ class Location:
     """The name under which the sentinels monitor the primary."""
 
     def __str__(self) -> str:
-        """Describe the servers and the database, without login and options. Equal for URLs that name the same ones."""
+        """Describe the servers and the database, without login and options, in a canonical form."""
         database = self.options.get("db", 0)
         if self.kind == "server":
             address = self.options.get("path") or f"{self.options.get('host')}:{self.options.get('port', _SERVER_PORT)}"
@@ -43,14 +43,14 @@ class Location:
         return f"redis {self.kind} {hosts}/{self.service}/{database}"
 
     def is_same_database(self, other: Location) -> bool:
-        """Return whether the URLs show that both are one database. One common sentinel or node is enough."""
+        """Return whether both URLs name the same database. One shared sentinel or node is enough."""
         return str(self) == str(replace(other, addresses=self.addresses)) and (
             self.kind == "server" or not {*self.addresses}.isdisjoint(other.addresses)
         )
 
 
 def parse(url: str) -> Location:
-    """Parse a Redis URL. Raises `ValueError` if it has none of the forms."""
+    """Parse a Redis URL. Raises `ValueError` if it is malformed."""
     url = _normalize_scheme(url.strip())
     parts = urlsplit(url)
     transport, _, kind = parts.scheme.partition("+")
@@ -71,7 +71,7 @@ def parse(url: str) -> Location:
 
 
 def _normalize_scheme(url: str) -> str:
-    """Return `url` with the scheme that redis-py knows, if it has Valkey's or Celery's name for it."""
+    """Replace Valkey's and Celery's URL schemes with the equivalents that redis-py knows."""
     scheme, separator, rest = url.partition("://")
     scheme = re.sub("^valkey", "redis", scheme.lower())
     if scheme == "redis+socket":
@@ -106,7 +106,7 @@ def _validate_url(url: str) -> str:
     try:
         parse(url)
     except ValueError as error:
-        # Any other text of what went wrong may quote the URL, and with it the password.
+        # Do not pass the error's text on, because it may quote the URL with its password.
         if parameter := re.match(r"Invalid value for \W(\w+)\W in connection URL", str(error)):
             raise ValueError(f'a Redis URL with a valid value for the parameter "{parameter[1]}"') from None
         raise ValueError(

@@ -1,1 +1,1 @@
-"""Turns a job's annotated arguments into plain JSON and back. It needs only the standard library."""
+"""Converts a job's annotated arguments to plain JSON and back, using only the standard library."""

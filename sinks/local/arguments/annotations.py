@@ -1,4 +1,4 @@
-"""Finds the codec of an annotation. A type that has none stands for plain JSON."""
+"""Finds the codec of an annotation. A type without a codec is treated as plain JSON."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ _MAPPINGS: Final[dict[Any, Any]] = {
     **{cls: cls for cls in (OrderedDict, Counter)},
 }
 _QUALIFIERS: Final = frozenset({"Annotated", "Final", "Required", "NotRequired", "ReadOnly"})
-"""The forms that only wrap a type. They are known by name, because `typing_extensions` has its own."""
+"""The typing forms that only wrap a type. They are matched by name, because `typing_extensions` redefines them."""
 
 
 def codec_of(annotation: Any, scope: Scope) -> Codec:
@@ -48,7 +48,7 @@ def codec_of(annotation: Any, scope: Scope) -> Codec:
 
 
 def evaluate_annotation(annotation: Any, scope: Scope) -> Any:
-    """Return an annotation that is no longer text. Raises `Mismatch`."""
+    """Evaluate a string annotation or a forward reference. Raises `Mismatch`."""
     while isinstance(annotation, str | ForwardRef):
         annotation = scope.evaluate(annotation if isinstance(annotation, str) else annotation.__forward_arg__)
     return annotation
@@ -110,8 +110,9 @@ def _record_codec(cls: Any, scope: Scope) -> Codec | None:
             field.name: field.default is field.default_factory is MISSING for field in fields(cls) if field.init
         }
         return Dataclass(
-            cls, {name: Field(codec_of(*_field_hint(cls, name, scope)), required[name]) for name in required}
-        )  # type: ignore[arg-type]
+            cls,  # type: ignore[arg-type]
+            {name: Field(codec_of(*_field_hint(cls, name, scope)), required[name]) for name in required},  # type: ignore[arg-type]
+        )
     if issubclass(cls, tuple) and hasattr(cls, "_fields"):
         return FixedTuple(
             cls, [codec_of(*_field_hint(cls, name, scope)) for name in cls._fields], len(cls._field_defaults)
@@ -123,7 +124,7 @@ def _record_codec(cls: Any, scope: Scope) -> Codec | None:
 
 def _typed_dict_field(cls: Any, name: str, scope: Scope) -> Field:
     annotation, scope = _field_hint(cls, name, scope)
-    # A class cannot see these forms in an annotation that is text.
+    # `__required_keys__` ignores `Required` and `NotRequired` in string annotations, so check the string too.
     text = getattr(annotation, "__forward_arg__", "")
     is_required = "NotRequired[" not in text and ("Required[" in text or name in cls.__required_keys__)
     return Field(codec_of(annotation, scope), is_required)
@@ -133,7 +134,7 @@ def _field_hint(cls: type, name: str, scope: Scope) -> tuple[Any, Scope]:
     """Return the annotation of a field, and the scope of the class that declares it."""
     for base in cls.__mro__:
         if name in (hints := inspect.get_annotations(base)):
-            # A `TypedDict` has the keys of its bases as its own.
+            # A `TypedDict` copies the annotations of its bases, which may come from other modules.
             module = getattr(hints[name], "__forward_module__", None)
             return hints[name], _scope_of(base, scope, module)
     return Any, scope

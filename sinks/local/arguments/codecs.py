@@ -1,6 +1,6 @@
-"""The conversions between JSON and the values of one type each.
+"""Codecs, each of which converts the values of one type to JSON and back.
 
-An error names types, parameters and fields, which are code. It never has a value or a key, which are data.
+Errors name types, parameters and fields. They never quote a value or a key, because those are payload data.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ SCALARS: Final = frozenset({str, int, float, bool, type(None)})
 
 
 class Mismatch(Exception):
-    """A value is not what its annotation says.
+    """A value does not match its annotation.
 
     Args:
         is_other_version: True if a name or a member is unknown or missing, as after a change of the code.
-        is_refusal: True if the value has the right form, but a constructor or a validator has refused it. That may
-            depend on the time or on other data, so no deployment needs to cure it.
+        is_refusal: True if the value has the right shape, but a constructor or a validator rejected it. Validation may
+            depend on the time or on other data, so a retry can succeed without a new deployment.
     """
 
     def __init__(self, problem: str, *, is_other_version: bool = False, is_refusal: bool = False) -> None:
@@ -37,7 +37,7 @@ class Mismatch(Exception):
 
 @contextmanager
 def error_path(step: str) -> Iterator[None]:
-    """Put a step, such as ".city", before the path of a `Mismatch`."""
+    """Prepend a step, such as ".city", to the path of any `Mismatch` that the block raises."""
     try:
         yield
     except Mismatch as error:
@@ -66,7 +66,7 @@ class Codec(ABC):
 
 @dataclass
 class PlainJson(Codec):
-    """JSON as it is. Only a union checks the `types`, to choose its member."""
+    """Passes JSON values through unchanged. Only a union checks `types`, to choose among its members."""
 
     types: tuple[type, ...] = (object,)
 
@@ -95,7 +95,7 @@ PLAIN: Final = PlainJson()
 
 
 class LazyCodec(Codec):
-    """An annotation that is read at its first use. So it may contain itself, or name what is defined further down."""
+    """A codec that is built on first use, so that its annotation may be recursive or contain forward references."""
 
     def __init__(self, build: Callable[[], Codec]) -> None:
         self._build = build
@@ -141,7 +141,7 @@ class Scalar(Codec):
         raise Mismatch(f"expected a valid {self.cls.__name__}")
 
     def round_trips(self, raw: Any) -> bool:
-        """Return whether `encode` gives exactly this for some value. `decode` takes further forms."""
+        """Return whether `raw` is in exactly the format that `encode` writes. `decode` also accepts other formats."""
         with suppress(Mismatch):
             return bool(self.write(self.decode(raw)) == raw)
         return False
@@ -149,7 +149,7 @@ class Scalar(Codec):
 
 @dataclass
 class EnumCodec(Codec):
-    """An enum, by its member's value. If JSON cannot hold all values, the members' names stand for them."""
+    """Encodes an enum member as its value, or as its name if any value of the enum is not a JSON scalar."""
 
     cls: type[Enum]
 
@@ -199,7 +199,7 @@ class CollectionCodec(Codec):
             raise _unexpected("a set" if is_set else "a list or a tuple", value)
         with error_path("[…]"):
             items = [self.item_codec.encode(element) for element in value]
-        # The order of a set differs from process to process.
+        # Sort sets, because their iteration order differs between processes.
         return sorted(items, key=repr) if is_set else items
 
     def decode(self, raw: Any) -> Any:
@@ -211,7 +211,7 @@ class CollectionCodec(Codec):
 
 @dataclass
 class FixedTuple(Codec):
-    """A tuple with a type for each place. In a named tuple, the last `default_count` places have defaults."""
+    """A tuple with a type for each position. In a named tuple, the last `default_count` items have defaults."""
 
     cls: type
     item_codecs: Sequence[Codec]
@@ -237,7 +237,7 @@ class FixedTuple(Codec):
 
 @dataclass
 class MappingCodec(Codec):
-    """A mapping. A key that is no text is written as its JSON."""
+    """A mapping. Keys that are not strings are written as JSON text."""
 
     cls: Callable[[dict[Any, Any]], Any]
     key: Codec
@@ -316,7 +316,7 @@ class Dataclass(Codec):
 
 
 class TypedDictCodec(Dataclass):
-    """A `TypedDict`. It may have further keys."""
+    """A `TypedDict`. Undeclared keys are allowed."""
 
     def encode(self, value: Any) -> Any:
         self._check_required(value)
@@ -330,7 +330,9 @@ class TypedDictCodec(Dataclass):
 
 @dataclass
 class UnionCodec(Codec):
-    """A union. JSON does not tell the member, so the first that takes a value gets it. Plain JSON comes last."""
+    """A union. JSON does not record the type, so the first member that accepts a value converts it. Plain JSON is tried
+    last.
+    """
 
     alternatives: Sequence[Codec]
 
@@ -343,13 +345,13 @@ class UnionCodec(Codec):
         return sorted(members, key=lambda codec: isinstance(codec, PlainJson))
 
     def encode(self, value: Any) -> Any:
-        # A Decimal takes a whole number too, and a date takes a datetime, but only if no other member does.
+        # Try exact types first, because an int also fits the Decimal codec, and a datetime is also a date.
         members = sorted(self.members, key=lambda codec: isinstance(codec, Scalar) and type(value) is not codec.cls)
         return self._try_members(members, value, "encode")
 
     def decode(self, raw: Any) -> Any:
         members = sorted(self.members, key=lambda codec: isinstance(codec, Scalar) and type(raw) is not str)
-        # A datetime takes the text of a date too, but only if no other type writes that text.
+        # The datetime codec also parses dates, so prefer the codec that would have written exactly this text.
         scalars = [codec for codec in members if isinstance(codec, Scalar)]
         if len(scalars) > 1 and (exact_codec := next((codec for codec in scalars if codec.round_trips(raw)), None)):
             members = [codec for codec in members if codec is exact_codec or not isinstance(codec, Scalar)]
@@ -369,7 +371,7 @@ class UnionCodec(Codec):
 
 
 def check_same(original: Any, restored: Any) -> None:
-    """Raise `Mismatch` unless a value arrives as it was sent. A list and a tuple count as the same."""
+    """Raise `Mismatch` unless the restored value equals the original. Lists and tuples count as the same type."""
     if (names := field_names(original)) is not None and type(original) is type(restored):
         for name in (*names, *_private_names_with_default_value(restored)):
             with error_path(f".{name}"):
@@ -400,7 +402,11 @@ def field_names(value: Any) -> Iterable[str] | None:
 
 
 def _private_names_with_default_value(model: Any) -> Iterator[str]:
-    """Yield the private attributes that a model has not built for itself, as it would a lock. JSON has none of them."""
+    """Yield the names of a model's private attributes that still have their plain default.
+
+    JSON omits private attributes, so a caller's change to these would be lost. Attributes that the model builds for
+    itself, such as a lock, are skipped.
+    """
     for name, attribute in getattr(type(model), "__private_attributes__", {}).items():
         if attribute.default_factory is None and getattr(model, name, attribute.default) == attribute.default:
             yield name
@@ -414,7 +420,8 @@ def _are_comparable_sequences(original: Any, restored: Any) -> bool:
 
 def _is_same_value(original: Any, restored: Any) -> bool:
     if isinstance(original, datetime | time) and isinstance(restored, datetime | time):
-        # In the hour that a clock repeats, times of different zones are never equal.
+        # Compare the text, because Python never treats times of different zones as equal during the repeated hour at
+        # the end of daylight saving time.
         return original.isoformat() == restored.isoformat()
     if isinstance(original, Decimal) and isinstance(restored, Decimal):
         return original.compare_total(restored) == 0 or original == restored

@@ -1,4 +1,4 @@
-"""The conversion of pydantic's models and types. It uses the application's pydantic, and imports none."""
+"""Codecs for pydantic's models and types. They use the pydantic that the application has already imported."""
 
 from __future__ import annotations
 
@@ -17,15 +17,17 @@ _VERSION_ERRORS: Final = frozenset(
     {"missing", "extra_forbidden", "enum", "literal_error", "union_tag_invalid", "unexpected_keyword_argument"}
     | {"value_error.missing", "value_error.extra", "type_error.enum", "value_error.const"}
 )
-"""The types of pydantic's errors for a field or a member that is unknown or missing, in its versions 2 and 1."""
+"""The error types of pydantic 2 and 1 for an unknown or missing field or member."""
 _SHAPE_ERRORS: Final = re.compile(
     r"_(type|parsing|than|equal|short|long|mismatch|float|inexact)$|^type_error|\.(number|any_str)\."
 )
-"""The types of its errors for a value that an annotation or a constraint rules out, whenever it is checked."""
+"""Matches pydantic's error types for a value that violates an annotation or a constraint. No retry can fix these."""
 
 IS_FROM_MODEL: Final = ContextVar("whether a model has written the JSON", default=False)
-"""True while an argument is read that a caller has passed as its type. A key that the worker's model ignores is then a
-field of another version. In JSON that others write, it may be of no interest.
+"""True while decoding an argument that the caller passed as an instance of its annotated type.
+
+If the worker's model ignores a key in such an argument, the caller must have another version of the model. JSON from
+other writers may have extra keys that do not matter.
 """
 _Path = tuple[str | int, ...]
 
@@ -52,7 +54,7 @@ class Model(Codec):
         self._options = {"by_alias": True, "by_name": True} if has_option else {}
 
     def _dump(self, value: Any, *, by_alias: bool, exclude_unset: bool = False) -> Any:
-        # A warning would quote the value. What it warns of is found when the value is read back.
+        # Disable warnings, because they quote the value. The round trip in `_encode` detects the same problems.
         options = {"by_alias": by_alias, "exclude_unset": exclude_unset}
         return json.loads(self._adapter.dump_json(value, round_trip=True, warnings=False, **options))
 
@@ -62,7 +64,7 @@ class Model(Codec):
     def encode(self, value: Any) -> Any:
         if self._fields is not None and not isinstance(value, self._cls):
             raise Mismatch(f"expected {self._cls.__name__}, got {type(value).__name__}")
-        # A model may write an alias that it does not read.
+        # A model may not accept its own serialization aliases, so fall back to the field names.
         with suppress(Mismatch):
             return self._encode(value, by_alias=True)
         return self._encode(value, by_alias=False)
@@ -87,15 +89,16 @@ class Model(Codec):
         return value
 
     def _count_ignored(self, raw: Any, value: Any) -> int:
-        """Return the number of fields in `raw`, at any depth, that have had no effect on the `value` made of it."""
+        """Return the number of fields in `raw`, at any depth, that had no effect on the decoded `value`."""
         ignored_count = 0
-        with suppress(Exception):  # A model that cannot be written again has nothing to compare with.
+        with suppress(Exception):  # If the model cannot be serialized, there is nothing to compare.
             if (dumped_json := self._dump(value, by_alias=True)) == raw:
                 return 0
             lost_paths = set(_key_paths(raw)).difference(
                 _key_paths(dumped_json), _key_paths(self._dump(value, by_alias=False))
             )
-            # An alias or a validator may have given a key's value to another field. So try each field without it.
+            # An alias or a validator may have moved a key's value to another field. So a key counts as ignored only if
+            # decoding without it gives the same result.
             fields = {
                 tuple(step for step in path if type(step) is str): path
                 for path in lost_paths
@@ -111,7 +114,7 @@ class Model(Codec):
     def _mismatch(self, error: Exception) -> Mismatch:
         get_errors = getattr(error, "errors", None) if type(error).__name__ == "ValidationError" else None
         errors: Any = get_errors() if callable(get_errors) else [{"type": type(error).__name__, "loc": ()}]
-        # A validator's refusal counts first: each other member of a union has an error too.
+        # Prefer a validator's error, because in a union all the other members report errors too.
         refusals = [
             detail
             for detail in errors
@@ -120,7 +123,7 @@ class Model(Codec):
         main_error = (refusals or errors)[0]
         problem = f"expected a valid {self._cls.__name__} ({main_error['type']})"
         mismatch = Mismatch(problem, is_other_version=main_error["type"] in _VERSION_ERRORS, is_refusal=bool(refusals))
-        # The rest of the location may have keys of the payload.
+        # Report only the top-level field, because the rest of the location may contain keys of the payload.
         for name, field in (self._fields or {}).items():
             if main_error["loc"] and main_error["loc"][0] in (name, field.alias):
                 mismatch.path = f".{name}"

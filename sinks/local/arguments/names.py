@@ -1,4 +1,4 @@
-"""Evaluates an annotation that is text, also if its names are imported only under `TYPE_CHECKING`."""
+"""Evaluates string annotations, even if their names are imported only under `TYPE_CHECKING`."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ class Scope:
     variables: Mapping[Any, Any] = field(default_factory=dict)
     """The codec of each type variable of a generic class."""
     classes: dict[type, Any] = field(default_factory=dict)
-    """The codecs of the classes that a job's annotations have led to. A recursive class needs only one."""
+    """A cache of codecs by class, so that a recursive class reuses its own codec."""
 
     def evaluate(self, text: str) -> Any:
-        """Return the annotation that a text of the application's source stands for. Raises `Mismatch`."""
+        """Evaluate a string annotation from the application's source. Raises `Mismatch`."""
         try:
             return eval(text, {}, self)  # type: ignore[arg-type]  # noqa: S307 - as `typing.get_type_hints` does
         except Exception as error:  # noqa: BLE001 - it may have run an import
@@ -39,7 +39,7 @@ class Scope:
         for names in (self.local_names, self.module, vars(builtins)):
             if name in names:
                 return names[name]
-        # Only the statements that give this name are run. The others may be slow, or for type checkers alone.
+        # Run only the statements that define this name. The others may be slow, or may fail at run time.
         namespace: dict[str, Any] = {}
         for statement in _type_checking_definitions(self.module["__name__"]).get(name, ()):
             code = compile(ast.Module([statement], []), "<annotation>", "exec")
@@ -48,7 +48,7 @@ class Scope:
 
 
 def local_types(function: Any) -> dict[str, Any]:
-    """Return the types among the variables of the running function that defines `function`, as a test may."""
+    """Return the local types of the running function that defines `function`. Tests often define jobs this way."""
     outer_name, is_nested, _ = getattr(function, "__qualname__", "").rpartition(".<locals>.")
     frame = inspect.currentframe() if is_nested else None
     while frame is not None and frame.f_code.co_qualname != outer_name:
@@ -66,7 +66,7 @@ def _is_alias(value: Any) -> bool:
 
 @lru_cache(256)
 def _type_checking_definitions(module: str) -> dict[str, list[ast.stmt]]:
-    """Return the imports and aliases under a module's `if TYPE_CHECKING`, by the name that they give."""
+    """Return the imports and aliases under a module's `if TYPE_CHECKING`, by the name that they define."""
     definitions: dict[str, list[ast.stmt]] = {}
     for block in ast.walk(ast.parse(inspect.getsource(sys.modules[module]))):
         if isinstance(block, ast.If) and ast.unparse(block.test).endswith("TYPE_CHECKING"):

@@ -1,7 +1,7 @@
 """Decides which arguments of a job are converted, when it is written and when it runs.
 
-An annotation alone converts nothing: a job that is annotated with `UUID` may always have got text, and rely on that. So
-the writer names the arguments that it has converted in a header, and the worker restores those.
+An annotation alone converts nothing, because an existing job that is annotated with `UUID` may rely on receiving a
+string. So the writer lists the arguments that it has converted in a header, and the worker restores only those.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ from sinks.local.arguments.names import Scope, local_types
 from sinks.local.arguments.unset import restore_unset, unset_notes
 
 TYPED: Final = "relay.typed"
-"""The header with the names of the arguments to restore, joined by commas, or `ALL`. An entry `NAME:NOTE` has a
-note of `unset.py` for that argument. Earlier releases ignore it.
+"""The header that lists the arguments to restore, separated by commas, or `ALL`. An entry `NAME:NOTE` records an unset
+field of that argument (see `unset.py`). Earlier releases ignore such entries.
 """
 ALL: Final = "*"
 
@@ -48,7 +48,7 @@ class Plan:
 
     def __init__(self, function: Callable[..., Any], signature: Signature) -> None:
         target = inspect.unwrap(function)
-        target = getattr(target, "func", target)  # Of a `partial`.
+        target = getattr(target, "func", target)  # Unwrap a `partial`.
         module = getattr(target, "__globals__", None) or vars(inspect.getmodule(target) or inspect)
         self._scope = Scope(module, local_types(target))
         parameters = list(signature.parameters.values())
@@ -67,10 +67,10 @@ class Plan:
                 raise Mismatch("expected a value that is not nested too deeply, and does not contain itself") from None
 
     def decode(self, name: str, raw: Any) -> Any:
-        """Return an argument as its annotation has it. Raises `Mismatch`."""
+        """Convert an argument to its annotated type. Raises `Mismatch`."""
         label, codec = self._label_and_codec(name)
         with error_path(label):
-            # A parameter with the default None is often annotated without it.
+            # Always accept None, because annotations often omit it when it is the parameter's default.
             return None if raw is None else codec.decode(raw)
 
     def restore(self, name: str, raw: Any, notes: Iterable[str]) -> Any:
@@ -87,7 +87,10 @@ class Plan:
         return value
 
     def _label_and_codec(self, name: str) -> tuple[str, Codec]:
-        """Return what an error calls an argument, and its codec. The name of a further argument is data."""
+        """Return an argument's label for error messages, and its codec.
+
+        The name of an undeclared argument is payload data, so the label never contains it.
+        """
         if name in self._codecs:
             return name, self._codecs[name]
         if self._kwargs_parameter is None:
@@ -108,7 +111,7 @@ class Plan:
 
 
 def _is_union_with_class(codec: Codec) -> bool:
-    """Return whether a codec is a union such as `Status | str`, whose plain member would take what the class lacks."""
+    """Return whether a codec is a union such as `Status | str`, where `str` would accept an unknown `Status`."""
     return isinstance(codec, UnionCodec) and any(
         type(member) in (EnumCodec, Dataclass, Model, PydanticV1Model) for member in codec.members
     )
@@ -131,8 +134,9 @@ def _encode_and_verify(codec: Codec, value: Any) -> tuple[Any, bool]:
 def header_of(arguments: Mapping[str, Any], *, is_typed: bool) -> str:
     """Return the value of the header `TYPED` for these arguments. It is ASCII, which every broker takes.
 
-    With `typed=True`, each argument gets an empty note. Releases up to 1.11.0 also name the JSON that a caller has
-    written itself for such a job, and that may have keys which the job's model is meant to ignore.
+    With `typed=True`, each argument gets an empty note, which proves that it was converted. Releases up to 1.11.0 also
+    list the arguments that a caller passed to such a job as plain JSON. Those must be decoded leniently, because they
+    may have keys that the job's model is meant to ignore.
     """
     entries = []
     for name, value in arguments.items():
@@ -142,7 +146,7 @@ def header_of(arguments: Mapping[str, Any], *, is_typed: bool) -> str:
 
 
 def named_in(header: Any, names: Iterable[str]) -> dict[str, list[str]]:
-    """Return those of these names that the value of the header `TYPED` lists, each with its notes."""
+    """Return the notes of each argument in `names` that the header `TYPED` lists."""
     notes_by_name: dict[str, list[str]] = {}
     for entry in header.split(",") if isinstance(header, str) else ():
         name, colon, note = entry.strip().partition(":")
@@ -151,7 +155,7 @@ def named_in(header: Any, names: Iterable[str]) -> dict[str, list[str]]:
 
 
 def is_plain(value: Any) -> bool:
-    """Return whether JSON restores a value with all its types."""
+    """Return whether a value survives a JSON round trip without any change of type."""
     if type(value) is dict:
         if not {str}.issuperset(map(type, value)):
             return False
@@ -162,7 +166,7 @@ def is_plain(value: Any) -> bool:
 
 
 def has_other_keys(value: Any) -> bool:
-    """Return whether a value has a key that JSON turns into text."""
+    """Return whether a value contains a non-string key, which JSON would turn into a string."""
     if isinstance(value, Mapping):
         return not all(isinstance(key, str) for key in value) or any(map(has_other_keys, value.values()))
     return isinstance(value, list | tuple) and any(map(has_other_keys, value))

@@ -1,9 +1,10 @@
-"""Keeps which fields of pydantic's models were never set, so that `model_dump(exclude_unset=True)` means the same in a
-job as in its caller.
+"""Records which fields of pydantic models were never set, so that `model_dump(exclude_unset=True)` gives the same
+result in a job as in its caller.
 
-The payload has every field, because a default may be random, or differ in the worker's version. So the unset fields are
-noted apart. A *note* is a field's path without indexes and keys, such as `lines.comment`. If only some of the models at
-that path have the field unset, a digit for each follows: `lines.comment:010`.
+The payload contains every field, because a default may be random, or may differ in the worker's version. So the unset
+fields are recorded separately, as *notes*. A note is a field's path without indexes and keys, such as `lines.comment`.
+If the field is unset in only some of the models at that path, one digit per model follows, where 1 means unset:
+`lines.comment:010`.
 """
 
 from __future__ import annotations
@@ -38,20 +39,20 @@ def restore_unset(value: Any, notes: Iterable[str]) -> None:
 
 
 def _model_fields(value: Any, path: str) -> Iterator[tuple[str, str, set[str]]]:
-    """Yield the path and the name of each field of each model, with the model's own set of the fields that are set."""
+    """Yield the path and name of each field of each model, together with that model's mutable `model_fields_set`."""
     if type(value) in SCALARS:
         return
     if (names := field_names(value)) is not None:
         fields_set = getattr(value, "model_fields_set" if hasattr(value, "model_dump") else "__fields_set__", None)
         for name in names:
-            # The name of an extra field is data.
+            # The name of an extra field is payload data, so it must not appear in a note.
             is_declared = name not in (getattr(value, "model_extra", None) or ())
             field_path = f"{path}.{quote(name, safe='') if is_declared else '*'}".removeprefix(".")
             if fields_set is not None and is_declared:
                 yield field_path, name, fields_set
             yield from _model_fields(getattr(value, name, None), field_path)
     elif isinstance(value, Mapping | Set | list | tuple | deque):
-        # The order of a set differs from process to process.
+        # Sort sets, because their iteration order differs between processes.
         items = (
             value.values()
             if isinstance(value, Mapping)

@@ -1,6 +1,7 @@
 """Adds jobs on a Redis Cluster, with one call for each queue. BullMQ keeps a queue's keys in one slot by a hash tag.
 
-A queue whose node fails waits alone. Its jobs may have arrived, but BullMQ drops them by their ids if they come again.
+If a node fails, only its queues wait. Their jobs may have arrived, but BullMQ deduplicates them by id when they are
+sent again.
 """
 
 from __future__ import annotations
@@ -84,8 +85,9 @@ class ClusterQueues(ClusterServers):
                 raise SinkUnavailable(first_error.reason, unknown=is_in_doubt) from first_error
 
     def _plan_calls(self, batch: Batch, jobs: Mapping[int, EncodedJob]) -> list[tuple[str, list[int]]]:
-        """Return the queue and the positions of each call, in the order of the calls. On an ordered sink, a job is in
-        a later round than the jobs of its key before it in other queues.
+        """Return the queue and the job positions of each call, in calling order.
+
+        In an ordered sink, a job goes into a later round than earlier jobs with the same key in other queues.
         """
         calls: defaultdict[tuple[int, str], list[int]] = defaultdict(list)
         last_call_by_key: dict[str, tuple[int, str]] = {}
@@ -97,7 +99,7 @@ class ClusterQueues(ClusterServers):
             calls[call].append(position)
 
         def call_order(call: tuple[int, str]) -> tuple[int, bool]:
-            # A node that does not answer must not use up the time of the others.
+            # Call failed nodes last in each round, so that they do not use up the time of healthy nodes.
             return call[0], self._cluster.owner(slot_of(self._maker.key(call[1], ""))) in self._failed_nodes
 
         return [(call[1], calls[call]) for call in sorted(calls, key=call_order)]

@@ -1,4 +1,4 @@
-"""The check of `relay doctor` that is BullMQ's own. Those of the server are in `sinks.redis.doctor`."""
+"""The BullMQ version check of `relay doctor`. The server checks are in `sinks.redis.doctor`."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ OLD_VERSION: Final = BuiltInKind(
 
 def examine_version(queue: str, read: Callable[..., Any]) -> Iterator[Finding]:
     """Yield a finding if a queue is used by an old BullMQ, or may be. `read` runs a command on a key of the queue."""
-    # Node's `Queue` leaves its version there since 4.18 and 5.20. Workers and the clients of other languages do not.
+    # Node's `Queue` records its version in `meta` since 4.18 and 5.20. Workers and other languages' clients do not.
     version = re.match(rb"bullmq:([0-9]{1,4})\.", read("HGET", "meta", "version") or b"")
     if version and int(version[1]) < MIN_MAJOR_VERSION:
         yield OLD_VERSION.found(f'queue "{queue}" was last opened by BullMQ {int(version[1])}')
-    elif read("EXISTS", "paused"):  # Only those versions keep the jobs of a paused queue in a list of their own.
+    elif read("EXISTS", "paused"):  # Only old versions keep a paused queue's jobs in a separate list.
         yield OLD_VERSION.found(f'queue "{queue}" was paused by a BullMQ before {MIN_MAJOR_VERSION}')
     elif not version and read("EXISTS", "meta"):
         yield NOT_CHECKED.found(f'the BullMQ version of queue "{queue}": it records none, as before 4.18 and 5.20')

@@ -1,10 +1,9 @@
 """Encodes messages as BullMQ jobs, with BullMQ's own client: it supplies the keys, the arguments and the Lua scripts.
 
-Its `Queue.addBulk` is not used. That would parse and rewrite each payload, retry by itself, and lose the results of all
-jobs over the error of one. So the client gets a stand-in for its connection, which returns each call instead of making
-it.
+`Queue.addBulk` is not used, because it would parse and rewrite each payload, retry by itself, and lose all results if
+one job fails. Instead, the client gets a stub connection that returns each script call without executing it.
 
-That is more than BullMQ's documented API, so revisit it with each major version.
+This goes beyond BullMQ's documented API, so revisit it with each major version.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ SCRIPT: Final = "\n".join(
         Path(__file__).with_name("add_jobs.lua").read_text(encoding="utf-8"),
     ]
 ).encode()
-"""`add_jobs.lua`, after BullMQ's scripts as functions."""
+"""BullMQ's scripts, wrapped as Lua functions, followed by `add_jobs.lua`."""
 SHA: Final = hashlib.sha1(SCRIPT, usedforsecurity=False).hexdigest()
 
 
@@ -66,7 +65,7 @@ _STUB_CONNECTION: Final = SimpleNamespace(conn=None, commands={name: partial(_ca
 
 @lru_cache(maxsize=1024)
 def _stub_queue(prefix: str, name: str) -> SimpleNamespace:
-    """Return what a `Job` needs of its queue."""
+    """Return a stub with the queue attributes that a `Job` needs."""
     backend = RedisBackend(name, _STUB_CONNECTION, prefix=prefix)
     return SimpleNamespace(backend=backend, qualifiedName=backend.qualifiedName)
 
@@ -85,7 +84,7 @@ class JobMaker:
             raise BadOption("job_options", 'options without lifo, which would break order = "key"')
 
     def queue_of(self, message: Message) -> str:
-        """Return the name of a message's queue. Raises `Unsendable` if the template gives no valid one."""
+        """Return the name of a message's queue. Raises `Unsendable` if the rendered name is invalid."""
         template = self._config.options.queue
         name = template.render(message, self._config.name)
         if not is_queue_name(name):
@@ -140,7 +139,8 @@ class JobMaker:
         if message.key is not None:
             options["outboxKey"] = message.key
         if headers:
-            # As text: Redis's Lua would round numbers, and turn an empty array into an object.
+            # Store the headers as JSON text, because Redis's Lua would round numbers and turn empty arrays into
+            # objects.
             try:
                 options["outboxHeaders"] = digits_kept(headers, ascii_only=True)
             except ValueError:

@@ -17,7 +17,7 @@ EXPECTED_QUEUE: Final = 'a queue\'s name without ":" and control characters'
 
 
 def _whole_float_to_int(value: Any) -> Any:
-    """Return `3.0` as `3`: JavaScript knows no difference, and PostgreSQL's `extract` writes the former."""
+    """Convert `3.0` to `3`. JavaScript treats them as the same, and PostgreSQL's `extract` produces `3.0`."""
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
@@ -28,7 +28,7 @@ Setting = Text | bool | Annotated[int, Field(gt=-(2**53), lt=2**53)] | Annotated
 
 
 def is_queue_name(name: str) -> bool:
-    """Return whether BullMQ takes `name`. With a colon it would name a key of another queue."""
+    """Return whether BullMQ accepts `name`. A name with a colon could collide with another queue's keys."""
     return ":" not in name and name.isprintable()
 
 
@@ -51,7 +51,7 @@ class Backoff(_Strict):
 
     @model_validator(mode="after")
     def _check_extra(self) -> Self:
-        # A worker's own strategy may read further settings. With a built-in one, they are typing mistakes.
+        # A custom strategy may read extra settings. With a built-in strategy, extra settings are typos.
         if self.model_extra and self.type in {"fixed", "exponential"}:
             raise ValueError("only the keys type, delay and jitter")
         return self

@@ -25,7 +25,7 @@ for at = 2, #ARGV do
 end
 return states
 """
-# A job that somebody has retried meanwhile is no longer in the set, and stays.
+# A job that was retried meanwhile is no longer in the failed set, so the script does not delete it.
 _REMOVE_SCRIPT: Final = """
 local removed = 0
 for at = 2, #ARGV do
@@ -71,7 +71,7 @@ class BullMqTracker(Tracker):
         return sum(self._run_in_pages(_REMOVE_SCRIPT, destination, "failed", jobs))
 
     def _run_in_pages(self, script: str, queue: str, part: str, jobs: Sequence[SentJob]) -> Iterator[Any]:
-        """Yield the script's reply for each page of the jobs. Its key is this part of the queue."""
+        """Run a script on each page of the jobs, and yield its replies. `part` names the queue's key to pass."""
         key, ids = self._key(queue, part), [job.position for job in jobs]
         for start in range(0, len(ids), PAGE_SIZE):
             yield self._read(

@@ -1,7 +1,7 @@
 """The sink for BullMQ queues on Redis.
 
-It has no fence: BullMQ drops a job whose id it has. So a message comes twice only if its first job has been removed.
-Connections, fail-over and the table of errors are those of the other Redis sinks.
+This sink has no fence, because BullMQ drops a job whose id already exists. A message is duplicated only if its first
+job has been removed. Connections, fail-over and error classification are shared with the other Redis sinks.
 """
 
 from __future__ import annotations
@@ -51,8 +51,8 @@ _CLUSTER_REFUSAL = "a node of a Redis Cluster: its URL begins with redis+cluster
 
 
 class BullMqSink(Sink[BullMqOptions], Measured, Tracked, Examined, Previewed):
-    """The sink of `type = "bullmq"`. It adds each batch in one call of a script, or on a cluster in one for each queue.
-    The kind gives the job's name.
+    """The sink of `type = "bullmq"`. It adds a batch with one script call, or on a cluster with one call per queue. A
+    message's kind determines the job's name.
     """
 
     Options = BullMqOptions
@@ -140,7 +140,7 @@ class BullMqSink(Sink[BullMqOptions], Measured, Tracked, Examined, Previewed):
         for (position, job), status in zip(jobs.items(), statuses, strict=True):
             if status and status != BEFORE:
                 outcome = outcome_of(status, job.queue)
-                # On a cluster, a node that is full or gives a slot away is not the whole broker.
+                # On a cluster, a full node or a migrating slot affects only this queue, and not the whole sink.
                 outcomes[position] = (
                     Defer(outcome.reason, job.queue) if keys and isinstance(outcome, Defer) else outcome
                 )
@@ -198,11 +198,11 @@ class BullMqSink(Sink[BullMqOptions], Measured, Tracked, Examined, Previewed):
         return Load(depth, memory=max(memory_used(self._server, key) for key in keys) if wanted.memory else None)
 
     def _depth(self, queue: str) -> int:
-        """Return the number of a queue's jobs that wait for a worker, also if it is paused, and are due."""
+        """Return the number of due jobs that wait for a worker in a queue, even if the queue is paused."""
         seconds, _ = self._server.read("", request("TIME"))
         # A delayed job's score is its time in milliseconds, times 4096.
         max_due_score = (int(seconds) + 1) * 1000 * 4096
-        # In the direction in which jobs move, so that one which moves meanwhile is not missed.
+        # Read the keys in the order in which jobs move through them, so that a job that moves meanwhile is not missed.
         delayed_count = int(self._read(queue, "ZCOUNT", "delayed", "-inf", max_due_score))
         counts = (("LLEN", "paused"), ("ZCARD", "prioritized"), ("LLEN", "wait"))
         return delayed_count + sum(int(self._read(queue, command, name)) for command, name in counts)
