@@ -96,8 +96,8 @@ def _is_too_deep(body: bytes) -> bool:
     return len(body) > DEEPEST and body.count(b"[") + body.count(b"{") > DEEPEST and depth_of(body) > DEEPEST
 
 
-def _refuse(name: str) -> None:
+def _reject_constant(name: str) -> None:
     raise ValueError(f"{name} is no JSON")
 
 
-_DECODER: Final = json.JSONDecoder(parse_constant=_refuse)
+_DECODER: Final = json.JSONDecoder(parse_constant=_reject_constant)

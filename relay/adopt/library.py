@@ -227,9 +227,9 @@ class Library:
         """
         if job.priority is None or not (direction := self.priority_direction()):
             return None
-        if job.priority == (ordinary := self.ordinary_priority()):
+        if job.priority == (default_priority := self.ordinary_priority()):
             return None
-        return "high" if (job.priority < ordinary) == (direction == "smaller") else "low"
+        return "high" if (job.priority < default_priority) == (direction == "smaller") else "low"
 
     @classmethod
     def at(cls, schema: str | None, table: str | None, sink_type: str | None, options: LibraryOptions) -> Self:
@@ -242,8 +242,10 @@ class Library:
 
         Returns, for each, the `[adopt.NAME]` keys that locate it; an empty dict if the defaults do.
         """
-        main = next(iter(cls.tables.values()))
-        return [{} if schema == cls.schema else {"schema": schema} for schema, name in sorted(tables) if name == main]
+        main_table = next(iter(cls.tables.values()))
+        return [
+            {} if schema == cls.schema else {"schema": schema} for schema, name in sorted(tables) if name == main_table
+        ]
 
     def adapt(self, found: Tables) -> None:
         """Choose tables and statements for the installed version, given all tables of the library's schemas.
@@ -304,7 +306,9 @@ class Library:
 
     def privileges(self) -> Mapping[tuple[str, str], str]:
         """Return the privileges that moves and rollbacks need, such as "select, insert", by (schema, table)."""
-        return {one: "select, insert, update, delete" if one == self.table else "select" for one in self.expected()}
+        return {
+            table: "select, insert, update, delete" if table == self.table else "select" for table in self.expected()
+        }
 
     @property
     def table(self) -> tuple[str, str]:
@@ -313,9 +317,9 @@ class Library:
 
     def relations(self) -> Mapping[str, tuple[str, str]]:
         """Schema and name of every table, by placeholder."""
-        main = next(iter(self.tables))
+        main_placeholder = next(iter(self.tables))
         schema, table = self.table
-        return {name: (schema, table if name == main else default) for name, default in self.tables.items()}
+        return {name: (schema, table if name == main_placeholder else default) for name, default in self.tables.items()}
 
     def identity(self) -> Mapping[str, LiteralString]:
         """Return the main table's columns that identify a job, with their types. The default is `id_columns`."""
@@ -435,9 +439,9 @@ def unlike(relation: tuple[str, str], columns: Mapping[str, str], found: Mapping
     if found is None:
         yield f"expected a table {table}, got none: check the keys schema and table"
         return
-    for column, expected in columns.items():
-        got = found.get(column)
-        if got is None:
+    for column, expected_types in columns.items():
+        actual_type = found.get(column)
+        if actual_type is None:
             yield f"expected a column {column} in {table}, got none: this version of the library is not known"
-        elif got.rpartition(".")[2] not in expected.split("|"):
-            yield f"expected type {expected} of {table}.{column}, got {got}: this version of the library is not known"
+        elif actual_type.rpartition(".")[2] not in expected_types.split("|"):
+            yield f"expected type {expected_types} of {table}.{column}, got {actual_type}: this version of the library is not known"

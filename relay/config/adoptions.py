@@ -202,15 +202,15 @@ def read_adoption(sources: Sources, name: str) -> AdoptionSettings | None:
     ):
         sink_type = "celery"
     try:
-        at = library.at(keys.schema_, keys.table, sink_type, options)
+        adapter = library.at(keys.schema_, keys.table, sink_type, options)
     except BadOption as error:
         sources.problem((*path, error.name), error.expected)
         return None
-    given = keys.model_dump(by_alias=True, exclude_unset=True)
-    given["has_default_ahead"] = "ahead" not in given
+    values = keys.model_dump(by_alias=True, exclude_unset=True)
+    values["has_default_ahead"] = "ahead" not in values
     if keys.native_workers == "none":
-        given.setdefault("ahead", AHEAD_WITHOUT_WORKERS)
-    return AdoptionSettings(**given, name=name, options=options, at=at, cutover=cutover)
+        values.setdefault("ahead", AHEAD_WITHOUT_WORKERS)
+    return AdoptionSettings(**values, name=name, options=options, at=adapter, cutover=cutover)
 
 
 def default_adoption(library: str) -> AdoptionSettings:
@@ -220,10 +220,12 @@ def default_adoption(library: str) -> AdoptionSettings:
         UnknownPlugIn, PlugInError: from `load_library`.
         UsageError: the library has required keys.
     """
-    found = load_library(library)
+    library_class = load_library(library)
     try:
-        options = found.Options()
-        return AdoptionSettings(library=library, name=library, options=options, at=found.at(None, None, None, options))
+        options = library_class.Options()
+        return AdoptionSettings(
+            library=library, name=library, options=options, at=library_class.at(None, None, None, options)
+        )
     except ValueError as error:
         raise UsageError(
             f'the library {library} has required keys: configure [adopt.NAME] with library = "{library}", and use NAME'

@@ -34,22 +34,22 @@ def ordered_consumers(sources: Sources, name: str) -> dict[str, Consume]:
 
     Nothing else of those sinks is read, because a relay that only writes to the broker may lack their code and secrets.
     """
-    found = {}
-    for other in sources.at("sinks") or ():
-        if source_name(sources, other) == name:
-            scratch, path = sources.copy(), ("sinks", other)
+    consumers = {}
+    for consumer in sources.at("sinks") or ():
+        if source_name(sources, consumer) == name:
+            scratch, path = sources.copy(), ("sinks", consumer)
             for key in ("order", "consume"):
                 scratch.resolve((*path, key), needed=False)
             keys = build(scratch, SinkKeys, path, only=("type", "order"))
             if keys is not None and keys.order == "key" and (consume := build(scratch, Consume, (*path, "consume"))):
-                found[other] = consume
-    return found
+                consumers[consumer] = consume
+    return consumers
 
 
 def written_for(sources: Sources, name: str) -> Any:
     """Return all that the settings of a sink follow from, to detect a change."""
-    own, source = sources.expanded("sinks", name), sources.expanded("sinks", source_name(sources, name) or "")
-    return own, source, is_consumed(sources, name), ordered_consumers(sources, name)
+    sink, source = sources.expanded("sinks", name), sources.expanded("sinks", source_name(sources, name) or "")
+    return sink, source, is_consumed(sources, name), ordered_consumers(sources, name)
 
 
 def open_source(sink: SinkSettings) -> Source:
@@ -86,7 +86,7 @@ def with_source(
     else:
         sink = sink.model_copy(update={"source": source})
         try:
-            _check(sink, source, sources, makes_source=check)
+            _check_consumer(sink, source, sources, makes_source=check)
         except BadOption as error:
             sources.problem((*path, error.name), error.expected)
         else:
@@ -108,27 +108,29 @@ def _conflicts(
     @cache
     def broker_of(name: str) -> Consumable | None:
         scratch = sources.copy()
-        found = read(scratch, name) if name in sources.at("sinks") and not source_name(sources, name) else None
-        if scratch.problems or found is None or not issubclass(found.sink_class, Consumable):
+        broker_settings = (
+            read(scratch, name) if name in sources.at("sinks") and not source_name(sources, name) else None
+        )
+        if scratch.problems or broker_settings is None or not issubclass(broker_settings.sink_class, Consumable):
             return None
-        return cast(Consumable, found.sink_class(found.config))
+        return cast(Consumable, broker_settings.sink_class(broker_settings.config))
 
-    own = open_source(sink)
-    for other in sources.at("sinks"):
-        if other == sink.name or not source_name(sources, other):
+    source = open_source(sink)
+    for other_name in sources.at("sinks"):
+        if other_name == sink.name or not source_name(sources, other_name):
             continue
-        scratch, path = sources.copy(), ("sinks", other, "consume")
+        scratch, path = sources.copy(), ("sinks", other_name, "consume")
         scratch.resolve(path)
         keys = build(scratch, Consume, path)
         if scratch.problems or keys is None or (broker := broker_of(keys.sink)) is None:
             continue
-        subscription = Subscription(keys.group or other, keys.destinations, keys.kinds, False, sink.lease)
+        subscription = Subscription(keys.group or other_name, keys.destinations, keys.kinds, False, sink.lease)
         with suppress(BadOption):
-            if conflict := own.conflict_with(broker.source(subscription, Owner())):
-                yield other, conflict
+            if conflict := source.conflict_with(broker.source(subscription, Owner())):
+                yield other_name, conflict
 
 
-def _check(sink: SinkSettings, source: SinkSettings, sources: Sources, *, makes_source: bool) -> None:
+def _check_consumer(sink: SinkSettings, source: SinkSettings, sources: Sources, *, makes_source: bool) -> None:
     if sink.rate:
         raise BadOption("rate", f'no rate beside consume, as it would limit only retries: give it to "{source.name}"')
     if source.large_payloads is not None:

@@ -94,31 +94,31 @@ class Timetable:
                 if local != self.local(tick)
                 else tick
             )
-        if not self._has(tick):
+        if not self._is_tick(tick):
             for shift in _SHIFTS:
-                if self._has(tick - shift):
+                if self._is_tick(tick - shift):
                     break
-                if self._has(tick + shift):
+                if self._is_tick(tick + shift):
                     return tick + shift
         return tick
 
-    def _has(self, moment: datetime) -> bool:
+    def _is_tick(self, moment: datetime) -> bool:
         return self.next_after(moment - SECOND) == moment
 
     def latest(self, tick: datetime, until: datetime) -> datetime:
         """Return the last tick from `tick` to `until`. It bisects, because there may be millions."""
         while self.next_after(tick) <= until:
             middle = tick + (until - tick) / 2
-            found = self.next_after(middle)
-            tick, until = (found, until) if found <= until else (tick, middle)
+            next_tick = self.next_after(middle)
+            tick, until = (next_tick, until) if next_tick <= until else (tick, middle)
         return tick
 
 
-def expression(written: str) -> str:
+def expression(cron: str) -> str:
     """Return a cron expression in the form that cronsim reads: five fields, or six with the seconds first."""
-    if (named := split_zone(written)[1]) is not None:
-        raise ValueError(f'one time zone, but this has "{zone_name(named)}" and another stands beside it')
-    text = re.sub(" ?, ?", ",", " ".join(written.lower().split()))
+    if (inline_zone := split_zone(cron)[1]) is not None:
+        raise ValueError(f'one time zone, but this has "{zone_name(inline_zone)}" and another stands beside it')
+    text = re.sub(" ?, ?", ",", " ".join(cron.lower().split()))
     text = translated(re.sub("[a-z]{4,}", _short_name, _SHORTHANDS.get(text, text)))
     fields = text.upper().split()
     if len(fields) not in (5, 6) or re.match("[@a-z]", text):
@@ -141,7 +141,9 @@ def expression(written: str) -> str:
         raise ValueError("a date that exists: these days never come in these months") from None
     if len(fields) == 6 and "-7" in fields[-1]:  # What is stored is read again, and six fields need the names.
         days = (day if isinstance(day, tuple) else (day, 0) for day in parsed.weekdays)
-        fields[-1] = ",".join(DAYS[day % 7] + (f"#{nth}" if nth else "") for day, nth in sorted(days))
+        fields[-1] = ",".join(
+            DAYS[day % 7] + (f"#{occurrence}" if occurrence else "") for day, occurrence in sorted(days)
+        )
     return " ".join(fields)
 
 
@@ -155,13 +157,13 @@ def _short_name(word: re.Match[str]) -> str:
 def _check_field(fields: list[str], index: int) -> None:
     """Check one field by itself, so that the error names it. `index` counts from the end."""
     values, largest_step = _FIELDS[index]
-    place = f"in field {len(fields) + index + 1} of {len(fields)}"
-    alone = ["*"] * 6
-    alone[index] = fields[index]
+    position = f"in field {len(fields) + index + 1} of {len(fields)}"
+    test_fields = ["*"] * 6
+    test_fields[index] = fields[index]
     try:
-        CronSim(" ".join(alone), _ANY_TIME)
+        CronSim(" ".join(test_fields), _ANY_TIME)
     except (CronSimError, ValueError):
-        raise ValueError(f"{values} {place}, or *, a list, a rising range or a step of these") from None
+        raise ValueError(f"{values} {position}, or *, a list, a rising range or a step of these") from None
     # Cron would take */90 for "every hour".
     if any(int(step) > largest_step for step in re.findall(r"/(\d+)", fields[index])):
-        raise ValueError(f"a step of at most {largest_step} {place}")
+        raise ValueError(f"a step of at most {largest_step} {position}")

@@ -53,12 +53,12 @@ _CALENDAR: Final = re.compile(
 )
 
 
-def split_zone(written: str) -> tuple[str, str | None]:
+def split_zone(cron: str) -> tuple[str, str | None]:
     """Return an expression without its time zone, and that zone: from `CRON_TZ=`, `TZ=` or the last word."""
-    if prefix := re.fullmatch(r"""(?is)\s*(?:CRON_)?TZ=["']?([^\s"']+)["']?\s+(.*)""", written):
+    if prefix := re.fullmatch(r"""(?is)\s*(?:CRON_)?TZ=["']?([^\s"']+)["']?\s+(.*)""", cron):
         return prefix[2], prefix[1]
-    *rest, last = written.split() or [""]
-    return (" ".join(rest), last) if rest and looks_like_zone(last) else (written, None)
+    *rest, last_word = cron.split() or [""]
+    return (" ".join(rest), last_word) if rest and looks_like_zone(last_word) else (cron, None)
 
 
 def translated(text: str) -> str:
@@ -75,9 +75,9 @@ def translated(text: str) -> str:
         return "0 0 * * MON"
     if interval := _INTERVAL.fullmatch(text):
         amounts = re.findall(_AMOUNT, interval[1]) or [("1", interval[1])]
-        return _every(sum(int(number) * _UNITS[unit] for number, unit in amounts))
+        return _from_interval(sum(int(number) * _UNITS[unit] for number, unit in amounts))
     if hours := _PAST_THE_HOUR.fullmatch(text):
-        return " ".join([str(int(hours[2])), *_every(int(hours[1] or 1) * _UNITS["hour"]).split()[1:]])
+        return " ".join([str(int(hours[2])), *_from_interval(int(hours[1] or 1) * _UNITS["hour"]).split()[1:]])
     if words := _WORDS.fullmatch(_TIME_FIRST.sub(r"\2 \1", text)):
         return _from_words(words)
     if event and (calendar := _CALENDAR.fullmatch(event)):
@@ -100,11 +100,11 @@ def translated(text: str) -> str:
     return text
 
 
-def _joined(second: str, *fields: str) -> str:
+def _join_fields(second: str, *fields: str) -> str:
     return " ".join(fields if not second.strip("0") else (second, *fields)).upper()
 
 
-def _every(seconds: int) -> str:
+def _from_interval(seconds: int) -> str:
     """Return the expression of an interval. Its ticks are aligned to the clock."""
     for unit, units_in_next, form in ((1, 60, "{} * * * * *"), (60, 60, "{} * * * *"), (3600, 24, "0 {} * * *")):
         step, rest = divmod(seconds, unit)
@@ -125,8 +125,8 @@ def _from_words(words: re.Match[str]) -> str:
     if words["half"]:
         hour = hour % 12 + (12 if words["half"] == "pm" else 0)
     groups = {"day": "*", "daily": "*", "weekday": "mon-fri", "weekend": "sat,sun"}
-    listed = re.sub(f"({_DAY})s", r"\1", words["days"]).replace(" and ", ",").replace(" to ", "-")
-    return _joined("0", str(minute), str(hour), "*", "*", groups.get(words["days"].removesuffix("s"), listed))
+    day_list = re.sub(f"({_DAY})s", r"\1", words["days"]).replace(" and ", ",").replace(" to ", "-")
+    return _join_fields("0", str(minute), str(hour), "*", "*", groups.get(words["days"].removesuffix("s"), day_list))
 
 
 def _from_systemd(event: re.Match[str]) -> str:
@@ -144,7 +144,7 @@ def _from_systemd(event: re.Match[str]) -> str:
         if day not in weeks or days.upper() not in DAYS:
             raise ValueError('either days of the week or days of the month, or a form such as "0 9 * * MON#1"')
         days, day = f"{DAYS.index(days.upper()) if weeks[day] == 'l' else days}{weeks[day]}", "*"
-    return _joined(field("second", "0"), field("minute", "0"), field("hour", "0"), day, field("month", "*"), days)
+    return _join_fields(field("second", "0"), field("minute", "0"), field("hour", "0"), day, field("month", "*"), days)
 
 
 def _from_quartz(*fields: str) -> str:
@@ -154,16 +154,18 @@ def _from_quartz(*fields: str) -> str:
     day, days = ("*" if field == "?" else field for field in (day, days))
     if "*" not in (day, days):
         raise ValueError('? for the day of the month or for the day of the week, or our form, such as "0 12 * * MON"')
-    hour = re.sub(r"(?<![^,])(\d+)-(\d+)(?![^,])", _hours, hour)
-    return _joined(second, minute, hour, day, month, days if days == "*" else ",".join(map(_days, days.split(","))))
+    hour = re.sub(r"(?<![^,])(\d+)-(\d+)(?![^,])", _split_hour_range, hour)
+    return _join_fields(
+        second, minute, hour, day, month, days if days == "*" else ",".join(map(_translate_weekdays, days.split(",")))
+    )
 
 
-def _hours(hours: re.Match[str]) -> str:
+def _split_hour_range(hours: re.Match[str]) -> str:
     """Split a range that passes midnight."""
     return f"{hours[1]}-23,0-{hours[2]}" if int(hours[1]) > int(hours[2]) else hours[0]
 
 
-def _days(term: str) -> str:
+def _translate_weekdays(term: str) -> str:
     """Translate one term of days of the week that count from Sunday = 1."""
 
     def index(day: str) -> int:
@@ -172,15 +174,17 @@ def _days(term: str) -> str:
     day = f"({_DAY}|[1-7])"
     if term == "l":
         return "SAT"
-    if one := re.fullmatch(rf"{day}(l|#\d)", term):
-        return f"{index(one[1])}L" if one[2] == "l" else DAYS[index(one[1])] + one[2]
+    if match := re.fullmatch(rf"{day}(l|#\d)", term):
+        return f"{index(match[1])}L" if match[2] == "l" else DAYS[index(match[1])] + match[2]
     if not (span := re.fullmatch(rf"{day}(?:-{day})?(?:/([1-7]))?", term.replace("*", "1-7"))):
         raise ValueError('a day of the week from 1 (Sunday) to 7, or by name, as in "0 12 * * MON-FRI"')
     first = index(span[1])
     last = index(span[2]) if span[2] else 6 if span[3] else first
     if first < last and not span[3]:
         return f"{DAYS[first]}-{DAYS[last]}"
-    return ",".join(DAYS[at % 7] for at in range(first, first + (last - first) % 7 + 1, int(span[3] or 1)))
+    return ",".join(
+        DAYS[day_number % 7] for day_number in range(first, first + (last - first) % 7 + 1, int(span[3] or 1))
+    )
 
 
 def _check_year(year: str) -> None:

@@ -14,27 +14,27 @@ from relay.config.validation import build, build_one_key
 PATH_PREFIX = re.compile(r"(/[A-Za-z0-9_~-][A-Za-z0-9._~-]*)*")
 
 
-def _address(text: str) -> str:
-    found = re.fullmatch(r"(\[[0-9A-Fa-f:.]+\]|[\w.-]+):([0-9]{1,5})", text)
-    if not found or int(found[2]) > 65535:
+def _validate_address(text: str) -> str:
+    match = re.fullmatch(r"(\[[0-9A-Fa-f:.]+\]|[\w.-]+):([0-9]{1,5})", text)
+    if not match or int(match[2]) > 65535:
         raise ValueError("HOST:PORT, such as 127.0.0.1:8090")
     return text
 
 
-def _host(text: str) -> str:
+def _validate_host(text: str) -> str:
     if not re.fullmatch(r"\[[0-9A-Fa-f:.]+\]|[\w.-]+", text):
         raise ValueError("a host name without scheme and port, such as relay.example.com")
     return text.lower()
 
 
-def _prefix(text: str) -> str:
+def _validate_prefix(text: str) -> str:
     path = f"/{text.strip('/')}".removesuffix("/")
     if not PATH_PREFIX.fullmatch(path):
         raise ValueError("a path without scheme and host, such as /relay")
     return path
 
 
-def _mask(path: str) -> str:
+def _validate_mask(path: str) -> str:
     root, *rest = path.split(".")
     if root not in ("payload", "headers", "**") or not all(rest):
         raise ValueError('a path that begins with payload, headers or **, such as "payload.card.number"')
@@ -58,16 +58,16 @@ class User(Frozen):
 class DashboardSettings(Frozen):
     """The dashboard. Only the process that serves it needs these secrets. See docs/operations/dashboard.md."""
 
-    address: Annotated[str, AfterValidator(_address)] = "127.0.0.1:8090"
+    address: Annotated[str, AfterValidator(_validate_address)] = "127.0.0.1:8090"
     """The address on which the dashboard listens. In a container, use `"0.0.0.0:8090"`."""
     with_run: bool = False
     """If true, `relay run` also serves the dashboard."""
-    hosts: tuple[Annotated[str, AfterValidator(_host)], ...] = ("localhost", "127.0.0.1", "[::1]")
+    hosts: tuple[Annotated[str, AfterValidator(_validate_host)], ...] = ("localhost", "127.0.0.1", "[::1]")
     """The host names that browsers may use. Any other `Host` header is refused, which stops DNS rebinding.
 
     If a proxy sends another name in that header, list both names.
     """
-    path_prefix: Annotated[str, AfterValidator(_prefix)] = ""
+    path_prefix: Annotated[str, AfterValidator(_validate_prefix)] = ""
     """The path under which a proxy serves the dashboard, such as `/relay`. The proxy may strip it or pass it on.
 
     Without this setting, the dashboard uses the header `X-Forwarded-Prefix`.
@@ -95,7 +95,7 @@ class DashboardSettings(Frozen):
     """A secret which proves that a request comes from your proxy."""
     proxy_header: str | None = None
     """For single sign-on, the header in which the proxy sends the user's name. It requires `proxy_secret`."""
-    masks: tuple[Annotated[str, AfterValidator(_mask)], ...] = ()
+    masks: tuple[Annotated[str, AfterValidator(_validate_mask)], ...] = ()
     """The paths of the values to hide in payloads and headers, such as `"payload.card.number"`."""
     users: dict[str, User] = Field(default_factory=dict)
     """The users, by name. The dashboard needs at least one."""

@@ -13,7 +13,7 @@ from relay.config.masking import MASK, mask_value
 from relay.config.settings import Settings
 from relay.config.sources import Sources, setting_names
 
-_JSON = (str, int, float, dict, list, tuple, type(None))
+_JSON_TYPES = (str, int, float, dict, list, tuple, type(None))
 
 
 class Effective(NamedTuple):
@@ -38,7 +38,7 @@ def load_effective(config: Path | None, env: Mapping[str, str]) -> list[Effectiv
     settings = load(config, env)
     sources = settings.sources
     return [
-        Effective(spell(path), _shown(sources, path, value), sources.origin(path))
+        Effective(spell(path), _display_value(sources, path, value), sources.origin(path))
         for path, value in _leaves(_dump(settings), ())
     ]
 
@@ -51,17 +51,19 @@ def effective_of_sink(settings: Settings, name: str) -> list[Effective]:
     sources, root = settings.sources, ("sinks", name)
     table = _dump(settings)["sinks"].get(name) or (sources.shown(root) if name in settings.broken else None)
     leaves = _leaves(table, root) if isinstance(table, dict) and table else ()
-    return [Effective(spell(path[2:]), _shown(sources, path, value), sources.origin(path)) for path, value in leaves]
+    return [
+        Effective(spell(path[2:]), _display_value(sources, path, value), sources.origin(path)) for path, value in leaves
+    ]
 
 
 def _dump(settings: Settings) -> dict[str, Any]:
-    dumped = settings.model_dump(by_alias=True)
-    for table in [*dumped["sinks"].values(), *dumped["adopt"].values()]:
+    sections = settings.model_dump(by_alias=True)
+    for table in [*sections["sinks"].values(), *sections["adopt"].values()]:
         table |= table.pop("options")
-    dumped["cutover"] = {
+    sections["cutover"] = {
         name: adoption.cutover.model_dump() for name, adoption in settings.adopt.items() if adoption.cutover is not None
     }
-    return {section: dumped[section] for section in SECTIONS}
+    return {section: sections[section] for section in SECTIONS}
 
 
 def _leaves(value: Any, path: KeyPath) -> Iterator[tuple[KeyPath, Any]]:
@@ -70,19 +72,19 @@ def _leaves(value: Any, path: KeyPath) -> Iterator[tuple[KeyPath, Any]]:
     A list counts as one setting, except `routes` and `watchdog.rules`, whose items are tables.
     """
     if isinstance(value, dict) and (value or len(path) < 2):
-        for key, inner in value.items():
-            yield from _leaves(inner, (*path, key))
+        for key, child in value.items():
+            yield from _leaves(child, (*path, key))
     elif path in (("routes",), ("watchdog", "rules")):
-        for index, inner in enumerate(value):
-            yield from _leaves(inner, (*path, index))
+        for index, child in enumerate(value):
+            yield from _leaves(child, (*path, index))
     else:
         yield path, value
 
 
-def _shown(sources: Sources, path: KeyPath, value: Any) -> Any:
-    written = sources.shown(path)
-    if MASK in str(written):
-        return written
+def _display_value(sources: Sources, path: KeyPath, value: Any) -> Any:
+    raw_value = sources.shown(path)
+    if MASK in str(raw_value):
+        return raw_value
     # A sink's options may hold its own objects, such as a template. Their `str` is the text that was configured.
-    plain = value if isinstance(value, _JSON) else str(value)
-    return mask_value(setting_names(path), plain)
+    json_value = value if isinstance(value, _JSON_TYPES) else str(value)
+    return mask_value(setting_names(path), json_value)

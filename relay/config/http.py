@@ -22,7 +22,7 @@ def split_address(address: str) -> tuple[str, int]:
     return host.strip("[]"), int(port)
 
 
-def _checked(address: str) -> str:
+def _validate_address(address: str) -> str:
     split_address(address)
     return address
 
@@ -30,7 +30,7 @@ def _checked(address: str) -> str:
 class HttpSettings(Frozen):
     """The server for a relay's `/livez`, `/readyz` and `/metrics`. See docs/operations/monitoring.md."""
 
-    address: Annotated[str, AfterValidator(_checked)] | None = Field(default=None, description="HOST:PORT")
+    address: Annotated[str, AfterValidator(_validate_address)] | None = Field(default=None, description="HOST:PORT")
     """The address to listen on, as `HOST:PORT` or `[::1]:PORT`.
 
     Without it, there is no server. The option `--http` overrides this setting.

@@ -32,7 +32,7 @@ _QUOTED_URL: Final = re.compile(rf"""(["'])({_SCHEME.pattern}.*)\1""")
 _VERBATIM: Final = re.compile(
     r"(?i)(pass(word|wd|phrase)?|pwd|secret|(access|api|secret)_?key|token|user\.info|^sql|^where)$"
 )
-_WORD: Final = re.compile(r"(?:^|\s)\w++\s*+=\s*+'?$")
+_CONNINFO_KEY: Final = re.compile(r"(?:^|\s)\w++\s*+=\s*+'?$")
 
 
 class BadReference(ValueError):
@@ -62,8 +62,8 @@ def strings_of(value: Any) -> Iterator[str]:
     if isinstance(value, str):
         yield value
     elif isinstance(value, (dict, list)):
-        for inner in value.values() if isinstance(value, dict) else value:
-            yield from strings_of(inner)
+        for child in value.values() if isinstance(value, dict) else value:
+            yield from strings_of(child)
 
 
 def referenced(value: Any) -> set[str]:
@@ -133,9 +133,9 @@ def interpolate(value: Any, resolve: Callable[[str, KeyPath], str], path: KeyPat
     is false, which is for results that are only displayed.
     """
     if isinstance(value, dict):
-        return {key: interpolate(inner, resolve, (*path, key), escape=escape) for key, inner in value.items()}
+        return {key: interpolate(child, resolve, (*path, key), escape=escape) for key, child in value.items()}
     if isinstance(value, list):
-        return [interpolate(inner, resolve, (*path, index), escape=escape) for index, inner in enumerate(value)]
+        return [interpolate(child, resolve, (*path, index), escape=escape) for index, child in enumerate(value)]
     if not isinstance(value, str):
         return value
 
@@ -156,16 +156,16 @@ def _escaped(text: str, before: str, after: str, path: KeyPath) -> str:
     before, after = _REFERENCE.sub("x", before), _REFERENCE.sub("x", after)
     scheme = _SCHEME.match(before)
     if scheme:
-        return _in_url(text, before[scheme.end() :], after)
-    connects = path[:1] in (("database",), ("watchdog",)) or (
+        return _escape_in_url(text, before[scheme.end() :], after)
+    is_connection_string = path[:1] in (("database",), ("watchdog",)) or (
         path[:1] == ("dashboard",) and str(path[-1]).endswith("url")
     )
-    if connects and _WORD.search(before):
+    if is_connection_string and _CONNINFO_KEY.search(before):
         return re.sub(r"([\s'\\])", r"\\\1", text)
     return text
 
 
-def _in_url(text: str, before: str, after: str) -> str:
+def _escape_in_url(text: str, before: str, after: str) -> str:
     """Escape a reference's `text` inside a URL. `before` is the part between `://` and the reference."""
     if "?" in before or "#" in before:
         # Directly after "?" or "&", the reference may hold whole parameters.
@@ -187,7 +187,7 @@ def look_up(reference: str, env: Mapping[str, str]) -> str:
         BadReference: the variable is not set or is no text, the file cannot be read, or the reference is malformed.
     """
     if reference.startswith(_FILE):
-        return _read(reference.removeprefix(_FILE))
+        return _read_secret_file(reference.removeprefix(_FILE))
     if not _NAME.fullmatch(reference):
         raise BadReference("${NAME} or ${file:/path} ($${ for a plain ${)", f"${{{reference}}}")
     if reference not in env:
@@ -204,11 +204,11 @@ def show(reference: str, env: Mapping[str, str]) -> str:
 
     Files, and variables that are named like secrets, give `***`. Any other unset variable stays `${NAME}`.
     """
-    secret = reference.startswith(_FILE) or secret_name(reference)
-    return MASK if secret else trimmed(env.get(reference, f"${{{reference}}}"))
+    is_secret = reference.startswith(_FILE) or secret_name(reference)
+    return MASK if is_secret else trimmed(env.get(reference, f"${{{reference}}}"))
 
 
-def _read(name: str) -> str:
+def _read_secret_file(name: str) -> str:
     try:
         return trimmed(read_text(Path(name), MAX_SECRET_MIB))
     except BadText as error:

@@ -58,8 +58,10 @@ class JobPaths:
                 options = build(sources, LocalOptions, ("sinks", name), besides=SinkKeys.model_fields)
                 if keys and options:
                     self.local[name] = Local(keys, options)
-        written = [at for at, one in enumerate(routes if isinstance(routes, list) else ()) if isinstance(one, dict)]
-        self.routes = [route for at in written if (route := build(sources, Route, ("routes", at)))]
+        route_indexes = [
+            index for index, table in enumerate(routes if isinstance(routes, list) else ()) if isinstance(table, dict)
+        ]
+        self.routes = [route for index in route_indexes if (route := build(sources, Route, ("routes", index)))]
 
     def type_of(self, sink: str) -> str:
         return str(self.tables.get(sink, {}).get("type")).strip().lower()
@@ -70,40 +72,49 @@ class JobPaths:
         for name, (_, options) in self.local.items():
             yield from (Path(name, route) for route in routes if route.sink == name)
             if (consume := options.consume) and any(matches(pattern, kind) for pattern in consume.kinds):
-                feeding: list[Route | None] = [route for route in routes if self._reads(consume, route.sink, kind)]
-                yield from (Path(name, route, consume.sink) for route in feeding or [None])
+                feeding_routes: list[Route | None] = [
+                    route for route in routes if self._reads_from(consume, route.sink, kind)
+                ]
+                yield from (Path(name, route, consume.sink) for route in feeding_routes or [None])
 
-    def are_both_taken(self, one: Path, other: Path, kind: str) -> bool:
+    def are_both_taken(self, path: Path, other_path: Path, kind: str) -> bool:
         """Return whether a single message can take both paths, and so arrives twice."""
-        if one.route is None or other.route is None:
-            mine, theirs = self.local[one.sink].options.consume, self.local[other.sink].options.consume
+        if path.route is None or other_path.route is None:
+            consume, other_consume = self.local[path.sink].options.consume, self.local[other_path.sink].options.consume
             if (
-                one.route
-                or other.route
-                or not (mine and theirs)
-                or self._server(mine.sink) != self._server(theirs.sink)
+                path.route
+                or other_path.route
+                or not (consume and other_consume)
+                or self._broker_identity(consume.sink) != self._broker_identity(other_consume.sink)
             ):
                 return False
-            return any(overlap(a, b) for a in self._read(mine, kind) for b in self._read(theirs, kind))
-        if (one.sink, one.route.sink) == (other.sink, other.route.sink):
+            return any(
+                overlap(a, b)
+                for a in self._consumed_destinations(consume, kind)
+                for b in self._consumed_destinations(other_consume, kind)
+            )
+        if (path.sink, path.route.sink) == (other_path.sink, other_path.route.sink):
             return False  # Several routes to one sink make one copy.
-        return max(one.route.share[0], other.route.share[0]) < min(one.route.share[1], other.route.share[1])
+        return max(path.route.share[0], other_path.route.share[0]) < min(path.route.share[1], other_path.route.share[1])
 
-    def _reads(self, consume: Consume, writer: str, kind: str) -> bool:
-        if self._server(consume.sink) != self._server(writer):
+    def _reads_from(self, consume: Consume, writer: str, kind: str) -> bool:
+        if self._broker_identity(consume.sink) != self._broker_identity(writer):
             return False
-        return any(overlap(name, self._written(writer, kind)) for name in self._read(consume, kind))
+        return any(
+            overlap(name, self._destination_pattern(writer, kind))
+            for name in self._consumed_destinations(consume, kind)
+        )
 
-    def _read(self, consume: Consume, kind: str) -> tuple[str, ...]:
-        return consume.destinations or (self._written(consume.sink, kind),)
+    def _consumed_destinations(self, consume: Consume, kind: str) -> tuple[str, ...]:
+        return consume.destinations or (self._destination_pattern(consume.sink, kind),)
 
-    def _written(self, sink: str, kind: str) -> str:
+    def _destination_pattern(self, sink: str, kind: str) -> str:
         """Return a pattern for the topic, stream or queue to which a sink writes a kind."""
         key, default = DESTINATIONS.get(self.type_of(sink), ("", ""))
         template = str(self.tables.get(sink, {}).get(key, default)).replace("{sink}", sink).replace("{kind}", kind)
         return re.sub(r"\{[^{}]*\}", "*", template)
 
-    def _server(self, sink: str) -> tuple[object, ...]:
+    def _broker_identity(self, sink: str) -> tuple[object, ...]:
         """Return a value that is equal for two sinks on one broker."""
         table = self.tables.get(sink, {})
         servers = client.get("bootstrap.servers") if isinstance(client := table.get("client"), dict) else None

@@ -14,7 +14,7 @@ MISSING: Final = object()
 MAX_DEPTH: Final = 100
 """The most levels of tables and lists in the configuration, and in a header on the command line."""
 
-_BARE: Final = re.compile(r"[A-Za-z0-9_-]+")
+_BARE_KEY: Final = re.compile(r"[A-Za-z0-9_-]+")
 
 
 def spell(path: KeyPath) -> str:
@@ -24,7 +24,7 @@ def spell(path: KeyPath) -> str:
         if isinstance(part, int):
             text += f"[{part}]"
         else:
-            text += "." * bool(text) + (part if _BARE.fullmatch(part) else json.dumps(part, ensure_ascii=False))
+            text += "." * bool(text) + (part if _BARE_KEY.fullmatch(part) else json.dumps(part, ensure_ascii=False))
     return text
 
 
@@ -48,12 +48,12 @@ def put(tree: Any, path: KeyPath, value: Any) -> None:
         ValueError: a value on the way is not a table. The message names its path.
     """
     for depth, part in enumerate(path[:-1], start=1):
-        inner = find(tree, (part,))
-        if inner is MISSING:
-            inner = tree[part] = {}
-        if not isinstance(inner, (dict, list)):
+        child = find(tree, (part,))
+        if child is MISSING:
+            child = tree[part] = {}
+        if not isinstance(child, (dict, list)):
             raise ValueError(f"a table at {spell(path[:depth])}")
-        tree = inner
+        tree = child
     tree[path[-1]] = value
 
 
@@ -62,29 +62,29 @@ def too_deep(value: Any) -> bool:
     level = [value]
     for _ in range(MAX_DEPTH):
         level = [
-            inner
-            for outer in level
-            for inner in (outer.values() if isinstance(outer, dict) else outer if isinstance(outer, list) else ())
+            child
+            for parent in level
+            for child in (parent.values() if isinstance(parent, dict) else parent if isinstance(parent, list) else ())
         ]
-    return any(isinstance(inner, (dict, list)) for inner in level)
+    return any(isinstance(child, (dict, list)) for child in level)
 
 
-def same_word(word: str, known: Iterable[str]) -> str | None:
-    """Return the one of `known` that differs from `word` only in case, spaces, `-` and `_`. None if there is none."""
+def same_word(word: str, candidates: Iterable[str]) -> str | None:
+    """Return the one of `candidates` that differs from `word` only in case, spaces, `-` and `_`. None if there is none."""
 
     def letters(text: str) -> str:
         return re.sub(r"[\s_-]", "", text).lower()
 
-    same = [other for other in known if letters(other) == letters(word)]
-    return word if word in same else same[0] if len(same) == 1 else None
+    matches = [candidate for candidate in candidates if letters(candidate) == letters(word)]
+    return word if word in matches else matches[0] if len(matches) == 1 else None
 
 
-def nearest(word: str, known: Collection[str]) -> str:
-    """Return a hint for a misspelled `word`: the most similar of `known`, or the whole list if none is similar."""
+def nearest(word: str, candidates: Collection[str]) -> str:
+    """Return a hint for a misspelled `word`: the most similar of `candidates`, or the whole list if none is similar."""
     # Imported here because only a mistake needs it.
     from difflib import get_close_matches
 
-    matches = get_close_matches(word, known, n=1)
+    matches = get_close_matches(word, candidates, n=1)
     if matches:
         return f'the nearest is "{matches[0]}"'
-    return f"one of {', '.join(sorted(known))}" if known else "there is none"
+    return f"one of {', '.join(sorted(candidates))}" if candidates else "there is none"

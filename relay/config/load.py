@@ -48,9 +48,9 @@ from relay.errors import ConfigError
 from sinks.basics.start_folder import START_FOLDER
 from sinks.contract.sources import Consumable
 
-_FOR_DATABASE: Final = frozenset({"type", "order", "shards", "strict", "max_attempts", "schedule"})
+_ALWAYS_RESOLVED_KEYS: Final = frozenset({"type", "order", "shards", "strict", "max_attempts", "schedule"})
 """The keys of a sink whose `${…}` references must resolve even with `brokers=False`."""
-_STORED: Final = _FOR_DATABASE | {"history", "fair_by", "consumer_groups"}
+_STORED_KEYS: Final = _ALWAYS_RESOLVED_KEYS | {"history", "fair_by", "consumer_groups"}
 """The keys of a sink that affect what `relay apply` stores."""
 
 
@@ -85,19 +85,19 @@ def load(config: Path | None, env: Mapping[str, str], *, brokers: bool = True, s
     Raises:
         ConfigError: lists every problem.
     """
-    sources, parts = _read(config, env)
-    parts["sinks"] = {name: _sink(sources, name, brokers=brokers, stored=stored) for name in parts["shards"]}
+    sources, fields = _read_base(config, env)
+    fields["sinks"] = {name: _read_sink(sources, name, brokers=brokers, stored=stored) for name in fields["shards"]}
     sources.resolve(("routes",))
-    parts["routes"] = [_route(sources, index) for index in range(len(sources.at("routes") or ()))]
-    parts["schedules"] = {name: read_schedule(sources, name) for name in sources.at("schedules") or ()}
-    parts["adopt"] = {name: read_adoption(sources, name) for name in sources.at("adopt") or ()}
+    fields["routes"] = [_read_route(sources, index) for index in range(len(sources.at("routes") or ()))]
+    fields["schedules"] = {name: read_schedule(sources, name) for name in sources.at("schedules") or ()}
+    fields["adopt"] = {name: read_adoption(sources, name) for name in sources.at("adopt") or ()}
     for name in sources.at("cutover") or ():
-        if name not in parts["adopt"]:
-            sources.problem(("cutover", name), f"a configured adoption ({nearest(name, parts['adopt'])})", f'"{name}"')
+        if name not in fields["adopt"]:
+            sources.problem(("cutover", name), f"a configured adoption ({nearest(name, fields['adopt'])})", f'"{name}"')
     if brokers:
-        parts["watchdog"] = read_watchdog(sources)
-        parts["dashboard"] = read_dashboard(sources)
-    settings = Settings.model_validate(sources.checked(parts))
+        fields["watchdog"] = read_watchdog(sources)
+        fields["dashboard"] = read_dashboard(sources)
+    settings = Settings.model_validate(sources.checked(fields))
     for name, key, text in objections(settings):
         sources.warn(("schedules", name, key), text)
     return settings
@@ -112,11 +112,11 @@ def load_usable(config: Path | None, env: Mapping[str, str]) -> Settings:
     Raises:
         ConfigError: the file, a `RELAY_` variable, `[database]`, `[run]`, `[log]` or `[http]` is invalid.
     """
-    sources, parts = _read(config, env)
-    sources.checked(parts)
-    parts["sinks"], parts["broken"] = _each(sources, "sinks", _sink)
-    parts["adopt"], parts["broken_adoptions"] = _each(sources, "adopt", read_adoption)
-    return Settings(**parts, routes=())
+    sources, fields = _read_base(config, env)
+    sources.checked(fields)
+    fields["sinks"], fields["broken"] = _read_tables(sources, "sinks", _read_sink)
+    fields["adopt"], fields["broken_adoptions"] = _read_tables(sources, "adopt", read_adoption)
+    return Settings(**fields, routes=())
 
 
 def load_base(config: Path | None, env: Mapping[str, str]) -> BaseSettings:
@@ -127,8 +127,8 @@ def load_base(config: Path | None, env: Mapping[str, str]) -> BaseSettings:
     Raises:
         ConfigError: the file, a `RELAY_` variable, or one of those four sections is invalid.
     """
-    sources, parts = _read(config, env)
-    return BaseSettings.model_validate(sources.checked(parts))
+    sources, fields = _read_base(config, env)
+    return BaseSettings.model_validate(sources.checked(fields))
 
 
 def reload_sink(settings: BaseSettings, name: str) -> SinkSettings:
@@ -140,7 +140,7 @@ def reload_sink(settings: BaseSettings, name: str) -> SinkSettings:
         ConfigError: lists every problem of the sink.
     """
     sources = settings.sources.copy()
-    return sources.checked(_sink(sources, name))
+    return sources.checked(_read_sink(sources, name))
 
 
 def reload_stored(settings: BaseSettings) -> tuple[Settings, bool]:
@@ -153,18 +153,20 @@ def reload_stored(settings: BaseSettings) -> tuple[Settings, bool]:
     if sources.file and Path(START_FOLDER.locate_config(sources.file)).is_file():
         with suppress(ConfigError):
             sources = load_base(Path(sources.file), sources.env).sources
-    sinks, broken = _each(sources, "sinks", partial(_sink, brokers=False, stored=True))
-    schedules, broken_schedules = _each(sources, "schedules", read_schedule)
-    routes, written = [], len(sources.at("routes") or ())
-    for index in range(written):
+    sinks, broken_sinks = _read_tables(sources, "sinks", partial(_read_sink, brokers=False, stored=True))
+    schedules, broken_schedules = _read_tables(sources, "schedules", read_schedule)
+    routes, route_count = [], len(sources.at("routes") or ())
+    for index in range(route_count):
         sources.resolve(("routes", index))
         with suppress(ConfigError):
             routes.append(sources.checked(build(sources, Route, ("routes", index))))
-    parts = dict(settings) | {"sources": sources, "sinks": sinks, "routes": tuple(routes), "schedules": schedules}
-    return Settings.model_construct(None, **parts), not (broken or broken_schedules) and len(routes) == written
+    fields = dict(settings) | {"sources": sources, "sinks": sinks, "routes": tuple(routes), "schedules": schedules}
+    return Settings.model_construct(None, **fields), not (broken_sinks or broken_schedules) and len(
+        routes
+    ) == route_count
 
 
-def _read(config: Path | None, env: Mapping[str, str]) -> tuple[Sources, dict[str, Any]]:
+def _read_base(config: Path | None, env: Mapping[str, str]) -> tuple[Sources, dict[str, Any]]:
     """Read the file and the environment. Return the raw configuration, and the fields of `BaseSettings` by name.
 
     Invalid values are recorded in `Sources.problems`. A missing or unreadable file raises `ConfigError`.
@@ -176,24 +178,24 @@ def _read(config: Path | None, env: Mapping[str, str]) -> tuple[Sources, dict[st
         "run": RunSettings,
     }
     tables: dict[str, type[BaseModel]] = {"sinks": SinkKeys, "adopt": AdoptKeys, "cutover": CutoverSettings}
-    known = {section: list(fields_of(model)) for section, model in (sections | tables).items()}
-    known["sinks"].append("url")
-    known["schedules"] = list(fields_of(Schedule))
-    known["watchdog"] = list(fields_of(WatchdogSettings))
-    known["dashboard"] = list(fields_of(DashboardSettings))
-    sources = read_sources(config, env, known)
+    valid_keys = {section: list(fields_of(model)) for section, model in (sections | tables).items()}
+    valid_keys["sinks"].append("url")
+    valid_keys["schedules"] = list(fields_of(Schedule))
+    valid_keys["watchdog"] = list(fields_of(WatchdogSettings))
+    valid_keys["dashboard"] = list(fields_of(DashboardSettings))
+    sources = read_sources(config, env, valid_keys)
     check_sections(sources, _Sections)
-    parts: dict[str, Any] = {"sources": sources}
+    fields: dict[str, Any] = {"sources": sources}
     for section, model in sections.items():
         sources.resolve((section,))
-        parts[section] = build(sources, model, (section,))
+        fields[section] = build(sources, model, (section,))
     scratch = sources.copy()
-    parts["shards"] = {name: _shards(scratch, name) for name in sources.at("sinks") or ()}
-    return sources, parts
+    fields["shards"] = {name: _read_shard_count(scratch, name) for name in sources.at("sinks") or ()}
+    return sources, fields
 
 
-def _shards(sources: Sources, name: str) -> int:
-    """Return a sink's configured number of shards, or 0 if it is unordered. `_sink` reports invalid values."""
+def _read_shard_count(sources: Sources, name: str) -> int:
+    """Return a sink's configured number of shards, or 0 if it is unordered. `_read_sink` reports invalid values."""
     if not isinstance(sources.at("sinks", name), dict):
         return 0
     for key in ("order", "shards"):
@@ -202,21 +204,23 @@ def _shards(sources: Sources, name: str) -> int:
     return keys.shards if keys is not None and keys.order == "key" else 0
 
 
-def _each(sources: Sources, section: str, read: Callable[[Sources, str], Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+def _read_tables(
+    sources: Sources, section: str, read: Callable[[Sources, str], Any]
+) -> tuple[dict[str, Any], dict[str, Any]]:
     """Call `read` for each named table of `section`. Return the valid results, and the others' problems, by name."""
-    usable, broken = {}, {}
+    valid_tables, problems = {}, {}
     for name in sources.at(section) or ():
         try:
-            usable[name] = sources.checked(read(sources, name))
+            valid_tables[name] = sources.checked(read(sources, name))
         except ConfigError as error:
-            broken[name] = error.problems
-    return usable, broken
+            problems[name] = error.problems
+    return valid_tables, problems
 
 
-def _sink(sources: Sources, name: str, *, brokers: bool = True, stored: bool = False) -> SinkSettings | None:
+def _read_sink(sources: Sources, name: str, *, brokers: bool = True, stored: bool = False) -> SinkSettings | None:
     path = ("sinks", name)
     for key in list(sources.at(*path) or ()):
-        sources.resolve((*path, key), needed=brokers or key in _FOR_DATABASE)
+        sources.resolve((*path, key), needed=brokers or key in _ALWAYS_RESOLVED_KEYS)
     if not NAME.fullmatch(name) or name == UNROUTED:
         expected = f'a sink name of 1 to 63 characters from a-z, 0-9, "_" and "-", not "{UNROUTED}"'
         sources.problem(path, expected, json.dumps(name, ensure_ascii=False))
@@ -242,26 +246,26 @@ def _sink(sources: Sources, name: str, *, brokers: bool = True, stored: bool = F
         values["ordered_consumers"] = ordered_consumers(sources, name)
     if options is None:
         table = sources.at(*path)
-        options = sink_class.Options.model_construct(**{key: table[key] for key in _STORED & table.keys()})
+        options = sink_class.Options.model_construct(**{key: table[key] for key in _STORED_KEYS & table.keys()})
     sink = SinkSettings(**values, name=name, sink_class=sink_class, options=options)
     if brokers:
         problems = list(find_problems(sink.new_sink, sink.config))
-        for where, expected in problems or window_problems(sink.window, sink_class, sink.config):
-            sources.problem(path + where, expected)
-    return with_source(sources, sink, partial(_sink, brokers=brokers), check=brokers)
+        for option_path, expected in problems or window_problems(sink.window, sink_class, sink.config):
+            sources.problem(path + option_path, expected)
+    return with_source(sources, sink, partial(_read_sink, brokers=brokers), check=brokers)
 
 
 def _require_stored(sources: Sources, name: str) -> None:
     """Record a problem for each unresolved reference on which the sink's row in the database depends."""
     path = ("sinks", name)
-    for key in sorted(_STORED):
+    for key in sorted(_STORED_KEYS):
         sources.require((*path, key))
     if sources.at(*path, "order") == "key":  # It decides `awaits_consumers` of the sink that it consumes.
         sources.require((*path, "consume"))
         sources.require((*path, "consume", "sink"))
 
 
-def _route(sources: Sources, index: int) -> Route | None:
+def _read_route(sources: Sources, index: int) -> Route | None:
     path = ("routes", index)
     sink, sinks = sources.text_of((*path, "sink")) or sources.at(*path, "sink"), sources.at("sinks") or ()
     if isinstance(sink, str) and sink not in sinks:

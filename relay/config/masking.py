@@ -17,16 +17,16 @@ _USERINFO: Final = re.compile(r"(?<=://)([^\s/?#:@]*):.*@")
 # In a NATS URL, a login without a colon is a token.
 _TOKEN: Final = re.compile(r"\b((?:nats|tls)://)[^:@]*@(?:.*@)?", re.IGNORECASE)
 # A mistyped URL still contains its password.
-_ALMOST_USERINFO: Final = re.compile(r":.*@")
-_ALMOST_SETTING: Final = re.compile(r"(?i)^(\s*(?:pass|pwd|secret|token)\w*\s*:\s*)(?!//).+")
+_MALFORMED_USERINFO: Final = re.compile(r":.*@")
+_MALFORMED_SETTING: Final = re.compile(r"(?i)^(\s*(?:pass|pwd|secret|token)\w*\s*:\s*)(?!//).+")
 _SETTING: Final = r"((?:pass|pwd|secret|token)\w{0,200}+\s*+=\s*)"
 _QUOTED: Final = r"""'(?:\\.|[^'\\])*'?|"(?:\\.|[^"\\])*"?"""
 _IN_QUERY: Final = re.compile(rf"{_SETTING}(?:{_QUOTED}|[^\s&]+)", re.IGNORECASE)
-_WORDS: Final = re.compile(rf"(=\s*)(?:{_QUOTED}|(?:\\.|\S)+)")
+_CONNINFO_VALUE: Final = re.compile(rf"(=\s*)(?:{_QUOTED}|(?:\\.|\S)+)")
 _IN_CONNINFO: Final = re.compile(rf"{_SETTING}(?:{_QUOTED}|(?:\\.|\S)+)", re.IGNORECASE)
 _HTTP_PATH: Final = re.compile(r"(?is)(https?://[^/?#]*+[/?#]).+")
 # A webhook's URL with a mistyped scheme, or without one.
-_ALMOST_HTTP_PATH: Final = re.compile(r"(?is)^(\W*+(?:h[a-z]*+:?/++|(?=[\w-]++\.))[^/?#]++[/?#]).+")
+_MALFORMED_HTTP_PATH: Final = re.compile(r"(?is)^(\W*+(?:h[a-z]*+:?/++|(?=[\w-]++\.))[^/?#]++[/?#]).+")
 _HTTP_TOKEN: Final = re.compile(r"(?i)(https?://)[^:/?#@]++@")
 # Anything else in the place of a name may be a token, or the rest of a password that was not percent-encoded.
 _PARAMETER: Final = re.compile(r"([A-Za-z][A-Za-z_.-]{2,39})=")
@@ -40,13 +40,13 @@ def mask_url(text: str) -> str:
         text = (_IN_QUERY if "://" in text else _IN_CONNINFO).sub(rf"\1{MASK}", text)
     if "://" in text:
         return _replace_userinfo(_TOKEN, rf"\1{MASK}@", _replace_userinfo(_USERINFO, rf"\1:{MASK}@", text))
-    return _ALMOST_SETTING.sub(rf"\1{MASK}", _replace_userinfo(_ALMOST_USERINFO, f":{MASK}@", text))
+    return _MALFORMED_SETTING.sub(rf"\1{MASK}", _replace_userinfo(_MALFORMED_USERINFO, f":{MASK}@", text))
 
 
-def _replace_userinfo(pattern: re.Pattern[str], masked: str, text: str) -> str:
+def _replace_userinfo(pattern: re.Pattern[str], replacement: str, text: str) -> str:
     # Past a line's last "@" nothing can match, but the search would take quadratic time to find that out.
     lines = (line.rpartition("@") for line in text.split("\n"))
-    return "\n".join(pattern.sub(masked, head + at) + tail for head, at, tail in lines)
+    return "\n".join(pattern.sub(replacement, head + at_sign) + tail for head, at_sign, tail in lines)
 
 
 def secret_name(name: str) -> bool:
@@ -65,9 +65,9 @@ def mask_wrong(names: Iterable[str], value: Any) -> Any:
     names = list(names)
     value = mask_value(names, value)
     if isinstance(value, dict):
-        return {key: mask_wrong([*names, str(key)], inner) for key, inner in value.items()}
+        return {key: mask_wrong([*names, str(key)], child) for key, child in value.items()}
     if isinstance(value, list):
-        return [mask_wrong(names, inner) for inner in value]
+        return [mask_wrong(names, child) for child in value]
     if "client" in names and not isinstance(value, bool) and not _FILE_NAME.search(names[-1]):
         return MASK
     # Such as: olga = "her password".
@@ -75,16 +75,16 @@ def mask_wrong(names: Iterable[str], value: Any) -> Any:
         return MASK
     if not isinstance(value, str):
         return value
-    url = bool(names) and names[-1].endswith(("url", "standbys"))
-    if "://" in value or url:
+    is_url = bool(names) and names[-1].endswith(("url", "standbys"))
+    if "://" in value or is_url:
         value = re.sub(r"(?<=\?).+", lambda query: _mask_query(query[0]), value, flags=re.DOTALL)
-    return _WORDS.sub(rf"\1{MASK}", value) if url and "://" not in value else value
+    return _CONNINFO_VALUE.sub(rf"\1{MASK}", value) if is_url and "://" not in value else value
 
 
 def parameter_name(pair: str) -> str | None:
     """Return the name in a query's `name=value`, or None if it may be a part of a secret."""
-    found = _PARAMETER.match(pair)
-    return found[1] if found and "@" not in pair else None
+    match = _PARAMETER.match(pair)
+    return match[1] if match and "@" not in pair else None
 
 
 def _mask_query(query: str) -> str:
@@ -100,9 +100,9 @@ def mask_value(names: Iterable[str], value: Any) -> Any:
     """
     names = list(names)
     if isinstance(value, dict):
-        return {key: mask_value([*names, str(key)], inner) for key, inner in value.items()}
+        return {key: mask_value([*names, str(key)], child) for key, child in value.items()}
     if isinstance(value, (list, tuple)):
-        return [mask_value(names, inner) for inner in value]
+        return [mask_value(names, child) for child in value]
     if any(map(secret_name, names)) and value is not None and not isinstance(value, bool):
         return MASK
     return _mask_webhook(names, mask_url(value)) if isinstance(value, str) else value
@@ -112,5 +112,5 @@ def _mask_webhook(names: list[str], text: str) -> str:
     if names and names[-1] in _PUBLIC_URLS:
         return text
     if names[-1:] == ["url"] and names[0] in ("url", "endpoints"):
-        text = _ALMOST_HTTP_PATH.sub(rf"\1{MASK}", text)
+        text = _MALFORMED_HTTP_PATH.sub(rf"\1{MASK}", text)
     return _HTTP_PATH.sub(rf"\1{MASK}", _HTTP_TOKEN.sub(rf"\1{MASK}@", text))

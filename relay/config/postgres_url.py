@@ -12,7 +12,7 @@ _URL: Final = re.compile(
     re.IGNORECASE | re.DOTALL,
 )
 
-_IGNORED: Final = frozenset(
+_IGNORED_PARAMETERS: Final = frozenset(
     name.lower()
     for names in (
         "schema pgbouncer connection_limit pool_timeout socket_timeout statement_cache_size",  # Prisma
@@ -33,8 +33,8 @@ _IGNORED: Final = frozenset(
 """Parameters about another client's pool, statements or default schema. None decides the server or the encryption."""
 
 _NO_VERIFICATION: Final = "sslfactory=org.postgresql.ssl.NonValidatingFactory"
-_RENAMED: Final = {"applicationname": "application_name", "connecttimeout": "connect_timeout"}
-_REPLACED: Final = {
+_RENAMED_PARAMETERS: Final = {"applicationname": "application_name", "connecttimeout": "connect_timeout"}
+_REPLACED_PARAMETERS: Final = {
     "ssl=false": "sslmode=disable",
     "sslfactory=org.postgresql.ssl.libpqfactory": "",
     _NO_VERIFICATION.lower(): "",
@@ -49,23 +49,23 @@ def libpq_url(url: str) -> str:
 
     Anything that is no PostgreSQL URL is returned unchanged, and so is an unknown parameter, which libpq then refuses.
     """
-    found = _URL.fullmatch(url.strip())
-    if found is None:
+    match = _URL.fullmatch(url.strip())
+    if match is None:
         return url
-    query = found["query"] or ""
-    if found["java"]:
+    query = match["query"] or ""
+    if match["java"]:
         # In Java "+" is a space, and "ssl=true" verifies the server. For libpq it only encrypts.
         mode = "require" if _NO_VERIFICATION in query.split("&") else "verify-full"
         replacement = "" if "sslmode=" in query else f"sslmode={mode}"
         query = re.sub(r"(?<![^&])ssl(=true)?(?![^&])", replacement, query.replace("+", "%20"))
-    parameters = "&".join(filter(None, map(_parameter, query.split("&"))))
+    parameters = "&".join(filter(None, map(_translate_parameter, query.split("&"))))
     scheme = "postgres" if url.startswith("postgres://") else "postgresql"
-    return f"{scheme}://{found['place']}{'?' * bool(parameters)}{parameters}"
+    return f"{scheme}://{match['place']}{'?' * bool(parameters)}{parameters}"
 
 
-def _parameter(pair: str) -> str:
+def _translate_parameter(pair: str) -> str:
     """Return libpq's form of `name=value`, or an empty string if the relay has no use for it."""
     name, equals, value = pair.partition("=")
-    if name.lower() in _IGNORED:
+    if name.lower() in _IGNORED_PARAMETERS:
         return ""
-    return _REPLACED.get(pair.lower(), f"{_RENAMED.get(name.lower(), name)}{equals}{value}")
+    return _REPLACED_PARAMETERS.get(pair.lower(), f"{_RENAMED_PARAMETERS.get(name.lower(), name)}{equals}{value}")

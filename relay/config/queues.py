@@ -7,7 +7,7 @@ from typing import Any, Final
 
 Table = dict[str, Any]
 
-OWN_KEYS: Final = frozenset(
+UNINHERITED_KEYS: Final = frozenset(
     {"consume", "runs_twice", "concurrency", "workers", "batch_messages", "rate", "burst", "slow_start", "window"}
 )
 """The keys that a queue does not take: where its messages come from, and how many it runs."""
@@ -18,12 +18,14 @@ DEPENDENT_KEYS: Final = {"jobs_per_process": "executor", "after_dead": "order", 
 def complete_queues(tree: Table) -> None:
     """Give each queue of an unvalidated configuration the keys that it does not set itself."""
     sinks = tree.get("sinks")
-    tables = [one for one in sinks.values() if isinstance(one, dict)] if isinstance(sinks, dict) else []
-    local = [one for one in tables if str(one.get("type")).strip().lower() == "local"]
-    shared = _shared_keys([one for one in local if one.get("jobs") or one.get("handlers")])
-    for queue in [one for one in local if not one.keys() & {"jobs", "handlers", "consume"}]:
-        taken = {key: value for key, value in shared.items() if DEPENDENT_KEYS.get(key) not in queue}
-        queue.update({key: deepcopy(value) for key, value in taken.items() if key not in queue})
+    tables = [sink for sink in sinks.values() if isinstance(sink, dict)] if isinstance(sinks, dict) else []
+    local_sinks = [sink for sink in tables if str(sink.get("type")).strip().lower() == "local"]
+    shared_settings = _shared_keys([sink for sink in local_sinks if sink.get("jobs") or sink.get("handlers")])
+    for queue in [sink for sink in local_sinks if not sink.keys() & {"jobs", "handlers", "consume"}]:
+        inherited_settings = {
+            key: value for key, value in shared_settings.items() if DEPENDENT_KEYS.get(key) not in queue
+        }
+        queue.update({key: deepcopy(value) for key, value in inherited_settings.items() if key not in queue})
 
 
 def _shared_keys(sinks: list[Table]) -> Table:
@@ -31,15 +33,15 @@ def _shared_keys(sinks: list[Table]) -> Table:
 
     If their hooks differ, a queue cannot serve the jobs of each. It then gets nothing, and is invalid.
     """
-    shared: Table = {}
-    for key in {key: None for sink in sinks for key in sink if key not in OWN_KEYS}:
+    shared_settings: Table = {}
+    for key in {key: None for sink in sinks for key in sink if key not in UNINHERITED_KEYS}:
         values = [sink[key] for sink in sinks if key in sink]
         is_agreed = all(value == values[0] for value in values)
         if key == "jobs" and not is_agreed:
             modules = [name for value in values for name in (value if isinstance(value, list) else [value])]
-            shared[key] = [name for at, name in enumerate(modules) if name not in modules[:at]]
+            shared_settings[key] = [name for index, name in enumerate(modules) if name not in modules[:index]]
         elif key.startswith("on_") and not is_agreed:
             return {}
         elif is_agreed and (len(values) == len(sinks) or key in ("jobs", "handlers") or key.startswith("on_")):
-            shared[key] = values[0]
-    return shared
+            shared_settings[key] = values[0]
+    return shared_settings

@@ -26,9 +26,9 @@ def parse_rate(value: object) -> float:
     text = f"{value:.30f}" if isinstance(value, float) else str(value)
     rate = None
     if match := _RATE.fullmatch(" ".join(text.lower().split())):
-        number, thousands, per = match.groups("")
+        number, thousands, period = match.groups("")
         with suppress(ValueError, ZeroDivisionError):
-            seconds = parse_duration(f"1{per}" if per.isalpha() else per or "1s")
+            seconds = parse_duration(f"1{period}" if period.isalpha() else period or "1s")
             rate = float(parse_number(number)) * (1000 if thousands else 1) / seconds
     if rate is None:
         raise ValueError('a rate without a sign or an exponent, such as "500/s", "30/m" or "100/10s"')
@@ -106,11 +106,11 @@ def window_problems(window: Window, sink_class: type[Sink], config: SinkConfig) 
         if not isinstance(sink, Measured):
             yield ("window",), "no window: this sink type cannot tell what its consumers have taken; use rate"
             return
-        unknown = [key for key, value in window.wanted._asdict().items() if value and key not in sink.measures]
-        for key in unknown:
+        unsupported_keys = [key for key, value in window.wanted._asdict().items() if value and key not in sink.measures]
+        for key in unsupported_keys:
             yield ("window", key), f"a key that this sink type honours ({', '.join(sorted(sink.measures))})"
         try:
-            if not unknown:
+            if not unsupported_keys:
                 sink.check_window(window.wanted)
         except BadOption as error:
             yield tuple(error.name.split(".")), error.expected

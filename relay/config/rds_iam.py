@@ -40,11 +40,11 @@ def with_token(url: str, region: str) -> str:
         ActionRequired: the connection string does not name one host and a user, which the token is signed for.
         DatabaseUnavailable: there are no AWS credentials now.
     """
-    given = conninfo_to_dict(url)
-    if given.get("password"):
+    params = conninfo_to_dict(url)
+    if params.get("password"):
         return url
     host, port, user, sslmode = (
-        str(given.get(name) or os.environ.get(f"PG{name.upper()}", "")) for name in ("host", "port", "user", "sslmode")
+        str(params.get(name) or os.environ.get(f"PG{name.upper()}", "")) for name in ("host", "port", "user", "sslmode")
     )
     if not (host and user) or "," in host + port or host.startswith(("/", "@")):
         raise ActionRequired("with database.aws_iam_region, a connection string must name one host and a user")

@@ -50,9 +50,9 @@ def load_sink(type_name: str) -> type[Sink]:
         UnknownPlugIn: no such type.
         PlugInError: its library is not installed, or its class is no sink.
     """
-    sink_class, place = _load(GROUP, "sink type", type_name)
+    sink_class, import_path = _load(GROUP, "sink type", type_name)
     if not (isinstance(sink_class, type) and issubclass(sink_class, Sink)):
-        raise PlugInError(f"a subclass of sinks.base.Sink at {place}", repr(sink_class))
+        raise PlugInError(f"a subclass of sinks.base.Sink at {import_path}", repr(sink_class))
     return sink_class
 
 
@@ -63,9 +63,9 @@ def load_library(name: str) -> Any:
         UnknownPlugIn: there is none of that name.
         PlugInError: its module cannot be imported, or its class is no library.
     """
-    library, place = _load(LIBRARIES, "library", name)
+    library, import_path = _load(LIBRARIES, "library", name)
     if not (isinstance(library, type) and hasattr(library, "at") and hasattr(library, "Options")):
-        raise PlugInError(f"a subclass of relay.adopt.library.Library at {place}", repr(library))
+        raise PlugInError(f"a subclass of relay.adopt.library.Library at {import_path}", repr(library))
     return library
 
 
@@ -80,19 +80,19 @@ def _scan(group: str, _path: tuple[str, ...]) -> dict[str, EntryPoint]:
     return {entry_point.name: entry_point for entry_point in entry_points(group=group)}
 
 
-def _load(group: str, what: str, name: str) -> tuple[Any, str]:
+def _load(group: str, noun: str, name: str) -> tuple[Any, str]:
     if name not in installed(group):
         _scan.cache_clear()  # It may have been installed since this relay started.
-    known = installed(group)
-    if name not in known:
-        raise UnknownPlugIn(f"an installed {what} ({nearest(name, known)})", f'"{name}"')
-    place = known[name].value
+    plug_ins = installed(group)
+    if name not in plug_ins:
+        raise UnknownPlugIn(f"an installed {noun} ({nearest(name, plug_ins)})", f'"{name}"')
+    import_path = plug_ins[name].value
     try:
-        return known[name].load(), place
+        return plug_ins[name].load(), import_path
     except ModuleNotFoundError as error:
         # The command comes last, so that it can be copied up to the end of the line.
         hint = f"; run: {install_command(EXTRAS[name])}" if name in EXTRAS else ""
         raise PlugInError(f'the library of "{name}" to be installed', f"{error}{hint}") from error
     except Exception as error:
         # A plug-in may raise anything on import. Report that as one configuration problem among the others.
-        raise PlugInError(f"{place} to be importable", f"{type(error).__name__}: {error}") from error
+        raise PlugInError(f"{import_path} to be importable", f"{type(error).__name__}: {error}") from error

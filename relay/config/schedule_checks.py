@@ -31,12 +31,12 @@ def objections(settings: Settings) -> Iterator[Objection]:
 def _check(schedule: Schedule, settings: Settings) -> Iterator[tuple[str, str]]:
     if text := misreading(schedule.timezone):
         yield "timezone", text
-    if text := _either_day(schedule.cron):
+    if text := _day_fields_warning(schedule.cron):
         yield "cron", text
-    routed = [route.sink for route in settings.routes if matches(route.kind, schedule.kind)]
-    if schedule.sink is None and not routed:
+    routed_sinks = [route.sink for route in settings.routes if matches(route.kind, schedule.kind)]
+    if schedule.sink is None and not routed_sinks:
         yield "kind", "no route matches it, so the schedule cannot run: add a route"
-    for name in [schedule.sink] if schedule.sink else routed:
+    for name in [schedule.sink] if schedule.sink else routed_sinks:
         sink = settings.sinks[name]
         for consumer in settings.sinks.values():
             if _consumes(consumer, sink, schedule.kind):
@@ -44,7 +44,7 @@ def _check(schedule: Schedule, settings: Settings) -> Iterator[tuple[str, str]]:
         yield from _check_sink(schedule, sink, settings, is_shared=False)
 
 
-def _either_day(cron: str) -> str | None:
+def _day_fields_warning(cron: str) -> str | None:
     """Return a warning if both fields of days are set, and the expression probably means that both must match."""
     fields = cron.split()
     days, weekdays = fields[-3], fields[-1]
@@ -76,30 +76,32 @@ def _check_sink(
         if isinstance(options := sink.options, LocalOptions) and (options.jobs or options.handlers):
             job = find_job(options, schedule.kind)
             if job is None and not is_shared:
-                meant = nearest(schedule.kind, [*read_jobs(options).jobs, *options.handlers])
-                yield "kind", f'sink "{sink.name}" has no job "{schedule.kind}" ({meant}), so its runs would wait'
+                hint = nearest(schedule.kind, [*read_jobs(options).jobs, *options.handlers])
+                yield "kind", f'sink "{sink.name}" has no job "{schedule.kind}" ({hint}), so its runs would wait'
             if isinstance(job, SourceJob):
-                for misfit in _misfits(schedule.payload, job.parameters, job.required, job.takes_any):
-                    yield "payload", f"{job.function} {misfit}"
+                for error in _argument_errors(schedule.payload, job.parameters, job.required, job.takes_any):
+                    yield "payload", f"{job.function} {error}"
                 sink = settings.sinks.get(job.queue, sink) if isinstance(job.queue, str) else sink
     # Kafka also makes the key its record's. A dedupe_key keeps runs apart in the outbox, unless a tick may wait.
-    is_apart = schedule.dedupe_key is not None and schedule.on_duplicate != "replace" and not is_shared
-    if schedule.key is not None and not (sink.ordered or sink.type == "kafka" or is_apart):
+    prevents_overlap = schedule.dedupe_key is not None and schedule.on_duplicate != "replace" and not is_shared
+    if schedule.key is not None and not (sink.ordered or sink.type == "kafka" or prevents_overlap):
         yield "key", f'sink "{sink.name}" keeps no order, so runs overlap: give it order = "key", or remove the key'
 
 
-def _misfits(payload: Any, parameters: tuple[str, ...], required: tuple[str, ...], takes_any: bool) -> Iterator[str]:
+def _argument_errors(
+    payload: Any, parameters: tuple[str, ...], required: tuple[str, ...], takes_any: bool
+) -> Iterator[str]:
     """Yield why a job cannot be called with a payload. A table has arguments by name, and anything else by position."""
     if isinstance(payload, dict):
-        given = list(payload)
-        for name in given:
+        passed_names = list(payload)
+        for name in passed_names:
             if name not in parameters and not takes_any:
                 yield f'has no argument "{name}" ({nearest(name, parameters)})'
     else:
         count = len(payload) if isinstance(payload, list) else 1
-        given = list(parameters[:count])
+        passed_names = list(parameters[:count])
         if count > len(parameters) and not takes_any:
             yield f"takes at most {len(parameters)} of the {count} arguments"
     for name in required:
-        if name not in given:
+        if name not in passed_names:
             yield f'needs the argument "{name}"'

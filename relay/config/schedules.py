@@ -68,15 +68,17 @@ class Schedule(Frozen):
     def _zone_from_cron(cls, keys: Any) -> Any:
         """Move a zone from `cron` to `timezone`. A wrong or contradicting one stays, for `expression` to refuse."""
         if isinstance(keys, dict) and isinstance(keys.get("cron"), str):
-            cron, named = split_zone(keys["cron"])
+            cron, inline_zone = split_zone(keys["cron"])
             with suppress(ValueError):
-                if named is not None and zone_name(named) == zone_name(str(keys.get("timezone", named))):
-                    return keys | {"cron": cron, "timezone": named}
+                if inline_zone is not None and zone_name(inline_zone) == zone_name(
+                    str(keys.get("timezone", inline_zone))
+                ):
+                    return keys | {"cron": cron, "timezone": inline_zone}
         return keys
 
     @field_validator("payload")
     @classmethod
-    def _parsed(cls, payload: Any) -> Any:
+    def _parse_json_payload(cls, payload: Any) -> Any:
         if not (isinstance(payload, str) and payload.lstrip().startswith(("{", "["))):
             return payload
         try:
@@ -86,7 +88,7 @@ class Schedule(Frozen):
 
     @field_validator("kind", "payload", "key", "headers", "dedupe_key")
     @classmethod
-    def _storable(cls, value: Any) -> Any:
+    def _check_storable(cls, value: Any) -> Any:
         text = json_text(value).replace("\\\\", "")
         if "\\u0000" in text or text != text.encode(errors="replace").decode():
             raise ValueError("text without NUL characters and lone surrogates")

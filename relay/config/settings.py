@@ -112,11 +112,11 @@ class Backoff(Frozen):
 
     @field_validator("max")
     @classmethod
-    def _not_below_base(cls, longest: float, info: ValidationInfo) -> float:
+    def _not_below_base(cls, max_delay: float, info: ValidationInfo) -> float:
         base = info.data.get("base", 0.0)
-        if longest < base:
+        if max_delay < base:
             raise ValueError(f"at least base ({quantities.format_duration(base)})")
-        return longest
+        return max_delay
 
 
 class SinkKeys(Frozen):
@@ -277,8 +277,8 @@ class SinkSettings(SinkKeys):
         """What this sink reads from the broker of `source`. Raises `ValueError` if it consumes nothing."""
         if (consume := self.consume) is None:
             raise ValueError(f'sink "{self.name}" consumes nothing')
-        what = (consume.group or self.name, consume.destinations, consume.kinds)
-        return Subscription(*what, self.ordered, self.lease, consume.foreign_kind, self.batch_bytes)
+        selection = (consume.group or self.name, consume.destinations, consume.kinds)
+        return Subscription(*selection, self.ordered, self.lease, consume.foreign_kind, self.batch_bytes)
 
     @property
     def most_workers(self) -> int:
@@ -416,18 +416,22 @@ def share_gaps(routes: Sequence[Route]) -> list[str]:
     shares: dict[str, list[tuple[int, int]]] = {}
     for route in routes:
         shares.setdefault(route.kind, []).append(route.share)
-    wide = [pattern for pattern in shares if "*" in pattern]
+    wildcard_patterns = [pattern for pattern in shares if "*" in pattern]
     return [
         f'routes of kind "{kind}" leave buckets out: {", ".join(map(str, gaps))}; these messages would go to no sink'
         for kind in sorted(kinds)
         if _gaps(shares[kind])
-        if (gaps := _gaps(share for pattern in (kind, *wide) if covers(pattern, kind) for share in shares[pattern]))
+        if (
+            gaps := _gaps(
+                share for pattern in (kind, *wildcard_patterns) if covers(pattern, kind) for share in shares[pattern]
+            )
+        )
     ]
 
 
 def _gaps(shares: Iterable[tuple[int, int]]) -> list[list[int]]:
-    taken = {bucket for low, high in shares for bucket in range(low, high)}
-    free = [bucket for bucket in range(BUCKETS) if bucket not in taken]
-    islands = groupby(enumerate(free), lambda pair: pair[1] - pair[0])
+    covered_buckets = {bucket for low, high in shares for bucket in range(low, high)}
+    uncovered_buckets = [bucket for bucket in range(BUCKETS) if bucket not in covered_buckets]
+    islands = groupby(enumerate(uncovered_buckets), lambda pair: pair[1] - pair[0])
     runs = [[bucket for _, bucket in run] for _, run in islands]
     return [[run[0], run[-1] + 1] for run in runs]

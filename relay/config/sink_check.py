@@ -24,19 +24,19 @@ def find_problems(new_sink: Constructor, config: SinkConfig) -> Iterator[tuple[K
 
     The path is relative to `[sinks.NAME]`. It connects to nothing.
     """
-    found: set[KeyPath] = set()
-    while problems := _attempt(new_sink, config):
+    reported_paths: set[KeyPath] = set()
+    while problems := _try_construct(new_sink, config):
         if CLIENT in problems:
             problems = _find_client_option(new_sink, config, problems[CLIENT])
-        new = problems.keys() - found
-        if not new:
+        new_paths = problems.keys() - reported_paths
+        if not new_paths:
             return
-        yield from ((place, problems[place]) for place in problems if place in new)
-        found |= new
-        config = _without(config, problems)
+        yield from ((path, problems[path]) for path in problems if path in new_paths)
+        reported_paths |= new_paths
+        config = _without_options(config, problems)
 
 
-def _attempt(new_sink: Constructor, config: SinkConfig) -> dict[KeyPath, str]:
+def _try_construct(new_sink: Constructor, config: SinkConfig) -> dict[KeyPath, str]:
     """Construct the sink once. Return a description of a valid value by path, for each option that it rejects.
 
     The path `CLIENT` means that the error names no option.
@@ -52,25 +52,25 @@ def _attempt(new_sink: Constructor, config: SinkConfig) -> dict[KeyPath, str]:
     except ValueError as error:
         return {CLIENT: str(error)}
     except Exception as error:  # noqa: BLE001 - a library may raise anything over a file that is missing or no certificate
-        words = f"options that the broker's library takes ({type(error).__name__}: {mask_url(str(error))})"
-        return {CLIENT: words}
+        error_text = f"options that the broker's library takes ({type(error).__name__}: {mask_url(str(error))})"
+        return {CLIENT: error_text}
     return {}
 
 
-def _find_client_option(new_sink: Constructor, config: SinkConfig, words: str) -> dict[KeyPath, str]:
-    """Find the client option whose removal stops the error `words`. If none is identified, blame the whole `client`."""
+def _find_client_option(new_sink: Constructor, config: SinkConfig, error_text: str) -> dict[KeyPath, str]:
+    """Find the client option whose removal stops the error `error_text`. If none is identified, blame the whole `client`."""
     suspects: list[str] = []
     for option in config.client:
-        place: KeyPath = (*CLIENT, option)
-        without = _attempt(new_sink, _without(config, {place: words}))
+        path: KeyPath = (*CLIENT, option)
+        remaining_problems = _try_construct(new_sink, _without_options(config, {path: error_text}))
         # Removing a required option causes another error, which proves nothing.
-        if place not in without and without.get(CLIENT) != words:
+        if path not in remaining_problems and remaining_problems.get(CLIENT) != error_text:
             suspects.append(option)
-    named = [option for option in suspects if option in words] if len(suspects) > 1 else suspects
-    return {(*CLIENT, named[0]) if named else CLIENT: words}
+    culprits = [option for option in suspects if option in error_text] if len(suspects) > 1 else suspects
+    return {(*CLIENT, culprits[0]) if culprits else CLIENT: error_text}
 
 
-def _without(config: SinkConfig, problems: Mapping[KeyPath, str]) -> SinkConfig:
+def _without_options(config: SinkConfig, problems: Mapping[KeyPath, str]) -> SinkConfig:
     """Return `config` with the options in `problems` removed or reset to their defaults. Required options stay."""
     fields = type(config.options).model_fields
     client = {option: value for option, value in config.client.items() if (*CLIENT, option) not in problems}

@@ -58,13 +58,13 @@ class Sources:
         """A warning line for each configured key that is accepted, but has no effect or is easily misread."""
         self._env = env
         self._origins = origins
-        self._failed: dict[KeyPath, str] = {}
+        self._unresolved: dict[KeyPath, str] = {}
         """The problem line of each string with a reference that could not be resolved."""
-        self._texts: dict[str, str] = {}
+        self._reference_texts: dict[str, str] = {}
         """The text of each reference. It is read once, so that all settings see the same version of a file."""
-        self._written = tree
+        self._raw_tree = tree
         self.tree: dict[str, Any] = deepcopy(tree)
-        self._shown = interpolate(tree, lambda reference, _: show(reference, env), escape=False)
+        self._display_tree = interpolate(tree, lambda reference, _: show(reference, env), escape=False)
 
     @property
     def env(self) -> Mapping[str, str]:
@@ -81,26 +81,28 @@ class Sources:
 
         The copy reads secret files again, unless `same_files` is true.
         """
-        sources = Sources(self.file, self._written, self._origins, self._env)
-        sources._texts = self._texts if same_files else {}
+        sources = Sources(self.file, self._raw_tree, self._origins, self._env)
+        sources._reference_texts = self._reference_texts if same_files else {}
         return sources
 
     def has_changed_files(self) -> bool:
         """Return whether a secret file has changed or disappeared since it was read."""
         try:
-            return any(look_up(reference, self._env) != text for reference, text in self._texts.copy().items())
+            return any(
+                look_up(reference, self._env) != text for reference, text in self._reference_texts.copy().items()
+            )
         except BadReference:
             return True
 
     def expanded(self, *path: str | int) -> Any:
         """Return the value written at `path` with the references that can be resolved, or None. `tree` is unchanged."""
-        value = find(self._written, path)
+        value = find(self._raw_tree, path)
         return None if value is MISSING else interpolate(value, partial(self._look_up, needed=False), path)
 
     def require(self, path: KeyPath) -> None:
         """Record a problem if the string at `path` has a reference that `resolve` could not resolve."""
-        if path in self._failed and self._failed[path] not in self.problems:
-            self.problems.append(self._failed[path])
+        if path in self._unresolved and self._unresolved[path] not in self.problems:
+            self.problems.append(self._unresolved[path])
 
     def resolve(self, path: KeyPath, *, needed: bool = True) -> None:
         """Replace the `${…}` references in all strings at or below `path`, in place in `tree`.
@@ -114,17 +116,17 @@ class Sources:
         if value is not MISSING:
             put(self.tree, path, interpolate(value, partial(self._look_up, needed=needed), path))
 
-    def again(self, path: KeyPath) -> Any:
+    def resolve_again(self, path: KeyPath) -> Any:
         """Return the value at `path` with its `${…}` references looked up afresh, or `MISSING`. `tree` is unchanged.
 
         Raises:
             BadReference: a reference cannot be resolved.
         """
-        value = find(self._written, path)
+        value = find(self._raw_tree, path)
         return value if value is MISSING else interpolate(value, lambda name, _: look_up(name, self._env), path)
 
-    def current(self, path: KeyPath, loaded: str) -> str:
-        """Return the connection string at `path` with its references resolved now, or `loaded` if none is written
+    def current(self, path: KeyPath, loaded_url: str) -> str:
+        """Return the connection string at `path` with its references resolved now, or `loaded_url` if none is written
         there. With `database.aws_iam_region`, it gets a new IAM token as its password.
 
         Raises:
@@ -132,36 +134,38 @@ class Sources:
             ActionRequired: no IAM token can be signed for this connection string.
         """
         try:
-            found = self.again(path)
+            value = self.resolve_again(path)
         except BadReference as error:
             raise DatabaseUnavailable(f"{spell(path)}: expected {error.expected}, got {error.got}") from error
-        url, region = libpq_url(found) if isinstance(found, str) else loaded, self.at("database", "aws_iam_region")
+        url, region = libpq_url(value) if isinstance(value, str) else loaded_url, self.at("database", "aws_iam_region")
         return with_token(url, region) if region else url
 
-    def servers(self, path: KeyPath, loaded: Sequence[str]) -> dict[str, Callable[[], str]]:
+    def servers(self, path: KeyPath, loaded_urls: Sequence[str]) -> dict[str, Callable[[], str]]:
         """Return, by `host:port`, a function for each connection string in the list at `path`.
 
-        The function returns that string with its secrets read afresh. `loaded` is the list as it was first resolved. A
+        The function returns that string with its secrets read afresh. `loaded_urls` is the list as it was first resolved. A
         repeated address gets its index appended, as in `host:port[1]`.
         """
-        found: dict[str, Callable[[], str]] = {}
-        for index, url in enumerate(loaded):
+        url_getters: dict[str, Callable[[], str]] = {}
+        for index, url in enumerate(loaded_urls):
             name = server_name(url)
             # Behind a pooler several servers have one address.
-            found[f"{name}[{index}]" if name in found else name] = partial(self.current, (*path, index), url)
-        return found
+            url_getters[f"{name}[{index}]" if name in url_getters else name] = partial(
+                self.current, (*path, index), url
+            )
+        return url_getters
 
     def variable(self, path: KeyPath) -> str | None:
         """Return the name of the environment variable that set `path` or a table above it, or None."""
-        above = (path[:length] for length in range(len(path), 0, -1))
-        return next((self._origins[place] for place in above if place in self._origins), None)
+        prefixes = (path[:length] for length in range(len(path), 0, -1))
+        return next((self._origins[prefix] for prefix in prefixes if prefix in self._origins), None)
 
     def text_of(self, path: KeyPath) -> str | None:
         """Return the text that a `RELAY_` variable or references supply for exactly `path`, or None if none do."""
-        written, value = find(self._written, path), self.at(*path)
+        raw_value, value = find(self._raw_tree, path), self.at(*path)
         if isinstance(value, str):
-            return value if path in self._origins or referenced(written) else None
-        if path not in self._origins or isinstance(written, str):
+            return value if path in self._origins or referenced(raw_value) else None
+        if path not in self._origins or isinstance(raw_value, str):
             return None
         text = unquoted(trimmed(self._env[self._origins[path]]))
         with suppress(BadReference):  # `resolve` reports it.
@@ -174,20 +178,20 @@ class Sources:
 
     def shown(self, path: KeyPath) -> Any:
         """Return the value written at `path` with its secrets masked, or `MISSING`."""
-        value = self._displayed(path)
+        value = self._display_value(path)
         return value if value is MISSING else mask_value(setting_names(path), value)
 
-    def _string_above(self, path: KeyPath) -> KeyPath:
+    def _supplying_path(self, path: KeyPath) -> KeyPath:
         """Return the path of the string, such as `"${TABLE}"`, that supplies the value at `path`; or else `path`."""
-        above = (path[:length] for length in range(len(path)))
-        return next((place for place in above if isinstance(find(self._written, place), str)), path)
+        prefixes = (path[:length] for length in range(len(path)))
+        return next((prefix for prefix in prefixes if isinstance(find(self._raw_tree, prefix), str)), path)
 
-    def _displayed(self, path: KeyPath) -> Any:
-        shown, value = find(self._shown, place := self._string_above(path)), find(self.tree, path)
-        if isinstance(shown, str) and isinstance(self.at(*place), (list, dict)):
+    def _display_value(self, path: KeyPath) -> Any:
+        display_value, value = find(self._display_tree, prefix := self._supplying_path(path)), find(self.tree, path)
+        if isinstance(display_value, str) and isinstance(self.at(*prefix), (list, dict)):
             # The parsed value has the keys by which secrets are recognized.
-            return MASK if MASK in shown and value is not MISSING else value
-        return find(self._shown, path)
+            return MASK if MASK in display_value and value is not MISSING else value
+        return find(self._display_tree, path)
 
     def origin(self, path: KeyPath) -> str:
         """Return the origin of the value at `path`: `environment NAME`, `file NAME` or `default`."""
@@ -202,16 +206,16 @@ class Sources:
         Does nothing if the value at `path` has a `${…}` reference that could not be resolved.
         """
         # An unresolved reference is reported once. Its value is unknown, so further problems with it mean nothing.
-        if path in self._failed:
+        if path in self._unresolved:
             return
-        line = self._line(path, expected, self._got(path) if got is None else got)
-        written = find(self._written, self._string_above(path))
+        line = self._problem_line(path, expected, self._describe_value(path) if got is None else got)
+        raw_value = find(self._raw_tree, self._supplying_path(path))
         is_setting = len(path) > (2 if path[0] in NAMED else 1)
-        if is_setting and (references := sorted(referenced(written))):
+        if is_setting and (references := sorted(referenced(raw_value))):
             line += f" (from {', '.join('${' + reference + '}' for reference in references)})"
         self.problems.append(line)
 
-    def _line(self, path: KeyPath, expected: str, got: str) -> str:
+    def _problem_line(self, path: KeyPath, expected: str, got: str) -> str:
         return " ".join(f"{self._error_origin(path)}: {spell(path)}: expected {expected}, got {got}".splitlines())
 
     def deprecate(self, path: KeyPath, keys: Mapping[str, str]) -> None:
@@ -223,22 +227,22 @@ class Sources:
         """Append the line `ORIGIN: KEY: TEXT` to `warnings`."""
         self.warnings.append(f"{self._error_origin(path)}: {spell(path)}: {text}")
 
-    def checked(self, made: T | None) -> T:
-        """Return `made` if no problem was recorded since the last call. The recorded problems are cleared.
+    def checked(self, result: T | None) -> T:
+        """Return `result` if no problem was recorded since the last call. The recorded problems are cleared.
 
         Raises:
-            ConfigError: lists the recorded problems. It is also raised if `made` is None.
+            ConfigError: lists the recorded problems. It is also raised if `result` is None.
         """
         problems, self.problems = self.problems, []
-        if made is None or problems:
+        if result is None or problems:
             raise ConfigError(problems)
-        return made
+        return result
 
     def _error_origin(self, path: KeyPath) -> str:
         variable = self.variable(path)
         if variable:
             return f"environment {variable}"
-        table = find(self._written, path[:2])
+        table = find(self._raw_tree, path[:2])
         if path[0] in NAMED and isinstance(table, dict) and table:
             # If the whole table comes from the environment, a missing key is not the file's fault.
             variables = [self.variable((*path[:2], key)) for key in table]
@@ -246,21 +250,21 @@ class Sources:
                 return f"environment {min(filter(None, variables), key=len).rpartition('__')[0]}__…"
         return self.file or "configuration"
 
-    def _got(self, path: KeyPath) -> str:
-        value = self._displayed(path)
+    def _describe_value(self, path: KeyPath) -> str:
+        value = self._display_value(path)
         if value is MISSING:
-            unused = path == ("database", "url") and self._env.get("DATABASE_URL")
-            return f"nothing; {_USE_DATABASE_URL}" if unused else "nothing"
+            has_database_url = path == ("database", "url") and self._env.get("DATABASE_URL")
+            return f"nothing; {_USE_DATABASE_URL}" if has_database_url else "nothing"
         text = json.dumps(mask_wrong(setting_names(path), value), ensure_ascii=False, default=str)
         return text if len(text) <= 100 else f"{text[:100]}…"
 
     def _look_up(self, reference: str, path: KeyPath, needed: bool) -> str:
         try:
-            if reference not in self._texts:
-                self._texts[reference] = look_up(reference, self._env)
-            return self._texts[reference]
+            if reference not in self._reference_texts:
+                self._reference_texts[reference] = look_up(reference, self._env)
+            return self._reference_texts[reference]
         except BadReference as error:
-            self._failed.setdefault(path, self._line(path, error.expected, error.got))
+            self._unresolved.setdefault(path, self._problem_line(path, error.expected, error.got))
             if needed:
                 self.require(path)
             return f"${{{reference}}}"
@@ -281,27 +285,27 @@ def config_file(config: Path | None, env: Mapping[str, str]) -> Path:
     return config or Path(env.get("RELAY_CONFIG") or "relay.toml")
 
 
-def read_sources(config: Path | None, env: Mapping[str, str], known: Mapping[str, Collection[str]]) -> Sources:
-    """Read the file and apply the environment's overrides. `known` has the valid keys by section, for suggestions.
+def read_sources(config: Path | None, env: Mapping[str, str], valid_keys: Mapping[str, Collection[str]]) -> Sources:
+    """Read the file and apply the environment's overrides. `valid_keys` has the valid keys by section, for suggestions.
 
     Raises:
         ConfigError: the file cannot be read or is no TOML, or there is neither a file nor a database in `env`.
     """
     path = config_file(config, env)
-    explicit = config is not None or bool(env.get("RELAY_CONFIG"))
-    tree = _read(path) if explicit or Path(START_FOLDER.locate_config(path)).exists() else None
+    is_explicit = config is not None or bool(env.get("RELAY_CONFIG"))
+    tree = _read(path) if is_explicit or Path(START_FOLDER.locate_config(path)).exists() else None
     problems: list[str] = []
-    merged: dict[str, Any] = tree or {}
+    merged_tree: dict[str, Any] = tree or {}
     warnings: list[str] = []
-    _join_kafka_options(merged)  # First, so that a variable finds the key that it overrides.
-    origins = apply_environment(merged, env, known, problems, warnings)
-    _join_kafka_options(merged)
-    complete_queues(merged)
+    _join_kafka_options(merged_tree)  # First, so that a variable finds the key that it overrides.
+    origins = apply_environment(merged_tree, env, valid_keys, problems, warnings)
+    _join_kafka_options(merged_tree)
+    complete_queues(merged_tree)
     if tree is None and ("database", "url") not in origins and ("database",) not in origins:
         remedy = _USE_DATABASE_URL if env.get("DATABASE_URL") else "`relay init` writes the file"
         problems.append(f"{path}: expected this file or RELAY_DATABASE_URL, got neither: {remedy}")
         raise ConfigError(problems)
-    sources = Sources(None if tree is None else str(path), merged, origins, env)
+    sources = Sources(None if tree is None else str(path), merged_tree, origins, env)
     sources.problems[:0] = problems
     sources.warnings[:0] = warnings
     return sources
@@ -314,13 +318,13 @@ def _join_kafka_options(tree: dict[str, Any]) -> None:
         if str(find(sink, ("type",))).lower() == "kafka":
             for path in (("client",), ("schema_registry", "client")):
                 if isinstance(client := find(sink, path), dict):
-                    put(sink, path, dict(_dotted(client)))
+                    put(sink, path, dict(_flatten_keys(client)))
 
 
-def _dotted(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
+def _flatten_keys(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
     for key, value in table.items():
         if isinstance(value, dict) and value and "." not in key:
-            yield from _dotted(value, f"{prefix}{key}.")
+            yield from _flatten_keys(value, f"{prefix}{key}.")
         else:
             yield f"{prefix}{key}", value
 
@@ -333,8 +337,8 @@ def _read_pipe(path: Path) -> str:
 
 def _read(path: Path) -> dict[str, Any]:
     try:
-        located = Path(START_FOLDER.locate_config(path))
-        tree = parse_toml(_read_pipe(path) if located.is_fifo() else read_text(located, MAX_FILE_MIB))
+        full_path = Path(START_FOLDER.locate_config(path))
+        tree = parse_toml(_read_pipe(path) if full_path.is_fifo() else read_text(full_path, MAX_FILE_MIB))
         check_limits(tree)
     except OSError as error:
         raise ConfigError([f"{path}: expected a readable file, got: {error.strerror}"]) from error

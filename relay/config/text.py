@@ -85,11 +85,11 @@ def parse_toml(text: str) -> dict[str, Any]:
 
 def _hint(text: str, error: str) -> str:
     """Return advice for a TOML `error` whose cause is hard to see in an editor, or an empty string."""
-    found = _POSITION.search(error)
-    if found is None:
+    position = _POSITION.search(error)
+    if position is None:
         return ""
-    line = text.split("\n")[int(found[1]) - 1]
-    character = line[int(found[2]) - 1 : int(found[2])]
+    line = text.split("\n")[int(position[1]) - 1]
+    character = line[int(position[2]) - 1 : int(position[2])]
     if not character.isascii():
         return f"; it has the character {unicodedata.name(character, f'U+{ord(character):04X}')} there"
     if re.match(r"""[^=#]*=\s*+[^\s"'\[{]""", line) and error.startswith(("Invalid value", "Expected newline")):

@@ -19,9 +19,11 @@ from sinks import quantities
 NAME: Final = re.compile(r"[a-z0-9_-]{1,63}")
 """The valid names of sinks and adoptions."""
 
-_FORMS: Final = "a PostgreSQL connection string, postgresql://user@host/database or key=value"
-_ENCODE: Final = 'percent-encode a password, such as %40 for "@", or write ${NAME}, which is encoded where it stands'
-_QUOTE: Final = r"write values with spaces as 'a b', in these \' for ' and \\ for \, or ${NAME}"
+_EXPECTED_FORMS: Final = "a PostgreSQL connection string, postgresql://user@host/database or key=value"
+_ENCODING_HINT: Final = (
+    'percent-encode a password, such as %40 for "@", or write ${NAME}, which is encoded where it stands'
+)
+_QUOTING_HINT: Final = r"write values with spaces as 'a b', in these \' for ' and \\ for \, or ${NAME}"
 _OTHER_SCHEME: Final = re.compile(r"(?!postgres(?:ql)?://)\s*[^=\s]*://")
 # The part of a libpq error that quotes the input. The `"="` of libpq's own wording is excluded.
 _QUOTED: Final = re.compile(r'(?<![="])"(?!=")(.*)"', re.DOTALL)
@@ -34,16 +36,16 @@ class Frozen(BaseModel):
     model_config = ConfigDict(extra="forbid", frozen=True, validate_default=True)
 
 
-def _connection_string(written: str) -> str:
-    url = libpq_url(written)
+def _connection_string(raw_url: str) -> str:
+    url = libpq_url(raw_url)
     if not url.strip() or _OTHER_SCHEME.match(url):
-        raise ValueError(_FORMS)
+        raise ValueError(_EXPECTED_FORMS)
     try:
-        problem = _misread(url, conninfo_to_dict(url))
+        problem = _misparse_problem(url, conninfo_to_dict(url))
     except ProgrammingError as error:
-        problem = _reason(str(error), url)
+        problem = _explain_libpq_error(str(error), url)
     if problem:
-        raise ValueError(f"{_FORMS} ({problem})")
+        raise ValueError(f"{_EXPECTED_FORMS} ({problem})")
     return url
 
 
@@ -53,7 +55,7 @@ def server_name(url: str) -> str:
     return f"{parts.get('host') or parts.get('hostaddr') or parts.get('service') or 'local'}:{parts.get('port', 5432)}"
 
 
-def _misread(url: str, parts: Mapping[str, object]) -> str | None:
+def _misparse_problem(url: str, parts: Mapping[str, object]) -> str | None:
     """Return a problem text if part of the password in `url` seems to have been parsed as host or port; else None.
 
     `parts` is the parsed `url`. Connection errors would show such a host or port.
@@ -62,13 +64,13 @@ def _misread(url: str, parts: Mapping[str, object]) -> str | None:
     if "://" not in url:
         return 'a ";" in the host; put spaces between the pairs' if ";" in host else None
     if "@" in host:
-        return f'an "@" in the host; {_ENCODE}'
-    return None if re.fullmatch(r"[\d,]*", port) else f"a port that is no number; {_ENCODE}"
+        return f'an "@" in the host; {_ENCODING_HINT}'
+    return None if re.fullmatch(r"[\d,]*", port) else f"a port that is no number; {_ENCODING_HINT}"
 
 
-def _reason(text: str, url: str) -> str:
+def _explain_libpq_error(text: str, url: str) -> str:
     """Return libpq's error `text` with a remedy, and without the quoted input, which may be part of a password."""
-    quoted = _QUOTED.search(text)
+    quoted_input = _QUOTED.search(text)
     reason = (
         _QUOTED.sub("…", text)
         .strip()
@@ -77,12 +79,16 @@ def _reason(text: str, url: str) -> str:
         .replace("option …", "option")
     )
     names = ", ".join(f'"{name}"' for name in _refused_parameters(url))
-    named = f"{reason}: {names}" if names else reason
-    known = [option.keyword.decode() for option in Conninfo.get_defaults()]
-    near = get_close_matches(quoted[1], known, n=1) if quoted else []
+    description = f"{reason}: {names}" if names else reason
+    keywords = [option.keyword.decode() for option in Conninfo.get_defaults()]
+    close_matches = get_close_matches(quoted_input[1], keywords, n=1) if quoted_input else []
     if reason in ("invalid URI query parameter", "invalid connection option"):
-        return f'{named}; the nearest is "{near[0]}"' if near else f"{named}; libpq's own are such as sslmode"
-    return f"{named}; {_ENCODE if '://' in url else _QUOTE}"
+        return (
+            f'{description}; the nearest is "{close_matches[0]}"'
+            if close_matches
+            else f"{description}; libpq's own are such as sslmode"
+        )
+    return f"{description}; {_ENCODING_HINT if '://' in url else _QUOTING_HINT}"
 
 
 def _refused_parameters(url: str) -> Iterator[str]:

@@ -36,7 +36,7 @@ _EXPECTED: Final = {
     "greater_than_equal": "at least {ge}",
     "less_than_equal": "at most {le}",
 }
-_COMPOUND: Final = frozenset({"dict_type", "list_type", "tuple_type", "model_type", "model_attributes_type"})
+_COLLECTION_ERRORS: Final = frozenset({"dict_type", "list_type", "tuple_type", "model_type", "model_attributes_type"})
 
 
 def build(
@@ -61,17 +61,17 @@ def build(
     table = sources.at(*path)
     if table is None and find(sources.tree, path) is not MISSING:
         return None  # `check_sections` has already reported that it is not a table.
-    chosen = {k: v for k, v in (table or {}).items() if k not in besides and (only is None or k in only)}
+    values = {k: v for k, v in (table or {}).items() if k not in besides and (only is None or k in only)}
     try:
-        built = model.model_validate(chosen)
-        _warn_of_months(sources, built, path)
-        return built
+        instance = model.model_validate(values)
+        _warn_of_months(sources, instance, path)
+        return instance
     except ValidationError as error:
         errors = error.errors(include_url=False)
     if _respell_choices(sources, model, path, errors):
         return build(sources, model, path, only=only, besides=besides, whole=whole)
     _record_errors(sources, model, path, [error for error in errors if whole or error["type"] != "missing"], besides)
-    return _build_from_valid_keys(model, chosen, errors)
+    return _build_from_valid_keys(model, values, errors)
 
 
 def build_one_key(sources: Sources, model: type[M], path: KeyPath, key: str) -> M:
@@ -80,9 +80,9 @@ def build_one_key(sources: Sources, model: type[M], path: KeyPath, key: str) -> 
     Raises:
         ConfigError: that key is wrong.
     """
-    own = sources.copy()
-    own.resolve((*path, key))
-    return own.checked(build(own, model, path, only=(key,)))
+    scratch = sources.copy()
+    scratch.resolve((*path, key))
+    return scratch.checked(build(scratch, model, path, only=(key,)))
 
 
 def plug_in(sources: Sources, path: KeyPath, load: Callable[[str], T]) -> T | None:
@@ -115,14 +115,14 @@ def check_sections(sources: Sources, model: type[BaseModel]) -> None:
 
 def _warn_of_months(sources: Sources, value: object, path: KeyPath) -> None:
     """Record a warning for each duration in `value`, which was built from `path`, that is written like `"6M"`."""
-    written = sources.at(*path)
-    if isinstance(value, BaseModel) and isinstance(written, dict):
-        for name, inner in value:
-            _warn_of_months(sources, inner, (*path, name))
+    raw_value = sources.at(*path)
+    if isinstance(value, BaseModel) and isinstance(raw_value, dict):
+        for name, child in value:
+            _warn_of_months(sources, child, (*path, name))
     elif isinstance(value, tuple):
-        for index, inner in enumerate(value):
-            _warn_of_months(sources, inner, (*path, index))
-    elif isinstance(value, float) and str(written).endswith("M") and (readings := ambiguity(written)):
+        for index, child in enumerate(value):
+            _warn_of_months(sources, child, (*path, index))
+    elif isinstance(value, float) and str(raw_value).endswith("M") and (readings := ambiguity(raw_value)):
         sources.warn(path, readings)
 
 
@@ -133,18 +133,18 @@ def _respell_choices(sources: Sources, model: type[BaseModel], path: KeyPath, er
     """
     changed = False
     for error in errors:
-        place = _error_path(sources, model, path, error)
-        if error["type"] == "literal_error" and isinstance(word := sources.at(*place), str):
+        error_path = _error_path(sources, model, path, error)
+        if error["type"] == "literal_error" and isinstance(word := sources.at(*error_path), str):
             choice = same_word(word, re.findall(r"'([^']*)'", error["ctx"]["expected"]))
             if choice not in (None, word):
-                put(sources.tree, place, choice)
+                put(sources.tree, error_path, choice)
                 changed = True
     return changed
 
 
-def respell(sources: Sources, path: KeyPath, known: Collection[str]) -> None:
-    """If the word at `path` is one of `known` in another spelling, as in `type = "Kafka"`, correct it."""
-    if isinstance(word := sources.at(*path), str) and (choice := same_word(word, known)):
+def respell(sources: Sources, path: KeyPath, valid_names: Collection[str]) -> None:
+    """If the word at `path` is one of `valid_names` in another spelling, as in `type = "Kafka"`, correct it."""
+    if isinstance(word := sources.at(*path), str) and (choice := same_word(word, valid_names)):
         put(sources.tree, path, choice)
 
 
@@ -154,17 +154,17 @@ def _record_errors(
     expected: dict[KeyPath, list[str]] = {}
     defaults: dict[KeyPath, str] = {}
     for error in errors:
-        loc, place = error["loc"], _error_path(sources, model, path, error)
+        loc, error_path = error["loc"], _error_path(sources, model, path, error)
         if error["type"] == "extra_forbidden":
-            _record_unknown_key(sources, place, [*_fields(model, loc[:-1]), *(besides if len(loc) == 1 else ())])
+            _record_unknown_key(sources, error_path, [*_fields(model, loc[:-1]), *(besides if len(loc) == 1 else ())])
             continue
         # A union has one error for each member type. They are joined by "or".
-        as_text = f", {AS_TEXT}" if error["type"] in _COMPOUND and sources.variable(place) else ""
-        expected.setdefault(place, []).append(_expected(model, error) + as_text)
-        if error["type"] != "missing" and find(sources.tree, place) is MISSING:
-            defaults[place] = f"{json.dumps(error['input'], default=str)} (the default)"
-    for place, words in expected.items():
-        sources.problem(place, " or ".join(filter(None, words)) or "another value", defaults.get(place))
+        format_hint = f", {AS_TEXT}" if error["type"] in _COLLECTION_ERRORS and sources.variable(error_path) else ""
+        expected.setdefault(error_path, []).append(_describe_expected(model, error) + format_hint)
+        if error["type"] != "missing" and find(sources.tree, error_path) is MISSING:
+            defaults[error_path] = f"{json.dumps(error['input'], default=str)} (the default)"
+    for error_path, wording in expected.items():
+        sources.problem(error_path, " or ".join(filter(None, wording)) or "another value", defaults.get(error_path))
 
 
 def _error_path(sources: Sources, model: type[BaseModel], path: KeyPath, error: ErrorDetails) -> KeyPath:
@@ -177,45 +177,48 @@ def _error_path(sources: Sources, model: type[BaseModel], path: KeyPath, error: 
     return path + loc
 
 
-def _record_unknown_key(sources: Sources, path: KeyPath, known: list[str]) -> None:
+def _record_unknown_key(sources: Sources, path: KeyPath, valid_names: list[str]) -> None:
     key, variable = str(path[-1]), sources.variable(path)
     if variable and variable.endswith(key.upper()):
         # Suggest variable names, since the key was given as a variable.
         stem = variable.removesuffix(key.upper())
-        key, known = variable, [stem + word.upper() for word in known]
-    sources.problem(path, f"a known key ({nearest(key, known)})", f'"{key}"')
+        key, valid_names = variable, [stem + word.upper() for word in valid_names]
+    sources.problem(path, f"a known key ({nearest(key, valid_names)})", f'"{key}"')
 
 
 def _build_from_valid_keys(model: type[M], table: Mapping[str, Any], errors: list[ErrorDetails]) -> M | None:
     """Build `model` without the invalid keys or, failing that, from the keys that fit together. None if none do."""
-    wrong = {error["loc"][0] for error in errors if error["loc"]}
-    right = {key: value for key, value in table.items() if key not in wrong}
+    invalid_keys = {error["loc"][0] for error in errors if error["loc"]}
+    valid_values = {key: value for key, value in table.items() if key not in invalid_keys}
     fields = fields_of(model)
     with suppress(ValidationError):
-        return model.model_validate(right)
+        return model.model_validate(valid_values)
     # A key may depend on an invalid one, as `burst` does on `rate`. The others must not fall back to their defaults.
-    built, kept = None, {key: value for key, value in right.items() if key in fields and fields[key].is_required()}
-    for addition in ({}, *({key: right[key]} for key in fields if key in right)):
+    instance, accepted_values = (
+        None,
+        {key: value for key, value in valid_values.items() if key in fields and fields[key].is_required()},
+    )
+    for addition in ({}, *({key: valid_values[key]} for key in fields if key in valid_values)):
         with suppress(ValidationError):
-            built = model.model_validate(kept | addition)
-            kept |= addition
-    return built
+            instance = model.model_validate(accepted_values | addition)
+            accepted_values |= addition
+    return instance
 
 
-def _expected(model: type[BaseModel], error: ErrorDetails) -> str:
+def _describe_expected(model: type[BaseModel], error: ErrorDetails) -> str:
     kind, context = error["type"], error.get("ctx", {})
     if kind == "is_instance_of":
         return ""  # No file can hold a Python object. The union's other member describes the valid input.
     if kind == "value_error":
         return str(context["error"]).removeprefix("expected ")
-    if kind == "missing" or kind in _COMPOUND:
+    if kind == "missing" or kind in _COLLECTION_ERRORS:
         field = _fields(model, error["loc"][:-1]).get(str(error["loc"][-1]))
         if field is not None and field.description:
             return field.description
     if kind == "missing":
         return "a value"
-    words = next((words for beginning, words in _EXPECTED.items() if kind.startswith(beginning)), None)
-    return words.format(**context) if words else error["msg"].removeprefix("Input should be ")
+    wording = next((wording for beginning, wording in _EXPECTED.items() if kind.startswith(beginning)), None)
+    return wording.format(**context) if wording else error["msg"].removeprefix("Input should be ")
 
 
 def _fields(model: type[BaseModel], loc: KeyPath) -> Mapping[str, FieldInfo]:
@@ -223,14 +226,14 @@ def _fields(model: type[BaseModel], loc: KeyPath) -> Mapping[str, FieldInfo]:
     names = (part for part in loc if isinstance(part, str))
     for part in names:
         field = fields_of(model).get(part)
-        inner = field.annotation if field else None
-        if get_origin(inner) is dict:
+        annotation = field.annotation if field else None
+        if get_origin(annotation) is dict:
             # The next part is a name that the user chose.
-            inner = get_args(inner)[1] if next(names, None) else None
-        inner = get_args(inner)[0] if get_origin(inner) is tuple else inner
-        if not (isinstance(inner, type) and issubclass(inner, BaseModel)):
+            annotation = get_args(annotation)[1] if next(names, None) else None
+        annotation = get_args(annotation)[0] if get_origin(annotation) is tuple else annotation
+        if not (isinstance(annotation, type) and issubclass(annotation, BaseModel)):
             return {}
-        model = inner
+        model = annotation
     return fields_of(model)
 
 

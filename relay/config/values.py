@@ -17,41 +17,45 @@ from relay.config.registry import EXTRAS
 from relay.config.sources import Sources
 from sinks.template import Template
 
-_TEXT: Final = (str, Template, SecretStr, PurePath)
+_TEXT_TYPES: Final = (str, Template, SecretStr, PurePath)
 _IDENTIFIER: Final = re.compile(r"(^|[._])(user|username|name|id|appid|key)$")
 
 
 def convert_texts(sources: Sources, path: KeyPath, annotations: list[Any]) -> None:
     """Convert the values at and below `path` in `sources.tree`. `annotations` are the types that `path` accepts."""
-    members = [member for annotation in annotations for member in _members(annotation)]
+    members = [member for annotation in annotations for member in _union_members(annotation)]
     if (text := sources.text_of(path)) is not None:
-        value = _untyped(sources, path, text) if Any in members else _typed(text, members, sources.at(*path))
+        value = (
+            _convert_untyped(sources, path, text)
+            if Any in members
+            else _convert_typed(text, members, sources.at(*path))
+        )
         # A table that is parsed already has its references resolved, and other variables may have added keys.
         if type(value) is not type(sources.at(*path)):
             put(sources.tree, path, value)
     value = sources.at(*path)
     for key in value if isinstance(value, dict) else range(len(value)) if isinstance(value, list) else ():
-        if inner := [annotation for member in members for annotation in _annotations_at(member, key)]:
-            convert_texts(sources, (*path, key), inner)
+        if child_types := [annotation for member in members for annotation in _annotations_at(member, key)]:
+            convert_texts(sources, (*path, key), child_types)
 
 
-def _typed(text: str, members: list[Any], current: Any) -> Any:
+def _convert_typed(text: str, members: list[Any], current_value: Any) -> Any:
     """Return `text` as a number, boolean, list or table if the setting accepts one, and otherwise unchanged."""
     value = parsed_or_text(text)
-    others = [member for member in members if not _is_a(member, _TEXT)]
+    non_text_types = [member for member in members if not _is_a(member, _TEXT_TYPES)]
     if isinstance(value, (list, dict)):
-        fits = any(_is_a(member, (Collection, BaseModel)) for member in others)
+        fits = any(_is_a(member, (Collection, BaseModel)) for member in non_text_types)
     else:
-        fits = any(_is_a(member, (int, float)) for member in others)
-        if fits and others != members:
-            return current  # Both readings are valid, as for a state in an adopted table.
+        fits = any(_is_a(member, (int, float)) for member in non_text_types)
+        if fits and non_text_types != members:
+            return current_value  # Both readings are valid, as for a state in an adopted table.
     if fits:
         return value
     # A plug-in may use a type that is unknown here, such as `timedelta`.
-    return text if any(_is_a(member, (*_TEXT, Collection)) for member in members) else current
+    return text if any(_is_a(member, (*_TEXT_TYPES, Collection)) for member in members) else current_value
 
 
-def _untyped(sources: Sources, path: KeyPath, text: str) -> Any:
+def _convert_untyped(sources: Sources, path: KeyPath, text: str) -> Any:
     """Return the value of a client option, or of a part of a message. Neither has a declared type."""
     value, is_option = parsed_or_text(text), path[0] == "sinks" and "client" in path[2:]
     is_built_in = is_option and sources.at(*path[:2], "type") in tuple(EXTRAS)
@@ -63,12 +67,12 @@ def _untyped(sources: Sources, path: KeyPath, text: str) -> Any:
     return text if sources.is_quoted(path) else sources.at(*path)
 
 
-def _members(annotation: Any) -> Iterator[Any]:
+def _union_members(annotation: Any) -> Iterator[Any]:
     """Yield the alternatives of a union, without `Annotated`."""
     origin, arguments = get_origin(annotation), get_args(annotation)
     if origin in (Annotated, Union, UnionType):
         for argument in arguments[:1] if origin is Annotated else arguments:
-            yield from _members(argument)
+            yield from _union_members(argument)
     else:
         yield annotation
 

@@ -71,8 +71,8 @@ def load_watchdog(sources: Sources) -> WatchdogSettings:
     Raises:
         ConfigError: lists every problem of the section.
     """
-    own = sources.copy()
-    return own.checked(read_watchdog(own))
+    scratch = sources.copy()
+    return scratch.checked(read_watchdog(scratch))
 
 
 def runs_with_relay(sources: Sources) -> bool:

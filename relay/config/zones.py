@@ -29,22 +29,22 @@ _REGIONS: Final = {
 """The region that an abbreviation usually means. A few of them are also the names of zones with a fixed offset."""
 
 
-def zone_name(written: str) -> str:
+def zone_name(spelling: str) -> str:
     """Return the IANA name of a time zone that is written in any case. A `ValueError` describes the expected value."""
-    if name := _known(written):
+    if name := _find_zone_name(spelling):
         return name
     from difflib import get_close_matches
 
     cities = {zone.rpartition("/")[2].lower(): zone for zone in sorted(_names()) if re.fullmatch(r"\D+/\D+", zone)}
-    near = get_close_matches(written.rpartition("/")[2].lower(), cities, n=1, cutoff=0.8)
-    example = _REGIONS.get(written.strip().upper()) or (cities[near[0]] if near else "Europe/Berlin")
+    close_matches = get_close_matches(spelling.rpartition("/")[2].lower(), cities, n=1, cutoff=0.8)
+    example = _REGIONS.get(spelling.strip().upper()) or (cities[close_matches[0]] if close_matches else "Europe/Berlin")
     raise ValueError(f'the IANA name of a time zone, such as "{example}"')
 
 
 def looks_like_zone(word: str) -> bool:
     """Return whether a word of a cron expression is meant as a time zone, even if it names none."""
     is_path = re.fullmatch(r"(?i)[a-z]+/[a-z].*|(utc|gmt)[+-].*", word)
-    return bool(is_path or word.upper() in _REGIONS or (word[0].isalpha() and _known(word)))
+    return bool(is_path or word.upper() in _REGIONS or (word[0].isalpha() and _find_zone_name(word)))
 
 
 def misreading(name: str) -> str | None:
@@ -67,8 +67,8 @@ def zone(name: str) -> ZoneInfo:
         return ZoneInfo.from_file(rules, key=name)
 
 
-def _known(written: str) -> str | None:
-    return written if written in _names() else same_word(written, _names())
+def _find_zone_name(spelling: str) -> str | None:
+    return spelling if spelling in _names() else same_word(spelling, _names())
 
 
 @cache

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from relay.adopt.inventory.obstacles import no_table
+from relay.adopt.inventory.obstacles import relation_problem
 from relay.adopt.inventory.sample import Sample
 from relay.adopt.libraries.custom_table import vocabulary as words
 from relay.adopt.libraries.custom_table.catalog import read_definition
@@ -24,7 +24,7 @@ from relay.errors import ActionRequired
 
 SINK_PREFIX: Final = "sink."
 """The prefix of an answer that is a setting of the sink, and not of the adoption."""
-_HARMLESS: Final = frozenset(
+_HARMLESS_SETTINGS: Final = frozenset(
     {"waiting", "failed", "empty", "key", "priority", "order", "attempts", "max_attempts", "queue"}
 )
 """The settings for which a wrong guess loses nothing. At worst, rows stay in the table, or change their order."""
@@ -40,15 +40,15 @@ class BridgeDraft:
     notes: list[str]
 
     def value_of(self, setting: str) -> Any:
-        is_of_sink = setting.startswith(SINK_PREFIX)
-        return (self.sink if is_of_sink else self.adoption).get(setting.removeprefix(SINK_PREFIX))
+        is_sink_setting = setting.startswith(SINK_PREFIX)
+        return (self.sink if is_sink_setting else self.adoption).get(setting.removeprefix(SINK_PREFIX))
 
     def toml(self, name: str, table: tuple[str, str], configured_sink: str | None) -> str:
         """Return the sections to add to the configuration."""
         location = {**({} if table[0] == "public" else {"schema": table[0]}), "table": table[1]}
-        common = {"library": "table", **location, "sink": configured_sink or name, "native_workers": "none"}
+        common_settings = {"library": "table", **location, "sink": configured_sink or name, "native_workers": "none"}
         comments = {"native_workers": "The relay is the only reader of this table."}
-        adoption = section(f"adopt.{name}", escaped({**common, **self.adoption}), comments)
+        adoption = section(f"adopt.{name}", escaped({**common_settings, **self.adoption}), comments)
         return adoption if configured_sink else f"{section(f'sinks.{name}', self.sink)}\n{adoption}"
 
 
@@ -65,34 +65,34 @@ def draft_bridge(
     Raises:
         ActionRequired: the table cannot be bridged.
     """
-    own_answers = {name: value for name, value in answers.items() if not name.startswith(SINK_PREFIX)}
+    adoption_answers = {name: value for name, value in answers.items() if not name.startswith(SINK_PREFIX)}
     sink = dict(sink)
-    for name in (name for name in answers if name not in own_answers):
+    for name in (name for name in answers if name not in adoption_answers):
         setting, _, option = name.removeprefix(SINK_PREFIX).partition(".")
-        others = sink[setting] if isinstance(sink.get(setting), dict) else {}
-        sink[setting] = {**others, option: answers[name]} if option else answers[name]
+        other_options = sink[setting] if isinstance(sink.get(setting), dict) else {}
+        sink[setting] = {**other_options, option: answers[name]} if option else answers[name]
     with database.transaction() as conn:
         sample = Sample(conn, table)
         conn.execute(statement("adopt/inventory/report/begin"))
         definition = read_definition(conn, table)
-        if definition is None or no_table(conn, table):
+        if definition is None or relation_problem(conn, table):
             raise ActionRequired(f"expected {'.'.join(table)} to be a table of this database, and not a view")
         if read_metadata(conn, table).is_captured:
             raise ActionRequired(IS_CAPTURED)
         draft = Draft(table[1], definition, sample, is_bridge=True)
-        if isinstance(key := own_answers.get("key"), str) and key in definition.columns:
+        if isinstance(key := adoption_answers.get("key"), str) and key in definition.columns:
             draft.set("key", key)  # The drafted order depends on it.
         draft_columns(draft)
         fit_to_sink(draft, sink)
-    if definition.has_foreign_code(" ".join(strings_of(draft.keys))):
+    if definition.runs_untrusted_code(" ".join(strings_of(draft.keys))):
         raise ActionRequired("the draft would run casts or functions of the table's owner: see relay adopt plan")
     warning = first_warning(draft) if draft.is_outbox else None
-    _apply_answers(draft, own_answers)
-    harmless = _HARMLESS | ({"done"} if draft.keys.get("done", "delete") != "delete" else set())
-    harmless -= {"waiting"} if draft.keys.get("waiting") == [] else set()
-    questions = {name: text for name, text in draft.guesses.items() if name not in harmless}
+    _apply_answers(draft, adoption_answers)
+    harmless_settings = _HARMLESS_SETTINGS | ({"done"} if draft.keys.get("done", "delete") != "delete" else set())
+    harmless_settings -= {"waiting"} if draft.keys.get("waiting") == [] else set()
+    questions = {name: text for name, text in draft.guesses.items() if name not in harmless_settings}
     notes = [*filter(None, [warning]), *draft.notes]
-    notes += [f"{name}: {text}" for name, text in draft.guesses.items() if name in harmless]
+    notes += [f"{name}: {text}" for name, text in draft.guesses.items() if name in harmless_settings]
     if sink["type"] == "kafka" and "key" not in draft.keys:
         notes.append("Must some events stay in order? Without a key, they can arrive in any order: --set key=COLUMN")
     elif sink["type"] == "kafka" and is_new_sink:
@@ -121,7 +121,7 @@ def _apply_answers(draft: Draft, answers: Mapping[str, Any]) -> None:
         )
 
     left_behind = draft.keys.pop("left_behind", [])
-    drafted = columns_in(draft.keys)
+    drafted_columns = columns_in(draft.keys)
     for name, value in answers.items():
         draft.remove({"kind": "kind_is", "kind_is": "kind"}.get(name, name))
         draft.remove(name)
@@ -132,13 +132,13 @@ def _apply_answers(draft: Draft, answers: Mapping[str, Any]) -> None:
     if "left_behind" in answers:
         return
     # An answer can give a column a use, or take its only use away.
-    done = draft.keys.get("done")
-    used = columns_in(draft.keys).union(done if isinstance(done, dict) else ())
-    displaced = sorted(drafted - used)
-    left_behind = [name for name in (*left_behind, *displaced) if name not in used]
-    was_asked = draft.guesses.pop("left_behind", None)
-    useful = [name for name in left_behind if not words.BOOKKEEPING.search(words.plain(name))]
+    done_setting = draft.keys.get("done")
+    used_columns = columns_in(draft.keys).union(done_setting if isinstance(done_setting, dict) else ())
+    displaced_columns = sorted(drafted_columns - used_columns)
+    left_behind = [name for name in (*left_behind, *displaced_columns) if name not in used_columns]
+    earlier_question = draft.guesses.pop("left_behind", None)
+    useful_columns = [name for name in left_behind if not words.BOOKKEEPING.search(words.plain(name))]
     if left_behind:
         draft.set("left_behind", left_behind)
-    if useful and (was_asked or displaced):
-        draft.ask("left_behind", f"Can consumers do without {', '.join(useful)}? If not, add it to body.")
+    if useful_columns and (earlier_question or displaced_columns):
+        draft.ask("left_behind", f"Can consumers do without {', '.join(useful_columns)}? If not, add it to body.")

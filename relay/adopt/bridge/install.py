@@ -46,12 +46,15 @@ class OwnerNeeded(ActionRequired):
 
 def owner_script(steps: Sequence[Step]) -> str:
     """Return the steps as input for psql."""
-    wait, reset = (
+    set_timeout, reset_timeout = (
         f"{statement(f'adopt/cutover/head_start/{name}').strip()};" for name in ("wait_briefly", "reset_wait")
     )
-    locking = [step.sql for step in steps if not step.is_concurrent]
+    locking_statements = [step.sql for step in steps if not step.is_concurrent]
     return "\n".join(
-        [*([wait, *locking, reset] if locking else []), *(step.sql for step in steps if step.is_concurrent)]
+        [
+            *([set_timeout, *locking_statements, reset_timeout] if locking_statements else []),
+            *(step.sql for step in steps if step.is_concurrent),
+        ]
     )
 
 
@@ -104,7 +107,7 @@ def install(
         OwnerNeeded: this role may not take a required step.
     """
 
-    def pending() -> list[Step]:
+    def all_pending_steps() -> list[Step]:
         return list(dict.fromkeys(step for adoption in bridges for step in pending_steps(database, adoption)))
 
     try:
@@ -115,22 +118,22 @@ def install(
                     schema.migrate(database, on_notice=on_notice)
     except ActionRequired as error:
         if _is_denied(error):
-            raise OwnerNeeded(pending()) from error
+            raise OwnerNeeded(all_pending_steps()) from error
         raise
-    if any(step.is_automatic for step in pending()):
+    if any(step.is_automatic for step in all_pending_steps()):
         with only_builder(database.connection(), database.query_apart, on_notice):
             for adoption in bridges:
                 _run_steps(database, adoption, on_notice)
-    remaining = pending()
-    if any(step.is_required for step in remaining):
-        raise OwnerNeeded(remaining)
+    remaining_steps = all_pending_steps()
+    if any(step.is_required for step in remaining_steps):
+        raise OwnerNeeded(remaining_steps)
     apply.add_missing(database, settings, {adoption.sink for adoption in bridges if adoption.sink}, on_notice)
     if difference(database.query, settings):
         on_notice(
             "Warning: the database has other sinks, routes or schedules than this configuration, and they were left as "
             "they are. Keep all of them in one file, because relay apply removes the rest: see relay apply --dry-run"
         )
-    return remaining
+    return remaining_steps
 
 
 def _run_steps(database: Database, adoption: AdoptionSettings, on_notice: NoticeCallback) -> None:

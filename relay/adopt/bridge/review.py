@@ -62,23 +62,27 @@ def review_bridge(database: Database, adoption: AdoptionSettings, sink: SinkSett
     """Count and sample the table. Without `payload`, the example's values are masked. Raises `ActionRequired`."""
     table = Table.of(adoption.adapter)
     inventory = read_inventory(database, adoption, sink, payload=payload)
-    sendable = [example for example in inventory.examples if not example.refusal]
-    example = {name: value for name, value in asdict(sendable[0]).items() if value} if sendable else {}
+    sendable_examples = [example for example in inventory.examples if not example.refusal]
+    example = (
+        {name: value for name, value in asdict(sendable_examples[0]).items() if value} if sendable_examples else {}
+    )
     destinations: list[str | None] = []
     messages = _sample_messages(database, adoption)
-    reserved = KAFKA_HEADERS if wire_format(keys_of(sink)) == "kafka" else ()
-    overwritten = [
-        f"the rows' own header {name}" for name in reserved if any(name in sent.headers for _, sent in messages)
+    reserved_headers = KAFKA_HEADERS if wire_format(keys_of(sink)) == "kafka" else ()
+    overwritten_headers = [
+        f"the rows' own header {name}"
+        for name in reserved_headers
+        if any(name in message.headers for _, message in messages)
     ]
-    with closing(sink.sink_class(sink.config)) as instance:
+    with closing(sink.sink_class(sink.config)) as sink_instance:
         for job_id, message in messages:
             with suppress(Unsendable, SinkUnavailable):
-                destination = instance.destination(message)
-                if payload and isinstance(instance, Rendered) and not destinations:
-                    example = {"id": job_id, **instance.render(message)}
+                destination = sink_instance.destination(message)
+                if payload and isinstance(sink_instance, Rendered) and not destinations:
+                    example = {"id": job_id, **sink_instance.render(message)}
                 destinations.append(destination)
-    refused = [*map(_describe, inventory.problems)]
-    refused = refused or [f"row {example.id}: {example.refusal}" for example in inventory.examples if example.refusal]
+    refusals = [*map(_describe, inventory.problems)]
+    refusals = refusals or [f"row {example.id}: {example.refusal}" for example in inventory.examples if example.refusal]
     return Review(
         example=example,
         due=sum(count.due for count in inventory.counts),
@@ -87,9 +91,11 @@ def review_bridge(database: Database, adoption: AdoptionSettings, sink: SinkSett
         running=sum(count.running for count in inventory.counts),
         done=table.options.model_dump()["done"],
         unsent_columns=unsent_columns(table, keys_of(sink)),
-        dropped_headers=dropped_header_columns(table, keys_of(sink)) + overwritten,
-        destinations=sorted(set(filter(None, [*destinations, *(example.destination for example in sendable)]))),
-        refused=refused,
+        dropped_headers=dropped_header_columns(table, keys_of(sink)) + overwritten_headers,
+        destinations=sorted(
+            set(filter(None, [*destinations, *(example.destination for example in sendable_examples)]))
+        ),
+        refused=refusals,
         warnings=[*inventory.warnings, *inventory.unknown],
     )
 
@@ -114,8 +120,8 @@ def _sample_messages(database: Database, adoption: AdoptionSettings) -> list[tup
     for job in jobs:
         move = plan_move(message_ids, adoption, job, metadata.get(job.id, UNREAD), MOVE_ALL, None)
         if isinstance(move, Move):
-            created = datetime.fromisoformat(move.created_at) if move.created_at else datetime.now().astimezone()
+            created_at = datetime.fromisoformat(move.created_at) if move.created_at else datetime.now().astimezone()
             message = message_of(move.content, message_headers(adoption, move.job, move.content))
-            created_us = round(created.timestamp() * 1e6)
+            created_us = round(created_at.timestamp() * 1e6)
             messages.append((job.id, message._replace(message_id=move.message_id, created_us=created_us)))
     return messages

@@ -37,64 +37,82 @@ class Abandoned(NamedTuple):
 
 
 def is_small(conn: psycopg.Connection[Any], table: Table) -> bool:
-    asked = {"table": Identifier(*table.table).as_string(conn), "bytes": SMALL_TABLE_BYTES}
-    return conn.execute(statement("adopt/inventory/abandoned/is_small"), asked).fetchone() == (True,)
+    params = {"table": Identifier(*table.table).as_string(conn), "bytes": SMALL_TABLE_BYTES}
+    return conn.execute(statement("adopt/inventory/abandoned/is_small"), params).fetchone() == (True,)
 
 
 def find_abandoned(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> Abandoned | None:
     """Search the adoption's custom table, which may read all of it. Call `table_checks.check` first."""
     table = Table.of(adoption.adapter)
-    given, sql = table.options, table.sql
-    parts = sql.waiting_by_source()
-    locks = {source: columns for source in parts if (columns := _lock_columns(table, source))}
+    options, sql = table.options, table.sql
+    conditions = sql.waiting_by_source()
+    locks = {source: columns for source in conditions if (columns := _lock_columns(table, source))}
 
     def waits_without(*sources: Source | None) -> Composable:
-        return AND.join([one for source, one in parts.items() if source not in sources] or [TRUE])
+        return AND.join([condition for source, condition in conditions.items() if source not in sources] or [TRUE])
 
-    state = raw(given.state) if isinstance(given.state, str) else SQL("null")
-    unlisted = locked = running = _FALSE
-    if isinstance(given.state, str) and given.state in parts:
-        done = given.changes.get(given.state, NULL)
-        final = () if done == NULL or isinstance(done, Expression) else (str(done),)
-        listed = SQL(" or ").join([parts[given.state], sql.among(given.failed), sql.among(final)])
-        if given.changes.get(given.state) == NULL:
-            listed = SQL(" or ").join([listed, part("empty", state)])
-        others = waits_without(given.state, *locks)
-        unlisted = _sql("unlisted", otherwise_waiting=others, listed=listed, state=state)
+    state = raw(options.state) if isinstance(options.state, str) else SQL("null")
+    unlisted_sql = locked_sql = running_sql = _FALSE
+    if isinstance(options.state, str) and options.state in conditions:
+        done_value = options.changes.get(options.state, NULL)
+        done_states = () if done_value == NULL or isinstance(done_value, Expression) else (str(done_value),)
+        is_listed = SQL(" or ").join([conditions[options.state], sql.among(options.failed), sql.among(done_states)])
+        if options.changes.get(options.state) == NULL:
+            is_listed = SQL(" or ").join([is_listed, part("empty", state)])
+        other_conditions = waits_without(options.state, *locks)
+        unlisted_sql = _sql("unlisted", otherwise_waiting=other_conditions, listed=is_listed, state=state)
     if locks:
-        locked = _sql("locked", otherwise_waiting=waits_without(*locks), free=AND.join(parts[one] for one in locks))
-    if given.running:
-        running = sql.running()
-    if unlisted is locked is running:
+        locked_sql = _sql(
+            "locked", otherwise_waiting=waits_without(*locks), free=AND.join(conditions[source] for source in locks)
+        )
+    if options.running:
+        running_sql = sql.running()
+    if unlisted_sql is locked_sql is running_sql:
         return None
-    ours = {"name": sql.row_name(), "state": state, "running": running, "unlisted": unlisted, "locked": locked}
-    asked = {**table.values(), **adoption.filters, "final_states": _FINAL_STATES, "limit": MOST_COUNTED}
-    ((rows, ids, states, is_locked),) = conn.execute(_sql("find", **{**table.names(), **ours}), asked)
-    if not rows:
+    fragments = {
+        "name": sql.row_name(),
+        "state": state,
+        "running": running_sql,
+        "unlisted": unlisted_sql,
+        "locked": locked_sql,
+    }
+    params = {**table.values(), **adoption.filters, "final_states": _FINAL_STATES, "limit": MOST_COUNTED}
+    ((row_count, ids, states, is_locked),) = conn.execute(_sql("find", **{**table.names(), **fragments}), params)
+    if not row_count:
         return None
-    marks = [f"{given.state} {one}" if isinstance(given.state, str) else "a running state" for one in states if one]
-    marks += [f"{name} set" for columns in locks.values() for name in columns if is_locked]
-    if_final = f". If such a state is final, list it in failed of [adopt.{adoption.name}]" if any(states) else ""
-    of_keys = "Later rows of their keys wait for those that match the setting 'running', and overtake the others. "
-    of_keys = of_keys if given.key else ""
+    symptoms = [
+        f"{options.state} {state_name}" if isinstance(options.state, str) else "a running state"
+        for state_name in states
+        if state_name
+    ]
+    symptoms += [f"{name} set" for columns in locks.values() for name in columns if is_locked]
+    final_state_hint = (
+        f". If such a state is final, list it in failed of [adopt.{adoption.name}]" if any(states) else ""
+    )
+    ordering_note = (
+        "Later rows of their keys wait for those that match the setting 'running', and overtake the others. "
+    )
+    ordering_note = ordering_note if options.key else ""
     return Abandoned(
-        rows,
-        f"rows with {' or '.join(marks)} are never sent: {rows:,}, with ids such as {', '.join(ids)}. {of_keys}"
-        f"Once their poller has stopped, reset them so that they wait again, or mark them as sent{if_final}",
+        row_count,
+        f"rows with {' or '.join(symptoms)} are never sent: {row_count:,}, with ids such as {', '.join(ids)}. {ordering_note}"
+        f"Once their poller has stopped, reset them so that they wait again, or mark them as sent{final_state_hint}",
     )
 
 
 def _lock_columns(table: Table, source: Source) -> list[str]:
     """Return the columns of a condition if they only say that a worker has the row, and otherwise none."""
-    given = table.options
+    options = table.options
     columns = sorted(columns_of(source) & table.installed.get(table.table, {}).keys())
     are_locks = all(
-        (words.meaning_of_mark(one) == "running" or _LOCK.search(words.plain(one)))
-        and given.changes.get(one, NULL) in (NULL, False)
-        for one in columns
+        (words.meaning_of_mark(column) == "running" or _LOCK.search(words.plain(column)))
+        and options.changes.get(column, NULL) in (NULL, False)
+        for column in columns
     )
     # A lease ends by itself.
-    return columns if are_locks and source not in (given.state, given.locked_until) and not can_change(source) else []
+    return (
+        columns if are_locks and source not in (options.state, options.locked_until) and not can_change(source) else []
+    )
 
 
 def _sql(name: str, /, **parts: Composable) -> Composed:

@@ -18,11 +18,11 @@ from sinks.base import Message, Sink, Unsendable
 from sinks.shared.attempts import ATTEMPTS, MAX_ATTEMPTS
 from sinks.shared.preview import preview
 
-MOST_EXAMPLES: Final = 20
+MAX_EXAMPLES: Final = 20
 MASK: Final = "***"
-DEEPEST_SHOWN: Final = 10
+MAX_SHOWN_DEPTH: Final = 10
 """The levels of arrays and objects whose shape a masked value keeps."""
-OUR_HEADERS: Final = frozenset({"queue", "adopted_from", "native_id", ATTEMPTS, MAX_ATTEMPTS, "outbox_kind"})
+UNMASKED_HEADERS: Final = frozenset({"queue", "adopted_from", "native_id", ATTEMPTS, MAX_ATTEMPTS, "outbox_kind"})
 """The headers that are never masked. Others may hold secrets, or quote the arguments."""
 
 
@@ -52,32 +52,37 @@ class Example:
 def examples(
     adoption: AdoptionSettings, sink: SinkSettings | None, rows: Iterable[dict[str, Any]], *, payload: bool
 ) -> list[Example]:
-    """Return the first job of each kind among the sampled `rows` that can be translated, for `MOST_EXAMPLES` kinds.
+    """Return the first job of each kind among the sampled `rows` that can be translated, for `MAX_EXAMPLES` kinds.
 
     Without `payload`, the values in arguments and headers are masked.
     """
-    instance = None if sink is None else sink.sink_class(sink.config)
-    found: dict[str | None, Example] = {}
+    sink_instance = None if sink is None else sink.sink_class(sink.config)
+    examples_by_kind: dict[str | None, Example] = {}
     for row in rows:
-        if row["kind"] in found or row["body"] is None or len(found) >= MOST_EXAMPLES:
+        if row["kind"] in examples_by_kind or row["body"] is None or len(examples_by_kind) >= MAX_EXAMPLES:
             continue
         job = sampled_job(row)
         if isinstance(job, Job) and isinstance(content := content_of(adoption, job), Content):
-            example = found[row["kind"]] = Example(job.id, content.kind, key=content.key)
+            example = examples_by_kind[row["kind"]] = Example(job.id, content.kind, key=content.key)
             try:
-                _fill(example, instance, message_of(content, message_headers(adoption, job, content)), payload=payload)
+                _fill_example(
+                    example,
+                    sink_instance,
+                    message_of(content, message_headers(adoption, job, content)),
+                    payload=payload,
+                )
             except Unsendable as error:
                 example.refusal = str(error)
             except Exception as error:  # noqa: BLE001 - one odd job must not end the inventory
                 example.refusal = f"it could not be encoded ({type(error).__name__})"
-    return list(found.values())
+    return list(examples_by_kind.values())
 
 
 def sampled_job(row: dict[str, Any]) -> Job | SkippedJob:
     return job_of({name: value for name, value in row.items() if name not in ("size", "age", "body")}, row["body"])
 
 
-def _fill(example: Example, sink: Sink | None, message: Message, *, payload: bool) -> None:
+def _fill_example(example: Example, sink: Sink | None, message: Message, *, payload: bool) -> None:
     name, arguments, headers, retry = preview(sink, message)
     example.name, example.retry = name, dict(retry)
     if sink is not None:
@@ -89,11 +94,11 @@ def _fill(example: Example, sink: Sink | None, message: Message, *, payload: boo
     else:
         example.arguments = arguments.decode() if payload else json.dumps(_masked(json.loads(arguments)))
     example.headers = {
-        name: value if payload or name in OUR_HEADERS else _masked(value) for name, value in headers.items()
+        name: value if payload or name in UNMASKED_HEADERS else _masked(value) for name, value in headers.items()
     }
 
 
-def _masked(value: Any, levels: int = DEEPEST_SHOWN) -> Any:
+def _masked(value: Any, levels: int = MAX_SHOWN_DEPTH) -> Any:
     """Return a JSON value with its arrays and its objects' names, and `MASK` for all else."""
     if isinstance(value, dict) and levels:
         return {name: _masked(item, levels - 1) for name, item in value.items()}

@@ -12,7 +12,7 @@ from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.errors import ActionRequired
 
-_NO_TABLES: Final = {
+_UNSUPPORTED_RELATIONS: Final = {
     "v": "a view: a rollback cannot restore jobs through it, so name the table behind it, and filter with where",
     "m": "a materialized view: its rows can be neither locked nor changed, so name the table behind it",
     "f": "a foreign table: a job cannot leave it in the transaction that writes its message, so run the relay on the "
@@ -21,20 +21,20 @@ _NO_TABLES: Final = {
 """What a relation is, and the remedy, by its `relkind`."""
 
 
-def no_table(conn: psycopg.Connection[Any], table: tuple[str, str]) -> str | None:
+def relation_problem(conn: psycopg.Connection[Any], table: tuple[str, str]) -> str | None:
     """Return why no cut-over can move the jobs of this relation and restore them; None if one can, or it is missing."""
-    asked = {"schema": table[0], "table": table[1]}
-    for name, kind in conn.execute(statement("adopt/inventory/obstacles/no_table"), asked):
-        part = "" if name is None else f"one whose part {name} is "
-        return f"expected {'.'.join(table)} to be a table, got {part}{_NO_TABLES[kind]}"
+    params = {"schema": table[0], "table": table[1]}
+    for name, kind in conn.execute(statement("adopt/inventory/obstacles/no_table"), params):
+        partition_note = "" if name is None else f"one whose part {name} is "
+        return f"expected {'.'.join(table)} to be a table, got {partition_note}{_UNSUPPORTED_RELATIONS[kind]}"
     return None
 
 
 def refuse_no_table(conn: psycopg.Connection[Any], library: Library) -> None:
-    """Raise `ActionRequired` with the text of `no_table` for a library's main table, if there is one."""
+    """Raise `ActionRequired` with the text of `relation_problem` for a library's main table, if there is one."""
     # The installed version can decide which relation has the jobs.
     table_checks.adapt(conn, library)
-    if obstacle := no_table(conn, library.table):
+    if obstacle := relation_problem(conn, library.table):
         raise ActionRequired(obstacle)
 
 

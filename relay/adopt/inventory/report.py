@@ -114,16 +114,16 @@ def read_inventory(
         ActionRequired: the tables are missing, or do not match the library, or a cut-over names a view or the like.
     """
     library = adoption.adapter
-    with _explained(adoption.adapter), database.transaction() as conn:
+    with _explaining_errors(adoption.adapter), database.transaction() as conn:
         # Jobs can move from a view or a foreign table, as long as none has to return.
         if adoption.cutover is not None or library.table not in table_checks.adapt(conn, library):
             obstacles.refuse_no_table(conn, library)
-        counts = _counts(conn, adoption)
+        counts = _read_counts(conn, adoption)
         missing_grants = obstacles.missing_grants(conn, adoption)
         pages = list(sampled(conn, adoption, sample))
-        skipped = list_skipped(conn, adoption, sink, pages)
-        unknown = table_checks.unknown(conn, adoption)
-        version = _version(conn, library)
+        skipped_groups = list_skipped(conn, adoption, sink, pages)
+        schema_warnings = table_checks.unknown(conn, adoption)
+        version = _read_version(conn, library)
         schema, table = library.table
         cursor = conn.cursor(row_factory=dict_row)
         workers = (
@@ -133,42 +133,42 @@ def read_inventory(
         grants = cursor.execute(
             statement("adopt/inventory/report/grants"), {"schema": schema, "table": table}
         ).fetchall()
-        has_own_share = adoption.cutover is not None and isinstance(library, Table)
-        has_trigger = has_own_share and adoption.head_start and library.options.head_start_by != "condition"
-        definers = definer_warnings(conn, library.table, library.options.head_start_by) if has_trigger else []
+        is_custom_cutover = adoption.cutover is not None and isinstance(library, Table)
+        has_trigger = is_custom_cutover and adoption.head_start and library.options.head_start_by != "condition"
+        definer_notes = definer_warnings(conn, library.table, library.options.head_start_by) if has_trigger else []
         is_outbox = adoption.native_workers == "none" and isinstance(library, Table) and library.failing is None
         abandoned = find_abandoned(conn, adoption) if is_outbox else None
     jobs = [job for page in pages for job in page]
-    _describe(counts, jobs)
-    shown = examples(adoption, sink, jobs, payload=payload)
+    _set_percentiles(counts, jobs)
+    job_examples = examples(adoption, sink, jobs, payload=payload)
     warnings = kind_warnings(adoption, sink, (count.kind for count in counts))
-    warnings += [*definers, *_key_warnings(jobs)] if has_own_share else []
+    warnings += [*definer_notes, *_key_warnings(jobs)] if is_custom_cutover else []
     if isinstance(library, Table) and library.order_doubt and sink and sink.ordered:
         warnings.append(library.order_doubt)
     if isinstance(library, Table) and library.message_id_warning:
         warnings.append(library.message_id_warning)
-    if isinstance(library, Table) and sink and (dropped := dropped_headers_warning(library, sink)):
-        warnings.append(dropped)
+    if isinstance(library, Table) and sink and (header_warning := dropped_headers_warning(library, sink)):
+        warnings.append(header_warning)
     warnings += [abandoned.text] if abandoned else []
-    known = {one.reason for one in skipped}
+    skip_reasons = {group.reason for group in skipped_groups}
     warnings += [
-        f"job {one.id} of {one.kind} would move, and then be dead: {one.refusal}"
-        for one in shown
-        if one.refusal and one.refusal not in known
+        f"job {example.id} of {example.kind} would move, and then be dead: {example.refusal}"
+        for example in job_examples
+        if example.refusal and example.refusal not in skip_reasons
     ]
     return Inventory(
-        library.name, f"{schema}.{table}", counts, len(jobs), len(jobs) < sample, skipped, workers, sessions, grants,
-        unknown, version, warnings, shown, missing_grants,
+        library.name, f"{schema}.{table}", counts, len(jobs), len(jobs) < sample, skipped_groups, workers, sessions, grants,
+        schema_warnings, version, warnings, job_examples, missing_grants,
     )  # fmt: skip
 
 
 def _key_warnings(jobs: Sequence[dict[str, Any]]) -> list[str]:
     keys = Counter(job["key"] for job in jobs if job["key"] is not None)
     spread = Spread(len(jobs), len(keys), max(keys.values(), default=0))
-    if not spread.is_lumpy:
+    if not spread.is_skewed:
         return []
     return [
-        f"one key has {spread.most:,} of {spread.rows:,} jobs. All jobs of a key stay on one side, so the real share "
+        f"one key has {spread.top_count:,} of {spread.rows:,} jobs. All jobs of a key stay on one side, so the real share "
         "can be far from the one that is set; if they need no order, remove key from the adoption"
     ]
 
@@ -185,8 +185,8 @@ def read_skipped(
     Raises:
         ActionRequired: the tables are missing, or do not match the library.
     """
-    with _explained(adoption.adapter), database.transaction() as conn:
-        _begin(conn, adoption)
+    with _explaining_errors(adoption.adapter), database.transaction() as conn:
+        _begin_and_check(conn, adoption)
         return list_skipped(conn, adoption, sink, sampled(conn, adoption, sample))
 
 
@@ -197,8 +197,8 @@ def read_overview(
 
     All three are read in one transaction. Arguments and errors are as for `read_skipped`.
     """
-    with _explained(adoption.adapter), database.transaction() as conn:
-        counts = _counts(conn, adoption)
+    with _explaining_errors(adoption.adapter), database.transaction() as conn:
+        counts = _read_counts(conn, adoption)
         skipped = list_skipped(conn, adoption, sink, sampled(conn, adoption, sample))
         warnings = kind_warnings(adoption, sink, (count.kind for count in counts))
         return counts, skipped, [*table_checks.unknown(conn, adoption), *warnings]
@@ -210,8 +210,8 @@ def read_kinds(database: Database, adoption: AdoptionSettings, sample: int) -> s
     Raises:
         ActionRequired: the tables are missing, or do not match the library.
     """
-    with _explained(adoption.adapter), database.transaction() as conn:
-        _begin(conn, adoption)
+    with _explaining_errors(adoption.adapter), database.transaction() as conn:
+        _begin_and_check(conn, adoption)
         return {job["kind"] for page in sampled(conn, adoption, sample) for job in page}
 
 
@@ -235,8 +235,8 @@ def read_unknown(database: Database, adoption: AdoptionSettings) -> list[str]:
     Raises:
         ActionRequired: the tables are missing, or do not match the library.
     """
-    with _explained(adoption.adapter), database.transaction() as conn:
-        _begin(conn, adoption)
+    with _explaining_errors(adoption.adapter), database.transaction() as conn:
+        _begin_and_check(conn, adoption)
         return table_checks.unknown(conn, adoption)
 
 
@@ -246,19 +246,19 @@ def count_jobs(database: Database, adoption: AdoptionSettings) -> list[KindCount
     Raises:
         ActionRequired: the tables are missing, or do not match the library.
     """
-    with _explained(adoption.adapter), database.transaction() as conn:
-        return _counts(conn, adoption)
+    with _explaining_errors(adoption.adapter), database.transaction() as conn:
+        return _read_counts(conn, adoption)
 
 
 @contextmanager
-def _explained(library: Library) -> Iterator[None]:
+def _explaining_errors(library: Library) -> Iterator[None]:
     try:
         yield
     except ActionRequired as error:
         raise ActionRequired(table_checks.explain(error, library)) from error
 
 
-def _version(conn: psycopg.Connection[Any], library: Library) -> str | None:
+def _read_version(conn: psycopg.Connection[Any], library: Library) -> str | None:
     if library.has("version"):
         # The version is often in a separate table, which a move does not need a grant for.
         with suppress(psycopg.errors.InsufficientPrivilege), conn.transaction():
@@ -267,27 +267,27 @@ def _version(conn: psycopg.Connection[Any], library: Library) -> str | None:
     return None
 
 
-def _begin(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> None:
+def _begin_and_check(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> None:
     conn.execute(statement("adopt/inventory/report/begin"))
     table_checks.check(conn, adoption)
 
 
-def _counts(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[KindCount]:
-    _begin(conn, adoption)
+def _read_counts(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[KindCount]:
+    _begin_and_check(conn, adoption)
     cursor = conn.cursor(row_factory=dict_row)
     cursor.adapters.register_loader("text", LenientText)
     query = SQL(statement("adopt/inventory/report/counts")).format(inventory=adoption.adapter.statement("inventory"))
     rows = cursor.execute(query, {**adoption.adapter.values(), **adoption.filters})
     # Jobs that have been deleted cannot be counted.
-    unknown = {"recent": None} if "delete" in adoption.adapter.finishing() else {}
-    return [_count(**row | unknown) for row in rows]
+    overrides = {"recent": None} if "delete" in adoption.adapter.finishing() else {}
+    return [_to_kind_count(**row | overrides) for row in rows]
 
 
-def _count(oldest: float | None, recent: int | None, **row: Any) -> KindCount:
+def _to_kind_count(oldest: float | None, recent: int | None, **row: Any) -> KindCount:
     return KindCount(**row, oldest_seconds=oldest, per_second=None if recent is None else recent / HOUR_S)
 
 
-def _describe(counts: Sequence[KindCount], jobs: Sequence[dict[str, Any]]) -> None:
+def _set_percentiles(counts: Sequence[KindCount], jobs: Sequence[dict[str, Any]]) -> None:
     """Set the sample size and the size and age percentiles of each of `counts` from the sampled `jobs`."""
     sizes: defaultdict[tuple[str | None, str | None], list[int]] = defaultdict(list)
     ages: defaultdict[tuple[str | None, str | None], list[float]] = defaultdict(list)
@@ -296,13 +296,13 @@ def _describe(counts: Sequence[KindCount], jobs: Sequence[dict[str, Any]]) -> No
         if job["age"] is not None:
             ages[job["kind"], job["queue"]].append(float(job["age"]))
     for count in counts:
-        of_kind, old = sorted(sizes[count.kind, count.queue]), sorted(ages[count.kind, count.queue])
-        count.sampled = len(of_kind)
-        if of_kind:
-            count.size_p50, count.size_p99 = _at(of_kind, 0.5), _at(of_kind, 0.99)
-        if old:
-            count.age_p50, count.age_p99 = _at(old, 0.5), _at(old, 0.99)
+        sorted_sizes, sorted_ages = sorted(sizes[count.kind, count.queue]), sorted(ages[count.kind, count.queue])
+        count.sampled = len(sorted_sizes)
+        if sorted_sizes:
+            count.size_p50, count.size_p99 = _percentile(sorted_sizes, 0.5), _percentile(sorted_sizes, 0.99)
+        if sorted_ages:
+            count.age_p50, count.age_p99 = _percentile(sorted_ages, 0.5), _percentile(sorted_ages, 0.99)
 
 
-def _at(values: list[Any], part: float) -> Any:
-    return values[min(len(values) - 1, int(len(values) * part))]
+def _percentile(values: list[Any], fraction: float) -> Any:
+    return values[min(len(values) - 1, int(len(values) * fraction))]

@@ -16,7 +16,7 @@ from relay.adopt.library import identifier
 from relay.adopt.polling.reading import LenientText
 from relay.basics.statements import statement
 
-ENOUGH_ROWS: Final = 20
+MIN_SAMPLE_ROWS: Final = 20
 """The fewest rows whose values say something about a column."""
 
 
@@ -26,22 +26,22 @@ class Spread(NamedTuple):
     rows: int
     values: int
     """The number of different values, without null."""
-    most: int
+    top_count: int
     """The number of rows with the most frequent value."""
 
     @property
-    def is_lumpy(self) -> bool:
+    def is_skewed(self) -> bool:
         """True if one value has more than a tenth of the rows, and that is no accident."""
-        return self.most >= ENOUGH_ROWS / 2 and self.most * 10 > self.rows
+        return self.top_count >= MIN_SAMPLE_ROWS / 2 and self.top_count * 10 > self.rows
 
     @property
     def is_varied(self) -> bool:
-        return self.values >= ENOUGH_ROWS and not self.is_lumpy
+        return self.values >= MIN_SAMPLE_ROWS and not self.is_skewed
 
     @property
     def is_unique(self) -> bool:
         """True if nearly every row has a value of its own."""
-        return self.values >= max(ENOUGH_ROWS, 0.9 * self.rows)
+        return self.values >= max(MIN_SAMPLE_ROWS, 0.9 * self.rows)
 
 
 def condition(name: str, column: Column, other: Column | None = None, values: Sequence[object] = ()) -> Composable:
@@ -66,7 +66,10 @@ class Sample:
     def contents(self, column: Column) -> list[Parsed | Untranslatable]:
         """Return some values of a column, each parsed as JSON."""
         values = self._read("contents", column)
-        return [parse(one.encode(errors="surrogateescape") if isinstance(one, str) else bytes(one)) for one in values]
+        return [
+            parse(value.encode(errors="surrogateescape") if isinstance(value, str) else bytes(value))
+            for value in values
+        ]
 
     def has_large_objects(self, column: Column) -> bool:
         return has_large_objects(self._conn, self._table, column)
@@ -108,10 +111,10 @@ class Sample:
         return self._read("is_recent", column, zone=zone) == [True]
 
     def _read(self, name: str, column: Column | None, parts: Mapping[str, Composable] = {}, **values: Any) -> list[Any]:
-        own = raw(column.name) if column else TRUE
-        value = own if column and column.type == "bytea" else part("text", own)
+        column_sql = raw(column.name) if column else TRUE
+        value = column_sql if column and column.type == "bytea" else part("text", column_sql)
         query = SQL(statement(f"adopt/inventory/sample/{name}")).format(
-            jobs=identifier(*self._table), column=own, value=value, **parts
+            jobs=identifier(*self._table), column=column_sql, value=value, **parts
         )
         cursor = self._conn.cursor()
         cursor.adapters.register_loader("text", LenientText)

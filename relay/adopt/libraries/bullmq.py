@@ -64,8 +64,14 @@ class BullMq(Library):
 
     @classmethod
     def discover(cls, tables: Collection[tuple[str, str]]) -> list[dict[str, Any]]:
-        known = set(tables)
-        return super().discover([one for one in known if {(one[0], "meta"), (one[0], "job_dependency")} <= known])
+        existing_tables = set(tables)
+        return super().discover(
+            [
+                table
+                for table in existing_tables
+                if {(table[0], "meta"), (table[0], "job_dependency")} <= existing_tables
+            ]
+        )
 
     def privileges(self) -> Mapping[tuple[str, str], str]:
         return {**super().privileges(), (self.table[0], "event"): "select, insert, delete"}

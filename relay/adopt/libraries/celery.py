@@ -63,16 +63,16 @@ class Celery(Library):
             return parsed
         match parsed.value:
             case {"headers": {"task": str(kind), "id": str()} as headers, "properties": dict(properties)}:
-                body = _body(parsed.value)
+                body = _decode_body(parsed.value)
                 if isinstance(body, Untranslatable):
                     return body
-                asked = {"protocol": 2, "headers": headers, "reply_to": properties.get("reply_to")}
-                return Content(kind, body, headers={"celery": asked})
+                celery_header = {"protocol": 2, "headers": headers, "reply_to": properties.get("reply_to")}
+                return Content(kind, body, headers={"celery": celery_header})
             case _:
                 return Untranslatable("it is no task of Celery's message protocol 2")
 
 
-def _body(task: Mapping[str, Any]) -> str | Untranslatable:
+def _decode_body(task: Mapping[str, Any]) -> str | Untranslatable:
     """Return the task's decoded body: the JSON text `[args, kwargs, embed]`, as the producer wrote it."""
     if task.get("content-type") != "application/json":
         return Untranslatable("its serializer is not JSON; a pickle is never loaded")

@@ -96,8 +96,8 @@ class DelayedJob(ActiveJobLibrary):
             attributes = read_object(text, WRAPPER).attributes
         except Unreadable as error:
             name = class_of(text)
-            plain = name not in {"", WRAPPER}
-            return Untranslatable(f"an object of {name}, which only Ruby can load" if plain else str(error))
+            is_other_class = name not in {"", WRAPPER}
+            return Untranslatable(f"an object of {name}, which only Ruby can load" if is_other_class else str(error))
         if attributes.keys() != {"job_data"}:
             return Untranslatable("expected job_data alone in the wrapper of ActiveJob")
         data = attributes["job_data"]

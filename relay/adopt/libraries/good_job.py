@@ -12,7 +12,7 @@ from relay.adopt.libraries.ruby.active_job import IN_SIDEKIQ, ActiveJobLibrary, 
 from relay.adopt.libraries.ruby.base import TIME, Rule, has_value
 from relay.adopt.libraries.sql_parts import part
 
-NEWER: Final = {
+NEWER_COLUMNS: Final = {
     "job_class": SQL("null::text"),
     "executions_count": SQL("null::integer"),
     "labels": SQL("null::text[]"),
@@ -21,7 +21,7 @@ NEWER: Final = {
     "retried_good_job_id": SQL("null::uuid"),
 }
 """Columns that older versions lack, each with the SQL that fills its placeholder if the column is missing."""
-CLEARED: Final = ("error", "error_event", "locked_by_id", "locked_at")
+CLEARED_COLUMNS: Final = ("error", "error_event", "locked_by_id", "locked_at")
 """The columns that are set to null when a moved job is marked succeeded, as GoodJob does after a success."""
 
 
@@ -86,7 +86,7 @@ class GoodJob(ActiveJobLibrary):
     options: GoodJobOptions
     newer_tables = ("executions", "settings")
     newer_columns: ClassVar = {
-        "jobs": (*NEWER, "batch_id", "batch_callback_id", "error_event", "locked_at"),
+        "jobs": (*NEWER_COLUMNS, "batch_id", "batch_callback_id", "error_event", "locked_at"),
         "executions": ("duration",),
     }
     other_columns = frozenset({"cron_at", "is_discrete", "lock_type", "retried_good_job_id"})
@@ -126,9 +126,11 @@ class GoodJob(ActiveJobLibrary):
 
     def names(self) -> Mapping[str, Composable]:
         names, types = dict(super().names()), self.types()
-        names |= {column: sql.Identifier("j", column) if column in types else null for column, null in NEWER.items()}
+        names |= {
+            column: sql.Identifier("j", column) if column in types else null for column, null in NEWER_COLUMNS.items()
+        }
         changes: list[Composable] = [
-            SQL("{} = null").format(sql.Identifier(column)) for column in CLEARED if column in types
+            SQL("{} = null").format(sql.Identifier(column)) for column in CLEARED_COLUMNS if column in types
         ]
         if "executions_count" in types:
             changes.append(SQL("executions_count = coalesce(executions_count, 0) + 1"))
@@ -149,5 +151,7 @@ class GoodJob(ActiveJobLibrary):
         return {**super().privileges(), **executions}
 
     def finishing(self) -> Sequence[str]:
-        first, last = ("execution", "finish") if self.options.preserve_job_records else ("delete_executions", "delete")
-        return (first, last) if self.types("executions") else (last,)
+        executions_step, jobs_step = (
+            ("execution", "finish") if self.options.preserve_job_records else ("delete_executions", "delete")
+        )
+        return (executions_step, jobs_step) if self.types("executions") else (jobs_step,)

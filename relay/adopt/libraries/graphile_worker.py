@@ -11,22 +11,27 @@ from relay.adopt.libraries.sql_parts import with_parts
 from relay.adopt.library import Library, LibraryOptions, Tables
 
 TIME = "timestamp with time zone"
-COMMON = {
+COMMON_COLUMNS = {
     **dict.fromkeys(("run_at", "created_at", "locked_at"), TIME),
     "id": "bigint",
     "payload": "json",
     "locked_by": "text",
     "flags": "jsonb",
 }
-NUMBERS = ("priority", "attempts", "max_attempts")
-PRIVATE = {"jobs": "_private_jobs", "tasks": "_private_tasks", "queues": "_private_job_queues"}
+NUMBER_COLUMNS = ("priority", "attempts", "max_attempts")
+TABLES_SINCE_0_16 = {"jobs": "_private_jobs", "tasks": "_private_tasks", "queues": "_private_job_queues"}
 """Graphile Worker's table names from version 0.16 on, by placeholder."""
-PUBLIC = {"jobs": "jobs", "tasks": "tasks", "queues": "job_queues"}
+TABLES_0_14 = {"jobs": "jobs", "tasks": "tasks", "queues": "job_queues"}
 """Graphile Worker's table names in versions 0.14 and 0.15, by placeholder."""
-BY_NAME = {"jobs": "jobs", "queues": "job_queues"}
+TABLES_0_13 = {"jobs": "jobs", "queues": "job_queues"}
 """The tables of version 0.13, whose jobs refer to their task and their queue by name."""
-BY_NAME_COLUMNS = {
-    "jobs": {**COMMON, **dict.fromkeys(NUMBERS, "integer"), "task_identifier": "text", "queue_name": "text"},
+COLUMNS_0_13 = {
+    "jobs": {
+        **COMMON_COLUMNS,
+        **dict.fromkeys(NUMBER_COLUMNS, "integer"),
+        "task_identifier": "text",
+        "queue_name": "text",
+    },
     "queues": {"queue_name": "text", "locked_at": TIME},
 }
 
@@ -43,12 +48,12 @@ class GraphileWorker(Library):
     title = "Graphile Worker 0.13 to 0.18 (Node)"
     runs_first = "smaller"
     schema = "graphile_worker"
-    tables: ClassVar = PRIVATE
+    tables: ClassVar = TABLES_SINCE_0_16
     run_at = "run_at"
     columns: ClassVar = {
         "jobs": {
-            **COMMON,
-            **dict.fromkeys(NUMBERS, "smallint"),
+            **COMMON_COLUMNS,
+            **dict.fromkeys(NUMBER_COLUMNS, "smallint"),
             "job_queue_id": "integer",
             "task_id": "integer",
             "is_available": "boolean",
@@ -58,7 +63,7 @@ class GraphileWorker(Library):
     }
     other_columns = frozenset({"last_error", "updated_at", "key", "revision", "task_identifier", "queue_name"})
     table_prefix = ""
-    other_tables = (*PUBLIC.values(), "migrations", "known_crontabs", "_private_known_crontabs")
+    other_tables = (*TABLES_0_14.values(), "migrations", "known_crontabs", "_private_known_crontabs")
     suggested_sink: ClassVar = {"type": "redis-stream", "stream": "{kind}", "order": "key"}
     changes = (
         "Graphile Worker's cron still adds its jobs: keep one worker with the crontab, or move the schedule.",
@@ -68,27 +73,27 @@ class GraphileWorker(Library):
     )
     Options = GraphileWorkerOptions
     options: GraphileWorkerOptions
-    _layout = PRIVATE
+    _layout = TABLES_SINCE_0_16
     _has_migrations = True
 
     @classmethod
     def discover(cls, tables: Collection[tuple[str, str]]) -> list[dict[str, Any]]:
-        schemas = sorted({schema for schema, name in tables if name in (PRIVATE["jobs"], "known_crontabs")})
+        schemas = sorted({schema for schema, name in tables if name in (TABLES_SINCE_0_16["jobs"], "known_crontabs")})
         return [{} if schema == cls.schema else {"schema": schema} for schema in schemas]
 
     def adapt(self, found: Tables) -> None:
         schema = self.place.schema or self.schema
-        if (schema, PUBLIC["queues"]) not in found or (schema, PRIVATE["queues"]) in found:
-            self._layout = PRIVATE
+        if (schema, TABLES_0_14["queues"]) not in found or (schema, TABLES_SINCE_0_16["queues"]) in found:
+            self._layout = TABLES_SINCE_0_16
         else:
-            self._layout = PUBLIC if (schema, PUBLIC["tasks"]) in found else BY_NAME
+            self._layout = TABLES_0_14 if (schema, TABLES_0_14["tasks"]) in found else TABLES_0_13
         self._has_migrations = (schema, "migrations") in found
 
     def privileges(self) -> Mapping[tuple[str, str], str]:
         # A rollback writes tasks and queues again. In 0.13, triggers write and delete the queues.
-        others = "select, insert, update, delete" if self._layout is BY_NAME else "select, insert, update"
+        privileges = "select, insert, update, delete" if self._layout is TABLES_0_13 else "select, insert, update"
         relations = self.relations()
-        return {**super().privileges(), **{relations[name]: others for name in self._layout if name != "jobs"}}
+        return {**super().privileges(), **{relations[name]: privileges for name in self._layout if name != "jobs"}}
 
     @property
     def table(self) -> tuple[str, str]:
@@ -99,7 +104,7 @@ class GraphileWorker(Library):
         return {**{name: (self.table[0], table) for name, table in tables.items()}, "jobs": self.table}
 
     def expected(self) -> Mapping[tuple[str, str], Mapping[str, str]]:
-        columns = BY_NAME_COLUMNS if self._layout is BY_NAME else self.columns
+        columns = COLUMNS_0_13 if self._layout is TABLES_0_13 else self.columns
         return {relation: columns.get(name, {}) for name, relation in self.relations().items()}
 
     def names(self) -> Mapping[str, Composable]:
@@ -109,10 +114,10 @@ class GraphileWorker(Library):
         return {"allowed_flags": list(self.options.allowed_flags)}
 
     def statement(self, name: str, **instead: Composable) -> Composed:
-        differs = self._layout is BY_NAME and name in ("take", "sample", "inventory", "skipped")
-        return super().statement(f"{name}_by_name" if differs else name, **instead)
+        has_variant = self._layout is TABLES_0_13 and name in ("take", "sample", "inventory", "skipped")
+        return super().statement(f"{name}_by_name" if has_variant else name, **instead)
 
     def has(self, name: str) -> bool:
-        has_tasks = self._layout is not BY_NAME
-        optional = {"restored": has_tasks, "lock": has_tasks, "version": self._has_migrations}
-        return optional.get(name, True) and super().has(name)
+        has_tasks = self._layout is not TABLES_0_13
+        availability = {"restored": has_tasks, "lock": has_tasks, "version": self._has_migrations}
+        return availability.get(name, True) and super().has(name)

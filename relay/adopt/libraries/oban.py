@@ -11,7 +11,7 @@ from relay.adopt.libraries.sql_parts import with_parts, written_columns
 from relay.adopt.library import Library, Tables, TimeColumn, is_due
 
 TIME = "timestamp without time zone|timestamp(0) without time zone|timestamp(6) without time zone"
-GENERATED = ("uniq_key", "partition_key")
+GENERATED_COLUMNS = ("uniq_key", "partition_key")
 """The generated columns that Oban Pro adds. A rollback leaves them out when it inserts a row again."""
 
 
@@ -42,7 +42,7 @@ class Oban(Library):
         },
         "peers": {"node": "text", "started_at": TIME, "expires_at": TIME},
     }
-    other_columns = frozenset({"errors", "tags", "discarded_at", "cancelled_at", *GENERATED})
+    other_columns = frozenset({"errors", "tags", "discarded_at", "cancelled_at", *GENERATED_COLUMNS})
     table_prefix = "oban_"
     other_tables = ("oban_beats", "oban_crons", "oban_producers", "oban_queues", "oban_workflows")
     changes = (
@@ -51,15 +51,15 @@ class Oban(Library):
         "Limits of queues, and a queue's pause, are known to Oban's processes only: the relay does not follow them.",
         "Backoff, snoozing and timeouts are the new consumer's. Oban.cancel_job does not reach a job that has moved.",
     )
-    _written: Composable | None = None
+    _insert_columns: Composable | None = None
 
     def adapt(self, found: Tables) -> None:
-        self._written = written_columns(self, found, GENERATED)
+        self._insert_columns = written_columns(self, found, GENERATED_COLUMNS)
 
     def time_column(self) -> TimeColumn | None:
         # `undelay` must be able to delete a row, and to insert all its columns again.
         is_rounded = "(0)" in self.installed.get(self.table, {}).get("scheduled_at", "")
-        return None if is_rounded or self._keeps_rows or self._written is None else super().time_column()
+        return None if is_rounded or self._keeps_rows or self._insert_columns is None else super().time_column()
 
     def values(self) -> Mapping[str, Any]:
         return {"time_zone": "UTC"}
@@ -80,8 +80,8 @@ class Oban(Library):
         return (self.table, "delete") in self.denied
 
     def has(self, name: str) -> bool:
-        return self._written is not None if name in ("restored", "undelay") else super().has(name)
+        return self._insert_columns is not None if name in ("restored", "undelay") else super().has(name)
 
     def names(self) -> Mapping[str, Composable]:
-        own = {"written": self._written or SQL(""), "is_due": is_due("j", super().time_column())}
-        return {**with_parts(self, super().names(), "reason", "headers"), **own}
+        fragments = {"written": self._insert_columns or SQL(""), "is_due": is_due("j", super().time_column())}
+        return {**with_parts(self, super().names(), "reason", "headers"), **fragments}

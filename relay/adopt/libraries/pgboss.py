@@ -12,24 +12,31 @@ from relay.adopt.library import Library, Tables, TimeColumn, identifier
 from relay.basics.statements import statement
 
 TIME = "timestamp with time zone"
-RENAMED = {
+RENAMED_COLUMNS = {
     **dict.fromkeys(("retry_limit", "retry_count"), "integer"),
     **dict.fromkeys(("start_after", "created_on", "started_on", "completed_on"), TIME),
 }
 """The types of the columns that pg-boss 9 spells without underscores, by their later names."""
-ADDED = {"group_id": None, "blocked": False, "blocking": False, "source_name": None, "trace_context": None}
+ADDED_COLUMNS = {"group_id": None, "blocked": False, "blocking": False, "source_name": None, "trace_context": None}
 """Columns that some release of pg-boss 12 added, each with the value to assume in earlier releases."""
-COMMON = {"id": "uuid", "name": "text", "priority": "integer", "data": "jsonb", "state": "job_state", "output": "jsonb"}
-OF_9 = {"on_complete": "boolean", "singletonkey": "text", "singletonon": "timestamp without time zone"}
+COMMON_COLUMNS = {
+    "id": "uuid",
+    "name": "text",
+    "priority": "integer",
+    "data": "jsonb",
+    "state": "job_state",
+    "output": "jsonb",
+}
+VERSION_9_COLUMNS = {"on_complete": "boolean", "singletonkey": "text", "singletonon": "timestamp without time zone"}
 
 
 class Layout(NamedTuple):
     """The columns and features of the installed version of pg-boss's schema."""
 
-    is_9: bool = False
-    columns: Collection[str] = (*ADDED, "heartbeat_on")
+    is_version_9: bool = False
+    columns: Collection[str] = (*ADDED_COLUMNS, "heartbeat_on")
     has_instances: bool = True
-    pauses: bool = False
+    can_pause: bool = False
     """True if queues can be paused: their table has the column `paused_on`."""
 
 
@@ -44,7 +51,7 @@ class PgBoss(Library):
     tables: ClassVar = {"jobs": "job", "queues": "queue", "instances": "instance", "versions": "version"}
     run_at = "start_after"
     columns: ClassVar = {
-        "jobs": {**COMMON, **RENAMED, "policy": "text"},
+        "jobs": {**COMMON_COLUMNS, **RENAMED_COLUMNS, "policy": "text"},
         "queues": {"name": "text", "dead_letter": "text"},
         "instances": {
             "name": "text",
@@ -58,13 +65,13 @@ class PgBoss(Library):
     }
     other_columns = frozenset(
         {
-            *ADDED,
+            *ADDED_COLUMNS,
             *("retry_delay", "retry_backoff", "retry_delay_max", "expire_in", "expire_seconds", "deletion_seconds"),
             *("keep_until", "singleton_key", "singleton_on", "upsert_by_key", "group_tier", "dead_letter"),
             *("heartbeat_on", "heartbeat_seconds", "pending_dependencies", "source_id", "source_created_on"),
             *("source_retry_count", "source_output", "source_root_id"),
-            *OF_9,
-            *(name.replace("_", "") for name in RENAMED),
+            *VERSION_9_COLUMNS,
+            *(name.replace("_", "") for name in RENAMED_COLUMNS),
             *("retrydelay", "retrybackoff", "expirein", "keepuntil"),
         }
     )
@@ -84,14 +91,20 @@ class PgBoss(Library):
 
     @classmethod
     def discover(cls, tables: Collection[tuple[str, str]]) -> list[dict[str, Any]]:
-        known = set(tables)
-        return super().discover([one for one in known if {(one[0], "version"), (one[0], "subscription")} <= known])
+        existing_tables = set(tables)
+        return super().discover(
+            [
+                table
+                for table in existing_tables
+                if {(table[0], "version"), (table[0], "subscription")} <= existing_tables
+            ]
+        )
 
     def adapt(self, found: Tables) -> None:
         relations = super().relations()
         columns = frozenset(found.get(self.table, ()))
-        pauses = "paused_on" in found.get(relations["queues"], ())
-        self._layout = Layout("startafter" in columns, columns, relations["instances"] in found, pauses)
+        can_pause = "paused_on" in found.get(relations["queues"], ())
+        self._layout = Layout("startafter" in columns, columns, relations["instances"] in found, can_pause)
 
     def warnings(self) -> list[str]:
         if not self._cannot_read_queues:
@@ -108,34 +121,36 @@ class PgBoss(Library):
         return (self.relations().get("queues"), "select") in self.denied
 
     def relations(self) -> Mapping[str, tuple[str, str]]:
-        exists = {"queues": not self._layout.is_9, "instances": self._layout.has_instances}
+        exists = {"queues": not self._layout.is_version_9, "instances": self._layout.has_instances}
         return {name: relation for name, relation in super().relations().items() if exists.get(name, True)}
 
     def expected(self) -> Mapping[tuple[str, str], Mapping[str, str]]:
-        if not self._layout.is_9:
+        if not self._layout.is_version_9:
             return super().expected()
-        renamed = {self._spelled(name): type_name for name, type_name in RENAMED.items()}
-        return {**super().expected(), self.table: {**COMMON, **renamed, **OF_9}}
+        renamed_columns = {self._column_name(name): type_name for name, type_name in RENAMED_COLUMNS.items()}
+        return {**super().expected(), self.table: {**COMMON_COLUMNS, **renamed_columns, **VERSION_9_COLUMNS}}
 
     def has(self, name: str) -> bool:
         return self._layout.has_instances if name == "workers" else super().has(name)
 
     def time_column(self) -> TimeColumn:
-        return TimeColumn(self._spelled("start_after"), None)
+        return TimeColumn(self._column_name("start_after"), None)
 
     def names(self) -> Mapping[str, Composable]:
         layout = self._layout
-        names = {**super().names(), **{name: identifier(self._spelled(name)) for name in RENAMED}}
+        names = {**super().names(), **{name: identifier(self._column_name(name)) for name in RENAMED_COLUMNS}}
         if self._cannot_read_queues:
             names["queues"] = SQL(statement("adopt/libraries/pgboss/no_queues"))
-        for name, otherwise in ADDED.items():
-            names[name] = identifier("j", name) if name in layout.columns else Literal(otherwise)
+        for name, default in ADDED_COLUMNS.items():
+            names[name] = identifier("j", name) if name in layout.columns else Literal(default)
         # pg-boss 9 sorts its index on names by bytes.
-        names |= {"below": SQL("~<~" if layout.is_9 else "<"), "paused": Literal(False), "heartbeat": SQL("")}
-        rules, whole = ("rules_9", "whole_9") if layout.is_9 else ("rules", "whole")
-        optional = {"paused": layout.pauses, "heartbeat": "heartbeat_on" in layout.columns}
-        names = with_parts(self, names, rules, whole, *(part for part, is_needed in optional.items() if is_needed))
+        names |= {"below": SQL("~<~" if layout.is_version_9 else "<"), "paused": Literal(False), "heartbeat": SQL("")}
+        rules, whole = ("rules_9", "whole_9") if layout.is_version_9 else ("rules", "whole")
+        optional_parts = {"paused": layout.can_pause, "heartbeat": "heartbeat_on" in layout.columns}
+        names = with_parts(
+            self, names, rules, whole, *(part for part, is_needed in optional_parts.items() if is_needed)
+        )
         return with_parts(self, {**names, "rules": names[rules], "whole": names[whole]}, "reason")
 
-    def _spelled(self, column: str) -> str:
-        return column.replace("_", "") if self._layout.is_9 else column
+    def _column_name(self, column: str) -> str:
+        return column.replace("_", "") if self._layout.is_version_9 else column

@@ -69,17 +69,17 @@ class Pgmq(Library):
 
     @classmethod
     def discover(cls, tables: Collection[tuple[str, str]]) -> list[dict[str, Any]]:
-        known = set(tables)
+        existing_tables = set(tables)
         return [
             {**({} if schema == cls.schema else {"schema": schema}), "queue": name[2:]}
-            for schema, name in sorted(known)
+            for schema, name in sorted(existing_tables)
             if name.startswith("q_")
-            and {(schema, f"a_{name[2:]}"), (schema, "meta")} <= known
-            and not ((partition := PARTITION.fullmatch(name)) and (schema, partition[1]) in known)
+            and {(schema, f"a_{name[2:]}"), (schema, "meta")} <= existing_tables
+            and not ((partition := PARTITION.fullmatch(name)) and (schema, partition[1]) in existing_tables)
         ]
 
     def adapt(self, found: Tables) -> None:
-        self._has_last_read = all("last_read_at" in found.get(one, ()) for one in self.relations().values())
+        self._has_last_read = all("last_read_at" in found.get(table, ()) for table in self.relations().values())
         self._has_throttle = (self.table[0], THROTTLE) in found
 
     def privileges(self) -> Mapping[tuple[str, str], str]:
@@ -98,8 +98,11 @@ class Pgmq(Library):
         return {"jobs": (schema, table), "archive": (schema, f"a_{self.options.queue.lower()}")}
 
     def names(self) -> Mapping[str, Composable]:
-        archived = [*self.columns["archive"], *(["last_read_at"] if self._has_last_read else [])]
-        return {**with_parts(self, super().names(), "reason"), "archived": SQL(", ").join(map(identifier, archived))}
+        archived_columns = [*self.columns["archive"], *(["last_read_at"] if self._has_last_read else [])]
+        return {
+            **with_parts(self, super().names(), "reason"),
+            "archived": SQL(", ").join(map(identifier, archived_columns)),
+        }
 
     def values(self) -> Mapping[str, Any]:
         return {"kind_field": self.options.kind_field, "kind": self.options.queue}

@@ -61,12 +61,12 @@ class PgQueuer(Library):
 
     @classmethod
     def discover(cls, tables: Collection[tuple[str, str]]) -> list[dict[str, Any]]:
-        places = [
+        locations = [
             {"schema": "" if schema == cls.schema else schema, "prefix": name.removesuffix("pgqueuer")}
             for schema, name in sorted(tables)
             if name.endswith("pgqueuer") and (schema, f"{name}_log") in tables
         ]
-        return [{key: value for key, value in place.items() if value} for place in places]
+        return [{key: value for key, value in location.items() if value} for location in locations]
 
     def privileges(self) -> Mapping[tuple[str, str], str]:
         return {**super().privileges(), self.relations()["log"]: "select, insert"}

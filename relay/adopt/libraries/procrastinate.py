@@ -65,8 +65,8 @@ class Procrastinate(Library):
 
     def privileges(self) -> Mapping[tuple[str, str], str]:
         # Its triggers write events, and unlink a deleted job from its schedule.
-        written = {self.relations()["events"]: "select, insert", (self.table[0], DEFERS): "select, update"}
-        return {**super().privileges(), **written}
+        trigger_privileges = {self.relations()["events"]: "select, insert", (self.table[0], DEFERS): "select, update"}
+        return {**super().privileges(), **trigger_privileges}
 
     def names(self) -> Mapping[str, Composable]:
         return with_parts(self, super().names(), "reason")

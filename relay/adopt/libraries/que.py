@@ -68,8 +68,8 @@ class Que(ActiveJobLibrary):
     def rules(self) -> Sequence[Rule]:
         rules = [Rule(SQL("j.job_class = {}").format(SCHEDULER), "it is the schedule of que-scheduler")]
         if "job_schema_version" in self.types():
-            reason = f"another version of Que than {self._major} wrote it, and only that version runs it"
-            rules.append(Rule(SQL("not {}").format(self._current()), reason))
+            reason = f"another version of Que than {self._major_version} wrote it, and only that version runs it"
+            rules.append(Rule(SQL("not {}").format(self._is_current_version()), reason))
         if not self.options.plain:
             reason = "it is of one of Que's own classes; plain = true moves it"
             rules.append(Rule(SQL("j.job_class <> {}").format(WRAPPER), reason))
@@ -81,20 +81,20 @@ class Que(ActiveJobLibrary):
         return {
             **super().names(),
             **{name: part(self, name, wrapper=WRAPPER, kwargs=kwargs) for name in ("kind", "body")},
-            "current": self._current(),
+            "current": self._is_current_version(),
             "schema_name": schema,
             "table_name": table,
         }
 
     @property
-    def _major(self) -> int:
+    def _major_version(self) -> int:
         """The major version of Que, 1 or 2, that the table was migrated for."""
         return 2 if "kwargs" in self.types() else 1
 
-    def _current(self) -> Composable:
+    def _is_current_version(self) -> Composable:
         """Return the SQL condition that job `j` was written by the version of Que that the table was migrated for."""
         has_versions = "job_schema_version" in self.types()
-        return SQL("j.job_schema_version = {}").format(self._major) if has_versions else SQL("true")
+        return SQL("j.job_schema_version = {}").format(self._major_version) if has_versions else SQL("true")
 
     def translate(self, job: Job) -> Content | Untranslatable:
         parsed = parse(job.body)

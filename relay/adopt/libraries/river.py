@@ -60,21 +60,23 @@ class River(Library):
         "JobCancel does not reach a job that has moved.",
         "Arguments that River Pro has encrypted travel as they are: leave such kinds out.",
     )
-    _written: Composable | None = None
+    _insert_columns: Composable | None = None
     _has_migrations = True
 
     def adapt(self, found: Tables) -> None:
         # River Pro fills this column itself, and before its migration 6 it is a generated one.
-        self._written = written_columns(self, found, ["partition_key"])
+        self._insert_columns = written_columns(self, found, ["partition_key"])
         # Applications that run River's SQL with a tool of their own may leave this table out.
         self._has_migrations = "line" in found.get(super().relations()["migrations"], ())
 
     def relations(self) -> Mapping[str, tuple[str, str]]:
-        return {name: one for name, one in super().relations().items() if name != "migrations" or self._has_migrations}
+        return {
+            name: table for name, table in super().relations().items() if name != "migrations" or self._has_migrations
+        }
 
     def has(self, name: str) -> bool:
-        optional = {"restored": self._written is not None, "version": self._has_migrations}
-        return optional.get(name, True) and super().has(name)
+        availability = {"restored": self._insert_columns is not None, "version": self._has_migrations}
+        return availability.get(name, True) and super().has(name)
 
     def names(self) -> Mapping[str, Composable]:
-        return {**with_parts(self, super().names(), "reason", "headers"), "written": self._written or SQL("")}
+        return {**with_parts(self, super().names(), "reason", "headers"), "written": self._insert_columns or SQL("")}

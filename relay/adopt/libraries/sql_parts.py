@@ -21,10 +21,10 @@ def with_parts(library: Library, names: Mapping[str, Composable], *parts: str) -
     A fragment may use those before it. `{stored}` is added too. It is always the main table, even where a subquery
     replaces `{jobs}`, for SQL that must see the table's other rows.
     """
-    filled = {**names, "stored": names["jobs"]}
+    placeholders = {**names, "stored": names["jobs"]}
     for name in parts:
-        filled[name] = part(library, name, **filled)
-    return filled
+        placeholders[name] = part(library, name, **placeholders)
+    return placeholders
 
 
 def written_columns(library: Library, found: Tables, generated: Collection[str] = ()) -> Composable | None:
@@ -33,5 +33,5 @@ def written_columns(library: Library, found: Tables, generated: Collection[str] 
     Returns None if the table is missing, or has a column that the adapter does not know.
     """
     columns = [name for name in found.get(library.table, ()) if name not in generated]
-    known = {*library.columns["jobs"], *(library.other_columns or ())}
-    return SQL(", ").join(map(identifier, columns)) if columns and known.issuperset(columns) else None
+    known_columns = {*library.columns["jobs"], *(library.other_columns or ())}
+    return SQL(", ").join(map(identifier, columns)) if columns and known_columns.issuperset(columns) else None

@@ -13,7 +13,7 @@ _TOKEN: Final = re.compile(
 
 def code_tokens(source: str) -> list[str]:
     """Split SQL into tokens, without its comments and white space."""
-    return [found[0] for found in _TOKEN.finditer(source) if not found[0].startswith(("--", "/*"))]
+    return [match[0] for match in _TOKEN.finditer(source) if not match[0].startswith(("--", "/*"))]
 
 
 def names_in(source: str) -> set[str]:
@@ -36,16 +36,16 @@ def strings_in(source: str) -> list[str]:
 def conjuncts(source: str) -> list[str]:
     """Split a condition at each top-level `and`. A condition with a top-level `or` is returned whole."""
     terms, start, depth, in_between = [], 0, 0, False
-    for found in _TOKEN.finditer(source):
-        word = found[0].lower()
+    for match in _TOKEN.finditer(source):
+        word = match[0].lower()
         depth += (word in ("(", "[", "case")) - (word in (")", "]", "end"))
         if depth or word not in ("and", "or", "between"):
             continue
         if word == "or":
             return [source]
         if word == "and" and not in_between:
-            terms.append(source[start : found.start()])
-            start = found.end()
+            terms.append(source[start : match.start()])
+            start = match.end()
         in_between = word == "between"
     return [*terms, source[start:]]
 
@@ -53,8 +53,8 @@ def conjuncts(source: str) -> list[str]:
 def is_one_expression(source: str) -> bool:
     """Return whether SQL text stays inside parentheses that are put around it. Its syntax is not checked further."""
     depth, tokens = 0, code_tokens(source)
-    for one in tokens:
-        depth += (one == "(") - (one == ")")
-        if depth < 0 or one in (";", "'", '"'):
+    for lexeme in tokens:
+        depth += (lexeme == "(") - (lexeme == ")")
+        if depth < 0 or lexeme in (";", "'", '"'):
             return False
     return depth == 0 and bool(tokens)

@@ -73,7 +73,7 @@ class Table(Library):
         self.has_side_effects = True
         """True if finishing a job can run a trigger or a rule."""
         self.is_partitioned = False
-        self._sorted = options
+        self._ordered_options = options
         """The options, with the default `order` that suits the table."""
 
     @classmethod
@@ -84,7 +84,7 @@ class Table(Library):
     @property
     def sql(self) -> Fragments:
         failing = self.failing
-        return Fragments(self._sorted, self._types, None if failing is None else [one.name for one in failing])
+        return Fragments(self._ordered_options, self._types, None if failing is None else [row.name for row in failing])
 
     @property
     def delay_column(self) -> DelayColumn | None:
@@ -104,10 +104,10 @@ class Table(Library):
         return super().statement("take_keys" if name == "take" and self.options.key else name, **instead)
 
     def has(self, name: str) -> bool:
-        given = self.options
-        needed = {"message_ids": given.message_id, "wake": given.notify, "unfinished": given.changes}
-        needed["created_at"] = given.created_at
-        return bool(needed.get(name, True)) and super().has(name)
+        options = self.options
+        required_settings = {"message_ids": options.message_id, "wake": options.notify, "unfinished": options.changes}
+        required_settings["created_at"] = options.created_at
+        return bool(required_settings.get(name, True)) and super().has(name)
 
     def finishing(self) -> Sequence[str]:
         return ("update" if self.options.changes else "delete",)
@@ -117,41 +117,51 @@ class Table(Library):
         if types is None:
             return super().check(found)
         self._rounds_time = bool(re.search(r"\([0-5]\)", types.get(str(self.options.run_at), "")))
-        self._column_types = {column: _LENGTH.sub("", got) for column, got in types.items()}
+        self._column_types = {column: _LENGTH.sub("", type_name) for column, type_name in types.items()}
         return wrong_types(self.options, ".".join(self.table), dict([*self._column_types.items()]))
 
     def inspect(self, conn: psycopg.Connection[Any]) -> list[str]:
         self.definition = read_definition(conn, self.table)
-        types, refused = Checks(conn, self.table, self.sql).expression_types()
-        if refused:
-            return refused
+        types, refusals = Checks(conn, self.table, self.sql).expression_types()
+        if refusals:
+            return refusals
         self._expression_types = types
         self._has_json_body = self._types.get(self.options.body) in ("json", "jsonb")
         if not self.sql.id_columns():
             return ["id: expected SQL that names a column, got none"]
-        plain = Checks(conn, self.table, Fragments(self.options, self._types))
-        wrong = wrong_types(self.options, ".".join(self.table), self._types) or list(plain.wrong_constants())
-        if not wrong and self.definition:
-            wrong = unread_large_objects(conn, self.table, self.definition, self.options)
-        if not wrong:
-            self._delay = find_delay_column(conn, self.table, plain.sql)
+        checks = Checks(conn, self.table, Fragments(self.options, self._types))
+        problems = wrong_types(self.options, ".".join(self.table), self._types) or list(checks.wrong_constants())
+        if not problems and self.definition:
+            problems = unread_large_objects(conn, self.table, self.definition, self.options)
+        if not problems:
+            self._delay = find_delay_column(conn, self.table, checks.sql)
             self._deferred_check = find_deferred_check(conn, self.table)
             self._choose_order()
-            asked = {"schema": self.table[0], "table": self.table[1]}
-            found = conn.execute(statement("adopt/libraries/table/has_side_effects"), asked)
-            self.has_side_effects, self.is_partitioned = found.fetchone() or (True, False)
-        return wrong
+            params = {"schema": self.table[0], "table": self.table[1]}
+            cursor = conn.execute(statement("adopt/libraries/table/has_side_effects"), params)
+            self.has_side_effects, self.is_partitioned = cursor.fetchone() or (True, False)
+        return problems
 
     def _choose_order(self) -> None:
-        given, definition = self.options, self.definition
+        options, definition = self.options, self.definition
         if definition is None:
             return
-        if given.key:
-            order, self.order_doubt = find_write_order(definition, given)
-            self._sorted = given.model_copy(update={"order": order})
-        ascending = [one for one, is_falling in self._sorted.sorting.items() if isinstance(one, str) and not is_falling]
-        growing = (one for one in ascending if one not in (given.priority, given.key) and definition.is_table)
-        self.floor_column = next((one for one in growing if self._types.get(one) in (*NUMBERS, *TIMES)), None)
+        if options.key:
+            order, self.order_doubt = find_write_order(definition, options)
+            self._ordered_options = options.model_copy(update={"order": order})
+        ascending_columns = [
+            column
+            for column, is_descending in self._ordered_options.sorting.items()
+            if isinstance(column, str) and not is_descending
+        ]
+        candidates = (
+            column
+            for column in ascending_columns
+            if column not in (options.priority, options.key) and definition.is_table
+        )
+        self.floor_column = next(
+            (column for column in candidates if self._types.get(column) in (*NUMBERS, *TIMES)), None
+        )
 
     def above_floor(self) -> Composable:
         """Return the condition that a row's `floor_column` is at least the parameter `floor`."""
@@ -163,19 +173,19 @@ class Table(Library):
     def hazards(self, conn: psycopg.Connection[Any], filters: Mapping[str, Any]) -> list[str]:
         if self._expression_types:
             self._try_expressions(conn, filters)
-        found = list(Checks(conn, self.table, self.sql).hazards(self.definition)) if self.definition else []
+        hazards = list(Checks(conn, self.table, self.sql).hazards(self.definition)) if self.definition else []
         if self.options.head_start_by == "reservation" and self._deferred_check:
-            found.append(f'head_start_by: expected "delay" or "condition", as {self._obstacle()}')
-        return found
+            hazards.append(f'head_start_by: expected "delay" or "condition", as {self._reservation_obstacle()}')
+        return hazards
 
     def _try_expressions(self, conn: psycopg.Connection[Any], filters: Mapping[str, Any]) -> None:
         """Bring `failing` up to date. Two statements settle the usual case, in which no row fails."""
-        plain = Fragments(self.options, self._types)
+        unguarded_sql = Fragments(self.options, self._types)
         try:
             with conn.transaction():
                 for query in (
-                    failing_rows.try_all(identifier(*self.table), plain),
-                    self.statement("inventory", **plain.names()),
+                    failing_rows.try_all(identifier(*self.table), unguarded_sql),
+                    self.statement("inventory", **unguarded_sql.names()),
                 ):
                     conn.execute(query, {**self.values(), **filters})
         except psycopg.Error as error:
@@ -186,25 +196,25 @@ class Table(Library):
             self.failing = None
 
     def leave_out_failing_rows(self, conn: psycopg.Connection[Any]) -> Mapping[str, str] | None:
-        before, plain = self.failing, Fragments(self.options, self._types)
-        self.failing = found = failing_rows.search(conn, identifier(*self.table), plain, self.values())
-        if before is not None and set(found) <= set(before):
+        previous_failures, unguarded_sql = self.failing, Fragments(self.options, self._types)
+        self.failing = failures = failing_rows.search(conn, identifier(*self.table), unguarded_sql, self.values())
+        if previous_failures is not None and set(failures) <= set(previous_failures):
             return None
-        return {one.name: one.reason for one in found if one.may_wait}
+        return {row.name: row.reason for row in failures if row.may_wait}
 
     def left_out(self) -> list[str]:
-        return [one.name for one in self.failing or ()]
+        return [row.name for row in self.failing or ()]
 
     def waiting_left_out(self) -> list[str]:
-        return [one.name for one in self.failing or () if one.may_wait]
+        return [row.name for row in self.failing or () if row.may_wait]
 
     def keys_left_out(self) -> list[str]:
-        return [one.key for one in self.failing or () if one.may_wait and one.key is not None]
+        return [row.key for row in self.failing or () if row.may_wait and row.key is not None]
 
     def for_new_rows(self) -> Self:
-        plain = copy(self)
-        plain.failing = None
-        return plain
+        adapter = copy(self)
+        adapter.failing = None
+        return adapter
 
     def values(self) -> Mapping[str, Any]:
         return {"time_zone": self.options.time_zone, "blocked_keys": [], "locked_keys": []}
@@ -213,24 +223,24 @@ class Table(Library):
         return {column: self.sql.id_type(column) for column in self.sql.id_columns()}
 
     def time_column(self) -> TimeColumn | None:
-        given, column = self.options, self.options.run_at
+        options, column = self.options, self.options.run_at
         # A delayed job would not meet a condition such as `run_at <= now()`, so no relay would take it.
-        is_in_condition = any(column in columns_of(one) for one in given.conditions)
+        is_in_condition = any(column in columns_of(condition) for condition in options.conditions)
         if not isinstance(column, str) or self._rounds_time or is_in_condition:
             return None
-        return TimeColumn(column, given.time_zone if self._types.get(column) == LOCAL else None)
+        return TimeColumn(column, options.time_zone if self._types.get(column) == LOCAL else None)
 
     def is_delay_precise(self) -> bool:
         """Return whether relays can know a delayed job by its time alone, without a note."""
-        column, delayed = self.time_column(), self.delay_column
-        return column is not None and delayed is not None and column.name == delayed.name
+        column, delay_column = self.time_column(), self.delay_column
+        return column is not None and delay_column is not None and column.name == delay_column.name
 
     def head_start_method(self) -> HeadStartMethod | None:
-        chosen = self.options.head_start_by
-        if chosen == "reservation":
-            return None if self._obstacle() else chosen
-        if chosen == "condition":
-            return chosen
+        method = self.options.head_start_by
+        if method == "reservation":
+            return None if self._reservation_obstacle() else method
+        if method == "condition":
+            return method
         # A cut-over that delays jobs already goes on doing so, with a warning.
         column = self.delay_column
         return "delay" if column and (column.is_in_use or not self.delay_risk()) else None
@@ -247,53 +257,53 @@ class Table(Library):
             'set head_start_by = "condition", and add the condition that the plan prints to your workers\' claim'
         )
         if self.options.head_start_by == "reservation":
-            return f"jobs cannot be reserved, as {self._obstacle()}. For the full share, {condition}"
+            return f"jobs cannot be reserved, as {self._reservation_obstacle()}. For the full share, {condition}"
         reservation = '; or, if your application only appends to the table, set head_start_by = "reservation"'
-        offered = "" if self._obstacle() else reservation
+        alternative = "" if self._reservation_obstacle() else reservation
         if risk := self.delay_risk():
             choice = '; or, if that is harmless, set head_start_by = "delay"'
             return f"new jobs are not delayed, as {risk}. For the full share, {condition}{choice}"
-        return f"new jobs cannot be delayed, as {self._delay}. For the full share, {condition}{offered}"
+        return f"new jobs cannot be delayed, as {self._delay}. For the full share, {condition}{alternative}"
 
-    def _obstacle(self) -> str | None:
+    def _reservation_obstacle(self) -> str | None:
         """Return why a trigger cannot safely reserve new jobs; None if it can."""
         if self._deferred_check:
             return f"the constraint {self._deferred_check} can be checked at the commit, and would then fail it"
-        found = self.definition
-        if found is None or not found.is_table:
+        definition = self.definition
+        if definition is None or not definition.is_table:
             return "the table is a view or a foreign table"
-        if found.has_row_security:
+        if definition.has_row_security:
             return "the table has row security, which would not cover jobs that are reserved outside it"
-        if found.referenced_by and not self.options.changes:
-            return f"deleting a new job would affect {found.referenced_by[0]}: set done to keep the row"
-        if not found.is_indexed(self.sql.id_columns()):
+        if definition.referenced_by and not self.options.changes:
+            return f"deleting a new job would affect {definition.referenced_by[0]}: set done to keep the row"
+        if not definition.is_indexed(self.sql.id_columns()):
             return "each insert would read the whole table: create an index on its id"
         return None
 
     def warnings(self) -> list[str]:
-        table, found = ".".join(self.table), self.definition
+        table, definition = ".".join(self.table), self.definition
         warnings = [
             f"column {name} of {table} does not move with a job: add it to headers or body, or list it in left_behind"
             for name in self.unused_columns()
         ]
-        if found and found.referenced_by and not self.options.changes:
+        if definition and definition.referenced_by and not self.options.changes:
             warnings.append(
-                f"{found.referenced_by[0]} has a foreign key to {table}. It can keep a job from moving, or delete the "
+                f"{definition.referenced_by[0]} has a foreign key to {table}. It can keep a job from moving, or delete the "
                 "rows that refer to it: set done to keep the rows of moved jobs"
             )
-        if found and self.options.changes:
+        if definition and self.options.changes:
             warnings += [
-                f"done leaves the column {one.name} as it is. If your workers claim a job by its version, they run "
-                f'moved jobs again: add {one.name} = {{ sql = "{next_version(one)}" }} to done'
-                for one in version_columns(self.table[1], found)
-                if one.name not in self.options.changes
+                f"done leaves the column {column.name} as it is. If your workers claim a job by its version, they run "
+                f'moved jobs again: add {column.name} = {{ sql = "{next_version(column)}" }} to done'
+                for column in version_columns(self.table[1], definition)
+                if column.name not in self.options.changes
             ]
         return warnings
 
     def cautions(self) -> list[str]:
-        given, found = self.options, self.definition
-        cautions = [] if given.running or given.locked_until else [UNLOCKED_DELIVERY]
-        if found and found.notifying_triggers and given.changes and not given.notify:
+        options, definition = self.options, self.definition
+        cautions = [] if options.running or options.locked_until else [UNLOCKED_DELIVERY]
+        if definition and definition.notifying_triggers and options.changes and not options.notify:
             cautions.append("a trigger notifies your workers of new jobs, but not of jobs that go back: set notify")
         return cautions
 
@@ -303,11 +313,13 @@ class Table(Library):
 
     def unused_columns(self) -> list[str]:
         """Return the columns that no key names. Their values do not move with a job."""
-        given = self.options
+        options = self.options
         if self.sends_whole_row:
             return []
-        used = set(given.left_behind).union(*(columns_of(source) for _, source in self._sorted.sources()))
-        return [name for name in self._column_types if name not in used]
+        used_columns = set(options.left_behind).union(
+            *(columns_of(source) for _, source in self._ordered_options.sources())
+        )
+        return [name for name in self._column_types if name not in used_columns]
 
     @property
     def has_stored_payload(self) -> bool:
@@ -324,7 +336,7 @@ class Table(Library):
         return content
 
     def names(self) -> Mapping[str, Composable]:
-        failing = [one for one in self.failing or () if one.may_wait]
+        failing = [row for row in self.failing or () if row.may_wait]
         names, column = self.sql.names(), self.delay_column
         is_noted: Composable = SQL("false")
         if column is not None:
@@ -339,9 +351,9 @@ class Table(Library):
             "is_noted": is_noted,
             "is_due": is_due("t", self.time_column()),
             "has_keys": SQL("true" if self.options.key else "false"),
-            "failing_ids": literal_array([one.name for one in failing]),
-            "failing_reasons": literal_array([one.reason for one in failing]),
-            **self._blocking(names["key"]),
+            "failing_ids": literal_array([row.name for row in failing]),
+            "failing_reasons": literal_array([row.reason for row in failing]),
+            **self._key_blocking_sql(names["key"]),
         }
 
     def _due_soon(self) -> Composable:
@@ -352,18 +364,23 @@ class Table(Library):
             return TRUE
         return part("due_soon_local" if column.type == LOCAL else "due_soon", identifier("t", column.name))
 
-    def _blocking(self, key: Composable) -> Mapping[str, Composable]:
+    def _key_blocking_sql(self, key: Composable) -> Mapping[str, Composable]:
         """Return the SQL with which a failing row keeps its key and its place, although no expression is evaluated."""
-        sql, keys = self.sql, {one.name: one.key for one in self.failing or () if one.may_wait and one.key is not None}
+        sql, keys = self.sql, {row.name: row.key for row in self.failing or () if row.may_wait and row.key is not None}
         is_failing: Composable = SQL("false")
         if keys:
             names = literal_array(list(keys))
             is_failing = part("is_failing", sql.row_name(), failing=names)
             key = part("key_of_failing", sql.row_name(), key=key, failing=names, keys=literal_array([*keys.values()]))
         # If an expression gives the order, the row's place is unknown, so it blocks all jobs of its key.
-        is_computed = any(isinstance(one, Expression) for one in self._sorted.sorting)
-        is_unplaced = is_failing if is_computed else SQL("false")
-        return {"candidates": sql.candidates(), "is_failing": is_failing, "any_key": key, "is_unplaced": is_unplaced}
+        is_computed = any(isinstance(source, Expression) for source in self._ordered_options.sorting)
+        has_unknown_position = is_failing if is_computed else SQL("false")
+        return {
+            "candidates": sql.candidates(),
+            "is_failing": is_failing,
+            "any_key": key,
+            "is_unplaced": has_unknown_position,
+        }
 
     def ordinary_priority(self) -> int:
         if self.options.default_priority is not None:

@@ -30,22 +30,22 @@ def problems(
         stay_if: further columns that the main table must have.
         may_be_hidden: row security is no problem, as the caller reads no jobs.
     """
-    found, secured = _tables(conn, library)
-    wrong = library.check(found) or library.inspect(conn)
-    if wrong and library.other_columns is not None:
-        wrong = [*wrong, f"these versions work: {library.title}"]
-    main = found.get(library.table, stay_if)
+    tables, secured_tables = _read_tables(conn, library)
+    errors = library.check(tables) or library.inspect(conn)
+    if errors and library.other_columns is not None:
+        errors = [*errors, f"these versions work: {library.title}"]
+    main_columns = tables.get(library.table, stay_if)
     return [
-        *wrong,
+        *errors,
         *(
             f"stay_if: expected a column of {'.'.join(library.table)}, got {name}"
             for name in stay_if
-            if name not in main
+            if name not in main_columns
         ),
         *(
             f"expected to see the rows of {'.'.join(table)}, got row security: the relay's role needs a policy, or "
             "bypassrls"
-            for table in sorted(secured & library.expected().keys())
+            for table in sorted(secured_tables & library.expected().keys())
             if not may_be_hidden
         ),
     ]
@@ -57,11 +57,11 @@ def check(conn: psycopg.Connection[Any], adoption: AdoptionSettings, *, thorough
     Args:
         thorough: also refuse what would fail or mislead in a later step. That may read the whole table.
     """
-    wrong = problems(conn, adoption.adapter, adoption.stay_if)
-    if thorough and not wrong:
-        wrong = hidden_rows(conn, adoption.adapter) or adoption.adapter.hazards(conn, adoption.filters)
-    if wrong:
-        raise ActionRequired("; ".join(wrong))
+    errors = problems(conn, adoption.adapter, adoption.stay_if)
+    if thorough and not errors:
+        errors = hidden_rows(conn, adoption.adapter) or adoption.adapter.hazards(conn, adoption.filters)
+    if errors:
+        raise ActionRequired("; ".join(errors))
 
 
 def wrong_keys(database: Database, adoption: AdoptionSettings) -> list[str]:
@@ -78,8 +78,8 @@ def refusals(database: Database, adoption: AdoptionSettings, *, reading_jobs: bo
     def find(conn: psycopg.Connection[Any]) -> list[str]:
         if (adoption.adapter.table, "select") in adoption.adapter.denied:
             return []
-        wrong = problems(conn, adoption.adapter, adoption.stay_if) or hidden_rows(conn, adoption.adapter)
-        return wrong or (adoption.adapter.hazards(conn, adoption.filters) if reading_jobs else [])
+        errors = problems(conn, adoption.adapter, adoption.stay_if) or hidden_rows(conn, adoption.adapter)
+        return errors or (adoption.adapter.hazards(conn, adoption.filters) if reading_jobs else [])
 
     return _if_reachable(database, adoption, find)
 
@@ -101,16 +101,20 @@ def hidden_rows(conn: psycopg.Connection[Any], library: Library, role: str | Non
     Args:
         role: None is the connected role. For another role, only restrictive policies count, as no grant lifts them.
     """
-    wanted = library.privileges()
-    asked = {"schemas": [schema for schema, _ in wanted], "tables": [table for _, table in wanted], "role": role}
+    privileges = library.privileges()
+    params = {
+        "schemas": [schema for schema, _ in privileges],
+        "tables": [table for _, table in privileges],
+        "role": role,
+    }
     return [
         f"expected to see all rows of {table}, got row security: "
         + (
-            f"the restrictive policy {restrictive} can hide jobs; exempt the relay's role from it, or give it bypassrls"
-            if restrictive
+            f"the restrictive policy {restrictive_policy} can hide jobs; exempt the relay's role from it, or give it bypassrls"
+            if restrictive_policy
             else f"its policies can hide jobs; run: create policy relay_worker on {table} to relay_worker using (true);"
         )
-        for table, restrictive in conn.execute(statement("adopt/libraries/table_checks/hidden_rows"), asked)
+        for table, restrictive_policy in conn.execute(statement("adopt/libraries/table_checks/hidden_rows"), params)
     ]
 
 
@@ -120,26 +124,28 @@ def adapt(conn: psycopg.Connection[Any], library: Library) -> Tables:
     This also sets `library.installed` and `library.denied`, and lets the adapter choose its statements for the
     installed version (`Library.adapt`).
     """
-    return _tables(conn, library)[0]
+    return _read_tables(conn, library)[0]
 
 
-def _tables(conn: psycopg.Connection[Any], library: Library) -> tuple[Tables, set[tuple[str, str]]]:
+def _read_tables(conn: psycopg.Connection[Any], library: Library) -> tuple[Tables, set[tuple[str, str]]]:
     """Adapt `library` as `adapt` does. Return the column types by table, and the tables that row security filters."""
     schemas = sorted({schema for schema, _ in library.expected()})
-    found: dict[tuple[str, str], dict[str, str]] = {}
-    secured = set()
+    tables: dict[tuple[str, str], dict[str, str]] = {}
+    secured_tables = set()
     denied: set[tuple[tuple[str, str], str]] = set()
     columns = conn.execute(statement("adopt/libraries/table_checks/columns"), {"schemas": schemas})
     for schema, table, column, type_name, is_hidden, may_select, may_delete in columns:
-        found.setdefault((schema, table), {})[column] = type_name
+        tables.setdefault((schema, table), {})[column] = type_name
         if is_hidden:
-            secured.add((schema, table))
+            secured_tables.add((schema, table))
         denied.update(
-            ((schema, table), right) for right, may in (("select", may_select), ("delete", may_delete)) if not may
+            ((schema, table), privilege)
+            for privilege, is_granted in (("select", may_select), ("delete", may_delete))
+            if not is_granted
         )
-    library.installed, library.denied = found, frozenset(denied)
-    library.adapt(found)
-    return found, secured
+    library.installed, library.denied = tables, frozenset(denied)
+    library.adapt(tables)
+    return tables, secured_tables
 
 
 def unknown_columns(adoption: AdoptionSettings) -> list[str]:
@@ -150,8 +156,8 @@ def unknown_columns(adoption: AdoptionSettings) -> list[str]:
     library = adoption.adapter
     if library.other_columns is None:
         return []
-    known = {*library.expected().get(library.table, ()), *library.other_columns, *adoption.stay_if}
-    return sorted(set(library.installed.get(library.table, ())) - known)
+    known_names = {*library.expected().get(library.table, ()), *library.other_columns, *adoption.stay_if}
+    return sorted(set(library.installed.get(library.table, ())) - known_names)
 
 
 def unknown(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[str]:
@@ -161,32 +167,32 @@ def unknown(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[s
     """
     library = adoption.adapter
     schema, table = library.table
-    found = [
+    warnings = [
         f"column {column} of {schema}.{table} is not known to the relay, and does not move with a job: "
         f"if it matters, add it to stay_if of [adopt.{adoption.name}]"
         for column in unknown_columns(adoption)
     ] + library.warnings()
     if library.table_prefix is None:
-        return found
-    known = [name for _, name in (*library.relations().values(), *library.expected())]
-    return found + [
+        return warnings
+    known_names = [name for _, name in (*library.relations().values(), *library.expected())]
+    return warnings + [
         f"table {schema}.{name} is not known to the relay: its data about a job does not move with the job"
-        for of_schema, name in sorted(conn.execute(statement("adopt/libraries/table_checks/tables")))
-        if of_schema == schema and name.startswith(library.table_prefix) and name not in known
+        for table_schema, name in sorted(conn.execute(statement("adopt/libraries/table_checks/tables")))
+        if table_schema == schema and name.startswith(library.table_prefix) and name not in known_names
         if not any(fnmatchcase(name, pattern) for pattern in library.other_tables)
     ]
 
 
 def grants(conn: psycopg.Connection[Any], library: Library) -> list[tuple[str, bool]]:
     """Return the GRANT statements that a cut-over needs, each with True if the connected role lacks that grant."""
-    wanted = library.privileges()
-    asked = {
-        "schemas": [schema for schema, _ in wanted],
-        "tables": [table for _, table in wanted],
-        "privileges": list(wanted.values()),
+    privileges = library.privileges()
+    params = {
+        "schemas": [schema for schema, _ in privileges],
+        "tables": [table for _, table in privileges],
+        "privileges": list(privileges.values()),
         **dict(zip(("schema", "table"), library.table, strict=True)),
     }
-    return conn.execute(statement("adopt/libraries/table_checks/grants"), asked).fetchall()
+    return conn.execute(statement("adopt/libraries/table_checks/grants"), params).fetchall()
 
 
 def explain(error: RelayError, library: Library) -> str:

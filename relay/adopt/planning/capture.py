@@ -49,8 +49,8 @@ class CaptureMetadata(NamedTuple):
 
 
 def read_metadata(conn: psycopg.Connection[Any], table: tuple[str, str]) -> CaptureMetadata:
-    found = conn.execute(statement("adopt/planning/capture/metadata"), {"schema": table[0], "table": table[1]})
-    return CaptureMetadata(*found.fetchone() or ())
+    cursor = conn.execute(statement("adopt/planning/capture/metadata"), {"schema": table[0], "table": table[1]})
+    return CaptureMetadata(*cursor.fetchone() or ())
 
 
 def check_arguments(conn: psycopg.Connection[Any], table: tuple[str, str], arguments: Sequence[str]) -> str | None:
@@ -73,12 +73,15 @@ def plan_capture(
     names = {"table": Identifier(schema, name), "function": Identifier(schema, f"relay_sent_{name}")}
     grants = "Grant relay_writer to the table's owner, and to every role that inserts"
     finish: Composable = SQL(" ").join(
-        _part("mark", column=Identifier(one), value=_new_value(definition, options, one)) for one in options.changes
+        _part("mark", column=Identifier(column), value=_new_value(definition, options, column))
+        for column in options.changes
     )
     if not options.changes:
         # A BEFORE trigger could drop the row, but ORMs fail if an insert reports no row.
-        stored, new = (COMMA.join(Identifier(row, one) for one in adoption.adapter.identity()) for row in ("t", "new"))
-        finish = _part("delete", stored=stored, new=new, **names)
+        stored_id, new_id = (
+            COMMA.join(Identifier(row, column) for column in adoption.adapter.identity()) for row in ("t", "new")
+        )
+        finish = _part("delete", stored=stored_id, new=new_id, **names)
         grants += ", which also needs SELECT and DELETE on the table"
     quote: Any = next(tag for length in count() if (tag := f"${'_' * length}$") not in finish.as_string())
     arguments = _arguments(definition, options)
@@ -98,10 +101,12 @@ def _obstacles(adoption: AdoptionSettings, definition: Definition, metadata: Cap
     for setting in ("kind", "key", "body", *(["message_id"] if options.message_id else [])):
         if not _column(definition, getattr(options, setting)):
             yield f"The trigger only copies columns, and {setting} is not a plain column."
-    if due := sorted(one for one in columns_of(options.run_at) & columns if not words.RETRY_TIME.search(one.lower())):
-        yield f"The trigger would send a delayed row at once, without waiting for {', '.join(due)}."
+    if due_columns := sorted(
+        column for column in columns_of(options.run_at) & columns if not words.RETRY_TIME.search(column.lower())
+    ):
+        yield f"The trigger would send a delayed row at once, without waiting for {', '.join(due_columns)}."
     filters = sorted(filter_columns(definition, options))
-    if filters := filters + [one for one in ("queues", "kinds", "stay_if") if getattr(adoption, one)]:
+    if filters := filters + [setting for setting in ("queues", "kinds", "stay_if") if getattr(adoption, setting)]:
         yield f"The trigger would also send the rows that are left out by {', '.join(filters)}."
     if metadata.is_subscribed:
         yield "The trigger does not fire for the rows that a subscription writes."
@@ -128,14 +133,16 @@ def _column(definition: Definition, source: Source | None) -> str | None:
     if not isinstance(source, Expression):
         return source
     text = re.sub(r"^coalesce\((.*), '(\{\})?'\)$", r"\1", source.sql)
-    return next((one.name for one in definition.columns.values() if one.quoted == text), None)
+    return next((column.name for column in definition.columns.values() if column.quoted == text), None)
 
 
 def _arguments(definition: Definition, options: TableOptions) -> list[str]:
-    own_id = options.message_id or (options.id if isinstance(options.id, str) else None)
-    sources = {"id": own_id, "kind": options.kind, "key": options.key, "payload": options.body}
-    used = [one for one in definition.columns if one in columns_of(options.headers)]
-    if headers := [one for one in used if one == options.headers or words.plain(one) in words.HEADERS]:
+    id_source = options.message_id or (options.id if isinstance(options.id, str) else None)
+    sources = {"id": id_source, "kind": options.kind, "key": options.key, "payload": options.body}
+    header_columns = [column for column in definition.columns if column in columns_of(options.headers)]
+    if headers := [
+        column for column in header_columns if column == options.headers or words.plain(column) in words.HEADERS
+    ]:
         sources["headers"] = headers[0]
     columns = {name: _column(definition, source) or "" for name, source in sources.items()}
     return [f"{name}={column}" for name, column in columns.items() if name != column or name not in ("id", "payload")]

@@ -16,10 +16,10 @@ def is_queue(database: Database, table: tuple[str, str], types: Mapping[str, str
         return False
     with database.transaction() as conn:
         definition = read_definition(conn, table)
-    return definition is not None and sign_of_results(definition) is None
+    return definition is not None and result_only_column(definition) is None
 
 
-def sign_of_results(definition: Definition) -> str | None:
+def result_only_column(definition: Definition) -> str | None:
     """Return a column that every row must have, and that only a job which has run can have; None if there is none."""
     for column in definition.columns.values():
         name = words.plain(column.name)

@@ -15,7 +15,7 @@ from psycopg.sql import SQL, Identifier
 from relay.adopt.cutover import claim_condition, head_start
 from relay.adopt.cutover.producers import Lack
 from relay.adopt.cutover.steps import read_state
-from relay.adopt.inventory.obstacles import no_table
+from relay.adopt.inventory.obstacles import relation_problem
 from relay.adopt.inventory.report import read_inventory
 from relay.adopt.inventory.sample import Sample
 from relay.adopt.libraries import table_checks
@@ -112,91 +112,99 @@ class Planner:
             (schema, name): dict(zip(columns, types, strict=True))
             for schema, name, columns, types in database.query(statement("adopt/inventory/sample/all_columns"))
         }
-        self._others: list[Relation] = database.query(statement("adopt/inventory/sample/other_relations"))
-        self._of_libraries: set[Relation] = set()
+        self._other_relations: list[Relation] = database.query(statement("adopt/inventory/sample/other_relations"))
+        self._library_tables: set[Relation] = set()
 
-    def plans(self, wanted: str | None) -> list[Plan]:
+    def plans(self, target: str | None) -> list[Plan]:
         """Return a plan for each installation of a library, and for each table that looks like a queue.
 
         Args:
-            wanted: a library, or a table with or without its schema; None: all.
+            target: a library, or a table with or without its schema; None: all.
 
         Raises:
-            UsageError: `wanted` is neither, or names tables in several schemas.
+            UsageError: `target` is neither, or names tables in several schemas.
         """
         libraries = sorted(installed(LIBRARIES).keys() - {Table.name})
-        if wanted in libraries:
-            return list(self._library_plans(load_library(wanted), str(wanted), is_wanted=True))
+        if target in libraries:
+            return list(self._library_plans(load_library(target), str(target), is_requested=True))
         plans = [plan for name in libraries for plan in self._plans_if_installed(name)]
-        if wanted not in (None, Table.name):
-            table = self.table_named(str(wanted), libraries)
-            return [one for one in plans if one.table == ".".join(table)] or [self._own_plan(table)]
-        configured = {one.adapter.table for one in self._adoptions() if isinstance(one.adapter, Table)}
-        own = [
-            self._own_plan(table)
+        if target not in (None, Table.name):
+            table = self.table_named(str(target), libraries)
+            return [plan for plan in plans if plan.table == ".".join(table)] or [self._custom_table_plan(table)]
+        adopted_tables = {
+            adoption.adapter.table for adoption in self._adoptions() if isinstance(adoption.adapter, Table)
+        }
+        custom_plans = [
+            self._custom_table_plan(table)
             for table, types in self._tables.items()
-            if table in configured or (table not in self._of_libraries and is_queue(self._database, table, types))
-        ] + [self._own_plan(table) for table in self._others if table in configured]
-        return own if wanted else [*plans, *own]
+            if table in adopted_tables or (table not in self._library_tables and is_queue(self._database, table, types))
+        ] + [self._custom_table_plan(table) for table in self._other_relations if table in adopted_tables]
+        return custom_plans if target else [*plans, *custom_plans]
 
-    def table_named(self, wanted: str, libraries: Sequence[str] = ()) -> Relation:
+    def table_named(self, target: str, libraries: Sequence[str] = ()) -> Relation:
         """Return the schema and name of a table. Raises `UsageError`, which may also suggest one of `libraries`."""
-        given = wanted.replace('"', "")
-        for among, spell in product((self._tables, self._others), (str, str.lower)):
-            found: list[Relation] = [one for one in among if spell(given) in (spell(one[1]), spell(".".join(one)))]
-            if len(found) > 1:
-                raise UsageError(f'expected one table, got "{wanted}": choose {" or ".join(map(".".join, found))}')
-            if found:
-                return found[0]
-        known = [*libraries, *(name for _, name in self._tables)]
+        unquoted_name = target.replace('"', "")
+        for relations, normalize in product((self._tables, self._other_relations), (str, str.lower)):
+            matches: list[Relation] = [
+                table
+                for table in relations
+                if normalize(unquoted_name) in (normalize(table[1]), normalize(".".join(table)))
+            ]
+            if len(matches) > 1:
+                raise UsageError(f'expected one table, got "{target}": choose {" or ".join(map(".".join, matches))}')
+            if matches:
+                return matches[0]
+        known_names = [*libraries, *(name for _, name in self._tables)]
         raise UsageError(
-            f'expected {"a library or " if libraries else ""}a table ({nearest(wanted, known)}), got "{wanted}"'
+            f'expected {"a library or " if libraries else ""}a table ({nearest(target, known_names)}), got "{target}"'
         )
 
     def library_of(self, table: Relation) -> str | None:
         """Return the name of the job library that the table belongs to; None for a custom table."""
         for name in sorted(installed(LIBRARIES).keys() - {Table.name}):
-            if self._plans_if_installed(name) and table in self._of_libraries:
+            if self._plans_if_installed(name) and table in self._library_tables:
                 return name
         return None
 
     def _plans_if_installed(self, name: str) -> list[Plan]:
         """Return the plans for a library. A package that its adapter lacks matters only if it seems in use."""
         try:
-            return list(self._library_plans(load_library(name), name, is_wanted=False))
+            return list(self._library_plans(load_library(name), name, is_requested=False))
         except PlugInError as error:
-            tables = [one for one in self._tables if one[1].startswith(name)]
-            self._of_libraries.update(tables)
-            return [Plan(name, name, name, ".".join(one), "", [], [], [], problem=str(error)) for one in tables[:1]]
+            tables = [table for table in self._tables if table[1].startswith(name)]
+            self._library_tables.update(tables)
+            return [Plan(name, name, name, ".".join(table), "", [], [], [], problem=str(error)) for table in tables[:1]]
 
-    def _library_plans(self, found: type[Library], library: str, *, is_wanted: bool) -> Iterator[Plan]:
-        for keys in found.discover(self._tables.keys()):
+    def _library_plans(self, library_class: type[Library], library: str, *, is_requested: bool) -> Iterator[Plan]:
+        for keys in library_class.discover(self._tables.keys()):
             name = self.free_name("-".join([library, *map(str, keys.values())]))
-            suggested = plan_sinks.for_library(found, self._sink_type)
-            adoption = _adoption(name, library, found, keys, suggested["type"])
+            suggested_sink = plan_sinks.for_library(library_class, self._sink_type)
+            adoption = _build_adoption(name, library, library_class, keys, suggested_sink["type"])
             with self._database.transaction() as conn:
-                wrong = adoption.adapter.check(table_checks.adapt(conn, adoption.adapter))
+                problems = adoption.adapter.check(table_checks.adapt(conn, adoption.adapter))
             # A table with the right name but other columns, outside the default schema, is usually unrelated.
-            if wrong and "schema" in keys and not is_wanted:
+            if problems and "schema" in keys and not is_requested:
                 continue
-            self._of_libraries.update(one for one in self._tables if not wrong and _belongs(one, adoption.adapter))
+            self._library_tables.update(
+                table for table in self._tables if not problems and _belongs_to_library(table, adoption.adapter)
+            )
             self._names.add(name)
-            if configured := self._configured(found, adoption.adapter.table):
-                yield self._existing_plan(configured)
+            if existing_adoption := self._find_adoption(library_class, adoption.adapter.table):
+                yield self._existing_plan(existing_adoption)
                 continue
             plan = self._plan(adoption)
             # A move would lose the value of an unknown column, so suggest skipping the jobs that have one.
             stay_if = {"stay_if": columns} if (columns := table_checks.unknown_columns(adoption)) else {}
-            self._configure(plan, suggested, keys, stay_if, {})
+            self._configure(plan, suggested_sink, keys, stay_if, {})
             yield plan
 
-    def _own_plan(self, table: Relation) -> Plan:
-        if configured := self._configured(Table, table):
-            return self._existing_plan(configured)
+    def _custom_table_plan(self, table: Relation) -> Plan:
+        if existing_adoption := self._find_adoption(Table, table):
+            return self._existing_plan(existing_adoption)
         with self._database.transaction() as conn:
             sample = Sample(conn, table)
             conn.execute(statement("adopt/inventory/report/begin"))
-            if obstacle := no_table(conn, table):
+            if obstacle := relation_problem(conn, table):
                 return Plan(table[1], Table.name, Table.title, ".".join(table), "", [], [], [], problem=obstacle)
             definition = read_definition(conn, table)
             if definition is None:
@@ -205,24 +213,26 @@ class Planner:
             draft_columns(draft)
             if draft.is_outbox:
                 draft_outbox(draft)
-            sink = plan_sinks.for_own_table(draft.keys, self._sink_type, self._existing)
+            sink = plan_sinks.for_custom_table(draft.keys, self._sink_type, self._existing)
             fit_to_sink(draft, plan_sinks.keys_in_use(self._existing, sink))
-        place = {**({} if table[0] == Table.schema else {"schema": table[0]}), "table": table[1]}
+        location = {**({} if table[0] == Table.schema else {"schema": table[0]}), "table": table[1]}
         keys = draft.keys
-        name = self.free_name("-".join(place.values()))
+        name = self.free_name("-".join(location.values()))
         self._names.add(name)
         plan = Plan(name, Table.name, Table.title, ".".join(table), "", [], [], [])
         cutover: dict[str, Any] = {}
-        again = "in this draft, add it to relay.toml, and run the plan again"
+        next_steps = "in this draft, add it to relay.toml, and run the plan again"
         try:
-            adoption = _adoption(name, Table.name, Table, {**place, **keys}, sink["type"])
+            adoption = _build_adoption(name, Table.name, Table, {**location, **keys}, sink["type"])
         except BadOption as error:
-            plan.problem = f"complete the key {error.name} {again}"
+            plan.problem = f"complete the key {error.name} {next_steps}"
         else:
             cutover = _cutover_keys(adoption)
-            if definition.has_foreign_code(" ".join(one.sql for one in adoption.adapter.options.expressions)):
+            if definition.runs_untrusted_code(
+                " ".join(expression.sql for expression in adoption.adapter.options.expressions)
+            ):
                 plan.problem = (
-                    f"casts or functions of the table's owner would run with this role: check the SQL {again}"
+                    f"casts or functions of the table's owner would run with this role: check the SQL {next_steps}"
                 )
             else:
                 plan = self._plan(adoption, plan_sinks.stand_in(self._existing, sink, name))
@@ -233,14 +243,14 @@ class Planner:
         plan.questions += [*plan_sinks.questions(self._existing, sink, keys), *draft.notes]
         plan.warning = plan.warning or first_warning(draft)
         plan.left_behind = keys.get("left_behind", [])
-        self._configure(plan, sink, escaped(place), escaped(keys), cutover)
+        self._configure(plan, sink, escaped(location), escaped(keys), cutover)
         return plan
 
     def free_name(self, text: str, also_taken: Collection[str] = ()) -> str:
         """Return a valid name like `text` that no configured sink or adoption has."""
-        stem, taken = re.sub(r"[^a-z0-9_-]", "_", text.lower())[:55], {*self._names, *also_taken}
-        names = (stem, *(f"{stem}-{n + 2}" for n in range(len(taken))))
-        return next(name for name in names if name not in taken)
+        stem, used_names = re.sub(r"[^a-z0-9_-]", "_", text.lower())[:55], {*self._names, *also_taken}
+        names = (stem, *(f"{stem}-{n + 2}" for n in range(len(used_names))))
+        return next(name for name in names if name not in used_names)
 
     def _adoptions(self) -> Iterator[AdoptionSettings]:
         """Yield the valid adoptions of the configuration."""
@@ -248,9 +258,14 @@ class Planner:
             with suppress(ConfigError):
                 yield usable_adoption(self._existing.copy(), name)
 
-    def _configured(self, library: type[Library], table: Relation) -> AdoptionSettings | None:
+    def _find_adoption(self, library: type[Library], table: Relation) -> AdoptionSettings | None:
         return next(
-            (one for one in self._adoptions() if type(one.adapter) is library and one.adapter.table == table), None
+            (
+                adoption
+                for adoption in self._adoptions()
+                if type(adoption.adapter) is library and adoption.adapter.table == table
+            ),
+            None,
         )
 
     def _existing_plan(self, adoption: AdoptionSettings) -> Plan:
@@ -263,8 +278,8 @@ class Planner:
         plan = self._plan(adoption.model_copy(update={"cutover": cutover}))
         plan.existing.append(f"[adopt.{name}] adopts this table already.")
         if adoption.cutover is None:
-            needs = "" if adoption.sink else ", which needs a sink there"
-            plan.existing.append(f"It moves all jobs at once, with no rollback, until you add the cut-over{needs}.")
+            sink_note = "" if adoption.sink else ", which needs a sink there"
+            plan.existing.append(f"It moves all jobs at once, with no rollback, until you add the cut-over{sink_note}.")
             plan.configuration = section(f"cutover.{name}", _cutover_keys(adoption))
         return plan
 
@@ -284,15 +299,15 @@ class Planner:
             plan.problem, warnings = plan_sinks.refusal(inventory, sink), inventory.warnings
             plan.waiting = sum(count.due + count.scheduled for count in inventory.counts)
             plan.queues = sorted({count.queue for count in inventory.counts if count.queue is not None})
-        withheld = self._add_grants(plan, adoption)
+        grant_warnings = self._add_grants(plan, adoption)
         if adoption.native_workers == "none":
             wake = SQL(statement("adopt/polling/transfer/wake_trigger").strip()).format(jobs=Identifier(*library.table))
             plan.changes.append(f"A new row waits up to 2 s for an idle relay, unless you run: {wake.as_string()};")
         if isinstance(library, Table) and not plan.problem:
             plan.indexes = list(missing_indexes(library))
         cautions = library.cautions() if adoption.cutover else []
-        doubts = dict.fromkeys([*self._check_order(plan, adoption), *cautions, *warnings, *withheld])
-        plan.questions = [f"{one[0].upper()}{one[1:]}." for one in doubts]
+        concerns = dict.fromkeys([*self._check_order(plan, adoption), *cautions, *warnings, *grant_warnings])
+        plan.questions = [f"{concern[0].upper()}{concern[1:]}." for concern in concerns]
         plan.questions += head_start.questions(adoption)
         return plan
 
@@ -303,58 +318,58 @@ class Planner:
             return []
         with self._database.transaction() as conn:
             metadata = read_metadata(conn, library.table)
-        doubt = find_write_order(definition, library.options).doubt
+        warning = find_write_order(definition, library.options).warning
         if metadata.is_captured:
             plan.warning = IS_CAPTURED
-        elif doubt and adoption.native_workers == "none" and not find_counters(definition, library.options):
+        elif warning and adoption.native_workers == "none" and not find_counters(definition, library.options):
             # With a problem, the settings from which the trigger is derived may be wrong.
             with self._database.transaction() as conn:
                 plan.capture = None if plan.problem else plan_capture(conn, adoption, definition, metadata)
-        return [doubt] if doubt else []
+        return [warning] if warning else []
 
     def _add_grants(self, plan: Plan, adoption: AdoptionSettings) -> list[str]:
         """Add all that the owner must run, so that a member of relay_worker can take every step, and gets its share.
 
         Returns a warning for each role that inserts jobs, and gets no grant for the head start.
         """
-        lacks: list[Lack] = []
+        privilege_gaps: list[Lack] = []
         with self._database.transaction() as conn:
             conn.execute(statement("adopt/inventory/report/begin"))
-            fits = not table_checks.problems(conn, adoption.adapter, may_be_hidden=True)
+            is_valid = not table_checks.problems(conn, adoption.adapter, may_be_hidden=True)
             plan.grants = [text for text, _ in table_checks.grants(conn, adoption.adapter)]
-            if fits and head_start.is_possible(adoption):
+            if is_valid and head_start.is_possible(adoption):
                 if changes := head_start.changes(self._database, adoption):
                     wait, reset = (
                         statement(f"adopt/cutover/head_start/{name}") for name in ("wait_briefly", "reset_wait")
                     )
-                    plan.trigger = [f"{one.strip()};" for one in (wait, *changes, reset)]
+                    plan.trigger = [f"{sql.strip()};" for sql in (wait, *changes, reset)]
                 _explain_head_start(conn, plan, adoption)
-                lacks = head_start.missing_grants(conn, adoption)
-                plan.grants += [*(grant for lack in lacks for grant in lack.grants), *plan.trigger]
-            elif fits and adoption.cutover and not _is_compared(adoption):
+                privilege_gaps = head_start.missing_grants(conn, adoption)
+                plan.grants += [*(grant for gap in privilege_gaps for grant in gap.grants), *plan.trigger]
+            elif is_valid and adoption.cutover and not _is_compared(adoption):
                 plan.changes.append(f"There is no head start: {head_start.why_none(adoption)}")
             if adoption.cutover:
                 plan.grants.append("grant pg_read_all_stats to relay_worker;")
             plan.problem = (
                 plan.problem or "; ".join(table_checks.hidden_rows(conn, adoption.adapter, "relay_worker")) or None
             )
-        return [lack.warning("head start") for lack in lacks if lack.obstacle]
+        return [gap.warning("head start") for gap in privilege_gaps if gap.obstacle]
 
     def _configure(
         self,
         plan: Plan,
-        suggested: Mapping[str, Any],
-        place: Mapping[str, Any],
+        suggested_sink: Mapping[str, Any],
+        location: Mapping[str, Any],
         keys: Mapping[str, Any],
         cutover: Mapping[str, Any],
     ) -> None:
-        """Write the plan's configuration, with a sink like the `suggested` one."""
-        sink = plan_sinks.choose(self._existing, suggested, any_keys=plan.library == Table.name)
+        """Write the plan's configuration, with a sink like the `suggested_sink` one."""
+        sink = plan_sinks.choose(self._existing, suggested_sink, any_keys=plan.library == Table.name)
         plan.existing += sink.sentences if sink else []
-        adopt = {"library": plan.library, **place, "sink": sink.name if sink else plan.name, **keys}
+        adopt = {"library": plan.library, **location, "sink": sink.name if sink else plan.name, **keys}
         sections = [
-            *([] if sink else [plan_sinks.new_section(self._existing, suggested, plan.name)]),
-            section(f"adopt.{plan.name}", adopt, {key: f"guess: {why}" for key, why in plan.guesses.items()}),
+            *([] if sink else [plan_sinks.new_section(self._existing, suggested_sink, plan.name)]),
+            section(f"adopt.{plan.name}", adopt, {key: f"guess: {question}" for key, question in plan.guesses.items()}),
             section(f"cutover.{plan.name}", cutover),
         ]
         plan.configuration = "\n".join(sections)
@@ -391,13 +406,15 @@ def _explain_head_start(conn: psycopg.Connection[Any], plan: Plan, adoption: Ado
         )
 
 
-def _adoption(
-    name: str, library: str, found: type[Library], keys: Mapping[str, Any], sink_type: str
+def _build_adoption(
+    name: str, library: str, library_class: type[Library], keys: Mapping[str, Any], sink_type: str
 ) -> AdoptionSettings:
-    common = {key: value for key, value in keys.items() if key in fields_of(AdoptKeys)}
-    options = found.Options.model_validate({key: value for key, value in keys.items() if key not in common})
-    at = found.at(common.get("schema"), common.get("table"), sink_type, options)
-    adoption = AdoptionSettings(**common, library=library, sink=name, name=name, options=options, at=at)
+    common_settings = {key: value for key, value in keys.items() if key in fields_of(AdoptKeys)}
+    options = library_class.Options.model_validate(
+        {key: value for key, value in keys.items() if key not in common_settings}
+    )
+    adapter = library_class.at(common_settings.get("schema"), common_settings.get("table"), sink_type, options)
+    adoption = AdoptionSettings(**common_settings, library=library, sink=name, name=name, options=options, at=adapter)
     return adoption.model_copy(update={"cutover": CutoverSettings.model_validate(_cutover_keys(adoption))})
 
 
@@ -411,7 +428,7 @@ def _cutover_keys(adoption: AdoptionSettings) -> dict[str, Any]:
     return {"head_start": "0s"} if _is_compared(adoption) else {}
 
 
-def _belongs(table: Relation, library: Library) -> bool:
+def _belongs_to_library(table: Relation, library: Library) -> bool:
     """Return whether a table is one of the library's."""
     prefix = library.name if library.table_prefix is None else library.table_prefix
     has_own_schema = library.schema != Library.schema and table[0] == library.table[0] != Library.schema

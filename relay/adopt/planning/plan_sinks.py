@@ -21,7 +21,7 @@ REDIS_SINKS: Final = ("sidekiq", "celery", "redis-stream", "bullmq")
 JSON_SINKS: Final = ("sidekiq", "celery", "bullmq")
 """The sink types that take no bytes."""
 HANDLERS_TO_FILL_IN: Final = {"*": "your_module:your_function"}
-OWN_HANDLERS: Final = {"django_tasks_db": {"*": "relay.django.local:run_task"}}
+BUILT_IN_HANDLERS: Final = {"django_tasks_db": {"*": "relay.django.local:run_task"}}
 """The handlers that the package has for a library's jobs, by the library's name."""
 FOR_OWN_TABLES: Final[Mapping[str, Mapping[str, Any]]] = {
     "sidekiq": {"naming": "PascalCase"},
@@ -42,7 +42,7 @@ TOPIC_SETTINGS: Final = {
     "sqs": ("queue", ""),
 }
 """The setting that names an event's destination, and its default, by sink type."""
-WITHOUT_LIMIT: Final = {
+DEFAULT_RETRY_TEXTS: Final = {
     "sidekiq": "Sidekiq retries a failed job {retry} times",
     "celery": "Celery retries a failed job only as the task's own options say",
     "bullmq": "BullMQ runs a job as often as the sink's attempts say, by default once",
@@ -61,51 +61,61 @@ class Choice(NamedTuple):
     """What the plan says about it."""
 
 
-def for_own_table(keys: Mapping[str, Any], wanted: str | None, existing: Sources) -> dict[str, Any]:
+def for_custom_table(keys: Mapping[str, Any], requested_type: str | None, existing: Sources) -> dict[str, Any]:
     """Return the keys of a sink for a table of your own, whose drafted `keys` are given.
 
     Args:
-        wanted: the sink's type. None chooses that of a configured sink, or else Kafka for events, Sidekiq for jobs,
+        requested_type: the sink's type. None chooses that of a configured sink, or else Kafka for events, Sidekiq for jobs,
             and a stream for jobs that are bytes.
     """
-    unfit = JSON_SINKS if keys.get("otherwise") == "raw" else ()
-    likely = "kafka" if keys.get("native_workers") == "none" else "redis-stream" if unfit else "sidekiq"
-    configured = [str(one.get("type")) for _, one in _sinks(existing) if one.get("type") not in unfit]
-    chosen = wanted or (likely if likely in configured or not configured else configured[0])
-    is_ordered = "key" in keys and chosen in ("kafka", "redis-stream", "local")
-    return {"type": chosen, **FOR_OWN_TABLES.get(chosen, {}), **({"order": "key"} if is_ordered else {})}
+    unsuitable_types = JSON_SINKS if keys.get("otherwise") == "raw" else ()
+    default_type = (
+        "kafka" if keys.get("native_workers") == "none" else "redis-stream" if unsuitable_types else "sidekiq"
+    )
+    configured_types = [
+        str(sink.get("type")) for _, sink in _sinks(existing) if sink.get("type") not in unsuitable_types
+    ]
+    sink_type = requested_type or (
+        default_type if default_type in configured_types or not configured_types else configured_types[0]
+    )
+    is_ordered = "key" in keys and sink_type in ("kafka", "redis-stream", "local")
+    return {"type": sink_type, **FOR_OWN_TABLES.get(sink_type, {}), **({"order": "key"} if is_ordered else {})}
 
 
-def for_library(library: type[Library], wanted: str | None) -> Mapping[str, Any]:
-    """Return the keys of a sink for a library's jobs: those that it suggests, unless a local sink is `wanted`."""
-    if wanted != "local":
+def for_library(library: type[Library], requested_type: str | None) -> Mapping[str, Any]:
+    """Return the keys of a sink for a library's jobs: those that it suggests, unless a local sink is `requested_type`."""
+    if requested_type != "local":
         return library.suggested_sink
-    handlers = {"handlers": OWN_HANDLERS.get(library.name, HANDLERS_TO_FILL_IN)}
+    handlers = {"handlers": BUILT_IN_HANDLERS.get(library.name, HANDLERS_TO_FILL_IN)}
     order = {key: value for key, value in library.suggested_sink.items() if key == "order"}
-    return {"type": wanted, **FOR_OWN_TABLES[wanted], **handlers, **order}
+    return {"type": requested_type, **FOR_OWN_TABLES[requested_type], **handlers, **order}
 
 
-def new_section(existing: Sources, suggested: Mapping[str, Any], name: str) -> str:
+def new_section(existing: Sources, suggested_sink: Mapping[str, Any], name: str) -> str:
     """Return the section of a new sink. A comment marks each key that the user must fill in."""
     comments = {"concurrency": "fill in: the number of jobs that each relay runs at the same time"}
-    if suggested.get("handlers") == HANDLERS_TO_FILL_IN:
+    if suggested_sink.get("handlers") == HANDLERS_TO_FILL_IN:
         comments["handlers"] = 'fill in: a function for each kind, or else jobs = ["a module with @job functions"]'
-    return section(f"sinks.{name}", _with_address(existing, suggested), comments)
+    return section(f"sinks.{name}", _with_address(existing, suggested_sink), comments)
 
 
-def stand_in(existing: Sources, suggested: Mapping[str, Any], name: str) -> SinkSettings | None:
+def stand_in(existing: Sources, suggested_sink: Mapping[str, Any], name: str) -> SinkSettings | None:
     """Return the sink of a table of your own with a made-up address, to check jobs against it without a broker.
 
     None if it cannot be built here, as when its client library is missing. The inventory then makes these checks.
     """
-    keys = {**keys_in_use(existing, suggested), "url": "redis://localhost", "region": "us-east-1"}
+    keys = {**keys_in_use(existing, suggested_sink), "url": "redis://localhost", "region": "us-east-1"}
     try:
-        found = load_sink(keys["type"])
-        options = found.Options.model_validate({key: keys[key] for key in keys.keys() & found.Options.model_fields})
+        sink_class = load_sink(keys["type"])
+        options = sink_class.Options.model_validate(
+            {key: keys[key] for key in keys.keys() & sink_class.Options.model_fields}
+        )
         client = {"bootstrap.servers": "localhost"} if keys["type"] == "kafka" else {}
-        common = {key: keys[key] for key in keys.keys() & {"type", "large_payloads", "message_bytes"}}
-        sink = SinkSettings(**common, client=client, shards=0, name=name, sink_class=found, options=options)
-        found(sink.config)
+        common_settings = {key: keys[key] for key in keys.keys() & {"type", "large_payloads", "message_bytes"}}
+        sink = SinkSettings(
+            **common_settings, client=client, shards=0, name=name, sink_class=sink_class, options=options
+        )
+        sink_class(sink.config)
     except (PlugInError, BadOption, ValueError):
         return None
     return None if "${" in options.model_dump_json() else sink
@@ -113,24 +123,26 @@ def stand_in(existing: Sources, suggested: Mapping[str, Any], name: str) -> Sink
 
 def refusal(inventory: Inventory, sink: SinkSettings | None) -> str | None:
     """Return the problem of a plan whose sink would reject the example of every kind; else None."""
-    if sink is None or not inventory.examples or not all(one.refusal for one in inventory.examples):
+    if sink is None or not inventory.examples or not all(example.refusal for example in inventory.examples):
         return None
     reason = inventory.examples[0].refusal
     return f"a sink of type {sink.type} refuses these jobs: {reason}; change the draft, or choose another --sink-type"
 
 
-def questions(existing: Sources, suggested: Mapping[str, Any], keys: Mapping[str, Any]) -> list[str]:
+def questions(existing: Sources, suggested_sink: Mapping[str, Any], keys: Mapping[str, Any]) -> list[str]:
     """Return the questions about a table of your own that depend on its sink. `keys` are those of the draft."""
     # An event has no attempts that a consumer would keep to.
-    if "max_attempts" in keys or ("attempts" not in keys and suggested["type"] not in WITHOUT_LIMIT):
+    if "max_attempts" in keys or ("attempts" not in keys and suggested_sink["type"] not in DEFAULT_RETRY_TEXTS):
         return []
-    sink = keys_in_use(existing, suggested)
+    sink = keys_in_use(existing, suggested_sink)
     retry = SIDEKIQ_RETRIES if sink.get("retry", True) is True else sink["retry"] or 0
-    most = sink.get("max_attempts", SinkKeys.model_fields["max_attempts"].default)
-    instead = WITHOUT_LIMIT.get(sink["type"], "the consumers decide alone").format(retry=retry, max_attempts=most)
+    max_attempts = sink.get("max_attempts", SinkKeys.model_fields["max_attempts"].default)
+    default_behaviour = DEFAULT_RETRY_TEXTS.get(sink["type"], "the consumers decide alone").format(
+        retry=retry, max_attempts=max_attempts
+    )
     return [
         "After how many attempts do your workers, or their clean-up, give a job up? The table shows no limit. "
-        f'Set max_attempts = {{ sql = "N" }}. Otherwise {instead}.'
+        f'Set max_attempts = {{ sql = "N" }}. Otherwise {default_behaviour}.'
     ]
 
 
@@ -143,51 +155,59 @@ def topic_template(sink: Mapping[str, Any]) -> str | None:
     return str(sink.get(setting, "outbox.event.{header.aggregatetype}" if is_debezium else default))
 
 
-def keys_in_use(existing: Sources, suggested: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return the keys of the configured sink that a table of your own gets, or else the `suggested` ones."""
-    chosen = choose(existing, suggested, any_keys=True)
-    return dict(_sinks(existing))[chosen.name] if chosen else suggested
+def keys_in_use(existing: Sources, suggested_sink: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return the keys of the configured sink that a table of your own gets, or else the `suggested_sink` ones."""
+    choice = choose(existing, suggested_sink, any_keys=True)
+    return dict(_sinks(existing))[choice.name] if choice else suggested_sink
 
 
-def _with_address(existing: Sources, suggested: Mapping[str, Any]) -> Mapping[str, Any]:
-    if suggested["type"] == "local":
-        return suggested
-    if suggested["type"] == "kafka":
-        return {**suggested, "client": {"bootstrap.servers": "${KAFKA_BROKERS}"}}
-    if suggested["type"] == "sqs":
-        return {**suggested, "region": "${AWS_REGION}"}
-    return {**suggested, "url": _redis_url(existing)}
+def _with_address(existing: Sources, suggested_sink: Mapping[str, Any]) -> Mapping[str, Any]:
+    if suggested_sink["type"] == "local":
+        return suggested_sink
+    if suggested_sink["type"] == "kafka":
+        return {**suggested_sink, "client": {"bootstrap.servers": "${KAFKA_BROKERS}"}}
+    if suggested_sink["type"] == "sqs":
+        return {**suggested_sink, "region": "${AWS_REGION}"}
+    return {**suggested_sink, "url": _redis_url(existing)}
 
 
-def choose(existing: Sources, suggested: Mapping[str, Any], *, any_keys: bool) -> Choice | None:
-    """Return the configured sink that is closest to the `suggested` keys; None if none fits.
+def choose(existing: Sources, suggested_sink: Mapping[str, Any], *, any_keys: bool) -> Choice | None:
+    """Return the configured sink that is closest to the `suggested_sink` keys; None if none fits.
 
     Args:
         any_keys: a sink of the right type fits, whatever its other keys are.
     """
-    fitting: dict[str, list[str]] = {}
+    differences_by_sink: dict[str, list[str]] = {}
     for name, keys in _sinks(existing):
         is_celery = keys.get("type") in ("rabbitmq", "sqs") and keys.get("envelope") == "celery"
-        own = {**keys, "type": "celery"} if is_celery and suggested["type"] == "celery" else keys
+        effective_keys = {**keys, "type": "celery"} if is_celery and suggested_sink["type"] == "celery" else keys
         # By their text, as the environment gives numbers as text.
-        other = [key for key, value in suggested.items() if str(own.get(key)).lower() != str(value).lower()]
+        differing_keys = [
+            key for key, value in suggested_sink.items() if str(effective_keys.get(key)).lower() != str(value).lower()
+        ]
         # A stream of another name has consumers that expect other messages.
-        if "type" not in other and (any_keys or suggested["type"] in JOB_SINKS or not other):
-            fitting[name] = [key for key in other if key not in ("stream", "queue", "handlers", "concurrency")]
-    if not fitting:
+        if "type" not in differing_keys and (any_keys or suggested_sink["type"] in JOB_SINKS or not differing_keys):
+            differences_by_sink[name] = [
+                key for key in differing_keys if key not in ("stream", "queue", "handlers", "concurrency")
+            ]
+    if not differences_by_sink:
         return None
-    best = min(fitting, key=lambda name: len(fitting[name]))
-    others = ", ".join(name for name in fitting if name != best)
+    best_sink = min(differences_by_sink, key=lambda name: len(differences_by_sink[name]))
+    other_sinks = ", ".join(name for name in differences_by_sink if name != best_sink)
     changes = [
-        f"For the moved jobs, set {key} = {json.dumps(suggested[key])} in [sinks.{best}]. "
+        f"For the moved jobs, set {key} = {json.dumps(suggested_sink[key])} in [sinks.{best_sink}]. "
         "That also applies to the sink's other jobs; if they need another value, add a second sink."
-        for key in fitting[best]
+        for key in differences_by_sink[best_sink]
     ]
-    if handlers := suggested.get("handlers"):
-        ours = "" if handlers == HANDLERS_TO_FILL_IN else f", such as {json.dumps(handlers['*'])}"
-        changes.append(f"Each kind of the moved jobs needs a job or a handler in [sinks.{best}]{ours}.")
+    if handlers := suggested_sink.get("handlers"):
+        example = "" if handlers == HANDLERS_TO_FILL_IN else f", such as {json.dumps(handlers['*'])}"
+        changes.append(f"Each kind of the moved jobs needs a job or a handler in [sinks.{best_sink}]{example}.")
     return Choice(
-        best, [f"The jobs go to [sinks.{best}]." + (f" These sinks fit too: {others}." if others else ""), *changes]
+        best_sink,
+        [
+            f"The jobs go to [sinks.{best_sink}]." + (f" These sinks fit too: {other_sinks}." if other_sinks else ""),
+            *changes,
+        ],
     )
 
 

@@ -25,7 +25,7 @@ def _key(key: str) -> str:
 
 def toml_value(value: Any) -> str:
     if isinstance(value, Mapping):
-        return f"{{ {', '.join(f'{_key(key)} = {toml_value(one)}' for key, one in value.items())} }}"
+        return f"{{ {', '.join(f'{_key(key)} = {toml_value(element)}' for key, element in value.items())} }}"
     if isinstance(value, list | tuple):
         return f"[{', '.join(map(toml_value, value))}]"
     # JSON writes strings, numbers and booleans as TOML does.
@@ -35,7 +35,7 @@ def toml_value(value: Any) -> str:
 def escaped(value: Any) -> Any:
     """Return a value in whose strings the configuration's loader will find no `${…}` to expand."""
     if isinstance(value, Mapping):
-        return {key: escaped(one) for key, one in value.items()}
+        return {key: escaped(element) for key, element in value.items()}
     if isinstance(value, list):
-        return [escaped(one) for one in value]
+        return [escaped(element) for element in value]
     return value.replace("${", "$${") if isinstance(value, str) else value

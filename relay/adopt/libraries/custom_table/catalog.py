@@ -76,13 +76,13 @@ class Definition:
 
     def unique_keys(self) -> list[list[str]]:
         """Return the sets of columns that are unique in the whole table, the primary key first."""
-        whole = [one.columns for one in self.indexes if one.is_unique and one.predicate is None]
-        return [list(filter(None, columns)) for columns in whole if all(columns)]
+        unique_indexes = [index.columns for index in self.indexes if index.is_unique and index.predicate is None]
+        return [list(filter(None, columns)) for columns in unique_indexes if all(columns)]
 
-    def has_foreign_code(self, sql: str) -> bool:
+    def runs_untrusted_code(self, sql: str) -> bool:
         """Return whether SQL that was drafted from this definition could run code that somebody else has chosen."""
-        conditions = [one.predicate for one in self.indexes if one.predicate and not one.is_plain]
-        return self.has_own_casts or any(one in sql for one in conditions)
+        conditions = [index.predicate for index in self.indexes if index.predicate and not index.is_plain]
+        return self.has_own_casts or any(condition in sql for condition in conditions)
 
     def is_unique(self, columns: Collection[str]) -> bool:
         """Return whether an index ensures that no two rows have the same values in `columns`."""
@@ -90,17 +90,17 @@ class Definition:
 
     def is_indexed(self, columns: Collection[str]) -> bool:
         """Return whether an index finds any row by its values in `columns`."""
-        return any(one.predicate is None and one.columns[0] in columns for one in self.indexes)
+        return any(index.predicate is None and index.columns[0] in columns for index in self.indexes)
 
 
 def read_definition(conn: psycopg.Connection[Any], table: tuple[str, str]) -> Definition | None:
     """Return the definition of the table with this schema and name; None if there is no such table."""
-    found = conn.execute(
+    table_row = conn.execute(
         statement("adopt/libraries/custom_table/catalog/table"), {"schema": table[0], "table": table[1]}
     ).fetchone()
-    if found is None:
+    if table_row is None:
         return None
-    oid, is_table, has_row_security, referenced_by, rules, has_own_casts = found
+    oid, is_table, has_row_security, referenced_by, rules, has_own_casts = table_row
 
     def rows(name: str) -> list[Any]:
         return conn.execute(statement(f"adopt/libraries/custom_table/catalog/{name}"), {"oid": oid}).fetchall()

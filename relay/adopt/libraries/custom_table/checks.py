@@ -32,29 +32,31 @@ REFUSALS: Final = (psycopg.ProgrammingError, psycopg.DataError, psycopg.Integrit
 """The errors by which PostgreSQL refuses an expression."""
 
 
-def wrong_types(given: TableOptions, table: str, types: Mapping[Source, str]) -> list[str]:
+def wrong_types(options: TableOptions, table: str, types: Mapping[Source, str]) -> list[str]:
     """Return a text for each missing column, and for each column or expression of a wrong type.
 
     Args:
         types: those of the table's columns, and of the expressions that have been checked.
     """
-    sources = list(given.sources())
-    missing = [one for _, one in sources if isinstance(one, str) and one not in types]
-    problems = [f"expected a column {name} in {table}, got none" for name in missing]
+    sources = list(options.sources())
+    missing_columns = [source for _, source in sources if isinstance(source, str) and source not in types]
+    problems = [f"expected a column {name} in {table}, got none" for name in missing_columns]
     for key, source in sources:
-        known = TIMES if key == "done" and given.changes.get(str(source)) == NOW else TYPES.get(key, ())
-        got, name = types.get(source), f"{table}.{source}" if isinstance(source, str) else f"the SQL of {key}"
-        if got is not None and known and got not in known:
-            problems.append(f"expected {name} of type {' or '.join(known)}, got {got}{_remedy(key, source, got)}")
-        if got == LOCAL and known == TIMES and given.time_zone is None:
+        allowed_types = TIMES if key == "done" and options.changes.get(str(source)) == NOW else TYPES.get(key, ())
+        actual_type, name = types.get(source), f"{table}.{source}" if isinstance(source, str) else f"the SQL of {key}"
+        if actual_type is not None and allowed_types and actual_type not in allowed_types:
+            problems.append(
+                f"expected {name} of type {' or '.join(allowed_types)}, got {actual_type}{_remedy(key, source, actual_type)}"
+            )
+        if actual_type == LOCAL and allowed_types == TIMES and options.time_zone is None:
             problems.append(f"expected the key time_zone, as {name} has none, got nothing")
     return list(dict.fromkeys(problems))
 
 
-def _remedy(key: str, source: Source, got: str) -> str:
+def _remedy(key: str, source: Source, actual_type: str) -> str:
     if not isinstance(source, str) or key in ("id", "done"):
         return ""
-    if TYPES.get(key) == TIMES and got in (*NUMBERS, "numeric", "double precision"):
+    if TYPES.get(key) == TIMES and actual_type in (*NUMBERS, "numeric", "double precision"):
         return f': for seconds since 1970, set {key} = {{ sql = "to_timestamp({source})" }}'
     return f': convert it with {key} = {{ sql = "..." }}'
 
@@ -78,44 +80,44 @@ class Checks:
                 except psycopg.errors.InsufficientPrivilege:
                     raise
                 except REFUSALS as error:
-                    problems.append(_refused(key, error))
+                    problems.append(_refusal_text(key, error))
                     continue
-                asked = {"oid": column.type_code}
+                params = {"oid": column.type_code}
                 ((types[source],),) = self.conn.execute(
-                    statement("adopt/libraries/custom_table/checks/type_name"), asked
+                    statement("adopt/libraries/custom_table/checks/type_name"), params
                 )
         return types, problems
 
     def wrong_constants(self) -> Iterator[str]:
         """Yield a text for each state, new value and time zone that does not fit the table."""
-        given, names = self.sql.given, self.sql.names()
-        tries = [(key, _sql("valid", jobs=self._jobs, value=names[key])) for key in ("waiting", "running", "failed")]
-        for column, value in given.changes.items():
+        options, names = self.sql.given, self.sql.names()
+        probes = [(key, _sql("valid", jobs=self._jobs, value=names[key])) for key in ("waiting", "running", "failed")]
+        for column, value in options.changes.items():
             if not isinstance(value, Expression):
                 # An assignment also converts a number or a boolean to text.
-                new = literal(str(value)) if isinstance(value, int) else self.sql.new_value(column)
-                test = _sql("assignable", column=raw(column), value=new)
-                tries.append(("done", _sql("valid", jobs=self._jobs, value=test)))
-        for key, query in [*([("time_zone", _sql("zone"))] if given.time_zone else []), *tries]:
+                new_value = literal(str(value)) if isinstance(value, int) else self.sql.new_value(column)
+                test = _sql("assignable", column=raw(column), value=new_value)
+                probes.append(("done", _sql("valid", jobs=self._jobs, value=test)))
+        for key, query in [*([("time_zone", _sql("zone"))] if options.time_zone else []), *probes]:
             try:
                 self._execute(query)
             except psycopg.errors.InsufficientPrivilege:
                 raise
             except REFUSALS as error:
-                yield _refused(key, error)
+                yield _refusal_text(key, error)
                 return
 
     def hazards(self, definition: Definition) -> Iterator[str]:
         """Yield a text for each reason why jobs would stall, repeat or seem absent later. This reads some jobs."""
-        given, table, names = self.sql.given, ".".join(self.table), self.sql.names()
-        if not definition.is_unique(self.sql.id_columns()) or isinstance(given.id, Expression):
-            values = COMMA.join(map(raw, given.id_parts)) if self.sql.failing is None else names["id"]
-            if shared := self._run("shared_id", **names, id_values=values).fetchone():
+        options, table, names = self.sql.given, ".".join(self.table), self.sql.names()
+        if not definition.is_unique(self.sql.id_columns()) or isinstance(options.id, Expression):
+            values = COMMA.join(map(raw, options.id_parts)) if self.sql.failing is None else names["id"]
+            if duplicate := self._run("shared_id", **names, id_values=values).fetchone():
                 key = next((f", such as id = {key}".replace("'", '"') for key in definition.unique_keys()), "")
-                yield f"id: expected columns that tell all rows of {table} apart{key}, got the id {shared[0]} twice"
-        if given.message_id and (shared := self._run("shared_message_id", **names).fetchone()):
+                yield f"id: expected columns that tell all rows of {table} apart{key}, got the id {duplicate[0]} twice"
+        if options.message_id and (duplicate := self._run("shared_message_id", **names).fetchone()):
             yield (
-                f"message_id: expected another value for each job, got that of job {shared[0]} twice; "
+                f"message_id: expected another value for each job, got that of job {duplicate[0]} twice; "
                 "brokers and consumers would drop one of them as a duplicate"
             )
         if definition.rules:
@@ -128,8 +130,10 @@ class Checks:
         if isinstance(state, str) and isinstance(waiting, tuple):
             for check in filter(_is_plain, definition.checks):
                 if check.columns == [state] and all(
-                    self._always("false", definition, {state: literal(str(one))}, _trusted(check.sql))
-                    for one in waiting
+                    self._always_evaluates_to(
+                        "false", definition, {state: literal(str(value))}, _constraint_sql(check.sql)
+                    )
+                    for value in waiting
                 ):
                     yield f"waiting: expected a state that the constraint {check.name} allows, got none"
 
@@ -141,35 +145,39 @@ class Checks:
         # The value of an expression need not have the column's type, so only the move can try it.
         if not changes or any(isinstance(value, Expression) for value in changes.values()):
             return
-        new = {name: literal(str(value)) if isinstance(value, int) else self.sql.new_value(name)
+        new_values = {name: literal(str(value)) if isinstance(value, int) else self.sql.new_value(name)
                for name, value in changes.items()}  # fmt: skip
         for check in filter(_is_plain, definition.checks):
-            if changes.keys() & check.columns and self._always("false", definition, new, _trusted(check.sql)):
+            if changes.keys() & check.columns and self._always_evaluates_to(
+                "false", definition, new_values, _constraint_sql(check.sql)
+            ):
                 yield f"done: expected values that the constraint {check.name} allows, got ones that it refuses"
-        if self._always("true", definition, new, self.sql.waiting()):
+        if self._always_evaluates_to("true", definition, new_values, self.sql.waiting()):
             yield "done: expected values after which a job no longer waits, got ones after which it still does"
 
-    def _always(self, result: str, definition: Definition, new: Mapping[str, Composable], test: Composable) -> bool:
-        """Return whether `test` has the `result` for all of some waiting jobs, once they have the `new` values."""
+    def _always_evaluates_to(
+        self, result: str, definition: Definition, new_values: Mapping[str, Composable], test: Composable
+    ) -> bool:
+        """Return whether `test` has the `result` for all of some waiting jobs, once they have the `new_values` values."""
         columns = (
             _sql(
                 "new_column",
-                value=_sql("typed", column=raw(name), value=new[name]) if name in new else raw(name),
+                value=_sql("typed", column=raw(name), value=new_values[name]) if name in new_values else raw(name),
                 column=identifier(name),
             )
             for name in definition.columns
         )
         # Without a job, the test says something only if it needs no other columns.
-        any_row = names_in(test.as_string(self.conn)) & definition.columns.keys() <= new.keys()
-        changed = _sql(
+        needs_no_row = names_in(test.as_string(self.conn)) & definition.columns.keys() <= new_values.keys()
+        changed_rows = _sql(
             "changed",
             columns=COMMA.join(columns),
             jobs=self._jobs,
             waiting=self.sql.waiting(),
-            any_row=literal(any_row),
+            any_row=literal(needs_no_row),
         )
         try:
-            return self._run(f"always_{result}", changed=changed, value=test).fetchone() == (True,)
+            return self._run(f"always_{result}", changed=changed_rows, value=test).fetchone() == (True,)
         except psycopg.DataError:
             return False
 
@@ -189,12 +197,12 @@ def _is_plain(check: Check) -> bool:
     return check.is_plain
 
 
-def _trusted(sql: str) -> Composable:
+def _constraint_sql(sql: str) -> Composable:
     """Return the SQL of a plain constraint, as PostgreSQL has printed it."""
     return raw(Expression(sql=sql))
 
 
-def _refused(key: str, error: psycopg.Error) -> str:
+def _refusal_text(key: str, error: psycopg.Error) -> str:
     is_unknown = error.sqlstate in ("42883", "42P01", "42704")
     hint = "; a function, a type or a table of your own needs its schema, such as public" if is_unknown else ""
     return f"{key}: expected what fits the table, got: {error.diag.message_primary or error}{hint}"

@@ -48,7 +48,9 @@ class DelayColumn(NamedTuple):
 
     def passes_checks(self) -> Composable:
         """Return the condition that the row `t` passes the `checks`."""
-        return AND.join(_sql("passes", check=raw(Expression(sql=one))) for one in self.checks) if self.checks else TRUE
+        return (
+            AND.join(_sql("passes", check=raw(Expression(sql=check))) for check in self.checks) if self.checks else TRUE
+        )
 
     def value(self, moment: Composable) -> Composed:
         """Return the SQL of the column's value for the timestamptz `moment`."""
@@ -58,23 +60,23 @@ class DelayColumn(NamedTuple):
 
 def find_delay_column(conn: psycopg.Connection[Any], table: tuple[str, str], sql: Fragments) -> DelayColumn | str:
     """Return the column that a head start can set, or the reason why the table has none. No job is read."""
-    given, reasons = sql.given, []
-    place = {"schema": table[0], "table": table[1]}
+    options, reasons = sql.given, []
+    table_params = {"schema": table[0], "table": table[1]}
     # Any other use of the column would make the delay change more than a job's time, or outlast itself.
-    other_uses = (*given.id_parts, given.key, given.state, *given.empty)
-    for key, source in (("run_at", given.run_at), ("locked_until", given.locked_until)):
+    other_uses = (*options.id_parts, options.key, options.state, *options.empty)
+    for key, source in (("run_at", options.run_at), ("locked_until", options.locked_until)):
         if source is None:
             continue
         reason = f"{key} is no column's time, and no number since 1970"
-        for found in _readable(conn, table, sql, source):
-            ((obstacle, checks),) = conn.execute(_sql("constraints"), {**place, "column": found.name})
-            if any(found.name in columns_of(one) for one in other_uses):
+        for column in _candidate_columns(conn, table, sql, source):
+            ((obstacle, checks),) = conn.execute(_sql("constraints"), {**table_params, "column": column.name})
+            if any(column.name in columns_of(use) for use in other_uses):
                 obstacle = "is also named in id, key, state or empty"
             if obstacle is None:
-                ((dependents, is_in_use),) = conn.execute(_sql("dependents"), {**place, "column": found.name})
-                risk = _risk(found.name, dependents, is_lease=key == "locked_until")
-                return found._replace(checks=tuple(checks), risk=risk, is_in_use=is_in_use)
-            reason = f"the column {found.name} {obstacle}"
+                ((dependents, is_in_use),) = conn.execute(_sql("dependents"), {**table_params, "column": column.name})
+                risk = _risk(column.name, dependents, is_lease=key == "locked_until")
+                return column._replace(checks=tuple(checks), risk=risk, is_in_use=is_in_use)
+            reason = f"the column {column.name} {obstacle}"
         reasons.append(reason)
     return ", and ".join(reasons) or "the table has neither run_at nor locked_until"
 
@@ -92,7 +94,7 @@ def find_deferred_check(conn: psycopg.Connection[Any], table: tuple[str, str]) -
     return None if name is None else str(name)
 
 
-def _readable(
+def _candidate_columns(
     conn: psycopg.Connection[Any], table: tuple[str, str], sql: Fragments, source: Source
 ) -> Iterator[DelayColumn]:
     """Yield each column of `source`, in the order of the text, in the form from which `source` reads a time."""
@@ -105,17 +107,21 @@ def _readable(
         units = [None] if type_name == ZONED else zones if type_name == LOCAL else UNITS_PER_SECOND
         for unit in units:
             column = DelayColumn(name, type_name, sql.time(source), unit)
-            if isinstance(source, str) or _gives_time_back(conn, table, column, names, sql.given.time_zone):
+            if isinstance(source, str) or _time_round_trips(conn, table, column, names, sql.given.time_zone):
                 yield column
                 break
 
 
-def _gives_time_back(
+def _time_round_trips(
     conn: psycopg.Connection[Any], table: tuple[str, str], column: DelayColumn, names: list[str], zone: str | None
 ) -> bool:
-    tried = _sql("tried", value=column.value(_sql("moment")), type=SQL(column.type), column=identifier(column.name))
-    others = (_sql("unset", jobs=identifier(*table), column=identifier(one)) for one in names if one != column.name)
-    probe = _sql("probe", time=column.time, columns=COMMA.join([tried, *others]))
+    test_column = _sql(
+        "tried", value=column.value(_sql("moment")), type=SQL(column.type), column=identifier(column.name)
+    )
+    null_columns = (
+        _sql("unset", jobs=identifier(*table), column=identifier(name)) for name in names if name != column.name
+    )
+    probe = _sql("probe", time=column.time, columns=COMMA.join([test_column, *null_columns]))
     try:
         with conn.transaction():
             return conn.execute(probe, {"time_zone": zone}, prepare=False).fetchone() == (True,)

@@ -14,7 +14,7 @@ from relay.adopt.libraries.custom_table.options import Expression
 from relay.basics.statements import statement
 from relay.errors import ActionRequired
 
-MOST: Final = 10_000
+MAX_FAILING_ROWS: Final = 10_000
 """The most failing rows that can be left out. Their names are part of every statement."""
 
 
@@ -30,47 +30,56 @@ class FailingRow(NamedTuple):
     """The job's key; None if it has none, or if that cannot be computed either."""
 
 
-def try_all(jobs: Composable, plain: Fragments) -> Composed:
+def try_all(jobs: Composable, unguarded_sql: Fragments) -> Composed:
     """Return a statement that fails if a value cannot be computed for any unfinished job of the table `jobs`."""
-    values = COMMA.join(value for _, value in _values(plain))
-    return _sql("try_all", jobs=jobs, candidates=plain.candidates(), unfinished=plain.unfinished(), values=values)
+    values = COMMA.join(value for _, value in _computed_values(unguarded_sql))
+    return _sql(
+        "try_all",
+        jobs=jobs,
+        candidates=unguarded_sql.candidates(),
+        unfinished=unguarded_sql.unfinished(),
+        values=values,
+    )
 
 
 def search(
-    conn: psycopg.Connection[Any], jobs: Composable, plain: Fragments, parameters: Mapping[str, Any]
+    conn: psycopg.Connection[Any], jobs: Composable, unguarded_sql: Fragments, parameters: Mapping[str, Any]
 ) -> list[FailingRow]:
     """Evaluate the expressions for each unfinished job alone, and return the rows for which one fails. It only reads.
 
     Raises:
-        ActionRequired: more than `MOST` rows fail.
+        ActionRequired: more than `MAX_FAILING_ROWS` rows fail.
     """
     body = _sql(
-        "search", jobs=jobs, candidates=plain.candidates(), waiting=plain.waiting(), unfinished=plain.unfinished(),
-        row_name=plain.row_name(), job_key=plain.values()["key"],
-        tries=SQL("").join(_sql("try_one", key=Literal(key), value=value) for key, value in _values(plain)),
+        "search", jobs=jobs, candidates=unguarded_sql.candidates(), waiting=unguarded_sql.waiting(), unfinished=unguarded_sql.unfinished(),
+        row_name=unguarded_sql.row_name(), job_key=unguarded_sql.values()["key"],
+        tries=SQL("").join(_sql("try_one", key=Literal(key), value=value) for key, value in _computed_values(unguarded_sql)),
     )  # fmt: skip
-    source = psycopg.ClientCursor(conn).mogrify(body, {**parameters, "most": MOST})
+    source = psycopg.ClientCursor(conn).mogrify(body, {**parameters, "most": MAX_FAILING_ROWS})
     conn.execute(_sql("run", body=Literal(source)), prepare=False)
     ((text,),) = conn.execute(statement("adopt/libraries/custom_table/failing_rows/result"))
-    found = [
+    failures = [
         FailingRow(name, _reason(part, state), bool(waits), key) for name, part, state, waits, key in json.loads(text)
     ]
-    if len(found) > MOST:
+    if len(failures) > MAX_FAILING_ROWS:
         raise ActionRequired(
-            f"more than {MOST:,} jobs cannot be read, such as {found[0].name}: {found[0].reason}; correct that key"
+            f"more than {MAX_FAILING_ROWS:,} jobs cannot be read, such as {failures[0].name}: {failures[0].reason}; correct that key"
         )
-    return found
+    return failures
 
 
-def _values(plain: Fragments) -> list[tuple[str, Composable]]:
+def _computed_values(unguarded_sql: Fragments) -> list[tuple[str, Composable]]:
     """Return all that statements compute for an unfinished job, each with its key."""
-    given = plain.given
-    others = [
+    options = unguarded_sql.given
+    expressions = [
         (key, _sql("has_id", value=raw(source)) if key == "id" else raw(source))
-        for key, source in given.sources()
+        for key, source in options.sources()
         if isinstance(source, Expression) and key not in ("done", "notify", "where", "waiting", "empty")
     ]
-    return [*others, *((key, value) for key, value in plain.values().items() if key not in ("body", "headers"))]
+    return [
+        *expressions,
+        *((key, value) for key, value in unguarded_sql.values().items() if key not in ("body", "headers")),
+    ]
 
 
 def _reason(key: str, sqlstate: str) -> str:
@@ -79,8 +88,8 @@ def _reason(key: str, sqlstate: str) -> str:
         name = psycopg.errors.lookup(sqlstate).__name__
     except KeyError:
         name = "an error"
-    what = "the condition for waiting jobs" if key == "where" else f"the key {key}"
-    return f"{what} cannot be computed for it: {name} ({sqlstate})"
+    subject = "the condition for waiting jobs" if key == "where" else f"the key {key}"
+    return f"{subject} cannot be computed for it: {name} ({sqlstate})"
 
 
 def _sql(name: str, **parts: Composable) -> Composed:

@@ -10,10 +10,12 @@ from relay.adopt.libraries.sql_text import conjuncts, names_in
 
 def filter_columns(definition: Definition, options: TableOptions) -> set[str]:
     """Return the columns by which the adoption leaves rows out, without the poller's own bookkeeping."""
-    own = set(options.changes).union(*map(columns_of, (options.attempts, options.max_attempts)))
-    named = {name for one in (*options.conditions, *options.empty) for name in columns_of(one)}
+    bookkeeping_columns = set(options.changes).union(*map(columns_of, (options.attempts, options.max_attempts)))
+    condition_columns = {name for source in (*options.conditions, *options.empty) for name in columns_of(source)}
     return {
-        one for one in (named & definition.columns.keys()) - own if words.meaning_of_mark(one) in (None, "withheld")
+        column
+        for column in (condition_columns & definition.columns.keys()) - bookkeeping_columns
+        if words.meaning_of_mark(column) in (None, "withheld")
     }
 
 

@@ -55,49 +55,53 @@ class Fragments:
 
     def names(self) -> dict[str, Composable]:
         """Return the SQL for the placeholders of `sql/adopt/libraries/table.sql`."""
-        given, parts = self.given, list(enumerate(self.given.id_parts))
+        options, parts = self.given, list(enumerate(self.given.id_parts))
         return {
             **self.values(),
-            "since": self.time(given.run_at or given.created_at),
+            "since": self.time(options.run_at or options.created_at),
             "waiting": self.waiting(),
-            "due": self._moment("past", given.run_at) if given.run_at else TRUE,
+            "due": self._time_condition("past", options.run_at) if options.run_at else TRUE,
             "running": self.running(),
-            "failed": self.among(given.failed),
+            "failed": self.among(options.failed),
             "order": COMMA.join(
-                part("falling" if is_falling else "plain", self._sorted(one))
-                for one, is_falling in given.sorting.items()
+                part("falling" if is_descending else "plain", self._sort_expression(source))
+                for source, is_descending in options.sorting.items()
             ),
             "changes": COMMA.join(self._changes()),
             "among_ids": self.among_ids(part("ids")),
-            "not_staying": self._ids("not_among", part("staying")),
-            "id_parts": COMMA.join(part("id_part", self._value(one), nth=_part_name(nth)) for nth, one in parts),
-            "same_id": AND.join(part("same_id_part", self._value(one), nth=_part_name(nth)) for nth, one in parts),
+            "not_staying": self._id_condition("not_among", part("staying")),
+            "id_parts": COMMA.join(
+                part("id_part", self._value(source), nth=_part_name(position)) for position, source in parts
+            ),
+            "same_id": AND.join(
+                part("same_id_part", self._value(source), nth=_part_name(position)) for position, source in parts
+            ),
             "notify": self._notify(),
         }
 
     def values(self) -> dict[str, Composable]:
         """Return the SQL for each value of a job, by its key."""
-        given = self.given
+        options = self.given
         return {
             "id": self._id(),
-            "kind": self._text(given.kind) if given.kind else literal(given.kind_is),
-            "body": self._value(given.body) if self.types.get(given.body) == "bytea" else self._text(given.body),
-            "headers": self._text(given.headers),
-            "message_id": self._text(given.message_id),
-            "queue": self._text(given.queue),
-            "key": self._text(given.key),
-            "run_at": self.time(given.run_at),
-            "created_at": self.time(given.created_at or given.run_at),
-            "attempts": self._integer(given.attempts) if given.attempts else SQL("0"),
-            "max_attempts": self._integer(given.max_attempts),
-            "priority": self._integer(given.priority),
+            "kind": self._text(options.kind) if options.kind else literal(options.kind_is),
+            "body": self._value(options.body) if self.types.get(options.body) == "bytea" else self._text(options.body),
+            "headers": self._text(options.headers),
+            "message_id": self._text(options.message_id),
+            "queue": self._text(options.queue),
+            "key": self._text(options.key),
+            "run_at": self.time(options.run_at),
+            "created_at": self.time(options.created_at or options.run_at),
+            "attempts": self._integer(options.attempts) if options.attempts else SQL("0"),
+            "max_attempts": self._integer(options.max_attempts),
+            "priority": self._integer(options.priority),
         }
 
     def waiting(self) -> Composable:
         """Return the condition that a row is a job that waits, whether or not it is due."""
         parts = [sql if isinstance(source, str) else self._guarded(sql) for sql, source in self._waiting_parts()]
         parts += [part("is_set", self._value(self.given.id))] if isinstance(self.given.id, Expression) else []
-        parts += [] if self.failing is None else [self._works()]
+        parts += [] if self.failing is None else [self._is_evaluable()]
         return AND.join(parts or [TRUE])
 
     def waiting_by_source(self) -> dict[Source, Composable]:
@@ -105,78 +109,93 @@ class Fragments:
         return {source: sql for sql, source in self._waiting_parts()}
 
     def running(self) -> Composable:
-        given = self.given
-        if given.running:
-            return self.among(given.running)
-        return self._moment("future", given.locked_until) if given.locked_until else SQL("false")
+        options = self.given
+        if options.running:
+            return self.among(options.running)
+        return self._time_condition("future", options.locked_until) if options.locked_until else SQL("false")
 
     def candidates(self) -> Composable:
         """Return a condition that every unfinished job meets. It evaluates no expression, so it cannot fail."""
-        given, plain = self.given, Fragments(self.given, self.types)
+        options, unguarded_sql = self.given, Fragments(self.given, self.types)
         waiting = AND.join([sql for sql, source in self._waiting_parts() if isinstance(source, str)] or [TRUE])
-        marks = (given.state, given.running, given.failed, None if given.running else given.locked_until)
-        if any(isinstance(one, Expression) for one in marks):
+        state_sources = (
+            options.state,
+            options.running,
+            options.failed,
+            None if options.running else options.locked_until,
+        )
+        if any(isinstance(source, Expression) for source in state_sources):
             return TRUE
-        return part("unfinished", waiting=waiting, running=plain.running(), failed=plain.among(given.failed))
+        return part(
+            "unfinished", waiting=waiting, running=unguarded_sql.running(), failed=unguarded_sql.among(options.failed)
+        )
 
     def unfinished(self) -> Composable:
         """Return the condition that a row is a job that waits, runs or has failed, without any guard."""
-        plain = Fragments(self.given, self.types)
+        unguarded_sql = Fragments(self.given, self.types)
         waiting = AND.join([sql for sql, _ in self._waiting_parts()] or [TRUE])
-        return part("unfinished", waiting=waiting, running=plain.running(), failed=plain.among(self.given.failed))
+        return part(
+            "unfinished",
+            waiting=waiting,
+            running=unguarded_sql.running(),
+            failed=unguarded_sql.among(self.given.failed),
+        )
 
     def id_columns(self) -> list[str]:
         """Return the columns that a job's id is made of."""
         if isinstance(self.given.id, Expression):
             return sorted(name for name in columns_of(self.given.id) if name in self.types)
-        return [one for one in self.given.id_parts if isinstance(one, str)]
+        return [source for source in self.given.id_parts if isinstance(source, str)]
 
     def row_name(self) -> Composable:
         """Return a text that identifies a row. Unlike an id that is an expression, it cannot fail."""
-        text = _as_one_text([raw(one) for one in self.id_columns()])
+        text = _as_one_text([raw(source) for source in self.id_columns()])
         # The name is logged, and an expression may take the id from the payload.
         return part("digest", text) if isinstance(self.given.id, Expression) else text
 
     def among_ids(self, ids: Composable) -> Composable:
         """Return the condition that a job's id is in `ids`, which is SQL for an array of texts."""
-        return self._ids("among", ids)
+        return self._id_condition("among", ids)
 
     def id_type(self, source: Source) -> LiteralString:
         return ID_TYPES.get(self.types.get(source, "bigint"), "bigint")
 
-    def _ids(self, name: LiteralString, ids: Composable) -> Composable:
+    def _id_condition(self, name: LiteralString, ids: Composable) -> Composable:
         parts = self.given.id_parts
         if len(parts) == 1:
             return part(f"{name}_ids", self._value(parts[0]), ids=ids, type=SQL(self.id_type(parts[0])))
-        read = (part("id_element", nth=Value(nth), type=SQL(self.id_type(one))) for nth, one in enumerate(parts))
-        return part(f"{name}_keys", COMMA.join(map(raw, parts)), ids=ids, elements=COMMA.join(read))
+        elements = (
+            part("id_element", nth=Value(position), type=SQL(self.id_type(source)))
+            for position, source in enumerate(parts)
+        )
+        return part(f"{name}_keys", COMMA.join(map(raw, parts)), ids=ids, elements=COMMA.join(elements))
 
     def _id(self) -> Composable:
-        return _as_one_text([self._value(one) for one in self.given.id_parts])
+        return _as_one_text([self._value(source) for source in self.given.id_parts])
 
     def _waiting_parts(self) -> Iterator[tuple[Composable, Source]]:
         """Yield the conditions that a waiting job meets, without guards, each with its column or expression."""
-        given, plain = self.given, Fragments(self.given, self.types)
-        if given.state and isinstance(given.waiting, tuple):
-            yield plain.among(given.waiting), given.state
-        yield from ((part("empty", raw(one)), one) for one in given.empty)
-        if given.locked_until:
-            yield plain._moment("past", given.locked_until), given.locked_until
-        yield from ((raw(one), one) for one in given.conditions)
+        options, unguarded_sql = self.given, Fragments(self.given, self.types)
+        if options.state and isinstance(options.waiting, tuple):
+            yield unguarded_sql.among(options.waiting), options.state
+        yield from ((part("empty", raw(source)), source) for source in options.empty)
+        if options.locked_until:
+            yield unguarded_sql._time_condition("past", options.locked_until), options.locked_until
+        yield from ((raw(source), source) for source in options.conditions)
 
-    def _works(self) -> Composable:
+    def _is_evaluable(self) -> Composable:
         failing = literal_array(sorted(self.failing or ()))
         return part("works", self.row_name(), failing=failing, candidates=self.candidates())
 
     def _guarded(self, sql: Composable) -> Composable:
-        return sql if self.failing is None else part("only_if", sql, condition=self._works())
+        return sql if self.failing is None else part("only_if", sql, condition=self._is_evaluable())
 
     def _value(self, source: Source) -> Composable:
         if self.failing is None or isinstance(source, str):
             return raw(source)
         return self._guarded(part("only_if", raw(source), condition=self.unfinished()))
 
-    def _sorted(self, source: Source) -> Composable:
+    def _sort_expression(self, source: Source) -> Composable:
         # In `order by`, a name alone would mean the output column of that name.
         tokens = code_tokens(source.sql) if isinstance(source, Expression) else []
         return self._value((name_of(tokens[0]) or source) if len(tokens) == 1 else source)
@@ -193,7 +212,7 @@ class Fragments:
             return SQL("null::timestamptz")
         return part("time_local" if self.types.get(source) == LOCAL else "plain", self._value(source))
 
-    def _moment(self, name: LiteralString, source: Source) -> Composable:
+    def _time_condition(self, name: LiteralString, source: Source) -> Composable:
         return part(f"{name}_local" if self.types.get(source) == LOCAL else name, self._value(source))
 
     def among(self, states: States) -> Composable:
@@ -217,8 +236,8 @@ class Fragments:
         return (part("set", self.new_value(column), column=identifier(column)) for column in self.given.changes)
 
     def _notify(self) -> Composable:
-        given = self.given.notify
-        return raw(given) if isinstance(given, Expression) else part("notify", self._id(), channel=literal(given))
+        notify = self.given.notify
+        return raw(notify) if isinstance(notify, Expression) else part("notify", self._id(), channel=literal(notify))
 
 
 def raw(source: Source) -> Composable:
@@ -230,9 +249,9 @@ def raw(source: Source) -> Composable:
     return SQL("({}\n)" if "--" in text else "({})").format(SQL(text))
 
 
-def part(name: LiteralString, value: Composable | None = None, **others: Composable) -> Composed:
+def part(name: LiteralString, value: Composable | None = None, **placeholders: Composable) -> Composed:
     """Return the fragment `name` of `sql/adopt/libraries/custom_table/parts.sql`, with its placeholders filled."""
-    return SQL(statement(f"adopt/libraries/custom_table/parts/{name}").rstrip()).format(value=value, **others)
+    return SQL(statement(f"adopt/libraries/custom_table/parts/{name}").rstrip()).format(value=value, **placeholders)
 
 
 def literal(value: Scalar | None) -> Value:
@@ -248,5 +267,5 @@ def _as_one_text(values: Sequence[Composable]) -> Composable:
     return part("text", values[0]) if len(values) == 1 else part("key_text", COMMA.join(values))
 
 
-def _part_name(nth: int) -> Composable:
-    return identifier(f"id_{nth}")
+def _part_name(position: int) -> Composable:
+    return identifier(f"id_{position}")

@@ -32,10 +32,10 @@ def missing_indexes(table: Table) -> Iterator[str]:
 
 
 def needed_indexes(table: Table) -> Iterator[NeededIndex]:
-    given, definition = table.sql.given, table.definition
+    options, definition = table.sql.given, table.definition
     if definition is None or not definition.is_table:
         return
-    order = {one: is_falling for one, is_falling in given.sorting.items() if isinstance(one, str)}
+    order = {source: is_descending for source, is_descending in options.sorting.items() if isinstance(source, str)}
     order = order or dict.fromkeys(table.sql.id_columns(), False)
 
     def index_of(rows: str, order: Mapping[str, bool], conditions: Sequence[str]) -> NeededIndex:
@@ -43,61 +43,75 @@ def needed_indexes(table: Table) -> Iterator[NeededIndex]:
             # PostgreSQL cannot build a partitioned table's index concurrently.
             how="" if table.is_partitioned else "concurrently ",
             table=Identifier(*table.table).as_string(),
-            columns=", ".join(_text(definition, one) + " desc" * is_falling for one, is_falling in order.items()),
+            columns=", ".join(_source_sql(definition, source) + " desc" * is_descending for source, is_descending in order.items()),
             where=f" where {' and '.join(conditions)}" if conditions else "",
         )  # fmt: skip
         caution = " It blocks writes, unless you first index each partition concurrently." * table.is_partitioned
         return NeededIndex(f"{create};  -- Finds the {rows}.{caution}", f"relay_poll_{zlib.crc32(create.encode()):08x}")
 
-    marks = _marks(definition, given) if given.changes else {}
+    waiting_conditions = _waiting_conditions(definition, options) if options.changes else {}
     # No index provides the order of an expression such as a cast, so any index of the waiting rows has to do.
-    first = next(iter(given.sorting))
-    if not any(_serves(one, given, marks, first) for one in definition.indexes) and (marks or isinstance(first, str)):
-        yield index_of("waiting rows in their order", order, list(marks.values()))
+    first_sort_key = next(iter(options.sorting))
+    if not any(
+        _supports_polling(index, options, waiting_conditions, first_sort_key) for index in definition.indexes
+    ) and (waiting_conditions or isinstance(first_sort_key, str)):
+        yield index_of("waiting rows in their order", order, list(waiting_conditions.values()))
     # With a key, each poll also looks for the rows that workers have.
-    state, running, lease = given.state, given.running, given.locked_until
-    leading = {one.columns[0] for one in definition.indexes}
-    if given.key and isinstance(state, str) and isinstance(running, tuple) and running:
-        if not any(_finds_states(one, state, running) for one in definition.indexes):
-            yield index_of("running rows", order, [_among(definition, state, running)])
-    elif given.key and not running and isinstance(lease, str) and lease not in leading:
-        yield index_of("leased rows", {lease: False}, [f"{_text(definition, lease)} is not null"])
+    state, running, lease = options.state, options.running, options.locked_until
+    leading_columns = {index.columns[0] for index in definition.indexes}
+    if options.key and isinstance(state, str) and isinstance(running, tuple) and running:
+        if not any(_finds_states(index, state, running) for index in definition.indexes):
+            yield index_of("running rows", order, [_state_condition(definition, state, running)])
+    elif options.key and not running and isinstance(lease, str) and lease not in leading_columns:
+        yield index_of("leased rows", {lease: False}, [f"{_source_sql(definition, lease)} is not null"])
 
 
-def _marks(definition: Definition, given: TableOptions) -> dict[Source, str]:
+def _waiting_conditions(definition: Definition, options: TableOptions) -> dict[Source, str]:
     """Return the conditions that a waiting row meets and a finished one does not, by their column or expression."""
-    found: dict[Source, str] = {one: f"{_text(definition, one)} is null" for one in given.empty}
-    found |= {one: _text(definition, one) for one in given.conditions}
-    if given.state and isinstance(given.waiting, tuple):
-        found[given.state] = _among(definition, given.state, given.waiting)
+    conditions: dict[Source, str] = {source: f"{_source_sql(definition, source)} is null" for source in options.empty}
+    conditions |= {source: _source_sql(definition, source) for source in options.conditions}
+    if options.state and isinstance(options.waiting, tuple):
+        conditions[options.state] = _state_condition(definition, options.state, options.waiting)
     # An index can use neither the clock nor the alias of the row.
     return {
         source: condition
-        for source, condition in found.items()
-        if columns_of(source) & given.changes.keys() and not can_change(source) and "t" not in columns_of(source)
+        for source, condition in conditions.items()
+        if columns_of(source) & options.changes.keys() and not can_change(source) and "t" not in columns_of(source)
     }
 
 
-def _serves(index: Index, given: TableOptions, marks: Collection[Source], first: Source) -> bool:
-    columns, marked = index.columns, {name for one in marks for name in columns_of(one)} & given.changes.keys()
-    is_narrow = not marked or bool(marked & names_in(index.predicate or ""))
-    if given.state and columns[0] == given.state and isinstance(given.waiting, tuple) and len(given.waiting) == 1:
-        columns, is_narrow = columns[1:], True
-    elif index.predicate and isinstance(given.state, str) and given.state in names_in(index.predicate):
-        is_narrow = isinstance(given.waiting, Expression) or _finds_states(index, given.state, given.waiting)
-    return is_narrow and (isinstance(first, Expression) or columns[:1] == [first])
+def _supports_polling(
+    index: Index, options: TableOptions, waiting_conditions: Collection[Source], first_sort_key: Source
+) -> bool:
+    columns, changed_columns = (
+        index.columns,
+        {name for source in waiting_conditions for name in columns_of(source)} & options.changes.keys(),
+    )
+    excludes_finished_rows = not changed_columns or bool(changed_columns & names_in(index.predicate or ""))
+    if (
+        options.state
+        and columns[0] == options.state
+        and isinstance(options.waiting, tuple)
+        and len(options.waiting) == 1
+    ):
+        columns, excludes_finished_rows = columns[1:], True
+    elif index.predicate and isinstance(options.state, str) and options.state in names_in(index.predicate):
+        excludes_finished_rows = isinstance(options.waiting, Expression) or _finds_states(
+            index, options.state, options.waiting
+        )
+    return excludes_finished_rows and (isinstance(first_sort_key, Expression) or columns[:1] == [first_sort_key])
 
 
 def _finds_states(index: Index, column: str, states: Sequence[Scalar]) -> bool:
     if index.predicate is None:
         return index.columns[0] == column
-    has_states = all(isinstance(one, bool) or str(one).replace("'", "''") in index.predicate for one in states)
+    has_states = all(isinstance(value, bool) or str(value).replace("'", "''") in index.predicate for value in states)
     return column in names_in(index.predicate) and (has_states or "<" in index.predicate)
 
 
-def _among(definition: Definition, state: Source, states: Sequence[Scalar]) -> str:
-    return f"{_text(definition, state)} in ({', '.join(Literal(one).as_string() for one in states)})"
+def _state_condition(definition: Definition, state: Source, states: Sequence[Scalar]) -> str:
+    return f"{_source_sql(definition, state)} in ({', '.join(Literal(value).as_string() for value in states)})"
 
 
-def _text(definition: Definition, source: Source) -> str:
+def _source_sql(definition: Definition, source: Source) -> str:
     return definition.columns[source].quoted if isinstance(source, str) else f"({source.sql})"

@@ -45,10 +45,10 @@ def unread_large_objects(
     if names - {"t", "coalesce", "text", "json", "jsonb", "jsonb_build_object", *definition.columns}:
         return []
     return [
-        f"body: expected a payload in {one.name}, got the numbers of large objects: use the SQL {content_of(one)}, "
+        f"body: expected a payload in {column.name}, got the numbers of large objects: use the SQL {content_of(column)}, "
         f"and see {GUIDE}"
-        for one in definition.columns.values()
-        if one.name in names
-        and (one.name == options.body or words.is_body(one.name))
-        and has_large_objects(conn, table, one)
+        for column in definition.columns.values()
+        if column.name in names
+        and (column.name == options.body or words.is_body(column.name))
+        and has_large_objects(conn, table, column)
     ]

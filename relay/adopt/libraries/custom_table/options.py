@@ -14,7 +14,7 @@ from sinks.base import BadOption
 
 NOW: Final = "now()"
 NULL: Final = "null()"
-_OUTSIDE_THE_ROW: Final = re.compile(
+_VOLATILE_SQL: Final = re.compile(
     r"select|now|age|localtime(stamp)?|(clock|statement|transaction)_timestamp|"
     r"current_(date|time|timestamp)|(pg|txid)_\w+"
 )
@@ -31,14 +31,14 @@ class Expression(BaseModel):
     """
 
 
-def _expecting(words: str) -> WrapValidator:
+def _expecting(description: str) -> WrapValidator:
     """Return a validator that names all forms of a key in one error, where pydantic would give one error for each."""
 
     def validate(value: Any, handler: ValidatorFunctionWrapHandler) -> Any:
         try:
             return handler(value)
         except ValidationError:
-            raise ValueError(f'{words}, or SQL as in {{ sql = "..." }}') from None
+            raise ValueError(f'{description}, or SQL as in {{ sql = "..." }}') from None
 
     return WrapValidator(validate)
 
@@ -150,13 +150,13 @@ class TableOptions(LibraryOptions):
     def conditions(self) -> list[Expression]:
         """The SQL conditions that a waiting job meets."""
         where = Expression(sql=self.where) if isinstance(self.where, str) else self.where
-        return [one for one in (self.waiting, where) if isinstance(one, Expression)]
+        return [condition for condition in (self.waiting, where) if isinstance(condition, Expression)]
 
     @property
     def sorting(self) -> dict[Source, bool]:
         """What jobs are sorted by, each with True if it is descending."""
-        given = self.order or tuple(filter(None, (self.run_at, *self.id_parts)))
-        return dict(map(_direction, given)) if self.order else dict.fromkeys(given, False)
+        sort_keys = self.order or tuple(filter(None, (self.run_at, *self.id_parts)))
+        return dict(map(_split_direction, sort_keys)) if self.order else dict.fromkeys(sort_keys, False)
 
     @property
     def expressions(self) -> list[Expression]:
@@ -164,16 +164,16 @@ class TableOptions(LibraryOptions):
 
     def sources(self) -> Iterator[tuple[str, Source]]:
         """Yield each column and expression that the keys give, with its key."""
-        yield from (("order", one) for one in self.sorting if self.order)
+        yield from (("order", source) for source in self.sorting if self.order)
         for key in (
             *("kind", "queue", "key", "state", "priority", "attempts", "max_attempts", "run_at", "locked_until"),
             *("created_at", "body", "headers", "message_id"),
         ):
             if (source := getattr(self, key)) is not None:
                 yield key, source
-        yield from (("id", one) for one in self.id_parts)
-        yield from (("empty", one) for one in self.empty)
-        yield from (("waiting" if one is self.waiting else "where", one) for one in self.conditions)
+        yield from (("id", source) for source in self.id_parts)
+        yield from (("empty", source) for source in self.empty)
+        yield from (("waiting" if source is self.waiting else "where", source) for source in self.conditions)
         for key in ("running", "failed", "notify"):
             if isinstance(source := getattr(self, key), Expression):
                 yield key, source
@@ -193,10 +193,10 @@ class TableOptions(LibraryOptions):
             raise BadOption("kind", "either kind (a column) or kind_is (a constant), but not both")
         if not isinstance(self.waiting, Expression) and (self.state is None) != (not self.waiting):
             raise BadOption("waiting", "both state (a column) and waiting (its values), or neither")
-        if self.state is None and any(one and isinstance(one, tuple) for one in (self.running, self.failed)):
+        if self.state is None and any(states and isinstance(states, tuple) for states in (self.running, self.failed)):
             raise BadOption("state", "the column that has these states")
-        marks = [self.state, *self.empty, *self.conditions]
-        if self.done != "delete" and not any(columns_of(one) & self.changes.keys() for one in marks):
+        waiting_sources = [self.state, *self.empty, *self.conditions]
+        if self.done != "delete" and not any(columns_of(source) & self.changes.keys() for source in waiting_sources):
             raise BadOption(
                 "done", "a new value for state, or for a column of empty or where; the job would still wait"
             )
@@ -211,12 +211,14 @@ def columns_of(source: Source | None) -> set[str]:
 
 def can_change(source: Source) -> bool:
     """Return whether an expression visibly depends on the clock, on transactions or on other rows."""
-    return isinstance(source, Expression) and any(map(_OUTSIDE_THE_ROW.fullmatch, names_in(source.sql)))
+    return isinstance(source, Expression) and any(map(_VOLATILE_SQL.fullmatch, names_in(source.sql)))
 
 
-def _direction(source: Source) -> tuple[Source, bool]:
+def _split_direction(source: Source) -> tuple[Source, bool]:
     """Split an entry of `order` into what it sorts by, and True if it is descending."""
     if isinstance(source, str):
         return source.removeprefix("-"), source.startswith("-")
-    text, _, last = source.sql.strip().rpartition(" ")
-    return (Expression(sql=text), last.lower() == "desc") if last.lower() in ("asc", "desc") else (source, False)
+    text, _, last_word = source.sql.strip().rpartition(" ")
+    return (
+        (Expression(sql=text), last_word.lower() == "desc") if last_word.lower() in ("asc", "desc") else (source, False)
+    )

@@ -15,7 +15,7 @@ SinkKeys = Mapping[str, Any]
 
 KAFKA_HEADERS: Final = ("kind", "message_id", "created_at")
 """The headers that the Kafka sink writes itself, in place of a message's own."""
-_WITHOUT_HEADERS: Final = ("sidekiq", "celery", "debezium")
+_FORMATS_WITHOUT_HEADERS: Final = ("sidekiq", "celery", "debezium")
 
 
 def keys_of(sink: SinkSettings) -> SinkKeys:
@@ -29,30 +29,30 @@ def wire_format(sink: SinkKeys) -> str:
 
 def unsent_columns(table: Table, sink: SinkKeys) -> list[str]:
     """Return the columns that consumers do not receive as they are. Call `table_checks.problems` first."""
-    options, types, form = table.options, table.installed.get(table.table, {}), wire_format(sink)
+    options, types, format_name = table.options, table.installed.get(table.table, {}), wire_format(sink)
     if table.sends_whole_row:
         return []
-    sent = columns_of(options.body)
+    sent_columns = columns_of(options.body)
     headers = [*_header_columns(options.headers), ("queue", options.queue)]
     for header, source in (*headers, *(("native_id", part) for part in options.id_parts)):
         if _delivers_header(sink, header):
-            sent |= columns_of(source)
-    if form != "debezium" or _has_placeholder(sink, "kind"):
+            sent_columns |= columns_of(source)
+    if format_name != "debezium" or _has_placeholder(sink, "kind"):
         # A kind that is read from a JSON document carries only one of its fields.
-        sent |= {name for name in columns_of(options.kind) if types.get(name) not in ("json", "jsonb")}
+        sent_columns |= {name for name in columns_of(options.kind) if types.get(name) not in ("json", "jsonb")}
     # AWS passes a key on only as the message group, which not every queue has.
-    if form not in ("sidekiq", "celery", "sqs", "sns") or _has_placeholder(sink, "key"):
-        sent |= columns_of(options.key)
+    if format_name not in ("sidekiq", "celery", "sqs", "sns") or _has_placeholder(sink, "key"):
+        sent_columns |= columns_of(options.key)
     # Other values are hashed, and Sidekiq's job id has only 24 digits.
-    if types.get(str(options.message_id)) == "uuid" and form != "sidekiq":
-        sent |= columns_of(options.message_id)
-    return [name for name in types if name not in sent]
+    if types.get(str(options.message_id)) == "uuid" and format_name != "sidekiq":
+        sent_columns |= columns_of(options.message_id)
+    return [name for name in types if name not in sent_columns]
 
 
 def dropped_header_columns(table: Table, sink: SinkKeys) -> list[str]:
     """Return the columns that are meant to arrive as headers, but that the sink drops."""
-    intended = columns_of(table.options.headers).difference(table.options.left_behind)
-    return [name for name in unsent_columns(table, sink) if name in intended]
+    header_columns = columns_of(table.options.headers).difference(table.options.left_behind)
+    return [name for name in unsent_columns(table, sink) if name in header_columns]
 
 
 def dropped_headers_warning(table: Table, sink: SinkSettings) -> str | None:
@@ -66,13 +66,13 @@ def dropped_headers_warning(table: Table, sink: SinkSettings) -> str | None:
 
 
 def _delivers_header(sink: SinkKeys, header: str | None) -> bool:
-    form = wire_format(sink)
+    format_name = wire_format(sink)
     if _has_placeholder(sink, f"header.{header}"):
         return True
-    if form in _WITHOUT_HEADERS:
+    if format_name in _FORMATS_WITHOUT_HEADERS:
         # The headers `sidekiq` and `celery` hold the job's own attributes.
-        return header == form != "debezium"
-    return form != "kafka" or header not in KAFKA_HEADERS
+        return header == format_name != "debezium"
+    return format_name != "kafka" or header not in KAFKA_HEADERS
 
 
 def _has_placeholder(sink: SinkKeys, placeholder: str) -> bool:

@@ -16,7 +16,7 @@ def version_columns(table: str, definition: Definition) -> list[Column]:
     In an outbox or in a unique index, a plain `version` is rather that of an aggregate, which must not change.
     """
     is_outbox = words.looks_like_outbox(table, definition.columns)
-    unique = {name for index in definition.indexes if index.is_unique for name in index.columns}
+    unique_columns = {name for index in definition.indexes if index.is_unique for name in index.columns}
 
     def is_version(column: Column) -> bool:
         name = words.plain(column.name)
@@ -25,9 +25,9 @@ def version_columns(table: str, definition: Definition) -> list[Column]:
         return name in words.VERSION and not is_outbox and column.type in (*NUMBERS, "numeric", "uuid")
 
     return [
-        one
-        for one in definition.columns.values()
-        if is_version(one) and not one.is_generated and one.name not in unique
+        column
+        for column in definition.columns.values()
+        if is_version(column) and not column.is_generated and column.name not in unique_columns
     ]
 
 

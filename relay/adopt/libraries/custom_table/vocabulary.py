@@ -106,7 +106,7 @@ STATES: Final = {
 """The states by their meaning. A column such as `published`, `is_sent` or `locked_at` says the same as its state."""
 MAY_BE_RETRIED: Final = _words("failed error errored")
 """The states of failure from which many workers take a job again."""
-PERMITS: Final = _words("enabled isenabled active isactive visible isvisible ready isready approved isapproved")
+ENABLING_FLAGS: Final = _words("enabled isenabled active isactive visible isvisible ready isready approved isapproved")
 """Names of a flag without which a job does not run."""
 SCHEDULE: Final = re.compile(r"^(is)?(cron|repeat|recurr|periodic|interval|frequency|rrule)(?!.*(id|until|count)$)")
 """Matches a column that makes its row a schedule, which runs again and again."""
@@ -170,7 +170,7 @@ def meaning_of_mark(column: str) -> str | None:
     meaning = meaning_of_state(
         re.sub(r"^(is|has|date|time)(?=.{4})|(?<=.{4})(at|on|by|time|date|timestamp)(utc)?$", "", plain(column))
     )
-    return None if meaning in ("waiting", "later") or plain(column) in PERMITS else meaning
+    return None if meaning in ("waiting", "later") or plain(column) in ENABLING_FLAGS else meaning
 
 
 def looks_like_outbox(table: str, columns: Iterable[str]) -> bool:
@@ -185,18 +185,18 @@ def looks_like_outbox(table: str, columns: Iterable[str]) -> bool:
 def looks_like_queue(table: str, types: Mapping[str, str]) -> bool:
     """Return whether a table is probably a queue or an outbox, judging by its name and the types of its columns."""
     names, name = {plain(column) for column in types}, plain(table)
-    has_body = any(map(is_body, names)) or any(one in ("json", "jsonb") for one in types.values())
-    has_attempts, has_queue, has_run_at = (not names.isdisjoint(one) for one in (ATTEMPTS, QUEUE, RUN_AT))
-    has_lease = any(LOCKED_UNTIL.search(one) or meaning_of_mark(one) == "running" for one in names)
-    has_state = any(STATE.search(one) or meaning_of_mark(one) == "done" for one in names)
+    has_body = any(map(is_body, names)) or any(type_name in ("json", "jsonb") for type_name in types.values())
+    has_attempts, has_queue, has_run_at = (not names.isdisjoint(synonyms) for synonyms in (ATTEMPTS, QUEUE, RUN_AT))
+    has_lease = any(LOCKED_UNTIL.search(column) or meaning_of_mark(column) == "running" for column in names)
+    has_state = any(STATE.search(column) or meaning_of_mark(column) == "done" for column in names)
     if _OTHER_NAME.search(name):
         return False
-    if has_body and len(names) <= SMALL_TABLE_COLUMNS and any(LOCK.search(one) for one in names):
+    if has_body and len(names) <= SMALL_TABLE_COLUMNS and any(LOCK.search(column) for column in names):
         return True
     if has_state and "outbox" in name:
         return True
-    if found := _QUEUE_NAME.search(name):
-        return has_body or has_attempts or has_lease or name.endswith("outbox") or found[1] == "queue"
+    if match := _QUEUE_NAME.search(name):
+        return has_body or has_attempts or has_lease or name.endswith("outbox") or match[1] == "queue"
     is_call = not names.isdisjoint(CLEAR_KIND) and (has_state or not names.isdisjoint(BODY))
     if _QUEUE_WORD.search(name) and has_body and (has_attempts or has_lease or has_run_at or is_call):
         return True

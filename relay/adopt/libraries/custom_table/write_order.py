@@ -12,7 +12,7 @@ from relay.adopt.libraries.custom_table.vocabulary import CREATED_AT, RETRY_TIME
 
 _NUMBERS: Final = ("bigint", "integer", "smallint", "numeric", "double precision")
 _TIME_BASED_UUID: Final = re.compile(r"uuid\w*v7\(\)")
-_SEQUENCE_DOUBTS: Final = {
+_SEQUENCE_WARNINGS: Final = {
     "ordered": "{} can be null, and rows without a number sort last (fill it in, and make it NOT NULL)",
     "cached": "each session caches its own numbers for {} (set its sequence to CACHE 1)",
     "blocks": "the sequence of {} has an increment above 1, so application servers may take numbers in blocks",
@@ -23,7 +23,7 @@ _SEQUENCE_DOUBTS: Final = {
 class WriteOrder(NamedTuple):
     order: tuple[Source, ...]
     """What an adoption with a key sorts by, in the form of the setting `order`."""
-    doubt: str | None
+    warning: str | None
     """Why a key's rows may not move in the order of writing, with the remedies; None if they do, or have no key."""
 
 
@@ -31,27 +31,30 @@ def find_write_order(definition: Definition, options: TableOptions) -> WriteOrde
     """Return the explicit `order`, or else the best one that the catalog shows, and any doubt about it."""
     order = options.order or _default_order(definition, options)
     # Sorting by the key itself does not change the order within a key.
-    first = next((one for one in order if one != options.key), order[0])
+    first_sort_key = next((source for source in order if source != options.key), order[0])
     counters = find_counters(definition, options)
     retry_times = sorted(
         filter(RETRY_TIME.search, map(str.lower, columns_of(options.run_at) & definition.columns.keys()))
     )
-    if options.key and retry_times and _text(first) in counters:
+    if options.key and retry_times and _text(first_sort_key) in counters:
         return WriteOrder(
             order, f"later rows of a key overtake a row that waits for {retry_times[0]}. To prevent that, remove run_at"
         )
-    if options.key is None or _text(first) in counters:
+    if options.key is None or _text(first_sort_key) in counters:
         return WriteOrder(order, None)
     remedy = "Use the trigger relay.capture() instead of polling, or add a sequence column"
     if counters:
         remedy = f"For the order of writing, set order = {json.dumps(counters[:1], ensure_ascii=False)}"
     elif options.run_at:
         remedy = "Add a sequence column, and name it in order"
-    elif first != options.id and (column := definition.columns.get(str(options.id))) and column.type == "uuid":
-        by_id = json.dumps([column.name], ensure_ascii=False)
-        remedy = f"If {column.name} has UUIDv7 values, order = {by_id} comes closer. {remedy}"
-    reasons = [_SEQUENCE_DOUBTS[str(one.sequence)].format(one.name) for one in _sequenced(definition, options)]
-    reasons = [_reason(definition, options, first), *([] if counters else reasons)]
+    elif first_sort_key != options.id and (column := definition.columns.get(str(options.id))) and column.type == "uuid":
+        id_order = json.dumps([column.name], ensure_ascii=False)
+        remedy = f"If {column.name} has UUIDv7 values, order = {id_order} comes closer. {remedy}"
+    reasons = [
+        _SEQUENCE_WARNINGS[str(column.sequence)].format(column.name)
+        for column in _sequence_columns(definition, options)
+    ]
+    reasons = [_reason(definition, options, first_sort_key), *([] if counters else reasons)]
     return WriteOrder(
         order,
         f"a key's rows move by {', '.join(map(_text, order))}, which can differ from the order of writing: "
@@ -61,45 +64,55 @@ def find_write_order(definition: Definition, options: TableOptions) -> WriteOrde
 
 def find_counters(definition: Definition, options: TableOptions) -> list[str]:
     """Return the columns that record the order of writing, the id first."""
-    return [one.name for one in _sequenced(definition, options) if one.sequence == "ordered" and one.not_null]
+    return [
+        column.name
+        for column in _sequence_columns(definition, options)
+        if column.sequence == "ordered" and column.not_null
+    ]
 
 
-def _sequenced(definition: Definition, options: TableOptions) -> list[Column]:
+def _sequence_columns(definition: Definition, options: TableOptions) -> list[Column]:
     """Return the numeric columns that a sequence fills, the id first."""
-    found = [one for one in definition.columns.values() if one.sequence and one.type in _NUMBERS]
+    columns = [column for column in definition.columns.values() if column.sequence and column.type in _NUMBERS]
     # A key that repeats is set by the application, whatever its default is.
-    found = [one for one in found if one.name != options.key or definition.is_unique([one.name])]
-    return sorted(found, key=lambda one: (one.name not in options.id_parts, not definition.is_unique([one.name])))
+    columns = [column for column in columns if column.name != options.key or definition.is_unique([column.name])]
+    return sorted(
+        columns, key=lambda column: (column.name not in options.id_parts, not definition.is_unique([column.name]))
+    )
 
 
 def _default_order(definition: Definition, options: TableOptions) -> tuple[Source, ...]:
-    written: list[Source | None] = [*find_counters(definition, options)[:1]]
-    if not written:
+    write_order: list[Source | None] = [*find_counters(definition, options)[:1]]
+    if not write_order:
         # The rows of a transaction often share a time. Even a cached sequence puts those in order.
-        ties = [one.name for one in _sequenced(definition, options) if one.sequence != "unordered"]
-        written = [_creation_time(definition, options), *ties[:1], *options.id_parts]
+        tie_breakers = [
+            column.name for column in _sequence_columns(definition, options) if column.sequence != "unordered"
+        ]
+        write_order = [_creation_time(definition, options), *tie_breakers[:1], *options.id_parts]
     # Scheduled jobs run in the order of their due times, which is also what their table's index provides.
-    return tuple(dict.fromkeys(filter(None, [options.run_at, *written])))
+    return tuple(dict.fromkeys(filter(None, [options.run_at, *write_order])))
 
 
 def _creation_time(definition: Definition, options: TableOptions) -> Source | None:
     """Return the creation time to sort by; None if there is none, or if the id is likely to be more exact."""
     columns = definition.columns.values()
-    own = next((one for one in columns if (one.name,) == options.id_parts), None)
+    id_column = next((column for column in columns if (column.name,) == options.id_parts), None)
     # A view hides the sequence behind its id.
-    if own and (_TIME_BASED_UUID.search(own.default or "") or (own.type in _NUMBERS and not definition.is_table)):
+    if id_column and (
+        _TIME_BASED_UUID.search(id_column.default or "") or (id_column.type in _NUMBERS and not definition.is_table)
+    ):
         return None
     # A number may be a coarse time, which is only sure to be better than a random id.
-    types = ("timestamp", *(_NUMBERS if own and own.type == "uuid" else ()))
-    times = {plain(one.name): one.name for one in columns if one.type.startswith(types)}
+    types = ("timestamp", *(_NUMBERS if id_column and id_column.type == "uuid" else ()))
+    times = {plain(column.name): column.name for column in columns if column.type.startswith(types)}
     return options.created_at or next((times[name] for name in CREATED_AT if name in times), None)
 
 
-def _reason(definition: Definition, options: TableOptions, first: Source) -> str:
-    name = _text(first)
-    if first == options.run_at:
+def _reason(definition: Definition, options: TableOptions, first_sort_key: Source) -> str:
+    name = _text(first_sort_key)
+    if first_sort_key == options.run_at:
         return f"{name} is the time at which a row is due"
-    if first == _creation_time(definition, options):
+    if first_sort_key == _creation_time(definition, options):
         return f"{name} can tie, and usually comes from the start of the transaction or from an application's clock"
     return f"nothing ensures that {name} grows with each insert"
 

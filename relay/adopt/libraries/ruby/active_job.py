@@ -15,7 +15,7 @@ from relay.adopt.jobs import Content, Job, Untranslatable, parse
 from relay.adopt.libraries.ruby.base import RubyLibrary
 from relay.adopt.library import LibraryOptions
 
-DEEPEST: Final = 98
+MAX_DEPTH: Final = 98
 """The maximum nesting depth of a job's data: the limit of Ruby's JSON library, less two levels for Sidekiq's wrapper.
 """
 
@@ -28,7 +28,7 @@ IN_SIDEKIQ: Final = (
 
 _CLASS: Final = re.compile(r"[A-Z]\w{0,250}(?:::[A-Z]\w*)*")
 _QUEUE: Final = re.compile(r"[^\x00-\x1f\x7f]+")
-_LARGE: Final = re.compile(r"\d[eE]\+?\d{3}|\d{300}")
+_LARGE_NUMBER: Final = re.compile(r"\d[eE]\+?\d{3}|\d{300}")
 """Matches a number that may be too large for a Ruby Float."""
 
 # An alias, because pydantic 2.7 looks `Literal` up in the module of a subclass, where it may be psycopg's.
@@ -85,9 +85,9 @@ class ActiveJobLibrary(RubyLibrary):
             return Content(name, text, key=job.key)
         if job.queue and not _QUEUE.fullmatch(job.queue):
             return Untranslatable("Sidekiq takes queue names that have no control characters")
-        if _is_suspect(text) and not _is_writable(data, DEEPEST):
+        if _may_exceed_limits(text) and not _fits_ruby_json(data, MAX_DEPTH):
             return Untranslatable(
-                f"Sidekiq takes {DEEPEST} levels of arrays and objects, and numbers that are Floats of Ruby"
+                f"Sidekiq takes {MAX_DEPTH} levels of arrays and objects, and numbers that are Floats of Ruby"
             )
         sidekiq: dict[str, Any] = {"class": self.options.wrapper, "queue": job.queue or "default"}
         if self.retries and job.attempts > 0:
@@ -101,14 +101,14 @@ def json_text(data: Any) -> str:
     return json.dumps(data, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
 
 
-def _is_suspect(text: str) -> bool:
-    return text.count("[") + text.count("{") > DEEPEST or bool(_LARGE.search(text))
+def _may_exceed_limits(text: str) -> bool:
+    return text.count("[") + text.count("{") > MAX_DEPTH or bool(_LARGE_NUMBER.search(text))
 
 
-def _is_writable(value: Any, levels: int) -> bool:
+def _fits_ruby_json(value: Any, levels: int) -> bool:
     if isinstance(value, float):
         return abs(value) != float("inf")
     if not isinstance(value, (dict, list)):
         return True
     parts = value.values() if isinstance(value, dict) else value
-    return levels > 0 and all(_is_writable(part, levels - 1) for part in parts)
+    return levels > 0 and all(_fits_ruby_json(part, levels - 1) for part in parts)

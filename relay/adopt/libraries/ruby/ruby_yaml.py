@@ -66,8 +66,8 @@ class RubyObject(NamedTuple):
 
 def class_of(text: str) -> str:
     """Return the Ruby class in the document's first tag, without parsing the rest; "" if there is no such tag."""
-    found = re.match(r"\s*---\s+!ruby/[\w-]+:([A-Za-z_][\w:]*)", text[:1000])
-    return found[1] if found else ""
+    match = re.match(r"\s*---\s+!ruby/[\w-]+:([A-Za-z_][\w:]*)", text[:1000])
+    return match[1] if match else ""
 
 
 def read_object(text: str, name: str) -> RubyObject:
@@ -116,72 +116,72 @@ class _Reader:
                 raise Unreadable("expected one document")
         return RubyObject(name, attributes)
 
-    def _next(self, event: Any, depth: int) -> _Value:
+    def _read_value(self, event: Any, depth: int) -> _Value:
         """Read the YAML value that begins with the parser's `event`, and is nested in `depth` arrays and hashes."""
         if isinstance(event, yaml.AliasEvent):
-            known = self._anchors.get(event.anchor)
-            if known is None:
+            target = self._anchors.get(event.anchor)
+            if target is None:
                 raise Unreadable("an alias of a value that contains it, or of none")
-            if depth + known.levels > DEEPEST:
+            if depth + target.levels > DEEPEST:
                 raise Unreadable(f"more than {DEEPEST} levels deep")
-            return known
+            return target
         if isinstance(event, yaml.ScalarEvent):
-            return self._kept(event.anchor, _Value(_scalar(event), len(event.value) + 1))
+            return self._store_anchor(event.anchor, _Value(_scalar(event), len(event.value) + 1))
         if depth >= DEEPEST:
             raise Unreadable(f"more than {DEEPEST} levels deep")
         if isinstance(event, yaml.MappingStartEvent):
             if event.tag is not None and event.tag not in _HASHES:
-                raise Unreadable(_tagged(event.tag))
+                raise Unreadable(_describe_tag(event.tag))
             return self._mapping(event.anchor, depth + 1)
         if event.tag is not None and event.tag != "tag:yaml.org,2002:seq":
-            raise Unreadable(_tagged(event.tag))
+            raise Unreadable(_describe_tag(event.tag))
         return self._sequence(event.anchor, depth + 1)
 
     def _mapping(self, anchor: str | None, depth: int) -> _Value:
-        found: dict[str, Any] = {}
+        mapping: dict[str, Any] = {}
         size, levels = 1, 0
-        self._begin(anchor)
+        self._open_anchor(anchor)
         for event in self._events:
             if isinstance(event, yaml.MappingEndEvent):
                 break
-            key, length, _ = self._next(event, depth)
+            key, length, _ = self._read_value(event, depth)
             if not isinstance(key, str):
                 raise Unreadable("a hash with a key that is no text")
             if key == "<<" and event.tag is None:
                 raise Unreadable("a merge of hashes")
-            found[key], more, inner = self._next(next(self._events), depth)
-            size, levels = _counted(size + length + more), max(levels, inner)
-        return self._kept(anchor, _Value(found, size, levels + 1))
+            mapping[key], value_size, value_levels = self._read_value(next(self._events), depth)
+            size, levels = _check_size(size + length + value_size), max(levels, value_levels)
+        return self._store_anchor(anchor, _Value(mapping, size, levels + 1))
 
     def _sequence(self, anchor: str | None, depth: int) -> _Value:
-        found: list[Any] = []
+        elements: list[Any] = []
         size, levels = 1, 0
-        self._begin(anchor)
+        self._open_anchor(anchor)
         for event in self._events:
             if isinstance(event, yaml.SequenceEndEvent):
                 break
-            value, more, inner = self._next(event, depth)
-            found.append(value)
-            size, levels = _counted(size + more), max(levels, inner)
-        return self._kept(anchor, _Value(found, size, levels + 1))
+            value, value_size, value_levels = self._read_value(event, depth)
+            elements.append(value)
+            size, levels = _check_size(size + value_size), max(levels, value_levels)
+        return self._store_anchor(anchor, _Value(elements, size, levels + 1))
 
-    def _begin(self, anchor: str | None) -> None:
+    def _open_anchor(self, anchor: str | None) -> None:
         if anchor is not None:
             self._anchors[anchor] = None
 
-    def _kept(self, anchor: str | None, value: _Value) -> _Value:
+    def _store_anchor(self, anchor: str | None, value: _Value) -> _Value:
         if anchor is not None:
             self._anchors[anchor] = value
         return value
 
 
-def _counted(size: int) -> int:
+def _check_size(size: int) -> int:
     if size > LARGEST:
         raise Unreadable(f"more than {LARGEST} characters once its aliases are written out")
     return size
 
 
-def _tagged(tag: str) -> str:
+def _describe_tag(tag: str) -> str:
     return f"a value of {tag[:200]}"
 
 
@@ -193,13 +193,13 @@ def _scalar(event: Any) -> Any:
         except ValueError:
             raise Unreadable("a text of bytes that are no UTF-8") from None
     if event.tag is not None and event.tag not in _STRINGS:
-        raise Unreadable(_tagged(event.tag))
+        raise Unreadable(_describe_tag(event.tag))
     if event.tag is not None or event.style not in {None, ""}:
         return text
-    return _plain(text)
+    return _plain_scalar(text)
 
 
-def _plain(text: str) -> Any:
+def _plain_scalar(text: str) -> Any:
     """Return the null, boolean, number or text that Ruby reads from a scalar with neither quotes nor a tag.
 
     Raises `Unreadable` for a symbol, a date, a time, or a number in a notation that Ruby does not write.
@@ -222,9 +222,9 @@ def _plain(text: str) -> Any:
 
 def _is_date(text: str) -> bool:
     """Return whether Psych reads `text` as a date. An impossible day is a string, which Psych writes unquoted."""
-    if (found := _DATE.fullmatch(text)) is None:
+    if (match := _DATE.fullmatch(text)) is None:
         return False
-    year, month, day = map(int, found.groups())
+    year, month, day = map(int, match.groups())
     # Older versions of Psych have the Julian calendar up to 1582.
     is_leap = calendar.isleap(year) or (year <= 1582 and year % 4 == 0)
     return 1 <= month <= 12 and 1 <= day <= calendar.monthrange(2000 if is_leap else 2001, month)[1]
@@ -232,7 +232,7 @@ def _is_date(text: str) -> bool:
 
 def _is_time(text: str) -> bool:
     """Return whether Psych reads `text` as a time. Ruby accepts day 31 of any month, 24:00:00, and a leap second."""
-    if (found := _TIME.fullmatch(text)) is None:
+    if (match := _TIME.fullmatch(text)) is None:
         return False
-    month, day, hour, minute, second = map(int, found.groups())
+    month, day, hour, minute, second = map(int, match.groups())
     return 1 <= month <= 12 and 1 <= day <= 31 and (hour, minute, second) <= (24, 0, 0) and minute < 60 and second <= 60

@@ -17,29 +17,32 @@ from relay.adopt.planning.drafts.draft import Draft, sql
 def draft_attempts(draft: Draft) -> None:
     """Add the keys `attempts` and `max_attempts` to `draft`, and leave out the jobs that have used theirs up."""
     counters = draft.matching(words.ATTEMPTS, NUMBERS)
-    starts = {one.name: _start(draft, one) for one in counters}
-    rising = [one for one in counters if not starts[one.name] and one.default in (None, "0")]
-    falling = [*draft.matching(words.ATTEMPTS_LEFT, NUMBERS), *(one for one in counters if (starts[one.name] or 0) > 1)]
-    if attempts := next(draft.taken(rising), None):
-        _counting_up(draft, attempts, is_clear=starts[attempts.name] == 0)
-    elif left := next(draft.taken(falling), None):
-        _counting_down(draft, left)
+    initial_values = {column.name: _initial_value(draft, column) for column in counters}
+    up_counters = [column for column in counters if not initial_values[column.name] and column.default in (None, "0")]
+    down_counters = [
+        *draft.matching(words.ATTEMPTS_LEFT, NUMBERS),
+        *(column for column in counters if (initial_values[column.name] or 0) > 1),
+    ]
+    if attempts := next(draft.mark_used(up_counters), None):
+        _draft_up_counter(draft, attempts, is_clear=initial_values[attempts.name] == 0)
+    elif remaining_column := next(draft.mark_used(down_counters), None):
+        _draft_down_counter(draft, remaining_column)
 
 
-def _start(draft: Draft, counter: Column) -> int | None:
+def _initial_value(draft: Draft, counter: Column) -> int | None:
     """Return a counter's value in a job that has never failed; None if nothing shows it."""
-    errors = [condition("no_error", one) for one in draft.matching(words.ERROR)[:1]]
-    values = draft.sample.numbers(counter, *errors, *_in_states(draft, "waiting"))
+    no_error_conditions = [condition("no_error", column) for column in draft.matching(words.ERROR)[:1]]
+    values = draft.sample.numbers(counter, *no_error_conditions, *_in_states(draft, "waiting"))
     default = int(counter.default) if counter.default and counter.default.isdecimal() else None
-    usual = next(iter(values), None)
+    most_common_value = next(iter(values), None)
     # Without an error to tell them apart, the jobs that have used up their attempts look like new ones that count down.
-    may_be_used_up = not errors and (
+    may_be_exhausted = not no_error_conditions and (
         default == 0 or not _counts_retries(counter) or draft.matching(words.MAX_ATTEMPTS, NUMBERS)
     )
-    if usual is not None and usual > 1:
-        return usual if usual == max(values) and not may_be_used_up else default or None
+    if most_common_value is not None and most_common_value > 1:
+        return most_common_value if most_common_value == max(values) and not may_be_exhausted else default or None
     # Some workers count an attempt when they begin it.
-    return 0 if default is None and usual is not None else default
+    return 0 if default is None and most_common_value is not None else default
 
 
 def _in_states(draft: Draft, key: str) -> list[Composable]:
@@ -52,54 +55,68 @@ def _counts_retries(column: Column) -> bool:
     return "retr" in column.name.lower()
 
 
-def _counting_up(draft: Draft, attempts: Column, *, is_clear: bool) -> None:
-    most = draft.take(words.MAX_ATTEMPTS, NUMBERS)
+def _draft_up_counter(draft: Draft, attempts: Column, *, is_clear: bool) -> None:
+    limit_column = draft.take(words.MAX_ATTEMPTS, NUMBERS)
     question = f"Does {attempts.name} count up from 0? If it counts down, give it as max_attempts instead."
-    draft.set("attempts", attempts.name, None if is_clear or most else question)
-    used = attempts.quoted if attempts.not_null else f"coalesce({attempts.quoted}, 0)"
-    limits = [
-        one.predicate for one in draft.definition.indexes if one.predicate and attempts.name in names_in(one.predicate)
+    draft.set("attempts", attempts.name, None if is_clear or limit_column else question)
+    attempts_sql = attempts.quoted if attempts.not_null else f"coalesce({attempts.quoted}, 0)"
+    index_predicates = [
+        index.predicate
+        for index in draft.definition.indexes
+        if index.predicate and attempts.name in names_in(index.predicate)
     ]
-    if limits:
-        draft.add_condition(limits[0], "Is the condition of the index that of the waiting jobs?")
-    if most is None:
-        _hidden_limit(draft, attempts, limits)
-        if not limits and "failed" not in draft.keys:
+    if index_predicates:
+        draft.add_condition(index_predicates[0], "Is the condition of the index that of the waiting jobs?")
+    if limit_column is None:
+        _draft_implicit_limit(draft, attempts, index_predicates)
+        if not index_predicates and "failed" not in draft.keys:
             draft.notes.append(
-                f"Do permanently failed jobs stay in the table? Then add {used} < N to where, or they run again."
+                f"Do permanently failed jobs stay in the table? Then add {attempts_sql} < N to where, or they run again."
             )
         return
-    draft.set("max_attempts", most.name)
-    if _counts_retries(most):
-        question = f"Does a job get a first attempt, and then {most.name} more?"
-        draft.set("max_attempts", sql(f"{most.quoted} + 1"), question)
-    if not limits:
+    draft.set("max_attempts", limit_column.name)
+    if _counts_retries(limit_column):
+        question = f"Does a job get a first attempt, and then {limit_column.name} more?"
+        draft.set("max_attempts", sql(f"{limit_column.quoted} + 1"), question)
+    if not index_predicates:
         # The last retry still waits, unless only the count says that a job is given up.
-        test = f"{used} {'<=' if _counts_retries(most) and 'failed' in draft.keys else '<'} {most.quoted}"
-        draft.add_condition(test if most.not_null else f"({test}) is not false")
+        test = f"{attempts_sql} {'<=' if _counts_retries(limit_column) and 'failed' in draft.keys else '<'} {limit_column.quoted}"
+        draft.add_condition(test if limit_column.not_null else f"({test}) is not false")
     if not {"failed", "state", "empty"} & draft.keys.keys():
-        draft.set("failed", sql(f"{used} >= {most.quoted}"))
+        draft.set("failed", sql(f"{attempts_sql} >= {limit_column.quoted}"))
 
 
-def _hidden_limit(draft: Draft, attempts: Column, limits: list[str]) -> None:
+def _draft_implicit_limit(draft: Draft, attempts: Column, index_predicates: list[str]) -> None:
     """Draft a limit that no column has, if an index names it, or the jobs that were given up agree on it."""
-    if limits and (found := re.search(rf"(?<!\w){re.escape(attempts.quoted)} <(=?) (\d+)", limits[0])):
-        most, source = int(found[2]) + bool(found[1]), "as an index suggests"
-    elif (failed := _in_states(draft, "failed")) and len(counts := draft.sample.numbers(attempts, *failed)) == 1:
-        most, source = next(iter(counts)), "like the failed ones"
+    if index_predicates and (
+        match := re.search(rf"(?<!\w){re.escape(attempts.quoted)} <(=?) (\d+)", index_predicates[0])
+    ):
+        limit, evidence = int(match[2]) + bool(match[1]), "as an index suggests"
+    elif (failed_conditions := _in_states(draft, "failed")) and len(
+        counts := draft.sample.numbers(attempts, *failed_conditions)
+    ) == 1:
+        limit, evidence = next(iter(counts)), "like the failed ones"
     else:
         return
-    if most > 0:
-        draft.set("max_attempts", sql(str(most)), f"Is every job limited to {most} attempts, {source}?")
+    if limit > 0:
+        draft.set("max_attempts", sql(str(limit)), f"Is every job limited to {limit} attempts, {evidence}?")
 
 
-def _counting_down(draft: Draft, left: Column) -> None:
+def _draft_down_counter(draft: Draft, remaining_column: Column) -> None:
     """Draft a counter of what a job has left. A column with a fixed limit gets the same keys, which fit it too."""
-    what = "retries" if _counts_retries(left) else "attempts"
-    is_clear = words.ATTEMPTS_LEFT.search(words.plain(left.name))
-    question = None if is_clear else f"Does {left.name} count the {what} that a job has left? It does not start at 0."
-    draft.set("max_attempts", sql(f"{left.quoted} + 1") if _counts_retries(left) else left.name, question)
+    unit = "retries" if _counts_retries(remaining_column) else "attempts"
+    is_clear = words.ATTEMPTS_LEFT.search(words.plain(remaining_column.name))
+    question = (
+        None
+        if is_clear
+        else f"Does {remaining_column.name} count the {unit} that a job has left? It does not start at 0."
+    )
+    draft.set(
+        "max_attempts",
+        sql(f"{remaining_column.quoted} + 1") if _counts_retries(remaining_column) else remaining_column.name,
+        question,
+    )
     if "failed" not in draft.keys:
-        test = f"{left.quoted} > 0"
-        question = f"Has a job failed permanently once {left.name} is 0? Such rows stay."
-        draft.add_condition(test if left.not_null else f"({test}) is not false", question)
+        test = f"{remaining_column.quoted} > 0"
+        question = f"Has a job failed permanently once {remaining_column.name} is 0? Such rows stay."
+        draft.add_condition(test if remaining_column.not_null else f"({test}) is not false", question)

@@ -22,7 +22,7 @@ from relay.adopt.libraries.sql_text import names_in
 
 TEXTS: Final = ("text", "character varying", "character")
 JSONS: Final = ("json", "jsonb")
-MOMENTS: Final = (*TIMES, *NUMBERS, "numeric", "double precision")
+TIME_LIKE_TYPES: Final = (*TIMES, *NUMBERS, "numeric", "double precision")
 """The types of a column with a time, which may be a number since 1970."""
 EPOCH_S: Final = 1e9
 """A number of seconds that every time since 1970 in a queue exceeds, and no duration does."""
@@ -47,7 +47,7 @@ class Draft:
         """The question that the user must answer, for each key that is a guess."""
         self.notes: list[str] = []
         """Sentences on what the draft could not find out."""
-        self.free = dict(definition.columns)
+        self.unused_columns = dict(definition.columns)
         """The columns that no key uses yet."""
 
     def set(self, key: str, value: Any, question: str | None = None) -> None:
@@ -72,25 +72,34 @@ class Draft:
     def add_condition(self, condition: str, question: str | None = None) -> None:
         """Add a condition to the key `where`."""
         conditions = list(filter(None, [self.keys.get("where"), condition]))
-        text = " and ".join(f"({one})" if len(conditions) > 1 and "or" in names_in(one) else one for one in conditions)
+        text = " and ".join(
+            f"({term})" if len(conditions) > 1 and "or" in names_in(term) else term for term in conditions
+        )
         self.set("where", text, question)
 
     def matching(self, names: Sequence[str] | Pattern[str], types: Collection[str] = ()) -> list[Column]:
         """Return the free columns with one of these names, the likeliest first. An enum counts as text."""
-        free = [one for one in self.free.values() if not types or ("text" if one.labels else one.type) in types]
+        unused_columns = [
+            column
+            for column in self.unused_columns.values()
+            if not types or ("text" if column.labels else column.type) in types
+        ]
         if isinstance(names, Pattern):
-            return sorted((one for one in free if names.search(plain(one.name))), key=lambda one: len(one.name))
-        return [one for name in names for one in free if plain(one.name) == name]
+            return sorted(
+                (column for column in unused_columns if names.search(plain(column.name))),
+                key=lambda column: len(column.name),
+            )
+        return [column for name in names for column in unused_columns if plain(column.name) == name]
 
     def take(self, names: Sequence[str] | Pattern[str], types: Collection[str] = ()) -> Column | None:
         """Return the first of the `matching` columns, which is then no longer free."""
-        return next(self.taken(self.matching(names, types)), None)
+        return next(self.mark_used(self.matching(names, types)), None)
 
     def take_all(self, test: Callable[[Column], object]) -> list[Column]:
-        return list(self.taken([one for one in self.free.values() if test(one)]))
+        return list(self.mark_used([column for column in self.unused_columns.values() if test(column)]))
 
-    def taken(self, columns: Iterable[Column]) -> Iterator[Column]:
-        return (self.free.pop(one.name, one) for one in columns)
+    def mark_used(self, columns: Iterable[Column]) -> Iterator[Column]:
+        return (self.unused_columns.pop(column.name, column) for column in columns)
 
     def set_column(self, key: str, names: Sequence[str], types: Collection[str] = ()) -> Column | None:
         """Set a key to the likeliest column with one of these names, and return that column."""
@@ -100,18 +109,18 @@ class Draft:
 
     @property
     def id_columns(self) -> list[str]:
-        given = self.keys["id"]
-        return [given] if isinstance(given, str) else list(given)
+        id_setting = self.keys["id"]
+        return [id_setting] if isinstance(id_setting, str) else list(id_setting)
 
     def times(self, names: Sequence[str] | Pattern[str]) -> list[Column]:
         """Return the `matching` columns that may have a point in time. A small number is rather a duration."""
         return [
-            one
-            for one in self.matching(names, MOMENTS)
-            if one.type in TIMES or not (one.type == "smallint" or 1 < self._usual_number(one) < EPOCH_S)
+            column
+            for column in self.matching(names, TIME_LIKE_TYPES)
+            if column.type in TIMES or not (column.type == "smallint" or 1 < self._typical_number(column) < EPOCH_S)
         ]
 
-    def _usual_number(self, column: Column) -> float:
+    def _typical_number(self, column: Column) -> float:
         default = column.default or ""
         return self.sample.largest(column) or (float(default) if default.isdecimal() else 0.0)
 
@@ -121,11 +130,11 @@ class Draft:
             self.set(key, column.name)
             self.need_time_zone(column)
             return
-        largest, default = self.sample.largest(column), (column.default or "").lower()
-        if not largest and (plain(column.name).endswith(("ms", "millis")) or "1000" in default):
-            largest = 1e15 if "1000000" in default else 1e12
-        _, unit, division = next(one for one in UNITS if max(largest, 0) >= one[0])
-        is_clear = largest >= EPOCH_S or "epoch" in default
+        max_value, default = self.sample.largest(column), (column.default or "").lower()
+        if not max_value and (plain(column.name).endswith(("ms", "millis")) or "1000" in default):
+            max_value = 1e15 if "1000000" in default else 1e12
+        _, unit, division = next(entry for entry in UNITS if max(max_value, 0) >= entry[0])
+        is_clear = max_value >= EPOCH_S or "epoch" in default
         question = None if is_clear else f"Does {column.name} count {unit} since 1970?"
         self.set(key, sql(f"to_timestamp({column.quoted}{division})"), question)
 
@@ -134,17 +143,23 @@ class Draft:
         if column.type != LOCAL or "time_zone" in self.keys:
             return
         defaults = [
-            one.default.lower() for one in self.definition.columns.values() if one.type == LOCAL and one.default
+            candidate.default.lower()
+            for candidate in self.definition.columns.values()
+            if candidate.type == LOCAL and candidate.default
         ]
-        written = [
-            one for one in self.definition.columns.values() if one.type == LOCAL and plain(one.name) in CREATED_AT
+        creation_columns = [
+            candidate
+            for candidate in self.definition.columns.values()
+            if candidate.type == LOCAL and plain(candidate.name) in CREATED_AT
         ]
         zones = dict.fromkeys(("UTC", self.sample.time_zone))
-        proven = [zone for zone in zones for one in written[:1] if self.sample.is_recent(one, zone)]
+        matching_zones = [
+            zone for zone in zones for candidate in creation_columns[:1] if self.sample.is_recent(candidate, zone)
+        ]
         # A default that is the local time says little if an ORM made it: Prisma's client writes UTC itself.
-        is_local = any("now()" in one and "utc" not in one for one in defaults)
-        zone = next(iter(proven), self.sample.time_zone if is_local else "UTC")
-        is_clear = proven or any("utc" in one for one in defaults)
+        is_local = any("now()" in default and "utc" not in default for default in defaults)
+        zone = next(iter(matching_zones), self.sample.time_zone if is_local else "UTC")
+        is_clear = matching_zones or any("utc" in default for default in defaults)
         question = f"Does your application write {column.name} in this zone? If not, jobs move hours early or late."
         self.set("time_zone", zone, None if is_clear else question)
 

@@ -23,20 +23,20 @@ KEY_ORDER: Final[tuple[str, ...]] = (
 
 def draft_columns(draft: Draft) -> None:
     """Draft the settings that do not depend on the sink."""
-    for part in (draft_id, draft_waiting, draft_contents):
-        part(draft)
+    for step in (draft_id, draft_waiting, draft_contents):
+        step(draft)
 
 
 def fit_to_sink(draft: Draft, sink: Mapping[str, Any]) -> None:
     """Adapt the draft to a sink with these settings, and sort it. Call this last."""
-    form = wire_format(sink)
-    if form in ("sidekiq", "celery"):
-        draft_job(draft, form)
+    format_name = wire_format(sink)
+    if format_name in ("sidekiq", "celery"):
+        draft_job(draft, format_name)
     elif template := plan_sinks.topic_template(sink):
         draft_topic(draft, template)
-    if form in ("sqs", "sns") and (key := draft.column_of("key")):
+    if format_name in ("sqs", "sns") and (key := draft.column_of("key")):
         add_header(draft, key)
-    if form == "sidekiq" and (priority := draft.column_of("priority")):
+    if format_name == "sidekiq" and (priority := draft.column_of("priority")):
         draft.notes.append(
             "Must urgent jobs overtake those that are already in Sidekiq? It has no priorities within a queue, so use "
             "separate queues, and make Sidekiq listen to both. For example: "

@@ -14,46 +14,52 @@ from relay.adopt.planning.drafts.draft import Draft, quoted, sql
 
 _WRAPPERS: Final = ("ActiveJob::QueueAdapters::SidekiqAdapter::JobWrapper", "Sidekiq::ActiveJob::Wrapper")
 _ARGUMENTS: Final = frozenset({"args", "arguments", "kwargs"})
-_RESERVED: Final = frozenset({"id", "jid", "bid", "class", "created_at", "task", "headers", "root_id", "parent_id"})
+_RESERVED_NAMES: Final = frozenset(
+    {"id", "jid", "bid", "class", "created_at", "task", "headers", "root_id", "parent_id"}
+)
 """Column names that Sidekiq or Celery would overwrite or act on."""
 
 
-def draft_job(draft: Draft, form: str) -> None:
-    """Adapt a complete draft to the wire format `form`, which is "sidekiq" or "celery"."""
+def draft_job(draft: Draft, format_name: str) -> None:
+    """Adapt a complete draft to the wire format `format_name`, which is "sidekiq" or "celery"."""
     keys, columns = draft.keys, draft.definition.columns
     headers, former_kind = keys.pop("headers", None), keys.get("kind")
     names = names_in(headers["sql"]) if isinstance(headers, dict) else columns_of(headers)
     # A part of a composite id is often the tenant.
     names.update(draft.id_columns if len(draft.id_columns) > 1 else ())
-    parts = _unpack_payload(draft, form)
+    parts = _unpack_payload(draft, format_name)
     sources = (keys.get("key"), former_kind if former_kind not in (keys.get("kind"), keys.get("queue")) else None)
     names.update(source for source in sources if isinstance(source, str))
-    if extras := [column for column in columns.values() if column.name in names]:
-        parts.append(f"jsonb_build_object({', '.join(map(_attribute, extras))})")
-        place = "job attributes, which only middleware sees" if form == "sidekiq" else "headers of the task's request"
+    if extra_columns := [column for column in columns.values() if column.name in names]:
+        parts.append(f"jsonb_build_object({', '.join(map(_attribute, extra_columns))})")
+        carrier = (
+            "job attributes, which only middleware sees"
+            if format_name == "sidekiq"
+            else "headers of the task's request"
+        )
         draft.ask(
             "headers",
-            f"Can your jobs run without {', '.join(column.name for column in extras)} among their arguments? These "
-            f"values arrive as {place}. To pass them as arguments, add them to body.",
+            f"Can your jobs run without {', '.join(column.name for column in extra_columns)} among their arguments? These "
+            f"values arrive as {carrier}. To pass them as arguments, add them to body.",
         )
     if attributes := " || ".join(parts):
-        value = attributes if form == "sidekiq" else f"jsonb_build_object('headers', {attributes})"
-        draft.set("headers", sql(f"jsonb_build_object({quoted(form)}, {value})"))
+        value = attributes if format_name == "sidekiq" else f"jsonb_build_object('headers', {attributes})"
+        draft.set("headers", sql(f"jsonb_build_object({quoted(format_name)}, {value})"))
 
 
 def _attribute(column: Column) -> str:
-    name = f"native_{column.name}" if column.name in _RESERVED else column.name
+    name = f"native_{column.name}" if column.name in _RESERVED_NAMES else column.name
     return f"{quoted(name)}, {as_json(column, 'jsonb') if plain(column.name) in HEADERS else column.quoted}"
 
 
-def _unpack_payload(draft: Draft, form: str) -> list[str]:
+def _unpack_payload(draft: Draft, format_name: str) -> list[str]:
     """Draft the class and arguments of payloads that are whole jobs. Returns the SQL of their other attributes."""
     if (column := draft.payload) is None:
         return []
     values = [content.value for content in draft.sample.contents(column) if isinstance(content, Parsed)]
     objects = [value for value in values if isinstance(value, dict)]
     job = as_json(column, "jsonb")
-    if form == "sidekiq" and _are_jobs(values, "class", "args"):
+    if format_name == "sidekiq" and _are_jobs(values, "class", "args"):
         kind = f"{job} ->> 'class'"
         wrappers = ", ".join(map(quoted, _WRAPPERS))
         _set_kind(draft, f"case when {kind} in ({wrappers}) then {job} ->> 'wrapped' else {kind} end")
@@ -64,7 +70,11 @@ def _unpack_payload(draft: Draft, form: str) -> list[str]:
             draft.keys.setdefault("order", draft.id_columns)
             draft.set("run_at", sql(f"to_timestamp(({job} ->> 'at')::float8)"))
         return [f"({job} - 'args')"]
-    if form == "sidekiq" and _are_jobs(values, "job_class", "arguments") and all("job_id" in job for job in objects):
+    if (
+        format_name == "sidekiq"
+        and _are_jobs(values, "job_class", "arguments")
+        and all("job_id" in job for job in objects)
+    ):
         _set_kind(draft, f"{job} ->> 'job_class'")
         return [f"jsonb_build_object('class', {quoted(_WRAPPERS[0])}, 'queue', {job} -> 'queue_name')"]
     is_unknown = draft.is_bridge and not values and plain(column.name) not in _ARGUMENTS

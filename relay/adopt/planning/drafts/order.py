@@ -11,9 +11,9 @@ from relay.adopt.libraries.custom_table.catalog import Column
 from relay.adopt.libraries.custom_table.checks import NUMBERS
 from relay.adopt.libraries.custom_table.options import TableOptions
 from relay.adopt.libraries.custom_table.write_order import find_counters, find_write_order
-from relay.adopt.planning.drafts.draft import MOMENTS, Draft, sql
+from relay.adopt.planning.drafts.draft import TIME_LIKE_TYPES, Draft, sql
 
-ENOUGH_OVERTAKERS: Final = 5
+MIN_OVERTAKERS: Final = 5
 """The fewest jobs that must have overtaken others in one direction to prove it."""
 CLEAR_MAJORITY: Final = 10
 """The factor by which those must outnumber the jobs that did so in the other direction."""
@@ -36,12 +36,12 @@ def draft_order(draft: Draft) -> None:
 
 def _prevent_overtaking(draft: Draft) -> None:
     """Ignore a former poller's retry time. While a row waits for it, the later rows of its key would be sent."""
-    due = draft.column_of("run_at")
-    if due and words.RETRY_TIME.search(words.plain(due.name)):
+    due_column = draft.column_of("run_at")
+    if due_column and words.RETRY_TIME.search(words.plain(due_column.name)):
         draft.remove("run_at")
-        draft.free[due.name] = due
+        draft.unused_columns[due_column.name] = due_column
         draft.notes.append(
-            f"Is {due.name} only for retries? The relay ignores it, and sends postponed rows at once, so that each key "
+            f"Is {due_column.name} only for retries? The relay ignores it, and sends postponed rows at once, so that each key "
             "keeps its order."
         )
     elif "run_at" in draft.keys:
@@ -60,7 +60,10 @@ def _write_order(draft: Draft) -> list[Any]:
         return counters[:1]
     if not (counters or options.run_at) and _has_uuid7_ids(draft):
         return list(draft.id_columns)
-    return [one if isinstance(one, str) else sql(one.sql) for one in find_write_order(draft.definition, options).order]
+    return [
+        source if isinstance(source, str) else sql(source.sql)
+        for source in find_write_order(draft.definition, options).order
+    ]
 
 
 def _has_uuid7_ids(draft: Draft) -> bool:
@@ -86,14 +89,16 @@ def _by_priority(draft: Draft, priority: Column, numbers: Collection[int]) -> li
     """Return the entry of `order` for the priority; none if nothing hints at its direction."""
     name = priority.name
     # Each index gives the direction of the priority, followed by those of its later columns.
-    indexes = [one.descending[one.columns.index(name) :] for one in draft.definition.indexes if name in one.columns]
+    index_directions = [
+        index.descending[index.columns.index(name) :] for index in draft.definition.indexes if name in index.columns
+    ]
     high_first = _high_ran_first(draft, priority)
     # An index can be read backwards, so only one that differs from its next column says much.
-    if high_first is None and any(one[0] and not any(one[1:2]) for one in indexes):
+    if high_first is None and any(directions[0] and not any(directions[1:2]) for directions in index_directions):
         high_first = True
     if high_first is not None:
         return ["-" * high_first + name]
-    if any(one[:2] == [False, False] for one in indexes):
+    if any(directions[:2] == [False, False] for directions in index_directions):
         draft.ask("order", f'Do low numbers run first, as an index suggests? If high ones do, write "-{name}".')
         return [name]
     # A default such as 100 leaves room for urgent jobs below it.
@@ -110,16 +115,22 @@ def _by_priority(draft: Draft, priority: Column, numbers: Collection[int]) -> li
 
 def _high_ran_first(draft: Draft, priority: Column) -> bool | None:
     """Return the direction in which the sampled jobs have overtaken each other; None if it is not clear."""
-    times = [one for one in draft.definition.columns.values() if one.type in MOMENTS]
-    since = next((one for one in map(draft.column_of, ("run_at", "created_at")) if one and one.not_null), None)
-    since = since or draft.column_of("created_at")
-    runs = [one for end in ("running", "done") for one in times if words.meaning_of_mark(one.name) == end]
-    if since is None:
+    times = [column for column in draft.definition.columns.values() if column.type in TIME_LIKE_TYPES]
+    queued_at = next(
+        (column for column in map(draft.column_of, ("run_at", "created_at")) if column and column.not_null), None
+    )
+    queued_at = queued_at or draft.column_of("created_at")
+    run_time_columns = [
+        column for meaning in ("running", "done") for column in times if words.meaning_of_mark(column.name) == meaning
+    ]
+    if queued_at is None:
         return None
     # A retry runs late, whatever its priority is.
     first_runs = [condition("is_first_run", attempts)] if (attempts := draft.column_of("attempts")) else []
-    for ran_at in runs:
-        high, low = draft.sample.overtakers(priority, since, ran_at, *first_runs)
-        if max(high, low) >= max(ENOUGH_OVERTAKERS, CLEAR_MAJORITY * min(high, low)):
-            return high > low
+    for ran_at in run_time_columns:
+        high_first_count, low_first_count = draft.sample.overtakers(priority, queued_at, ran_at, *first_runs)
+        if max(high_first_count, low_first_count) >= max(
+            MIN_OVERTAKERS, CLEAR_MAJORITY * min(high_first_count, low_first_count)
+        ):
+            return high_first_count > low_first_count
     return None

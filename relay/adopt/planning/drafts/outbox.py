@@ -47,18 +47,18 @@ def draft_outbox(draft: Draft) -> None:
     draft.set("native_workers", "none", None if "outbox" in words.plain(draft.table) else question)
     if "key" not in draft.keys:
         columns = [name for name in draft.definition.columns if name not in draft.id_columns]
-        likely = [name for name in columns if _KEY_CANDIDATE.fullmatch(words.plain(name))]
-        where = f"It may be {' or '.join(likely)}, or" if likely else "It may be"
+        key_candidates = [name for name in columns if _KEY_CANDIDATE.fullmatch(words.plain(name))]
+        key_hint = f"It may be {' or '.join(key_candidates)}, or" if key_candidates else "It may be"
         draft.notes.append(
-            f"Which key do the records have today? {where} a field of the headers or the payload. Set key, and order = "
+            f"Which key do the records have today? {key_hint} a field of the headers or the payload. Set key, and order = "
             '"key" in the sink. Without a key, events reach any partition in any order. Then run the plan again.'
         )
     order = draft.keys.get("order") or [*filter(None, [draft.keys.get("run_at")]), *draft.id_columns]
-    by = ", ".join(one if isinstance(one, str) else one["sql"] for one in order)
+    order_text = ", ".join(source if isinstance(source, str) else source["sql"] for source in order)
     draft.notes += [
         "Does the present producer mark or delete every row that it has sent? One that reads the WAL, or keeps its "
         "position elsewhere, does not. Then do that after you stop it, or the relay sends all those rows again.",
-        f"In which order were the events of one key written? They move by {by}. Polling keeps their order only "
+        f"In which order were the events of one key written? They move by {order_text}. Polling keeps their order only "
         "with a column that a sequence fills at the insert.",
         "Which format do your consumers expect? The draft sends the body as it is. If the present producer wraps it, "
         f"or sets the topic or headers, do the same in SQL. With Kafka, relay compare shows each difference: {GUIDE}",

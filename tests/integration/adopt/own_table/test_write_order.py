@@ -45,4 +45,4 @@ def test_the_order_and_its_doubt_need_no_privilege_on_the_table(shop):
         definition = read_definition(shop.app, ("public", f"t{nth}"))
         found = find_write_order(definition, TableOptions.model_validate({"key": "k", **settings}))
         assert found.order == tuple(order.split()), columns
-        assert doubt in found.doubt if doubt else found.doubt is None, columns
+        assert doubt in found.warning if doubt else found.warning is None, columns
