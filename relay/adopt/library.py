@@ -1,6 +1,6 @@
 """`Library`: the adapter for another project's job queue in PostgreSQL, whose jobs the relay can adopt.
 
-To write one, for a library or for a table of your own:
+To write an adapter, for a library or for a custom table:
 
 1. Subclass `Library`. Give its name, its tables with the columns that you rely on, its options, and `translate` if a
    job's body is not the payload as it stands.
@@ -38,7 +38,7 @@ Required statements:
 Optional statements:
 
 `skipped`: counts the unfinished rows that `take` and `sample` always leave out, due or not, filtered by `queues` and
-    `kinds`: schedules, members of batches, and other rows that are no ordinary job. Returns the columns of `SKIPPED`.
+    `kinds`: schedules, members of batches, and other rows that are not ordinary jobs. Returns the columns of `SKIPPED`.
 `restored`: repairs the library's other tables after a rollback has put the jobs with these `ids` back into the main
     table, as they were before `finish`. It also gets `their_kinds` and `their_queues` (text[]).
 `lock`: takes the table locks that keep the library's clean-up away from jobs during a rollback. The rollback waits
@@ -255,8 +255,10 @@ class Library:
         """
 
     def warnings(self) -> list[str]:
-        """Return a warning for each fault with which jobs still move, but less safely, such as a missing privilege
-        (see `denied`). Each names the risk and the remedy.
+        """Return a warning for each problem that makes moving jobs less safe, such as a missing privilege (see
+        `denied`).
+
+        Each warning names the risk and the remedy.
         """
         return []
 
@@ -265,7 +267,7 @@ class Library:
         return []
 
     def inspect(self, conn: psycopg.Connection[Any]) -> list[str]:
-        """Ask the database what `check` cannot tell from column types, and return a text for each problem.
+        """Run the checks that need a connection, unlike `check`, and return a text for each problem.
 
         This is called after each `check` that passes, so it must be quick, and must need no privilege on the tables.
         """
@@ -274,7 +276,7 @@ class Library:
     def hazards(self, conn: psycopg.Connection[Any], filters: Mapping[str, Any]) -> list[str]:
         """Return a text for each reason why jobs would stall, repeat or seem absent in a later step. It may read jobs.
 
-        Commands that count jobs, or start a cut-over, refuse these. A running relay does not ask.
+        Commands that count jobs or start a cut-over fail on these hazards. A running relay does not call this method.
 
         Args:
             filters: the statement parameters `queues` and `kinds`.
@@ -282,11 +284,11 @@ class Library:
         return []
 
     def for_new_rows(self) -> Self:
-        """Return the adapter whose statements go into a trigger. They must not depend on the rows that fail now."""
+        """Return an adapter for building triggers, whose statements do not depend on the currently failing rows."""
         return self
 
     def leave_out_failing_rows(self, conn: psycopg.Connection[Any]) -> Mapping[str, str] | None:
-        """After the values of some row have made a statement fail, make the statements leave out such rows.
+        """Find the rows whose values made a statement fail, and exclude them from later statements.
 
         Returns the reason for each such job by its id; None if nothing has changed, so that a retry would fail too.
         """
@@ -301,7 +303,7 @@ class Library:
         return []
 
     def keys_left_out(self) -> list[str]:
-        """Return the keys of those waiting jobs, as far as they can be read."""
+        """Return the keys of the jobs in `waiting_left_out`, except keys that cannot be computed."""
         return []
 
     def privileges(self) -> Mapping[tuple[str, str], str]:
@@ -345,7 +347,7 @@ class Library:
         return f"{self.title} allows no head start"
 
     def finishing_transaction(self) -> Composable:
-        """Return SQL for the id of the transaction that finishes job `j`, by which a rollback knows its row."""
+        """Return SQL for the id of the transaction that finishes job `j`. A rollback uses it to recognize the row."""
         return SQL(statement("adopt/polling/rows/this_transaction").strip())
 
     def names(self) -> Mapping[str, Composable]:
@@ -444,4 +446,7 @@ def unlike(relation: tuple[str, str], columns: Mapping[str, str], found: Mapping
         if actual_type is None:
             yield f"expected a column {column} in {table}, got none: this version of the library is not known"
         elif actual_type.rpartition(".")[2] not in expected_types.split("|"):
-            yield f"expected type {expected_types} of {table}.{column}, got {actual_type}: this version of the library is not known"
+            yield (
+                f"expected type {expected_types} of {table}.{column}, got {actual_type}: "
+                "this version of the library is not known"
+            )

@@ -23,7 +23,9 @@ if TYPE_CHECKING:
 Identifier = Annotated[str, Field(min_length=1, max_length=63)]
 Text = Annotated[str, Field(min_length=1)]
 AHEAD_WITHOUT_WORKERS: Final = 100_000
-"""The default of `ahead` for an outbox. A sink can work around a slow key only with the messages that it can see."""
+"""The default of `ahead` for an outbox. It is large, because a sink can get past a slow key only if messages of other
+keys have already moved into the outbox.
+"""
 
 
 class AdoptKeys(Frozen):
@@ -141,7 +143,7 @@ class AdoptionSettings(AdoptKeys):
     at: Any = Field(exclude=True, repr=False)
     """The value of `adapter`. The tests of third-party adapters use this name."""
     has_default_ahead: bool = Field(default=False, exclude=True)
-    """True if the configuration does not set `ahead`, which is then only the upper limit of a smaller buffer."""
+    """True if `ahead` is not configured. The relay then buffers only what it can send soon, up to `ahead`."""
     cutover: CutoverSettings | None = Field(default=None, exclude=True)
     """The `[cutover.NAME]` settings. If they exist, no job moves until `relay cutover set` gives a share."""
 

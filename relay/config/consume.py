@@ -1,4 +1,4 @@
-"""The key `consume` of a local sink, which ties it to the sink of a broker."""
+"""Reads and checks `consume`, the setting with which a local sink reads jobs from another sink's broker."""
 
 from __future__ import annotations
 
@@ -47,13 +47,13 @@ def ordered_consumers(sources: Sources, name: str) -> dict[str, Consume]:
 
 
 def written_for(sources: Sources, name: str) -> Any:
-    """Return all that the settings of a sink follow from, to detect a change."""
+    """Return all raw values on which a sink's settings depend. Callers compare the results to detect a change."""
     sink, source = sources.expanded("sinks", name), sources.expanded("sinks", source_name(sources, name) or "")
     return sink, source, is_consumed(sources, name), ordered_consumers(sources, name)
 
 
 def open_source(sink: SinkSettings) -> Source:
-    """Return a source for the `lag` or the `rewind` of a sink that has a `source`. Close it afterwards."""
+    """Open a consuming sink's broker source, to read its lag or to rewind it. The caller must close the source."""
     broker = cast(SinkSettings, sink.source)
     return cast(Consumable, broker.sink_class(broker.config)).source(sink.subscription, Owner())
 
@@ -65,7 +65,7 @@ def with_source(
 
     Args:
         read: reads the settings of another sink.
-        check: False if the keys of brokers may be incomplete.
+        check: False skips the checks that build a broker's sink, because its settings may be incomplete.
     """
     path = ("sinks", sink.name)
     if sink.for_handlers and not issubclass(sink.sink_class, ForHandlers):

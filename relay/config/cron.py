@@ -1,7 +1,7 @@
-"""Cron expressions as people write them, and the ticks that they stand for.
+"""Parses cron expressions, and computes their scheduled times (ticks).
 
-cronsim parses and steps, with the rules of Debian's cron for daylight saving time. croniter would give a daily job two
-ticks on the night on which an hour is repeated. A `ValueError` describes the expected value.
+The module uses cronsim, which follows Debian's cron for daylight saving time. croniter would run a daily job twice on
+the night when an hour repeats. The text of each `ValueError` describes the expected value.
 """
 
 from __future__ import annotations
@@ -67,7 +67,8 @@ class Timetable:
         start = moment.replace(second=0, microsecond=0) - SECOND
         for minute in CronSim(self._minutes, start.astimezone(self.zone)):
             for second in self._seconds:
-                # In a repeated hour, cronsim also gives times of the first pass.
+                # When the clocks go back, cronsim also yields times from the hour's first pass, which may be in the
+                # past.
                 if (tick := minute.astimezone(UTC) + second * SECOND) > moment:
                     yield (moment := tick)
 
@@ -82,9 +83,9 @@ class Timetable:
         return tick.astimezone(self.zone).isoformat()
 
     def own_time(self, tick: datetime, local: str | None) -> datetime:
-        """Return this host's time for a tick that a host with other rules for the zone may have planned.
+        """Convert a tick to this host's time zone rules. The host that planned the tick may have had other tzdata.
 
-        `local` is the tick as that host saw it. If that is unknown, the nearest tick stands for it.
+        `local` is the tick's local time on that host. If it is unknown, a nearby tick of this timetable is used.
         """
         if self._is_hourly:
             return tick
@@ -106,7 +107,7 @@ class Timetable:
         return self.next_after(moment - SECOND) == moment
 
     def latest(self, tick: datetime, until: datetime) -> datetime:
-        """Return the last tick from `tick` to `until`. It bisects, because there may be millions."""
+        """Return the last tick from `tick` to `until`, by binary search, because there may be millions of ticks."""
         while self.next_after(tick) <= until:
             middle = tick + (until - tick) / 2
             next_tick = self.next_after(middle)
@@ -117,7 +118,7 @@ class Timetable:
 def expression(cron: str) -> str:
     """Return a cron expression in the form that cronsim reads: five fields, or six with the seconds first."""
     if (inline_zone := split_zone(cron)[1]) is not None:
-        raise ValueError(f'one time zone, but this has "{zone_name(inline_zone)}" and another stands beside it')
+        raise ValueError(f'one time zone, but this has "{zone_name(inline_zone)}" and a second zone is also given')
     text = re.sub(" ?, ?", ",", " ".join(cron.lower().split()))
     text = translated(re.sub("[a-z]{4,}", _short_name, _SHORTHANDS.get(text, text)))
     fields = text.upper().split()
@@ -127,7 +128,8 @@ def expression(cron: str) -> str:
             "six with the second first, "
             f"or one of {', '.join(_SHORTHANDS)}"
         )
-    # Some libraries have the second or the year last, and Quartz counts the days from Sunday = 1.
+    # A number in the last of six fields is ambiguous: some libraries put the second or the year there, and Quartz
+    # counts weekdays from Sunday = 1.
     if len(fields) == 6 and re.search(r"(?<!#)\d", fields[-1]):
         raise ValueError("the second as the first of six fields, and the day of the week as the last, by name (MON)")
     for index in (-3, -1):
@@ -138,8 +140,8 @@ def expression(cron: str) -> str:
     try:
         next(parsed := CronSim(" ".join(fields), _ANY_TIME))
     except (CronSimError, StopIteration):
-        raise ValueError("a date that exists: these days never come in these months") from None
-    if len(fields) == 6 and "-7" in fields[-1]:  # What is stored is read again, and six fields need the names.
+        raise ValueError("a date that exists: these days never occur in these months") from None
+    if len(fields) == 6 and "-7" in fields[-1]:  # The result is parsed again, and six fields require day names.
         days = (day if isinstance(day, tuple) else (day, 0) for day in parsed.weekdays)
         fields[-1] = ",".join(
             DAYS[day % 7] + (f"#{occurrence}" if occurrence else "") for day, occurrence in sorted(days)
@@ -148,7 +150,7 @@ def expression(cron: str) -> str:
 
 
 def _short_name(word: re.Match[str]) -> str:
-    """Shorten the name of a day or a month. A plural keeps its s, which only plain words accept."""
+    """Shorten a day or month name to three letters. A plural keeps its s, so it is valid only in an English phrase."""
     if word[0].endswith("days") and word[0][:-1] in _NAMES:
         return f"{word[0][:3]}s"
     return word[0][:3] if any(name.startswith(word[0]) for name in _NAMES) else word[0]

@@ -1,8 +1,9 @@
 """Translates other products' spellings of a timetable into a cron expression.
 
-Only the translation is stored, so the relays of every release read it. A spelling that has two meanings, or that cron
-cannot express, raises a `ValueError` that shows ours. Sources: "Using cron and rate expressions" of Amazon EventBridge,
-Quartz's "CronTrigger Tutorial", Spring's `CronExpression`, the package robfig/cron, and systemd.time(7).
+Only the translation is stored, so the relays of every release can read it. A spelling that has two meanings, or that
+cron cannot express, raises a `ValueError` that shows the supported syntax. Sources: "Using cron and rate expressions"
+of Amazon EventBridge, Quartz's "CronTrigger Tutorial", Spring's `CronExpression`, the package robfig/cron, and
+systemd.time(7).
 """
 
 from __future__ import annotations
@@ -87,7 +88,8 @@ def translated(text: str) -> str:
             raise ValueError('six fields in cron(…), with the year last, or five without cron(…), as in "0 12 * * *"')
         return _from_quartz("0", *fields)
     fields = text.split()
-    # The place of the question mark tells these from our six fields, where it would be the hour or the month.
+    # EventBridge has "?" in field 3 or 5. In the relay's six-field form, those are the hour and the month, which cannot
+    # be "?".
     if len(fields) == 6 and "?" in (fields[2], fields[4]):
         return _from_quartz("0", *fields)
     if len(fields) == 7 and "?" in (fields[3], fields[5]):
@@ -139,7 +141,8 @@ def _from_systemd(event: re.Match[str]) -> str:
         raise ValueError('a day that is counted from the start of the month, or L for its last day, as in "0 0 L * *"')
     day = "l" if day == "~1" else day.removeprefix("-")
     if days != "*" and day != "*":
-        # systemd wants both to match, and cron either. Cron can only say "the first Monday", and the like.
+        # systemd requires both day fields to match, whereas cron requires either. Cron can express the combination only
+        # in forms such as "the first Monday".
         weeks = {"1-7": "#1", "8-14": "#2", "15-21": "#3", "22-28": "#4", "~7/1": "l"}
         if day not in weeks or days.upper() not in DAYS:
             raise ValueError('either days of the week or days of the month, or a form such as "0 9 * * MON#1"')
@@ -166,7 +169,7 @@ def _split_hour_range(hours: re.Match[str]) -> str:
 
 
 def _translate_weekdays(term: str) -> str:
-    """Translate one term of days of the week that count from Sunday = 1."""
+    """Translate one term of Quartz's weekday field, in which Sunday is 1."""
 
     def index(day: str) -> int:
         return int(day) - 1 if day.isdigit() else DAYS.index(day.upper())

@@ -46,7 +46,7 @@ def load_effective(config: Path | None, env: Mapping[str, str]) -> list[Effectiv
 def effective_of_sink(settings: Settings, name: str) -> list[Effective]:
     """Return the settings of the sink `name` with secrets masked, by their keys within `[sinks.NAME]`.
 
-    Of a sink in `settings.broken`, only the keys that are written are returned; of an unknown sink, none.
+    For a sink in `settings.broken`, only the explicit settings are returned. For an unknown sink, the list is empty.
     """
     sources, root = settings.sources, ("sinks", name)
     table = _dump(settings)["sinks"].get(name) or (sources.shown(root) if name in settings.broken else None)

@@ -26,7 +26,7 @@ ROUTES_FORM: Final = 'a list of tables such as [{ kind = "order.*", sink = "orde
 _NON_SETTING_VARIABLES: Final = ("RELAY_CONFIG",)
 _FLAT_SECTIONS: Final = ("database", "run", "log", "http", "watchdog", "dashboard")
 _TABLE_CREATING_KEYS: Final = ("type", "library", "cron")
-"""The keys whose variable creates a named table."""
+"""A variable that sets one of these keys creates the named table, such as a sink, if it does not exist."""
 _JOB_OPTIONS: Final = ("removeOnComplete", "removeOnFail", "keepLogs", "stackTraceLimit", "sizeLimit")
 """BullMQ's options are the only settings with capital letters, which a variable's name cannot express."""
 # The variables ("service links") that Kubernetes sets in every pod if a service is called "relay" or "relay-…".
@@ -97,12 +97,13 @@ def apply_environment(
 
 
 def _is_near_miss(name: str, valid_names: Collection[str]) -> bool:
-    """Return whether the unknown variable `name` was probably meant as one of the `valid_names` ones."""
+    """Return whether the unknown variable `name` is probably a misspelling of one of `valid_names`."""
     rest = re.sub("^DB_", "DATABASE_", name.removeprefix(PREFIX).upper())
     first_word, _, suffix = rest.partition("_")
     if rest in ("CONFIG_FILE", "CONFIG_PATH"):
         return True
-    # The keys below these sections are not all known, and the double underscore is this product's own notation.
+    # Compare only the section if not all of its keys are known, or if the name has a double underscore, which suggests
+    # that the variable is meant for the relay.
     sections = SECTIONS if "__" in rest else (*NAMED, "routes") if suffix else ()
     return any(_are_similar(first_word, section.upper()) for section in sections) or any(
         _are_similar(rest, valid_name.removeprefix(PREFIX)) for valid_name in valid_names
@@ -121,8 +122,8 @@ def _are_similar(word: str, other: str) -> bool:
 def _setting_variables(env: Mapping[str, str]) -> list[str]:
     """Return the `RELAY_` variables that set keys, in the order to apply them.
 
-    Tables come before their keys, and those of `_TABLE_CREATING_KEYS` before other keys. `RELAY_CONFIG` and the variables that
-    Kubernetes sets for a service are left out.
+    Tables come before their keys, and those of `_TABLE_CREATING_KEYS` before other keys. `RELAY_CONFIG` and the
+    variables that Kubernetes sets for a service are left out.
     """
     variables = [
         name
@@ -162,7 +163,7 @@ def _split_first_key(node: Any, rest: str) -> tuple[str | int, str]:
     A key that the table `node` already has is returned in its configured spelling. If `node` is a list, a number is
     returned as an index.
     """
-    # Longest first: a sink's own name may hold "__".
+    # Try the longest keys first, because a sink's name may itself contain "__".
     for key in sorted(node, key=len, reverse=True) if isinstance(node, dict) else ():
         normalized_key = re.sub(r"[-.]", "_", key.lower())
         if rest == normalized_key or rest.startswith(f"{normalized_key}__"):

@@ -22,7 +22,7 @@ MAX_SECRET_MIB: Final = 1
 """The largest file that `${file:…}` reads, in MiB. A Kubernetes Secret has the same limit."""
 
 MAX_REFERENCES: Final = 100
-"""The most references in one string."""
+"""The maximum number of references in one string."""
 
 _REFERENCE: Final = re.compile(r"\$\$\{|\$\{([^}]*)\}")
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
@@ -103,7 +103,7 @@ def parse_value(text: str) -> Any:
 
 
 def parsed_or_text(text: str) -> Any:
-    """Return what `parse_value` does, or `text` if that fails. `True` and `FALSE` are booleans too."""
+    """Return the result of `parse_value`, or `text` if parsing fails. Booleans are accepted in any letter case."""
     try:
         return parse_value(text.lower() if text.strip().lower() in ("true", "false") else text)
     except BadText:
@@ -128,9 +128,9 @@ def is_verbatim(path: KeyPath) -> bool:
 def interpolate(value: Any, resolve: Callable[[str, KeyPath], str], path: KeyPath = (), *, escape: bool = True) -> Any:
     """Return `value` with each `${reference}` in its strings, at any depth, replaced by `resolve(reference, path)`.
 
-    `path` is the place of `value` in the configuration; `resolve` gets that of the string. `$${` stands for a literal
-    `${`. Inserted text is not searched for references. Inside a URL or connection string it is escaped, unless `escape`
-    is false, which is for results that are only displayed.
+    `path` is the location of `value` in the configuration; `resolve` gets the path of each string. `$${` stands for a
+    literal `${`. Inserted text is not searched for references. Inside a URL or connection string it is escaped, unless
+    `escape` is false, which is for results that are only displayed.
     """
     if isinstance(value, dict):
         return {key: interpolate(child, resolve, (*path, key), escape=escape) for key, child in value.items()}

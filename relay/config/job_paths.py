@@ -25,7 +25,7 @@ class Local(NamedTuple):
 
 
 class Path(NamedTuple):
-    """One way of a message into the local sink `sink`."""
+    """One path by which a message can reach the local sink `sink`."""
 
     sink: str
     route: Route | None

@@ -12,7 +12,7 @@ KeyPath = tuple[str | int, ...]
 MISSING: Final = object()
 
 MAX_DEPTH: Final = 100
-"""The most levels of tables and lists in the configuration, and in a header on the command line."""
+"""The maximum nesting depth of tables and lists in the configuration, and in a header on the command line."""
 
 _BARE_KEY: Final = re.compile(r"[A-Za-z0-9_-]+")
 
@@ -70,7 +70,7 @@ def too_deep(value: Any) -> bool:
 
 
 def same_word(word: str, candidates: Iterable[str]) -> str | None:
-    """Return the one of `candidates` that differs from `word` only in case, spaces, `-` and `_`. None if there is none."""
+    """Return the candidate that differs from `word` only in case, spaces, `-` and `_`; None without a clear match."""
 
     def letters(text: str) -> str:
         return re.sub(r"[\s_-]", "", text).lower()
@@ -81,7 +81,7 @@ def same_word(word: str, candidates: Iterable[str]) -> str | None:
 
 def nearest(word: str, candidates: Collection[str]) -> str:
     """Return a hint for a misspelled `word`: the most similar of `candidates`, or the whole list if none is similar."""
-    # Imported here because only a mistake needs it.
+    # difflib is imported late, because it is needed only to report an error.
     from difflib import get_close_matches
 
     matches = get_close_matches(word, candidates, n=1)

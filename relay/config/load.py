@@ -240,7 +240,8 @@ def _read_sink(sources: Sources, name: str, *, brokers: bool = True, stored: boo
     values = {**dict(keys), **{key: value for key, value in defaults.items() if key not in keys.model_fields_set}}
     sources.deprecate(path, {**keys.ignored_keys(), **(options.ignored_keys() if options else {})})
     if keys.order != "key":
-        # One worker sends an unordered backlog roughly in id order. Overlapping batches would end that unasked.
+        # With one worker, an unordered sink sends its backlog roughly in id order. Overlapping batches would lose that
+        # order, so `overlap` stays off unless the user sets it.
         values |= {"shards": 0, "strict": False, "after_dead": "skip", "overlap": keys.overlap}
     elif issubclass(sink_class, Consumable):
         values["ordered_consumers"] = ordered_consumers(sources, name)
@@ -260,7 +261,7 @@ def _require_stored(sources: Sources, name: str) -> None:
     path = ("sinks", name)
     for key in sorted(_STORED_KEYS):
         sources.require((*path, key))
-    if sources.at(*path, "order") == "key":  # It decides `awaits_consumers` of the sink that it consumes.
+    if sources.at(*path, "order") == "key":  # An ordered consumer affects its source's `awaits_consumers`.
         sources.require((*path, "consume"))
         sources.require((*path, "consume", "sink"))
 

@@ -1,4 +1,4 @@
-"""Masks secrets in text and settings before they are displayed or logged. In doubt, it masks too much."""
+"""Masks secrets in text and settings before they are displayed or logged. Ambiguous values are masked too."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _SECRET_NAME: Final = re.compile(
     r"(?i)pass|pwd|secret|token|key(?!_converter|_subject)|credential|jaas|user\.info|authorization|cookie"
 )
 _FILE_NAME: Final = re.compile(r"location|file|path|certs?$|bundle")
-# Up to the last @ of the line: a password that was not percent-encoded may hold "@", "/" and spaces itself.
+# Match up to the line's last "@", because a password that is not percent-encoded may contain "@", "/" and spaces.
 _USERINFO: Final = re.compile(r"(?<=://)([^\s/?#:@]*):.*@")
 # In a NATS URL, a login without a colon is a token.
 _TOKEN: Final = re.compile(r"\b((?:nats|tls)://)[^:@]*@(?:.*@)?", re.IGNORECASE)
@@ -28,7 +28,7 @@ _HTTP_PATH: Final = re.compile(r"(?is)(https?://[^/?#]*+[/?#]).+")
 # A webhook's URL with a mistyped scheme, or without one.
 _MALFORMED_HTTP_PATH: Final = re.compile(r"(?is)^(\W*+(?:h[a-z]*+:?/++|(?=[\w-]++\.))[^/?#]++[/?#]).+")
 _HTTP_TOKEN: Final = re.compile(r"(?i)(https?://)[^:/?#@]++@")
-# Anything else in the place of a name may be a token, or the rest of a password that was not percent-encoded.
+# Matches a plausible parameter name. Any other text may be a token, or part of a password that is not percent-encoded.
 _PARAMETER: Final = re.compile(r"([A-Za-z][A-Za-z_.-]{2,39})=")
 _PUBLIC_URLS: Final = frozenset(["queue", "source"])
 """The settings whose HTTP URL is only a name: that of an SQS queue, and the source of CloudEvents."""
@@ -70,7 +70,7 @@ def mask_wrong(names: Iterable[str], value: Any) -> Any:
         return [mask_wrong(names, child) for child in value]
     if "client" in names and not isinstance(value, bool) and not _FILE_NAME.search(names[-1]):
         return MASK
-    # Such as: olga = "her password".
+    # A user's entry may be a password by mistake, as in: olga = "her password".
     if names[:2] == ["dashboard", "users"] and names[3:] not in (["role"], ["payloads"]):
         return MASK
     if not isinstance(value, str):

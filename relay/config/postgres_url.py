@@ -30,7 +30,7 @@ _IGNORED_PARAMETERS: Final = frozenset(
     )
     for name in names.split()
 )
-"""Parameters about another client's pool, statements or default schema. None decides the server or the encryption."""
+"""Parameters for another client's pool, statements or default schema. They affect neither the server nor encryption."""
 
 _NO_VERIFICATION: Final = "sslfactory=org.postgresql.ssl.NonValidatingFactory"
 _RENAMED_PARAMETERS: Final = {"applicationname": "application_name", "connecttimeout": "connect_timeout"}
@@ -47,7 +47,8 @@ _REPLACED_PARAMETERS: Final = {
 def libpq_url(url: str) -> str:
     """Return `url` with libpq's scheme and parameters, and without whitespace or quotes around it.
 
-    Anything that is no PostgreSQL URL is returned unchanged, and so is an unknown parameter, which libpq then refuses.
+    Anything that is not a PostgreSQL URL is returned unchanged, and so is an unknown parameter, which libpq then
+    refuses.
     """
     match = _URL.fullmatch(url.strip())
     if match is None:

@@ -1,4 +1,4 @@
-"""Queues: local sinks that name neither `jobs` nor `handlers`, and so take their keys from the other local sinks."""
+"""Completes queues: local sinks without `jobs` or `handlers`, which inherit settings from the other local sinks."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ Table = dict[str, Any]
 UNINHERITED_KEYS: Final = frozenset(
     {"consume", "runs_twice", "concurrency", "workers", "batch_messages", "rate", "burst", "slow_start", "window"}
 )
-"""The keys that a queue does not take: where its messages come from, and how many it runs."""
+"""The settings that a queue never inherits, because they define a sink's source and capacity."""
 DEPENDENT_KEYS: Final = {"jobs_per_process": "executor", "after_dead": "order", "shards": "order", "strict": "order"}
-"""The keys that a queue does not take if it sets the key on which they depend."""
+"""Maps a setting to the one that it depends on. A queue that sets the latter does not inherit the former."""
 
 
 def complete_queues(tree: Table) -> None:
-    """Give each queue of an unvalidated configuration the keys that it does not set itself."""
+    """Add the inherited settings to each queue of an unvalidated configuration."""
     sinks = tree.get("sinks")
     tables = [sink for sink in sinks.values() if isinstance(sink, dict)] if isinstance(sinks, dict) else []
     local_sinks = [sink for sink in tables if str(sink.get("type")).strip().lower() == "local"]
@@ -31,7 +31,8 @@ def complete_queues(tree: Table) -> None:
 def _shared_keys(sinks: list[Table]) -> Table:
     """Return the modules and hooks of all these sinks, and the other keys on which they agree.
 
-    If their hooks differ, a queue cannot serve the jobs of each. It then gets nothing, and is invalid.
+    If the sinks have different hooks, one queue cannot run the jobs of them all. The result is then empty, so the queue
+    fails validation.
     """
     shared_settings: Table = {}
     for key in {key: None for sink in sinks for key in sink if key not in UNINHERITED_KEYS}:

@@ -22,7 +22,7 @@ RELOAD_S: Final = 240.0
 def check_region(region: str) -> str:
     """Return `region` if it is valid for `database.aws_iam_region`.
 
-    Raises `ValueError` if it is no AWS region name, or if the extra `aws-iam` is not installed.
+    Raises `ValueError` if it is not an AWS region name, or if the extra `aws-iam` is not installed.
     """
     if not re.fullmatch(r"[a-z]+(-[a-z]+)+-[0-9]+", region):
         raise ValueError('an AWS region, such as "eu-central-1"')
@@ -32,7 +32,7 @@ def check_region(region: str) -> str:
 
 
 def with_token(url: str, region: str) -> str:
-    """Return the connection string `url` with a new RDS IAM token as its password. If it has one, it is unchanged.
+    """Return `url` with a new RDS IAM token as its password. A URL that already has a password is returned unchanged.
 
     With a token, `sslmode` defaults to `require`.
 

@@ -48,7 +48,7 @@ def load_sink(type_name: str) -> type[Sink]:
 
     Raises:
         UnknownPlugIn: no such type.
-        PlugInError: its library is not installed, or its class is no sink.
+        PlugInError: its library is not installed, or its class is not a `Sink`.
     """
     sink_class, import_path = _load(GROUP, "sink type", type_name)
     if not (isinstance(sink_class, type) and issubclass(sink_class, Sink)):
@@ -82,7 +82,7 @@ def _scan(group: str, _path: tuple[str, ...]) -> dict[str, EntryPoint]:
 
 def _load(group: str, noun: str, name: str) -> tuple[Any, str]:
     if name not in installed(group):
-        _scan.cache_clear()  # It may have been installed since this relay started.
+        _scan.cache_clear()  # The plug-in may have been installed since this relay started.
     plug_ins = installed(group)
     if name not in plug_ins:
         raise UnknownPlugIn(f"an installed {noun} ({nearest(name, plug_ins)})", f'"{name}"')

@@ -1,4 +1,4 @@
-"""Finds schedules that will not do what they say. It reads the source of jobs, and imports none."""
+"""Finds schedules that are valid, but will not run as intended. Job modules are read as source, and never imported."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from sinks.basics.patterns import matches
 
 
 class Objection(NamedTuple):
-    """What is wrong with one key of a schedule."""
+    """A warning about one setting of a schedule."""
 
     schedule: str
     key: str
@@ -22,7 +22,7 @@ class Objection(NamedTuple):
 
 
 def objections(settings: Settings) -> Iterator[Objection]:
-    """Yield what is wrong with each schedule of `settings`."""
+    """Yield the warnings for all schedules in `settings`."""
     for name, schedule in settings.schedules.items():
         for key, text in dict.fromkeys(_check(schedule, settings)):
             yield Objection(name, key, text)
@@ -49,7 +49,8 @@ def _day_fields_warning(cron: str) -> str | None:
     fields = cron.split()
     days, weekdays = fields[-3], fields[-1]
     span = re.fullmatch(r"(\d+)-(\d+)", days)
-    # Spring has six fields, and wants both to match. A span of a week stands for "the first Monday", and the like.
+    # Two forms suggest that both fields are meant to match: six fields, as in Spring, which requires both, and a
+    # seven-day range, which usually means something like "the first Monday".
     if days[0] == "*" or weekdays[0] == "*" or not (len(fields) == 6 or (span and int(span[2]) - int(span[1]) == 6)):
         return None
     return (
@@ -67,7 +68,10 @@ def _consumes(sink: SinkSettings, source: SinkSettings, kind: str) -> bool:
 def _check_sink(
     schedule: Schedule, sink: SinkSettings, settings: Settings, *, is_shared: bool
 ) -> Iterator[tuple[str, str]]:
-    """`is_shared` is True if the sink reads the message from a broker, where it may be meant for another program."""
+    """Yield a (setting, warning) pair for each mismatch between the schedule and the sink.
+
+    `is_shared` is True if the sink reads the message from a broker, where it may be meant for another program.
+    """
     if sink.type == "local":
         # Imported here because only a local sink needs it.
         from sinks.local.options import LocalOptions
@@ -82,7 +86,8 @@ def _check_sink(
                 for error in _argument_errors(schedule.payload, job.parameters, job.required, job.takes_any):
                     yield "payload", f"{job.function} {error}"
                 sink = settings.sinks.get(job.queue, sink) if isinstance(job.queue, str) else sink
-    # Kafka also makes the key its record's. A dedupe_key keeps runs apart in the outbox, unless a tick may wait.
+    # A key in an unordered sink needs no warning in two cases: Kafka uses it as the record's key, or a dedupe_key
+    # already prevents overlapping runs. With "replace" it does not, because a new tick can be queued during a run.
     prevents_overlap = schedule.dedupe_key is not None and schedule.on_duplicate != "replace" and not is_shared
     if schedule.key is not None and not (sink.ordered or sink.type == "kafka" or prevents_overlap):
         yield "key", f'sink "{sink.name}" keeps no order, so runs overlap: give it order = "key", or remove the key'
@@ -91,7 +96,7 @@ def _check_sink(
 def _argument_errors(
     payload: Any, parameters: tuple[str, ...], required: tuple[str, ...], takes_any: bool
 ) -> Iterator[str]:
-    """Yield why a job cannot be called with a payload. A table has arguments by name, and anything else by position."""
+    """Yield each reason why the payload does not fit a job's parameters. A dict is passed as keyword arguments."""
     if isinstance(payload, dict):
         passed_names = list(payload)
         for name in passed_names:

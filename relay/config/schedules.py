@@ -29,7 +29,7 @@ def json_text(value: Any) -> str:
     try:
         return json.dumps(value, ensure_ascii=False, allow_nan=False, default=iso)
     except ValueError:
-        raise ValueError("numbers that JSON has, so neither inf nor nan") from None
+        raise ValueError("finite numbers, as JSON supports neither inf nor nan") from None
 
 
 class Schedule(Frozen):
@@ -66,7 +66,7 @@ class Schedule(Frozen):
     @model_validator(mode="before")
     @classmethod
     def _zone_from_cron(cls, keys: Any) -> Any:
-        """Move a zone from `cron` to `timezone`. A wrong or contradicting one stays, for `expression` to refuse."""
+        """Move a zone from `cron` to `timezone`. An invalid or conflicting zone stays, so `expression` rejects it."""
         if isinstance(keys, dict) and isinstance(keys.get("cron"), str):
             cron, inline_zone = split_zone(keys["cron"])
             with suppress(ValueError):

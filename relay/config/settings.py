@@ -40,7 +40,7 @@ SHARDS: Final = 64
 """The default number of shards of an ordered sink."""
 
 MAX_PROCESSES: Final = 64
-"""The most processes of one `relay run`."""
+"""The maximum number of processes that one `relay run` starts."""
 
 UNROUTED: Final = "unrouted"
 """The name under which messages without a route are kept; no sink may have it."""
@@ -264,7 +264,7 @@ class SinkSettings(SinkKeys):
     source: SinkSettings | None = Field(default=None, exclude=True)
     """The sink whose broker this one consumes."""
     ordered_consumers: dict[str, Consume] = Field(default_factory=dict, exclude=True)
-    """By name, the key `consume` of each ordered local sink that reads this one's broker, if this is ordered."""
+    """For an ordered sink, the `consume` setting of each ordered local sink that reads its broker, by sink name."""
 
     @property
     def consume(self) -> Consume | None:
@@ -293,7 +293,7 @@ class SinkSettings(SinkKeys):
 
     @property
     def runs_jobs(self) -> bool:
-        """True if the sink calls the application's code, so that it fails to open only if that cannot be loaded."""
+        """True if the sink runs application code. Such a sink fails to open only if that code cannot be loaded."""
         return issubclass(self.sink_class, Concurrent) and not self.sink_class.has_broker
 
     @property
@@ -313,7 +313,7 @@ class SinkSettings(SinkKeys):
         return SinkConfig(self.name, self.options, self.send_timeout, self.ordered, self.client)
 
     def new_sink(self, config: SinkConfig | None = None) -> Sink:
-        """Return a new object to send with: one of `sink_class`, behind its wrapper if there is `large_payloads`."""
+        """Return a new instance of `sink_class`, wrapped in `LargePayloadSink` if `large_payloads` is set."""
         sink = self.sink_class(config or self.config)
         return sink if self.large_payloads is None else LargePayloadSink(sink, self.large_payloads)
 
@@ -332,7 +332,7 @@ class Route(Frozen):
     including, the second.
     """
     shadow: bool = False
-    """It has no effect, and is accepted for the configurations of earlier releases."""
+    """This setting has no effect, and is accepted for the configurations of earlier releases."""
 
     @field_validator("share")
     @classmethod

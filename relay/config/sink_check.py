@@ -22,7 +22,7 @@ CLIENT: KeyPath = ("client",)
 def find_problems(new_sink: Constructor, config: SinkConfig) -> Iterator[tuple[KeyPath, str]]:
     """Yield `(path, description of a valid value)` for each option that the sink's constructor rejects.
 
-    The path is relative to `[sinks.NAME]`. It connects to nothing.
+    The path is relative to `[sinks.NAME]`. No connection is opened.
     """
     reported_paths: set[KeyPath] = set()
     while problems := _try_construct(new_sink, config):
@@ -51,14 +51,14 @@ def _try_construct(new_sink: Constructor, config: SinkConfig) -> dict[KeyPath, s
         return {(error.name,): error.expected}
     except ValueError as error:
         return {CLIENT: str(error)}
-    except Exception as error:  # noqa: BLE001 - a library may raise anything over a file that is missing or no certificate
+    except Exception as error:  # noqa: BLE001 - a client library may raise any error for a bad certificate file
         error_text = f"options that the broker's library takes ({type(error).__name__}: {mask_url(str(error))})"
         return {CLIENT: error_text}
     return {}
 
 
 def _find_client_option(new_sink: Constructor, config: SinkConfig, error_text: str) -> dict[KeyPath, str]:
-    """Find the client option whose removal stops the error `error_text`. If none is identified, blame the whole `client`."""
+    """Find the client option whose removal stops the error. If there is none, report the whole `client` table."""
     suspects: list[str] = []
     for option in config.client:
         path: KeyPath = (*CLIENT, option)

@@ -110,7 +110,8 @@ class Sources:
         A reference that cannot be resolved stays as it is, and is recorded as a problem.
 
         Args:
-            needed: False records no problem for such a reference, nor later for the value that has it.
+            needed: if False, an unresolved reference is not reported, and neither are later validation errors in the
+                value that contains it.
         """
         value = find(self.tree, path)
         if value is not MISSING:
@@ -143,13 +144,13 @@ class Sources:
     def servers(self, path: KeyPath, loaded_urls: Sequence[str]) -> dict[str, Callable[[], str]]:
         """Return, by `host:port`, a function for each connection string in the list at `path`.
 
-        The function returns that string with its secrets read afresh. `loaded_urls` is the list as it was first resolved. A
-        repeated address gets its index appended, as in `host:port[1]`.
+        The function returns that string with its secrets read afresh. `loaded_urls` is the list as it was first
+        resolved. A repeated address gets its index appended, as in `host:port[1]`.
         """
         url_getters: dict[str, Callable[[], str]] = {}
         for index, url in enumerate(loaded_urls):
             name = server_name(url)
-            # Behind a pooler several servers have one address.
+            # Several servers can share one address if they are behind a pooler.
             url_getters[f"{name}[{index}]" if name in url_getters else name] = partial(
                 self.current, (*path, index), url
             )
@@ -168,7 +169,7 @@ class Sources:
         if path not in self._origins or isinstance(raw_value, str):
             return None
         text = unquoted(trimmed(self._env[self._origins[path]]))
-        with suppress(BadReference):  # `resolve` reports it.
+        with suppress(BadReference):  # `resolve` reports the error.
             text = interpolate(text, lambda reference, _: look_up(reference, self._env), path)
         return text
 
@@ -189,7 +190,7 @@ class Sources:
     def _display_value(self, path: KeyPath) -> Any:
         display_value, value = find(self._display_tree, prefix := self._supplying_path(path)), find(self.tree, path)
         if isinstance(display_value, str) and isinstance(self.at(*prefix), (list, dict)):
-            # The parsed value has the keys by which secrets are recognized.
+            # The string was parsed into a table or a list. Show the parsed value, because masking relies on its keys.
             return MASK if MASK in display_value and value is not MISSING else value
         return find(self._display_tree, path)
 
@@ -289,7 +290,7 @@ def read_sources(config: Path | None, env: Mapping[str, str], valid_keys: Mappin
     """Read the file and apply the environment's overrides. `valid_keys` has the valid keys by section, for suggestions.
 
     Raises:
-        ConfigError: the file cannot be read or is no TOML, or there is neither a file nor a database in `env`.
+        ConfigError: the file cannot be read or is not TOML, or there is neither a file nor a database in `env`.
     """
     path = config_file(config, env)
     is_explicit = config is not None or bool(env.get("RELAY_CONFIG"))

@@ -49,8 +49,8 @@ def read_text(path: Path, max_mib: int) -> str:
     """Return the text of a file or pipe without a byte-order mark, and with `\\n` for every line break.
 
     Raises:
-        OSError: it cannot be read.
-        BadText: it is larger than `max_mib` MiB, or is no text. The error does not quote it.
+        OSError: the file cannot be read.
+        BadText: the file is larger than `max_mib` MiB, or is not text. The error does not quote its content.
     """
     with open(START_FOLDER.locate(path), "rb") as file:
         data = file.read(max_mib * 2**20 + 1)
@@ -70,8 +70,8 @@ def parse_toml(text: str) -> dict[str, Any]:
     """Parse a TOML document.
 
     Raises:
-        TooDeep: it is nested too deeply to be parsed.
-        BadText: it is no TOML.
+        TooDeep: the document is nested too deeply to be parsed.
+        BadText: the document is not valid TOML.
     """
     if _LONG_KEY.search(text):
         raise TooDeep

@@ -65,7 +65,7 @@ def _misparse_problem(url: str, parts: Mapping[str, object]) -> str | None:
         return 'a ";" in the host; put spaces between the pairs' if ";" in host else None
     if "@" in host:
         return f'an "@" in the host; {_ENCODING_HINT}'
-    return None if re.fullmatch(r"[\d,]*", port) else f"a port that is no number; {_ENCODING_HINT}"
+    return None if re.fullmatch(r"[\d,]*", port) else f"a port that is not a number; {_ENCODING_HINT}"
 
 
 def _explain_libpq_error(text: str, url: str) -> str:
@@ -86,7 +86,7 @@ def _explain_libpq_error(text: str, url: str) -> str:
         return (
             f'{description}; the nearest is "{close_matches[0]}"'
             if close_matches
-            else f"{description}; libpq's own are such as sslmode"
+            else f"{description}; use libpq's parameters, such as sslmode"
         )
     return f"{description}; {_ENCODING_HINT if '://' in url else _QUOTING_HINT}"
 

@@ -193,7 +193,8 @@ def _build_from_valid_keys(model: type[M], table: Mapping[str, Any], errors: lis
     fields = fields_of(model)
     with suppress(ValidationError):
         return model.model_validate(valid_values)
-    # A key may depend on an invalid one, as `burst` does on `rate`. The others must not fall back to their defaults.
+    # A valid key may depend on an invalid one, as `burst` does on `rate`. Add the keys one at a time, so that only such
+    # dependent keys fall back to their defaults.
     instance, accepted_values = (
         None,
         {key: value for key, value in valid_values.items() if key in fields and fields[key].is_required()},

@@ -30,7 +30,8 @@ def convert_texts(sources: Sources, path: KeyPath, annotations: list[Any]) -> No
             if Any in members
             else _convert_typed(text, members, sources.at(*path))
         )
-        # A table that is parsed already has its references resolved, and other variables may have added keys.
+        # Keep a value that already has the right type: a parsed table has its references resolved, and other variables
+        # may have added keys to it.
         if type(value) is not type(sources.at(*path)):
             put(sources.tree, path, value)
     value = sources.at(*path)
@@ -61,7 +62,8 @@ def _convert_untyped(sources: Sources, path: KeyPath, text: str) -> Any:
     is_built_in = is_option and sources.at(*path[:2], "type") in tuple(EXTRAS)
     if (is_option and is_verbatim(path)) or (is_built_in and _IDENTIFIER.search(str(path[-1]))):
         return text
-    # A plug-in may rely on getting text. So may an option whose text a number would change, such as "1.10".
+    # Convert to a number only for built-in sinks, because a plug-in may expect text, and only if the number has the
+    # same spelling, which "1.10" does not.
     if is_built_in and isinstance(value, (int, float)) and json.dumps(value) == text.strip().lower():
         return value
     return text if sources.is_quoted(path) else sources.at(*path)

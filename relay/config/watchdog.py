@@ -79,6 +79,6 @@ def runs_with_relay(sources: Sources) -> bool:
     """Return whether `relay run` also runs the watchdog (`watchdog.with_run`). No other key or secret is read.
 
     Raises:
-        ConfigError: it is neither true nor false.
+        ConfigError: the value is not a boolean.
     """
     return build_one_key(sources, WatchdogSettings, SECTION, "with_run").with_run

@@ -48,12 +48,12 @@ def looks_like_zone(word: str) -> bool:
 
 
 def misreading(name: str) -> str | None:
-    """Return how the zone `name` differs from what people take it for, or None if it does not."""
+    """Return a warning if the zone `name` is commonly misunderstood; otherwise None."""
     if region := _REGIONS.get(name.upper()):
         return f'"{name}" is a fixed offset, without summer time: name a region, such as "{region}", or "UTC"'
     if offset := re.fullmatch(r"Etc/GMT([+-])([1-9]\d?)", name):
         side = "behind" if offset[1] == "+" else "ahead of"
-        return f'"{name}" is {offset[2]} h {side} UTC, against its sign, and has no summer time: name a region'
+        return f'"{name}" is {offset[2]} h {side} UTC, despite its sign, and has no summer time: name a region'
     return None
 
 
@@ -73,5 +73,5 @@ def _find_zone_name(spelling: str) -> str | None:
 
 @cache
 def _names() -> frozenset[str]:
-    # "localtime" is another zone on each host.
+    # "localtime" is excluded, because it means a different zone on each host.
     return frozenset(available_timezones() - {"localtime"})

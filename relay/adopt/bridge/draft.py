@@ -27,7 +27,7 @@ SINK_PREFIX: Final = "sink."
 _HARMLESS_SETTINGS: Final = frozenset(
     {"waiting", "failed", "empty", "key", "priority", "order", "attempts", "max_attempts", "queue"}
 )
-"""The settings for which a wrong guess loses nothing. At worst, rows stay in the table, or change their order."""
+"""The settings for which a wrong guess loses no data. At worst, rows stay in the table or are sent out of order."""
 
 
 @dataclass
@@ -81,7 +81,7 @@ def draft_bridge(
             raise ActionRequired(IS_CAPTURED)
         draft = Draft(table[1], definition, sample, is_bridge=True)
         if isinstance(key := adoption_answers.get("key"), str) and key in definition.columns:
-            draft.set("key", key)  # The drafted order depends on it.
+            draft.set("key", key)  # The drafted order depends on the key.
         draft_columns(draft)
         fit_to_sink(draft, sink)
     if definition.runs_untrusted_code(" ".join(strings_of(draft.keys))):
@@ -131,7 +131,7 @@ def _apply_answers(draft: Draft, answers: Mapping[str, Any]) -> None:
         draft.guesses.pop("headers", None)
     if "left_behind" in answers:
         return
-    # An answer can give a column a use, or take its only use away.
+    # An answer can start using a column, or replace the only setting that used one, so `left_behind` is recomputed.
     done_setting = draft.keys.get("done")
     used_columns = columns_in(draft.keys).union(done_setting if isinstance(done_setting, dict) else ())
     displaced_columns = sorted(drafted_columns - used_columns)

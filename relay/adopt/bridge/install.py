@@ -1,4 +1,7 @@
-"""Installs what bridges need in the database. It only adds, is safe to repeat, and may run in several processes."""
+"""Installs the database objects that bridges need.
+
+The setup only adds objects, is idempotent, and may run in several processes at once.
+"""
 
 from __future__ import annotations
 
@@ -30,9 +33,9 @@ class Step(NamedTuple):
 
     sql: str
     is_required: bool
-    """False if the bridge works without it, but more slowly."""
+    """False if the bridge also works without this step, although more slowly."""
     is_automatic: bool
-    """False if this role may not run it, or if it would block the application."""
+    """False if this role may not run the statement, or if the statement would block the application."""
     is_concurrent: bool = False
 
 
@@ -59,7 +62,7 @@ def owner_script(steps: Sequence[Step]) -> str:
 
 
 def needs_migration(database: Database) -> bool:
-    """Return whether the schema is missing or old. That is unknown, and False, for a role without access to it."""
+    """Return whether the relay's schema is missing or outdated; False if this role lacks the privileges to check."""
     try:
         schema.check_version(database)
     except SchemaMismatch:
@@ -77,7 +80,7 @@ def table_steps(database: Database, table: tuple[str, str], *, deletes: bool = T
 
 
 def pending_steps(database: Database, adoption: AdoptionSettings) -> list[Step]:
-    """Return all that a bridged table lacks. Raises `ActionRequired` if the adoption does not fit the table."""
+    """Return a table's remaining setup steps. Raises `ActionRequired` if the adoption does not fit the table."""
     table = Table.of(adoption.adapter)
     with database.transaction() as conn:
         conn.execute(statement("adopt/inventory/report/begin"))
@@ -101,7 +104,7 @@ def pending_steps(database: Database, adoption: AdoptionSettings) -> list[Step]:
 def install(
     database: Database, settings: Settings, bridges: Sequence[AdoptionSettings], on_notice: NoticeCallback
 ) -> list[Step]:
-    """Install the schema, the sinks, and what the tables of `bridges` lack. Returns the optional steps that remain.
+    """Install the schema and the sinks, and prepare the tables of `bridges`. Returns the optional steps that remain.
 
     Raises:
         OwnerNeeded: this role may not take a required step.
@@ -112,7 +115,8 @@ def install(
 
     try:
         if needs_migration(database):
-            # Only the first of several replicas migrates. The others would renew the grants while it is running.
+            # If several relays start together, only the first migrates. A second migration would renew the grants while
+            # the first relay is already running.
             with only_builder(database.connection(), database.query_apart, on_notice):
                 if needs_migration(database):
                     schema.migrate(database, on_notice=on_notice)

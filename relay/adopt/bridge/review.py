@@ -1,4 +1,4 @@
-"""Reads what a bridge will do, for the user to check before it runs. It changes and sends nothing."""
+"""Previews a bridge, so that the user can check it before it runs. Nothing is changed or sent."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ SAMPLE_ROWS: Final = 1000
 
 @dataclass
 class Review:
-    """The field names are JSON keys of `relay init`."""
+    """The preview of a bridge. The field names are JSON keys of `relay init`."""
 
     example: dict[str, Any]
     """A row as its consumer would receive it. It is empty if the table has no row that can be sent."""
@@ -46,7 +46,7 @@ class Review:
     scheduled: int
     failed: int
     running: int
-    """This and `failed` count rows that stay in the table."""
+    """The number of rows that are marked as running. Like failed rows, they stay in the table."""
     done: Any
     """The adoption's setting: "delete", or the new values of a sent row."""
     unsent_columns: list[str]
@@ -105,13 +105,16 @@ def _describe(group: Skipped) -> str:
 
 
 def _sample_messages(database: Database, adoption: AdoptionSettings) -> list[tuple[str, Message]]:
-    """Return some waiting rows as messages, by id. If none waits because the old reader keeps up, any rows will do."""
+    """Return a sample of the waiting rows as (job id, message) pairs.
+
+    If no row is waiting, because the old poller keeps up, the sample is taken from all rows instead.
+    """
     table = Table.of(adoption.adapter)
     messages = []
     with database.transaction() as conn:
         conn.execute(statement("adopt/inventory/report/begin"))
         pages = list(sampled(conn, adoption, SAMPLE_ROWS))
-        # The configuration's SQL need not work for finished rows.
+        # The configured SQL expressions may fail for finished rows. The sample then stays empty.
         with suppress(psycopg.DataError), conn.transaction():
             pages = pages or list(sampled(conn, adoption, SAMPLE_ROWS, waiting=TRUE, order=SQL("null::integer")))
         jobs = [sampled_job(row) for page in pages for row in page if row["body"] is not None]

@@ -20,7 +20,10 @@ from relay.config.adoptions import AdoptionSettings
 from relay.telemetry.source_tables import MOST_COUNTED
 
 SMALL_TABLE_BYTES: Final = 8 * 2**20
-"""The size up to which a health check searches a table itself. No index finds a state that nobody has listed."""
+"""The size of the largest table that a health check searches.
+
+The search may need a full scan, because no index covers states that the configuration does not list.
+"""
 _FINAL_STATES: Final = [
     *(state for meaning in ("done", "failed", "withheld") for state in words.STATES[meaning]),
     *("true", "skipped", "ignored", "expired", "archived"),
@@ -31,7 +34,7 @@ _FALSE: Final[Composable] = SQL("false")
 
 class Abandoned(NamedTuple):
     rows: int
-    """Their number, up to `MOST_COUNTED`."""
+    """The number of abandoned rows, capped at `MOST_COUNTED`."""
     text: str
     """A line for an operator, with some ids and the remedy."""
 
@@ -42,7 +45,7 @@ def is_small(conn: psycopg.Connection[Any], table: Table) -> bool:
 
 
 def find_abandoned(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> Abandoned | None:
-    """Search the adoption's custom table, which may read all of it. Call `table_checks.check` first."""
+    """Search a custom table for abandoned rows, which may need a full scan. Call `table_checks.check` first."""
     table = Table.of(adoption.adapter)
     options, sql = table.options, table.sql
     conditions = sql.waiting_by_source()
@@ -95,13 +98,14 @@ def find_abandoned(conn: psycopg.Connection[Any], adoption: AdoptionSettings) ->
     ordering_note = ordering_note if options.key else ""
     return Abandoned(
         row_count,
-        f"rows with {' or '.join(symptoms)} are never sent: {row_count:,}, with ids such as {', '.join(ids)}. {ordering_note}"
+        f"rows with {' or '.join(symptoms)} are never sent: {row_count:,}, with ids such as {', '.join(ids)}. "
+        f"{ordering_note}"
         f"Once their poller has stopped, reset them so that they wait again, or mark them as sent{final_state_hint}",
     )
 
 
 def _lock_columns(table: Table, source: Source) -> list[str]:
-    """Return the columns of a condition if they only say that a worker has the row, and otherwise none."""
+    """Return the columns of a condition if all of them are lock markers, such as `locked_by`; else an empty list."""
     options = table.options
     columns = sorted(columns_of(source) & table.installed.get(table.table, {}).keys())
     are_locks = all(
@@ -109,7 +113,7 @@ def _lock_columns(table: Table, source: Source) -> list[str]:
         and options.changes.get(column, NULL) in (NULL, False)
         for column in columns
     )
-    # A lease ends by itself.
+    # A lease or another time-dependent condition expires by itself, so it cannot leave a row locked forever.
     return (
         columns if are_locks and source not in (options.state, options.locked_until) and not can_change(source) else []
     )

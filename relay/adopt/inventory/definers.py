@@ -1,4 +1,7 @@
-"""Finds the `security definer` functions through which jobs come. A head start's trigger then runs as their owner."""
+"""Finds the `security definer` functions that insert jobs.
+
+The head-start trigger of such an insert runs as the function's owner, so that role needs the trigger's privileges.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ def definer_warnings(conn: psycopg.Connection[Any], table: tuple[str, str], head
     schema, name = map(re.escape, table)
     pattern = rf'\binto\s+("?{schema}"?\.)?"?{name}(?![\w.])'
     functions_by_owner: dict[str, list[str]] = {}
-    # A function that runs as its caller passes the role on, so its callers are searched too.
+    # A `security invoker` function runs with its caller's role, so the functions that call it are searched too.
     while pattern:
         matching_functions = [function for function in functions if re.search(pattern, function[-1], re.IGNORECASE)]
         functions = [function for function in functions if function not in matching_functions]
@@ -26,7 +29,8 @@ def definer_warnings(conn: psycopg.Connection[Any], table: tuple[str, str], head
         pattern = "|".join(
             rf'\b{re.escape(short_name)}"?\s*\(' for short_name, _, definer, _ in matching_functions if not definer
         )
-    # A reservation's trigger is deferred. Before PostgreSQL 18, it runs as the role that commits.
+    # The trigger that reserves jobs is deferred. Before PostgreSQL 18, a deferred trigger runs as the role that
+    # commits, so the function's caller may need the privileges too.
     caller_note = ", or at the commit as the function's caller" if head_start_by == "reservation" else ""
     return [
         f"jobs come through {', '.join(sorted(set(names)))}, which is security definer. The head start's trigger "

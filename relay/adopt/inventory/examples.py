@@ -1,4 +1,4 @@
-"""One waiting job of each kind, as the adoption's sink would send it. The inventory shows them."""
+"""Builds the inventory's examples: one waiting job of each kind, as the adoption's sink would send it."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from sinks.shared.preview import preview
 MAX_EXAMPLES: Final = 20
 MASK: Final = "***"
 MAX_SHOWN_DEPTH: Final = 10
-"""The levels of arrays and objects whose shape a masked value keeps."""
+"""The nesting depth up to which a masked value still shows its structure."""
 UNMASKED_HEADERS: Final = frozenset({"queue", "adopted_from", "native_id", ATTEMPTS, MAX_ATTEMPTS, "outbox_kind"})
 """The headers that are never masked. Others may hold secrets, or quote the arguments."""
 
@@ -99,7 +99,7 @@ def _fill_example(example: Example, sink: Sink | None, message: Message, *, payl
 
 
 def _masked(value: Any, levels: int = MAX_SHOWN_DEPTH) -> Any:
-    """Return a JSON value with its arrays and its objects' names, and `MASK` for all else."""
+    """Replace each scalar in a JSON value by `MASK`, keeping the arrays and the objects' keys."""
     if isinstance(value, dict) and levels:
         return {name: _masked(item, levels - 1) for name, item in value.items()}
     if isinstance(value, list) and levels:

@@ -1,4 +1,4 @@
-"""Finds in the system catalog what a later step of a cut-over would fail on, so that the first step can name it."""
+"""Checks the system catalog for problems that would fail a later step of a cut-over, to report them early."""
 
 from __future__ import annotations
 
@@ -18,11 +18,13 @@ _UNSUPPORTED_RELATIONS: Final = {
     "f": "a foreign table: a job cannot leave it in the transaction that writes its message, so run the relay on the "
     "database that has the jobs",
 }
-"""What a relation is, and the remedy, by its `relkind`."""
+"""A description and a remedy for each unsupported kind of relation, by `pg_class.relkind`."""
 
 
 def relation_problem(conn: psycopg.Connection[Any], table: tuple[str, str]) -> str | None:
-    """Return why no cut-over can move the jobs of this relation and restore them; None if one can, or it is missing."""
+    """Return why a cut-over cannot move and restore this relation's jobs; None if it can, or if the relation is
+    missing.
+    """
     params = {"schema": table[0], "table": table[1]}
     for name, kind in conn.execute(statement("adopt/inventory/obstacles/no_table"), params):
         partition_note = "" if name is None else f"one whose part {name} is "
@@ -31,7 +33,7 @@ def relation_problem(conn: psycopg.Connection[Any], table: tuple[str, str]) -> s
 
 
 def refuse_no_table(conn: psycopg.Connection[Any], library: Library) -> None:
-    """Raise `ActionRequired` with the text of `relation_problem` for a library's main table, if there is one."""
+    """Raise `ActionRequired` if the library's main table has a `relation_problem`."""
     # The installed version can decide which relation has the jobs.
     table_checks.adapt(conn, library)
     if obstacle := relation_problem(conn, library.table):
@@ -41,13 +43,13 @@ def refuse_no_table(conn: psycopg.Connection[Any], library: Library) -> None:
 def missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[str]:
     """Return the grants without which the connected role cannot move jobs. Call `table_checks.check` first.
 
-    The list is empty unless it is a role for relays, because any reader may take an inventory.
+    The list is empty unless the role is a member of relay_worker, because read-only roles may take an inventory too.
     """
     schema, table = adoption.adapter.table
     ((is_relay, may_lock),) = conn.execute(
         statement("adopt/inventory/obstacles/role"), {"schema": schema, "table": table}
     )
-    # Without a rollback, fewer privileges may be enough.
+    # An adoption without a cut-over is never rolled back, so it may not need all the privileges.
     if not is_relay or (adoption.cutover is None and may_lock):
         return []
     return [text for text, is_missing in table_checks.grants(conn, adoption.adapter) if is_missing]

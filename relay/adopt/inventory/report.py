@@ -85,7 +85,7 @@ class Inventory:
     version: str | None = None
     """The version of the library's schema; None if it is unknown."""
     warnings: list[str] = field(default_factory=list)
-    """Warnings of jobs that move, but that the sink's usual consumers cannot run, and of a share that would be off."""
+    """Warnings about jobs that move but that consumers cannot run, and about a skewed rollout percentage."""
     examples: list[Example] = field(default_factory=list)
     """One job of each kind, as the sink would send it."""
     missing_grants: list[str] = field(default_factory=list)
@@ -115,7 +115,7 @@ def read_inventory(
     """
     library = adoption.adapter
     with _explaining_errors(adoption.adapter), database.transaction() as conn:
-        # Jobs can move from a view or a foreign table, as long as none has to return.
+        # Jobs can move out of a view or a foreign table, but the rollback of a cut-over cannot restore them there.
         if adoption.cutover is not None or library.table not in table_checks.adapt(conn, library):
             obstacles.refuse_no_table(conn, library)
         counts = _read_counts(conn, adoption)
@@ -157,8 +157,8 @@ def read_inventory(
         if example.refusal and example.refusal not in skip_reasons
     ]
     return Inventory(
-        library.name, f"{schema}.{table}", counts, len(jobs), len(jobs) < sample, skipped_groups, workers, sessions, grants,
-        schema_warnings, version, warnings, job_examples, missing_grants,
+        library.name, f"{schema}.{table}", counts, len(jobs), len(jobs) < sample, skipped_groups, workers, sessions,
+        grants, schema_warnings, version, warnings, job_examples, missing_grants,
     )  # fmt: skip
 
 
@@ -168,8 +168,8 @@ def _key_warnings(jobs: Sequence[dict[str, Any]]) -> list[str]:
     if not spread.is_skewed:
         return []
     return [
-        f"one key has {spread.top_count:,} of {spread.rows:,} jobs. All jobs of a key stay on one side, so the real share "
-        "can be far from the one that is set; if they need no order, remove key from the adoption"
+        f"one key has {spread.top_count:,} of {spread.rows:,} jobs. All jobs of a key stay on one side, so the real "
+        "share can be far from the one that is set; if they need no order, remove key from the adoption"
     ]
 
 

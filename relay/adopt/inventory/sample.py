@@ -1,4 +1,4 @@
-"""Reads some values of a table of your own, from which the plan guesses what its columns mean."""
+"""Samples the values of a custom table, from which the plan infers the meaning of its columns."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from relay.adopt.polling.reading import LenientText
 from relay.basics.statements import statement
 
 MIN_SAMPLE_ROWS: Final = 20
-"""The fewest rows whose values say something about a column."""
+"""The minimum number of rows from which conclusions about a column are drawn."""
 
 
 class Spread(NamedTuple):
-    """How the values of a column are spread over some rows."""
+    """The distribution of a column's values in the sampled rows."""
 
     rows: int
     values: int
@@ -31,7 +31,7 @@ class Spread(NamedTuple):
 
     @property
     def is_skewed(self) -> bool:
-        """True if one value has more than a tenth of the rows, and that is no accident."""
+        """True if one value fills more than a tenth of the rows, and occurs too often for that to be chance."""
         return self.top_count >= MIN_SAMPLE_ROWS / 2 and self.top_count * 10 > self.rows
 
     @property
@@ -45,14 +45,14 @@ class Spread(NamedTuple):
 
 
 def condition(name: str, column: Column, other: Column | None = None, values: Sequence[object] = ()) -> Composable:
-    """Return the condition `name` of `sample.sql` for a column. None of them runs code of the table's owner."""
+    """Return the condition `name` of `sample.sql`. These conditions never run code that the table's owner wrote."""
     return SQL(statement(f"adopt/inventory/sample/{name}")).format(
         column=raw(column.name), other=raw((other or column).name), values=literal_array(list(map(str, values)))
     )
 
 
 class Sample:
-    """The values of one table. It looks empty to a role that may not read it."""
+    """Reads sample values of one table. If the role may not read the table, the table appears empty."""
 
     def __init__(self, conn: psycopg.Connection[Any], table: tuple[str, str]) -> None:
         self._conn = conn
@@ -82,18 +82,18 @@ class Sample:
         return self._read("frequent", column)
 
     def among(self, column: Column, words: Sequence[str]) -> list[str]:
-        """Return the values of a column that are one of these words in lower case, however rare they are."""
+        """Return the column's values whose lower-case form is in `words`, however rare they are."""
         return self._read("among", column, words=list(words))
 
     def largest(self, column: Column) -> float:
-        """Return the largest of some values of a column with numbers; 0 if it has none."""
+        """Return the largest sampled value of a numeric column; 0 if there are no values."""
         return max(filter(None, self._read("largest", column)), default=0.0)
 
     def spread(self, column: Column) -> Spread:
         return Spread(*next(iter(self._read("spread", column)), (0, 0, 0)))
 
     def numbers(self, column: Column, *conditions: Composable) -> dict[int, int]:
-        """Return the numbers of some rows that meet all conditions, by their value in a column. The most come first."""
+        """Count the sampled rows that meet all conditions, by their value in `column`, the most frequent first."""
         return dict(self._read("numbers", column, {"condition": AND.join(conditions or [TRUE])}))
 
     def has_rows(self, *conditions: Composable) -> bool:
@@ -101,13 +101,16 @@ class Sample:
         return bool(self._read("has_rows", None, {"condition": AND.join(conditions or [TRUE])}))
 
     def overtakers(self, priority: Column, since: Column, ran_at: Column, *conditions: Composable) -> tuple[int, int]:
-        """Return how many jobs ran before an earlier one with a lower `priority`, and before one with a higher."""
+        """Count the jobs that ran before an older job.
+
+        Returns how many overtook a job with a lower `priority` number, and how many overtook one with a higher number.
+        """
         parts = {"since": raw(since.name), "ran_at": raw(ran_at.name), "condition": AND.join(conditions or [TRUE])}
         high, low = next(iter(self._read("overtakers", priority, parts)), (0, 0))
         return high, low
 
     def is_recent(self, column: Column, zone: str) -> bool:
-        """Return whether a column's latest time, which has no zone, is only minutes old in this zone."""
+        """Return whether the column's latest timestamp is only minutes old when it is read as a time in `zone`."""
         return self._read("is_recent", column, zone=zone) == [True]
 
     def _read(self, name: str, column: Column | None, parts: Mapping[str, Composable] = {}, **values: Any) -> list[Any]:

@@ -1,7 +1,8 @@
 """BullMQ's PostgreSQL back end: a job's name is the kind, its data the payload.
 
-An id is unique in its queue only, and one that the application chose is free again once its job is removed. So a job is
-`QUEUE:SEQ:ID` here: a later job with the same id is another message, and a rollback does not overwrite it.
+BullMQ's ids are unique only within a queue, and a custom id can be reused once its job is removed. The adapter
+therefore identifies a job as `QUEUE:SEQ:ID`, so a later job with the same id becomes a separate message, and a rollback
+does not overwrite that job.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ class BullMq(Library):
     changes = (
         "Jobs of schedulers and flows, and those with a deduplication id, stay: keep a worker for them.",
         "waitUntilFinished answers null as soon as a job has moved, before it runs.",
-        "A worker's limiter and a job's backoff are the new consumer's.",
+        "A worker's limiter and a job's backoff are up to the new consumer.",
         "promote and promoteJobs can bring back a job that is moving at that moment: it then runs on both sides.",
     )
     Options = BullMqOptions

@@ -1,4 +1,4 @@
-"""Celery on a table, by kombu's SQLAlchemy transport: a row holds a task's headers and, in base64, its body."""
+"""Celery with kombu's SQLAlchemy transport: a row holds a task's headers and its base64-encoded body."""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ The columns come from delayed_cron_job, delayed_job_groups_plugin, and the fork 
 
 
 class DelayedJobOptions(RailsOptions):
-    """Keys of `[adopt.NAME]` for Delayed Job."""
+    """Settings of `[adopt.NAME]` for Delayed Job."""
 
     max_run_time: Seconds = 14_400.0
     """Your value of `Delayed::Worker.max_run_time`. A job's lock is stale when it is older than this."""
@@ -73,7 +73,7 @@ class DelayedJob(ActiveJobLibrary):
         rules = [rule for column, rule in PLUG_INS.items() if column in types]
         if types.get("blocked") == "boolean":
             rules.append(Rule(SQL("j.blocked is not null and j.blocked"), "it is blocked"))
-        # With otherwise = "raw" this object would move, though it cannot be translated.
+        # Recurring jobs cannot be translated, but without this rule, otherwise = "raw" would still move them.
         recurring = SQL(r"j.handler like E'%%\nschedule_options:%%' and j.handler is not null")
         rules.append(Rule(recurring, "it is a schedule of delayed_job_recurring"))
         rules.append(Rule(SQL("j.run_at is null"), "it has no run_at, so no worker runs it"))

@@ -1,4 +1,4 @@
-"""django-tasks-db, the table queue of Django's tasks framework: a row becomes the message of our own backend."""
+"""django-tasks-db, the table queue of Django's tasks framework. Rows become messages for `relay.django`."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class DjangoTasksDb(Library):
     columns: ClassVar = {
         "jobs": {
             "id": "uuid",
-            "status": "character varying(10)",  # It was shorter while the states had other names.
+            "status": "character varying(10)",  # Older versions have a shorter column and other state names.
             **dict.fromkeys(("enqueued_at", "run_after", "started_at", "finished_at"), "timestamp with time zone"),
             **dict.fromkeys(("args_kwargs", "worker_ids", "return_value"), "jsonb"),
             **dict.fromkeys(("task_path", "exception_class_path", "traceback"), "text"),

@@ -26,7 +26,7 @@ CLEARED_COLUMNS: Final = ("error", "error_event", "locked_by_id", "locked_at")
 
 
 class GoodJobOptions(RailsOptions):
-    """Keys of `[adopt.NAME]` for GoodJob."""
+    """Settings of `[adopt.NAME]` for GoodJob."""
 
     preserve_job_records: bool = True
     """GoodJob's setting of the same name. If true, moved jobs are marked succeeded instead of deleted."""

@@ -68,8 +68,8 @@ class GraphileWorker(Library):
     changes = (
         "Graphile Worker's cron still adds its jobs: keep one worker with the crontab, or move the schedule.",
         "A job key ends when the job moves: remove_job finds nothing, and add_job adds a second job.",
-        "A named queue is the key of its messages. The new consumers must work off a key in order themselves.",
-        "Backoff is the new consumer's, and so is retrying only the failed items of a payload that is an array.",
+        "A named queue is the key of its messages. The new consumers must process each key in order themselves.",
+        "Backoff is up to the new consumer, and so is retrying only the failed items of a payload that is an array.",
     )
     Options = GraphileWorkerOptions
     options: GraphileWorkerOptions
@@ -90,7 +90,7 @@ class GraphileWorker(Library):
         self._has_migrations = (schema, "migrations") in found
 
     def privileges(self) -> Mapping[tuple[str, str], str]:
-        # A rollback writes tasks and queues again. In 0.13, triggers write and delete the queues.
+        # A rollback reinserts task and queue rows. In 0.13, triggers also insert and delete the queue rows.
         privileges = "select, insert, update, delete" if self._layout is TABLES_0_13 else "select, insert, update"
         relations = self.relations()
         return {**super().privileges(), **{relations[name]: privileges for name in self._layout if name != "jobs"}}

@@ -49,7 +49,7 @@ class Oban(Library):
         "Oban's cron still inserts its jobs: keep one node with that plug-in, or move the schedule.",
         "A unique job counts as completed once it has moved; one that moved while scheduled no longer counts at all.",
         "Limits of queues, and a queue's pause, are known to Oban's processes only: the relay does not follow them.",
-        "Backoff, snoozing and timeouts are the new consumer's. Oban.cancel_job does not reach a job that has moved.",
+        "Backoff, snoozing and timeouts are up to the new consumer. Oban.cancel_job cannot reach a job that moved.",
     )
     _insert_columns: Composable | None = None
 
@@ -57,7 +57,8 @@ class Oban(Library):
         self._insert_columns = written_columns(self, found, GENERATED_COLUMNS)
 
     def time_column(self) -> TimeColumn | None:
-        # `undelay` must be able to delete a row, and to insert all its columns again.
+        # A head start needs sub-second times. It also needs `undelay`, which deletes a row and reinserts all its
+        # columns.
         is_rounded = "(0)" in self.installed.get(self.table, {}).get("scheduled_at", "")
         return None if is_rounded or self._keeps_rows or self._insert_columns is None else super().time_column()
 
@@ -75,7 +76,7 @@ class Oban(Library):
     def _keeps_rows(self) -> bool:
         """True if the role may not delete jobs, so that every moved job is marked completed instead.
 
-        The guides of the relay's schema version 20 did not grant `delete`.
+        Older installations may lack `delete`, because the guides for schema version 20 did not grant it.
         """
         return (self.table, "delete") in self.denied
 

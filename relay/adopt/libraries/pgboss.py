@@ -83,7 +83,7 @@ class PgBoss(Library):
     changes = (
         "Schedules are still sent by pg-boss: keep one instance running, or move them.",
         "A job that fails after it has moved does not reach pg-boss's dead-letter queue.",
-        "Retry delays, expiration and limits of concurrency, also those of groups, are the new consumer's.",
+        "Retry delays, expiration and limits of concurrency, also those of groups, are up to the new consumer.",
         "In a queue of the policy short, the next job can be sent as soon as one has moved.",
         "cancel, update and upsert do not reach a job that has moved, and it has no output.",
     )
@@ -116,7 +116,7 @@ class PgBoss(Library):
     def _cannot_read_queues(self) -> bool:
         """True if the role may not select from pg-boss's table of queues.
 
-        The guides of the relay's schema version 20 did not grant that.
+        Older installations may lack this privilege, because the guides for schema version 20 did not grant it.
         """
         return (self.relations().get("queues"), "select") in self.denied
 
@@ -143,7 +143,7 @@ class PgBoss(Library):
             names["queues"] = SQL(statement("adopt/libraries/pgboss/no_queues"))
         for name, default in ADDED_COLUMNS.items():
             names[name] = identifier("j", name) if name in layout.columns else Literal(default)
-        # pg-boss 9 sorts its index on names by bytes.
+        # pg-boss 9 sorts its index on queue names bytewise, so only the operator ~<~ can use that index.
         names |= {"below": SQL("~<~" if layout.is_version_9 else "<"), "paused": Literal(False), "heartbeat": SQL("")}
         rules, whole = ("rules_9", "whole_9") if layout.is_version_9 else ("rules", "whole")
         optional_parts = {"paused": layout.can_pause, "heartbeat": "heartbeat_on" in layout.columns}

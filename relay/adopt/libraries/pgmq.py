@@ -53,9 +53,9 @@ class Pgmq(Library):
     other_tables = ("q_*", "a_*", "meta", THROTTLE, "topic_bindings", "template_*")
     suggested_sink: ClassVar = {"type": "redis-stream", "stream": "{kind}", "order": "key"}
     changes = (
-        "The group of a message is its key. The new consumers must work off a key in order themselves.",
+        "The group of a message is its key. The new consumers must process each key in order themselves.",
         "Messages without a group have no key, although pgmq.read_grouped treats them as one group.",
-        "Visibility timeouts and retries are the new consumer's. pgmq.delete does not reach a message that has moved.",
+        "Visibility timeouts and retries are up to the new consumer. pgmq.delete cannot reach a message that moved.",
     )
     Options = PgmqOptions
     options: PgmqOptions
@@ -83,7 +83,8 @@ class Pgmq(Library):
         self._has_throttle = (self.table[0], THROTTLE) in found
 
     def privileges(self) -> Mapping[tuple[str, str], str]:
-        # A rollback clears the archive whatever `archive` says now. Its inserts run the trigger that wakes consumers.
+        # A rollback deletes from the archive even if `archive` has since been turned off. Its inserts fire the trigger
+        # that wakes consumers, which updates the throttle table.
         archive = "select, insert, delete" if self.options.archive else "select, delete"
         throttle = {(self.table[0], THROTTLE): "select, update"} if self._has_throttle else {}
         return {**super().privileges(), self.relations()["archive"]: archive, **throttle}

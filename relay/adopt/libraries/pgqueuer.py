@@ -47,7 +47,7 @@ class PgQueuer(Library):
     other_tables = ("*pgqueuer_statistics", "*pgqueuer_schedules")
     changes = (
         "Schedules are run by PgQueuer's scheduler, not as jobs: keep it, or move them.",
-        "Limits of concurrency and retries are the new consumer's.",
+        "Limits of concurrency and retries are up to the new consumer.",
         "A dedupe_key ends when the job moves, and cancelling does not reach a job that has moved.",
         "A CompletionWatcher sees a job succeed as soon as it has moved, before it runs.",
     )

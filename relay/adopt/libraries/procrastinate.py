@@ -56,15 +56,15 @@ class Procrastinate(Library):
     suggested_sink: ClassVar = {"type": "celery"}
     changes = (
         "A Procrastinate worker still defers periodic tasks: keep one, or move the schedule.",
-        "A lock is the key of its messages, but keeps no two consumers from running them at once.",
+        "A lock is the key of its messages, but does not stop two consumers from running them at once.",
         "A queueing_lock ends when the job moves, and cancelling does not reach a job that has moved.",
-        "Retry strategies are the new consumer's. Celery workers must listen to the jobs' queues, such as default.",
+        "Retry strategies are up to the new consumer. Celery workers must listen to the jobs' queues, such as default.",
     )
     Options = ProcrastinateOptions
     options: ProcrastinateOptions
 
     def privileges(self) -> Mapping[tuple[str, str], str]:
-        # Its triggers write events, and unlink a deleted job from its schedule.
+        # Procrastinate's triggers write events, and unlink a deleted job from its schedule.
         trigger_privileges = {self.relations()["events"]: "select, insert", (self.table[0], DEFERS): "select, update"}
         return {**super().privileges(), **trigger_privileges}
 

@@ -17,7 +17,7 @@ SCHEDULER: Final = Literal("Que::Scheduler::SchedulerJob")
 
 
 class QueOptions(ActiveJobOptions):
-    """Keys of `[adopt.NAME]` for Que."""
+    """Settings of `[adopt.NAME]` for Que."""
 
     plain: bool = False
     """If true, plain `Que::Job` jobs move as well as ActiveJob jobs; if false, they are skipped.

@@ -18,7 +18,7 @@ WRAPPER: Final = Literal("ActiveJob::QueueAdapters::QueueClassicAdapter::JobWrap
 
 
 class QueueClassicOptions(ActiveJobOptions):
-    """Keys of `[adopt.NAME]` for Queue Classic."""
+    """Settings of `[adopt.NAME]` for Queue Classic."""
 
     plain: bool = False
     """If true, plain method calls (`QC.enqueue`) move as well as ActiveJob jobs; if false, they are skipped.
@@ -61,7 +61,7 @@ class QueueClassic(ActiveJobLibrary):
     def __init__(self, place: Place, options: LibraryOptions) -> None:
         super().__init__(place, options)
         if self.options.plain and place.sink_type == "sidekiq":
-            raise BadOption("plain", "this key only with another sink than Sidekiq, which runs classes and no methods")
+            raise BadOption("plain", "this key only with a sink other than Sidekiq, which cannot run method calls")
 
     def rules(self) -> Sequence[Rule]:
         rules = [Rule(SQL("j.scheduled_at is null"), "it has no scheduled_at, so no worker runs it")]
@@ -92,5 +92,8 @@ class QueueClassic(ActiveJobLibrary):
         return self.types().get("args") == "json"
 
     def _has_null(self) -> Composable:
-        """Return the SQL condition that job `j` has a null character, which json operators fail on. jsonb has none."""
+        """Return the SQL condition that the arguments of job `j` contain a NUL character.
+
+        The json operators fail on that character. A jsonb column cannot contain it.
+        """
         return SQL(r"strpos(j.args::text, E'\\u0000') > 0" if self._is_json else "false")

@@ -56,7 +56,7 @@ class River(Library):
     changes = (
         "River's leader still inserts periodic jobs: keep one client, or move the schedule.",
         "A unique job counts as completed once it has moved. While it is scheduled or retryable, it needs River.",
-        "Limits of concurrency, backoff, snoozing and timeouts are the new consumer's.",
+        "Limits of concurrency, backoff, snoozing and timeouts are up to the new consumer.",
         "JobCancel does not reach a job that has moved.",
         "Arguments that River Pro has encrypted travel as they are: leave such kinds out.",
     )
@@ -64,7 +64,7 @@ class River(Library):
     _has_migrations = True
 
     def adapt(self, found: Tables) -> None:
-        # River Pro fills this column itself, and before its migration 6 it is a generated one.
+        # River Pro fills `partition_key` itself, and before its migration 6, the column is generated.
         self._insert_columns = written_columns(self, found, ["partition_key"])
         # Applications that run River's SQL with a tool of their own may leave this table out.
         self._has_migrations = "line" in found.get(super().relations()["migrations"], ())

@@ -13,7 +13,7 @@ from relay.adopt.library import TimeColumn, is_due
 
 
 class SolidQueueOptions(RailsOptions):
-    """Keys of `[adopt.NAME]` for Solid Queue."""
+    """Settings of `[adopt.NAME]` for Solid Queue."""
 
     preserve_finished_jobs: bool = True
     """Solid Queue's setting of the same name. If true, moved jobs are marked finished instead of deleted."""
@@ -91,7 +91,7 @@ class SolidQueue(ActiveJobLibrary):
         return rules
 
     def time_column(self) -> TimeColumn:
-        """Return the column of the scheduled executions: that of the job itself hides it from no worker."""
+        """Return the time column of the scheduled executions. Workers ignore the column of the jobs table."""
         return TimeColumn(
             "scheduled_at", None if self._has_zone("scheduled", "scheduled_at") else self.options.time_zone
         )

@@ -1,4 +1,4 @@
-"""A jobs table of your own. The configuration says what its columns mean, and how a job is marked as done."""
+"""The adapter for a custom jobs table. Settings describe its columns, and how a job is marked as done."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ UNLOCKED_DELIVERY: Final = (
 
 
 class Table(Library):
-    """The adapter for a table of your own. Call `check` and `inspect` before `statement`, which needs the types."""
+    """The adapter for a custom table. Call `check` and `inspect` before `statement`, which needs the types."""
 
     name = "table"
     title = "a custom jobs table"
@@ -67,9 +67,9 @@ class Table(Library):
         """The rows that statements leave out; None while no expression fails. See `Fragments.failing`."""
         self.definition: Definition | None = None
         self.order_doubt: str | None = None
-        """Why a key's rows may not move in the order in which they were written; None if they do."""
+        """A warning if a key's rows may move out of write order; otherwise None."""
         self.floor_column: str | None = None
-        """The order column for which a mover can keep a floor; None if there is none."""
+        """The sort column for the scan floor, the lower bound at which polls start; None if no column is suitable."""
         self.has_side_effects = True
         """True if finishing a job can run a trigger or a rule."""
         self.is_partitioned = False
@@ -78,7 +78,7 @@ class Table(Library):
 
     @classmethod
     def of(cls, adapter: Library) -> Self:
-        """Return an adapter that is known to be for a custom table, with that type."""
+        """Cast an adapter that is known to be a `Table` to that type."""
         return cast("Self", adapter)
 
     @property
@@ -179,7 +179,7 @@ class Table(Library):
         return hazards
 
     def _try_expressions(self, conn: psycopg.Connection[Any], filters: Mapping[str, Any]) -> None:
-        """Bring `failing` up to date. Two statements settle the usual case, in which no row fails."""
+        """Update `failing`. In the usual case, two statements show that no row fails, so no row-by-row search runs."""
         unguarded_sql = Fragments(self.options, self._types)
         try:
             with conn.transaction():
@@ -231,7 +231,7 @@ class Table(Library):
         return TimeColumn(column, options.time_zone if self._types.get(column) == LOCAL else None)
 
     def is_delay_precise(self) -> bool:
-        """Return whether relays can know a delayed job by its time alone, without a note."""
+        """Return whether relays can recognize a delayed job by its timestamp alone, without a separate record."""
         column, delay_column = self.time_column(), self.delay_column
         return column is not None and delay_column is not None and column.name == delay_column.name
 
@@ -241,12 +241,12 @@ class Table(Library):
             return None if self._reservation_obstacle() else method
         if method == "condition":
             return method
-        # A cut-over that delays jobs already goes on doing so, with a warning.
+        # If a cut-over is already delaying jobs, it continues despite the risk, and the user gets a warning.
         column = self.delay_column
         return "delay" if column and (column.is_in_use or not self.delay_risk()) else None
 
     def delay_risk(self) -> str | None:
-        """Return what a delay may break, if the user has not yet chosen a head start; None if nothing is known."""
+        """Return the known risk of delaying jobs; None if there is none, or if the user has set `head_start_by`."""
         return self.delay_column.risk if self.delay_column and self.options.head_start_by == "auto" else None
 
     def reserves_jobs(self) -> bool:
@@ -288,8 +288,8 @@ class Table(Library):
         ]
         if definition and definition.referenced_by and not self.options.changes:
             warnings.append(
-                f"{definition.referenced_by[0]} has a foreign key to {table}. It can keep a job from moving, or delete the "
-                "rows that refer to it: set done to keep the rows of moved jobs"
+                f"{definition.referenced_by[0]} has a foreign key to {table}. It can keep a job from moving, or "
+                "delete the rows that refer to it: set done to keep the rows of moved jobs"
             )
         if definition and self.options.changes:
             warnings += [
@@ -312,7 +312,7 @@ class Table(Library):
         return isinstance(self.options.body, Expression) and bool(_WHOLE_ROW.search(self.options.body.sql))
 
     def unused_columns(self) -> list[str]:
-        """Return the columns that no key names. Their values do not move with a job."""
+        """Return the columns that no setting uses. Their values do not move with a job."""
         options = self.options
         if self.sends_whole_row:
             return []
@@ -365,14 +365,14 @@ class Table(Library):
         return part("due_soon_local" if column.type == LOCAL else "due_soon", identifier("t", column.name))
 
     def _key_blocking_sql(self, key: Composable) -> Mapping[str, Composable]:
-        """Return the SQL with which a failing row keeps its key and its place, although no expression is evaluated."""
+        """Return the SQL that lets a failing row block later jobs of its key, without evaluating its expressions."""
         sql, keys = self.sql, {row.name: row.key for row in self.failing or () if row.may_wait and row.key is not None}
         is_failing: Composable = SQL("false")
         if keys:
             names = literal_array(list(keys))
             is_failing = part("is_failing", sql.row_name(), failing=names)
             key = part("key_of_failing", sql.row_name(), key=key, failing=names, keys=literal_array([*keys.values()]))
-        # If an expression gives the order, the row's place is unknown, so it blocks all jobs of its key.
+        # If jobs are sorted by an expression, a failing row's position is unknown, so it blocks all jobs of its key.
         is_computed = any(isinstance(source, Expression) for source in self._ordered_options.sorting)
         has_unknown_position = is_failing if is_computed else SQL("false")
         return {

@@ -28,7 +28,7 @@ def problems(
 
     Args:
         stay_if: further columns that the main table must have.
-        may_be_hidden: row security is no problem, as the caller reads no jobs.
+        may_be_hidden: do not report row security, because the caller reads no jobs.
     """
     tables, secured_tables = _read_tables(conn, library)
     errors = library.check(tables) or library.inspect(conn)
@@ -55,7 +55,7 @@ def check(conn: psycopg.Connection[Any], adoption: AdoptionSettings, *, thorough
     """Adapt the adoption's library to its installed tables. Raises `ActionRequired` with all `problems`, if any.
 
     Args:
-        thorough: also refuse what would fail or mislead in a later step. That may read the whole table.
+        thorough: also check for problems that would only show in a later step. This may read the whole table.
     """
     errors = problems(conn, adoption.adapter, adoption.stay_if)
     if thorough and not errors:
@@ -70,9 +70,9 @@ def wrong_keys(database: Database, adoption: AdoptionSettings) -> list[str]:
 
 
 def refusals(database: Database, adoption: AdoptionSettings, *, reading_jobs: bool) -> list[str]:
-    """Return all that `check` refuses, or the part of it that is found without reading jobs.
+    """Return the problems that `check` would raise. Without `reading_jobs`, skip the checks that read jobs.
 
-    There is nothing while the main table cannot be reached.
+    The list is empty while the main table is missing or inaccessible.
     """
 
     def find(conn: psycopg.Connection[Any]) -> list[str]:
@@ -99,7 +99,8 @@ def hidden_rows(conn: psycopg.Connection[Any], library: Library, role: str | Non
     """Return a text for each of the library's tables in which row security may hide some jobs from a role.
 
     Args:
-        role: None is the connected role. For another role, only restrictive policies count, as no grant lifts them.
+        role: the role to check; None for the connected role. For another role, only restrictive policies are reported,
+            because no grant can lift them.
     """
     privileges = library.privileges()
     params = {
@@ -110,7 +111,8 @@ def hidden_rows(conn: psycopg.Connection[Any], library: Library, role: str | Non
     return [
         f"expected to see all rows of {table}, got row security: "
         + (
-            f"the restrictive policy {restrictive_policy} can hide jobs; exempt the relay's role from it, or give it bypassrls"
+            f"the restrictive policy {restrictive_policy} can hide jobs; exempt the relay's role from it, or give it "
+            "bypassrls"
             if restrictive_policy
             else f"its policies can hide jobs; run: create policy relay_worker on {table} to relay_worker using (true);"
         )

@@ -129,7 +129,7 @@ def _lost_headers(options: TableOptions) -> Iterator[str]:
 
 
 def _column(definition: Definition, source: Source | None) -> str | None:
-    """Return the column that a setting names, also in the draft's form for a nullable body; None for other SQL."""
+    """Return the column that a setting names, even inside a drafted `coalesce(column, ...)`; None for other SQL."""
     if not isinstance(source, Expression):
         return source
     text = re.sub(r"^coalesce\((.*), '(\{\})?'\)$", r"\1", source.sql)

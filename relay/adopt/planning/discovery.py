@@ -1,4 +1,4 @@
-"""Tells a queue from the tables beside it, such as those of results, of history and of schedules."""
+"""Distinguishes queue tables from related tables, such as those for results, history and schedules."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from relay.database.connection import Database
 
 
 def is_queue(database: Database, table: tuple[str, str], types: Mapping[str, str]) -> bool:
-    """Return whether the plan offers a table that nobody has named. `types` are those of its columns."""
+    """Return whether the plan should suggest this table as a queue. `types` maps its columns to their SQL types."""
     if not words.looks_like_queue(table[1], types):
         return False
     with database.transaction() as conn:
@@ -20,11 +20,11 @@ def is_queue(database: Database, table: tuple[str, str], types: Mapping[str, str
 
 
 def result_only_column(definition: Definition) -> str | None:
-    """Return a column that every row must have, and that only a job which has run can have; None if there is none."""
+    """Return a NOT NULL column such as `finished_at`, which shows that all rows have already run; else None."""
     for column in definition.columns.values():
         name = words.plain(column.name)
         is_end = column.type in TIMES and (words.END.search(name) or words.meaning_of_mark(name) in ("done", "failed"))
-        # A constant as the default stands for "not yet".
+        # A constant default is a placeholder for "not finished yet", so such a column proves nothing.
         if is_end and column.not_null and not (column.default or "").startswith("'"):
             return column.name
     return None

@@ -76,17 +76,17 @@ class Plan:
     problem: str | None = None
     """The reason why the queue's jobs could not be read; None if they could."""
     guesses: dict[str, str] = field(default_factory=dict)
-    """The keys of `configuration` that are guessed, each with the question that the user must answer."""
+    """The settings of `configuration` that are guessed, each with the question that the user must answer."""
     questions: list[str] = field(default_factory=list)
-    """Sentences on what only the user can know."""
+    """The questions that only the user can answer."""
     left_behind: list[str] = field(default_factory=list)
-    """The columns of a table of your own whose values do not move with a job."""
+    """The columns of a custom table whose values do not move with a job."""
     trigger: list[str] = field(default_factory=list)
-    """Those of `grants` that install the trigger for the head start."""
+    """The statements in `grants` that install the trigger for the head start."""
     claim_condition: str | None = None
     """The SQL condition to add to the workers' claim; None unless `head_start_by` chooses it."""
     warning: str | None = None
-    """What the user must know before reading on."""
+    """A warning to show before the rest of the plan."""
     indexes: list[str] = field(default_factory=list)
     """The statements for the indexes that polling needs, and the table lacks."""
     capture: Capture | None = None
@@ -100,7 +100,7 @@ class Planner:
 
     Args:
         existing: the present configuration. A plan uses its sinks and adoptions, and adds only what is missing.
-        sink_type: the type of the sink for a table of your own; None: the plan chooses one.
+        sink_type: the type of the sink for a custom table; None: the plan chooses one.
     """
 
     def __init__(self, database: Database, existing: Sources, sink_type: str | None = None) -> None:
@@ -167,7 +167,9 @@ class Planner:
         return None
 
     def _plans_if_installed(self, name: str) -> list[Plan]:
-        """Return the plans for a library. A package that its adapter lacks matters only if it seems in use."""
+        """Return the plans for a library. If its adapter cannot be loaded, report that only if its tables seem to
+        exist.
+        """
         try:
             return list(self._library_plans(load_library(name), name, is_requested=False))
         except PlugInError as error:
@@ -284,7 +286,7 @@ class Planner:
         return plan
 
     def _plan(self, adoption: AdoptionSettings, sink: SinkSettings | None = None) -> Plan:
-        """Return a plan with all but the configuration. The jobs are checked against `sink`, if it is given."""
+        """Return a plan without its `configuration`. The jobs are checked against `sink`, if one is given."""
         library = adoption.adapter
         table = ".".join(library.table)
         changes = library.changes if adoption.cutover else ()
@@ -312,7 +314,7 @@ class Planner:
         return plan
 
     def _check_order(self, plan: Plan, adoption: AdoptionSettings) -> list[str]:
-        """Return any doubt about the order of a custom table, and add the advice on the capture trigger to `plan`."""
+        """Return any warning about a custom table's order, and add the advice on the capture trigger to `plan`."""
         library = adoption.adapter
         if not isinstance(library, Table) or (definition := library.definition) is None:
             return []
@@ -322,13 +324,13 @@ class Planner:
         if metadata.is_captured:
             plan.warning = IS_CAPTURED
         elif warning and adoption.native_workers == "none" and not find_counters(definition, library.options):
-            # With a problem, the settings from which the trigger is derived may be wrong.
+            # If the plan has a problem, its settings may be wrong, so no trigger is derived from them.
             with self._database.transaction() as conn:
                 plan.capture = None if plan.problem else plan_capture(conn, adoption, definition, metadata)
         return [warning] if warning else []
 
     def _add_grants(self, plan: Plan, adoption: AdoptionSettings) -> list[str]:
-        """Add all that the owner must run, so that a member of relay_worker can take every step, and gets its share.
+        """Add the statements that the table's owner must run: the grants for relay_worker, and the head-start trigger.
 
         Returns a warning for each role that inserts jobs, and gets no grant for the head start.
         """
@@ -363,7 +365,9 @@ class Planner:
         keys: Mapping[str, Any],
         cutover: Mapping[str, Any],
     ) -> None:
-        """Write the plan's configuration, with a sink like the `suggested_sink` one."""
+        """Write the plan's configuration. It reuses a configured sink that resembles `suggested_sink`, or adds a new
+        one.
+        """
         sink = plan_sinks.choose(self._existing, suggested_sink, any_keys=plan.library == Table.name)
         plan.existing += sink.sentences if sink else []
         adopt = {"library": plan.library, **location, "sink": sink.name if sink else plan.name, **keys}
@@ -387,7 +391,7 @@ def is_bridge(database: Database, adoption: AdoptionSettings) -> bool:
 
 
 def _explain_head_start(conn: psycopg.Connection[Any], plan: Plan, adoption: AdoptionSettings) -> None:
-    """Add what the head start of a table of your own asks of the application."""
+    """Add to `plan` the changes that a custom table's head start requires of the application."""
     method, library = head_start.method_of(adoption), adoption.adapter
     if method == "condition":
         plan.claim_condition = claim_condition.text_of(conn, adoption)
@@ -419,12 +423,12 @@ def _build_adoption(
 
 
 def _is_compared(adoption: AdoptionSettings) -> bool:
-    """Return whether the table is an outbox for Kafka, whose switch is proven first, and then made in one step."""
+    """Return whether the table is a Kafka outbox, which is checked with `relay compare` and switched in one step."""
     return adoption.native_workers == "none" and adoption.adapter.place.sink_type == "kafka"
 
 
 def _cutover_keys(adoption: AdoptionSettings) -> dict[str, Any]:
-    # Without a producer beside the relays, a head start would only put a trigger on the table.
+    # The old producer stops before the relay takes over, so a head start would only add a needless trigger.
     return {"head_start": "0s"} if _is_compared(adoption) else {}
 
 

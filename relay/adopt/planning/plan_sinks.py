@@ -1,4 +1,4 @@
-"""Chooses the sink of a plan: one that is configured already, or the keys of a new one."""
+"""Chooses the sink of a plan: either a configured sink, or the settings for a new one."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ JOB_SINKS: Final = ("sidekiq", "celery", "local")
 """The sink types whose jobs name their own queue, so that one sink can serve all jobs of an application."""
 REDIS_SINKS: Final = ("sidekiq", "celery", "redis-stream", "bullmq")
 JSON_SINKS: Final = ("sidekiq", "celery", "bullmq")
-"""The sink types that take no bytes."""
+"""The sink types that accept only JSON payloads."""
 HANDLERS_TO_FILL_IN: Final = {"*": "your_module:your_function"}
 BUILT_IN_HANDLERS: Final = {"django_tasks_db": {"*": "relay.django.local:run_task"}}
 """The handlers that the package has for a library's jobs, by the library's name."""
@@ -32,7 +32,7 @@ FOR_OWN_TABLES: Final[Mapping[str, Mapping[str, Any]]] = {
     "sqs": {"queue": "{kind}"},
     "local": {"handlers": HANDLERS_TO_FILL_IN, "concurrency": 1},
 }
-"""The sink types that a plan can draft for a table of your own, with their keys apart from the broker's address."""
+"""The sink types that a plan can draft for a custom table, with their keys apart from the broker's address."""
 TOPIC_SETTINGS: Final = {
     "kafka": ("topic", "{kind}"),
     "redis-stream": ("stream", "{sink}"),
@@ -49,7 +49,7 @@ DEFAULT_RETRY_TEXTS: Final = {
     "local": "a job gets {max_attempts} attempts",
     "sqs": "SQS repeats a failed job until the queue's redrive policy or its retention ends that",
 }
-"""What becomes of a failing job that has no limit of attempts, by sink type."""
+"""A description of how a job without an attempt limit is retried, by sink type."""
 SIDEKIQ_RETRIES: Final = 25
 
 
@@ -58,14 +58,14 @@ class Choice(NamedTuple):
 
     name: str
     sentences: list[str]
-    """What the plan says about it."""
+    """The plan's remarks about the sink."""
 
 
 def for_custom_table(keys: Mapping[str, Any], requested_type: str | None, existing: Sources) -> dict[str, Any]:
-    """Return the keys of a sink for a table of your own, whose drafted `keys` are given.
+    """Return the sink settings for a custom table. `keys` are the table's drafted settings.
 
     Args:
-        requested_type: the sink's type. None chooses that of a configured sink, or else Kafka for events, Sidekiq for jobs,
+        requested_type: the sink's type. None prefers a configured type, or else Kafka for events, Sidekiq for jobs,
             and a stream for jobs that are bytes.
     """
     unsuitable_types = JSON_SINKS if keys.get("otherwise") == "raw" else ()
@@ -83,7 +83,7 @@ def for_custom_table(keys: Mapping[str, Any], requested_type: str | None, existi
 
 
 def for_library(library: type[Library], requested_type: str | None) -> Mapping[str, Any]:
-    """Return the keys of a sink for a library's jobs: those that it suggests, unless a local sink is `requested_type`."""
+    """Return the sink settings that the library suggests, or those of a local sink if that type is requested."""
     if requested_type != "local":
         return library.suggested_sink
     handlers = {"handlers": BUILT_IN_HANDLERS.get(library.name, HANDLERS_TO_FILL_IN)}
@@ -100,9 +100,10 @@ def new_section(existing: Sources, suggested_sink: Mapping[str, Any], name: str)
 
 
 def stand_in(existing: Sources, suggested_sink: Mapping[str, Any], name: str) -> SinkSettings | None:
-    """Return the sink of a table of your own with a made-up address, to check jobs against it without a broker.
+    """Return the sink of a custom table with a made-up address, to check jobs against it without a broker.
 
-    None if it cannot be built here, as when its client library is missing. The inventory then makes these checks.
+    Returns None if the sink cannot be built, as when its client library is missing. `relay adopt inventory` makes these
+    checks later.
     """
     keys = {**keys_in_use(existing, suggested_sink), "url": "redis://localhost", "region": "us-east-1"}
     try:
@@ -130,8 +131,8 @@ def refusal(inventory: Inventory, sink: SinkSettings | None) -> str | None:
 
 
 def questions(existing: Sources, suggested_sink: Mapping[str, Any], keys: Mapping[str, Any]) -> list[str]:
-    """Return the questions about a table of your own that depend on its sink. `keys` are those of the draft."""
-    # An event has no attempts that a consumer would keep to.
+    """Return the questions about a custom table that depend on its sink. `keys` are those of the draft."""
+    # Consumers of events have no attempt limit, so ask only if the table counts attempts or the sink is for jobs.
     if "max_attempts" in keys or ("attempts" not in keys and suggested_sink["type"] not in DEFAULT_RETRY_TEXTS):
         return []
     sink = keys_in_use(existing, suggested_sink)
@@ -141,7 +142,7 @@ def questions(existing: Sources, suggested_sink: Mapping[str, Any], keys: Mappin
         retry=retry, max_attempts=max_attempts
     )
     return [
-        "After how many attempts do your workers, or their clean-up, give a job up? The table shows no limit. "
+        "After how many attempts do your workers, or their clean-up, give up on a job? The table shows no limit. "
         f'Set max_attempts = {{ sql = "N" }}. Otherwise {default_behaviour}.'
     ]
 
@@ -156,7 +157,7 @@ def topic_template(sink: Mapping[str, Any]) -> str | None:
 
 
 def keys_in_use(existing: Sources, suggested_sink: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return the keys of the configured sink that a table of your own gets, or else the `suggested_sink` ones."""
+    """Return the settings of the configured sink that a custom table would use, or else `suggested_sink`."""
     choice = choose(existing, suggested_sink, any_keys=True)
     return dict(_sinks(existing))[choice.name] if choice else suggested_sink
 
@@ -172,7 +173,7 @@ def _with_address(existing: Sources, suggested_sink: Mapping[str, Any]) -> Mappi
 
 
 def choose(existing: Sources, suggested_sink: Mapping[str, Any], *, any_keys: bool) -> Choice | None:
-    """Return the configured sink that is closest to the `suggested_sink` keys; None if none fits.
+    """Return the configured sink that is closest to `suggested_sink`; None if no sink fits.
 
     Args:
         any_keys: a sink of the right type fits, whatever its other keys are.
@@ -181,11 +182,11 @@ def choose(existing: Sources, suggested_sink: Mapping[str, Any], *, any_keys: bo
     for name, keys in _sinks(existing):
         is_celery = keys.get("type") in ("rabbitmq", "sqs") and keys.get("envelope") == "celery"
         effective_keys = {**keys, "type": "celery"} if is_celery and suggested_sink["type"] == "celery" else keys
-        # By their text, as the environment gives numbers as text.
+        # Compare the values as text, because numbers from the environment may still be strings.
         differing_keys = [
             key for key, value in suggested_sink.items() if str(effective_keys.get(key)).lower() != str(value).lower()
         ]
-        # A stream of another name has consumers that expect other messages.
+        # A sink for events must match exactly, because the consumers of another stream expect other messages.
         if "type" not in differing_keys and (any_keys or suggested_sink["type"] in JOB_SINKS or not differing_keys):
             differences_by_sink[name] = [
                 key for key in differing_keys if key not in ("stream", "queue", "handlers", "concurrency")

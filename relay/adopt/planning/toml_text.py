@@ -33,7 +33,7 @@ def toml_value(value: Any) -> str:
 
 
 def escaped(value: Any) -> Any:
-    """Return a value in whose strings the configuration's loader will find no `${…}` to expand."""
+    """Escape `${` in all strings of `value`, so that the configuration loader does not expand it."""
     if isinstance(value, Mapping):
         return {key: escaped(element) for key, element in value.items()}
     if isinstance(value, list):

@@ -99,7 +99,7 @@ class TestQueueClassic(QueueClassicSide, LibraryContract):
 
 
 def test_calls_are_refused_for_sidekiq() -> None:
-    with pytest.raises(BadOption, match="another sink than Sidekiq"):
+    with pytest.raises(BadOption, match="a sink other than Sidekiq"):
         QueueClassic(Place(sink_type="sidekiq"), QueueClassicOptions(plain=True))
 
 

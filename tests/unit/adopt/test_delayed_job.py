@@ -14,7 +14,7 @@ import pytest
 
 from relay.adopt.jobs import Content, Job, Untranslatable
 from relay.adopt.libraries.delayed_job import WRAPPER, DelayedJob, DelayedJobOptions
-from relay.adopt.libraries.ruby.active_job import DEEPEST
+from relay.adopt.libraries.ruby.active_job import MAX_DEPTH
 from relay.adopt.library import Place
 from sinks.base import Message
 from sinks.redis.sidekiq_job import JobWriter, attributes
@@ -108,8 +108,8 @@ def nested(levels: int) -> str:
 
 
 def test_data_may_be_as_deep_as_sidekiq_takes_it() -> None:
-    assert isinstance(library().translate(job(nested(DEEPEST))), Content)
-    assert isinstance(library().translate(job(nested(DEEPEST + 1))), Untranslatable)
+    assert isinstance(library().translate(job(nested(MAX_DEPTH))), Content)
+    assert isinstance(library().translate(job(nested(MAX_DEPTH + 1))), Untranslatable)
 
 
 @pytest.mark.parametrize(

@@ -136,7 +136,7 @@ def test_a_zone_in_the_expression(keys):
         ({"cron": "0 9 * * * PST"}, '"America/Los_Angeles"'),
         ({"cron": "TZ=Europe/Pariss @daily"}, '"Europe/Paris"'),
         ({"cron": "TZ=Asia/Tokyo @daily", "timezone": "UTC"}, "one time zone"),
-        ({"cron": "*-02-30"}, "never come"),
+        ({"cron": "*-02-30"}, "never occur"),
         ({"cron": "*/5 2 * 3 SUN#2", "timezone": "America/New_York"}, "summer time"),
     ],
 )

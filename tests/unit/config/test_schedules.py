@@ -75,9 +75,9 @@ def test_an_expression_as_people_write_it(written, clean):
         ("0 0 * * Mondays", "a day of the week"),
         ("*/0 * * * *", "a minute"),
         ("*/90 * * * *", "a step of at most 60 in field 1"),
-        ("0 0 30 2 *", "never come"),
-        ("0 0 31 4,6 *", "never come"),
-        ("0 0 */20 * 1L", "never come"),
+        ("0 0 30 2 *", "never occur"),
+        ("0 0 31 4,6 *", "never occur"),
+        ("0 0 */20 * 1L", "never occur"),
         # Procrastinate's seconds, and Quartz's Monday, which is Spring's Tuesday.
         ("* * * * * */5", "the second as the first"),
         ("0 0 12 ? * 2", "by name"),

@@ -32,7 +32,7 @@ SPACES = (
         ("postgresql://me:pw%@db/app", f"invalid percent-encoded token; {ENCODE}", "//me:***@db/app"),
         *([SPACES] if psycopg.pq.version() >= 180000 else []),  # An older libpq takes them.
         ("postgresql://me:p@w@db/app", f'an "@" in the host; {ENCODE}', "//me:***@db/app"),
-        ("postgresql://me:p/w@db/app", f"a port that is no number; {ENCODE}", "//me:***@db/app"),
+        ("postgresql://me:p/w@db/app", f"a port that is not a number; {ENCODE}", "//me:***@db/app"),
         ("host=db colour=red", "invalid connection option ... sslmode", "host=*** colour=***"),
         ("postgresql://db?/app=pw", "invalid URI query parameter ... sslmode", "//db?***"),
         ("host=db pasword = 'p w'", 'invalid connection option ... "password"', "host=*** pasword = ***"),

@@ -1,4 +1,4 @@
-"""Reads the definition of a table of your own from the system catalog."""
+"""Reads the definition of a custom table from the system catalog."""
 
 from __future__ import annotations
 
@@ -52,12 +52,12 @@ class Check(NamedTuple):
     sql: str
     columns: list[str]
     is_plain: bool
-    """As for an `Index`."""
+    """True if the constraint calls no user-defined code, so that any role can safely evaluate it."""
 
 
 @dataclass(frozen=True)
 class Definition:
-    """A table's columns, and what constrains or watches them."""
+    """A table's columns, indexes, constraints, rules and triggers."""
 
     is_table: bool
     """False for a view or a foreign table."""
@@ -80,7 +80,7 @@ class Definition:
         return [list(filter(None, columns)) for columns in unique_indexes if all(columns)]
 
     def runs_untrusted_code(self, sql: str) -> bool:
-        """Return whether SQL that was drafted from this definition could run code that somebody else has chosen."""
+        """Return whether SQL that was drafted from this definition could run user-defined casts or functions."""
         conditions = [index.predicate for index in self.indexes if index.predicate and not index.is_plain]
         return self.has_own_casts or any(condition in sql for condition in conditions)
 

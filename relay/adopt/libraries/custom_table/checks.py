@@ -1,4 +1,4 @@
-"""Checks the keys of a table of your own against the database, and names the cause of what would go wrong."""
+"""Validates the settings of a custom table against the database, and explains each problem."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ TYPES: Final[Mapping[str, tuple[str, ...]]] = {
     "headers": BODIES[:-1],
     "id": tuple(ID_TYPES),
 }
-"""The types that a key's column or expression may have. Other keys take any type."""
+"""The allowed SQL types of each setting's column or expression. Settings that are not listed accept any type."""
 REFUSALS: Final = (psycopg.ProgrammingError, psycopg.DataError, psycopg.IntegrityError, psycopg.NotSupportedError)
 """The errors by which PostgreSQL refuses an expression."""
 
@@ -36,7 +36,7 @@ def wrong_types(options: TableOptions, table: str, types: Mapping[Source, str]) 
     """Return a text for each missing column, and for each column or expression of a wrong type.
 
     Args:
-        types: those of the table's columns, and of the expressions that have been checked.
+        types: the SQL types of the table's columns, and of the expressions that have been checked.
     """
     sources = list(options.sources())
     missing_columns = [source for _, source in sources if isinstance(source, str) and source not in types]
@@ -46,7 +46,8 @@ def wrong_types(options: TableOptions, table: str, types: Mapping[Source, str]) 
         actual_type, name = types.get(source), f"{table}.{source}" if isinstance(source, str) else f"the SQL of {key}"
         if actual_type is not None and allowed_types and actual_type not in allowed_types:
             problems.append(
-                f"expected {name} of type {' or '.join(allowed_types)}, got {actual_type}{_remedy(key, source, actual_type)}"
+                f"expected {name} of type {' or '.join(allowed_types)}, got "
+                f"{actual_type}{_remedy(key, source, actual_type)}"
             )
         if actual_type == LOCAL and allowed_types == TIMES and options.time_zone is None:
             problems.append(f"expected the key time_zone, as {name} has none, got nothing")
@@ -94,7 +95,7 @@ class Checks:
         probes = [(key, _sql("valid", jobs=self._jobs, value=names[key])) for key in ("waiting", "running", "failed")]
         for column, value in options.changes.items():
             if not isinstance(value, Expression):
-                # An assignment also converts a number or a boolean to text.
+                # An UPDATE can assign a number or a boolean to a text column, so test the value as an untyped literal.
                 new_value = literal(str(value)) if isinstance(value, int) else self.sql.new_value(column)
                 test = _sql("assignable", column=raw(column), value=new_value)
                 probes.append(("done", _sql("valid", jobs=self._jobs, value=test)))
@@ -117,7 +118,7 @@ class Checks:
                 yield f"id: expected columns that tell all rows of {table} apart{key}, got the id {duplicate[0]} twice"
         if options.message_id and (duplicate := self._run("shared_message_id", **names).fetchone()):
             yield (
-                f"message_id: expected another value for each job, got that of job {duplicate[0]} twice; "
+                f"message_id: expected a unique value for each job, got that of job {duplicate[0]} twice; "
                 "brokers and consumers would drop one of them as a duplicate"
             )
         if definition.rules:
@@ -142,7 +143,7 @@ class Checks:
         for name, value in changes.items():
             if definition.columns[name].is_generated or (value == NULL and definition.columns[name].not_null):
                 yield f"done: expected a value that the column {name} can be set to, got one that it refuses"
-        # The value of an expression need not have the column's type, so only the move can try it.
+        # An expression's type may differ from its column's, so only the real UPDATE can test the assignment.
         if not changes or any(isinstance(value, Expression) for value in changes.values()):
             return
         new_values = {name: literal(str(value)) if isinstance(value, int) else self.sql.new_value(name)
@@ -158,7 +159,7 @@ class Checks:
     def _always_evaluates_to(
         self, result: str, definition: Definition, new_values: Mapping[str, Composable], test: Composable
     ) -> bool:
-        """Return whether `test` has the `result` for all of some waiting jobs, once they have the `new_values` values."""
+        """Return whether `test` evaluates to `result` for every sampled waiting job, after applying `new_values`."""
         columns = (
             _sql(
                 "new_column",
@@ -167,7 +168,7 @@ class Checks:
             )
             for name in definition.columns
         )
-        # Without a job, the test says something only if it needs no other columns.
+        # If `test` reads only the changed columns, it can be evaluated even when no job is waiting.
         needs_no_row = names_in(test.as_string(self.conn)) & definition.columns.keys() <= new_values.keys()
         changed_rows = _sql(
             "changed",
@@ -198,7 +199,7 @@ def _is_plain(check: Check) -> bool:
 
 
 def _constraint_sql(sql: str) -> Composable:
-    """Return the SQL of a plain constraint, as PostgreSQL has printed it."""
+    """Wrap the SQL that PostgreSQL printed for a constraint. Use this only if `Check.is_plain` is true."""
     return raw(Expression(sql=sql))
 
 

@@ -1,10 +1,10 @@
 """Finds the column through which a trigger can delay a new job, and the form in which that column holds a time.
 
-The keys `run_at` and `locked_until` may be any SQL. That SQL is not parsed: a time is written into each of its columns
-in each usual form, until the expression gives that time back.
+The settings `run_at` and `locked_until` may be any SQL expression. Instead of parsing the expression, this module
+evaluates it with a test time in each of its columns, in each common format, until it returns that same time.
 
-A delay changes a value that the application has written. So it is the default only if the catalog shows nothing else
-that depends on that value.
+A delay changes a value that the application has written. Jobs are therefore delayed by default only if the catalog
+shows nothing else that depends on the column.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from relay.database.failures import is_row_error
 TYPES: Final[Mapping[str, LiteralString]] = {
     name: name for name in (ZONED, LOCAL, "integer", "bigint", "numeric", "double precision")
 }
-"""The types of a column that can be delayed, as constants. So no text of the catalog enters SQL."""
+"""The supported types of a delay column. Each maps to a constant, so that catalog text is never put into SQL."""
 UNITS_PER_SECOND: Final = (1, 10**3, 10**6, 10**9)
-"""The usual units of a number that counts from 1970."""
+"""The common resolutions of a Unix timestamp, from seconds to nanoseconds."""
 
 
 class DelayColumn(NamedTuple):
@@ -38,7 +38,7 @@ class DelayColumn(NamedTuple):
     time: Composable
     """The SQL of the timestamptz that the workers read from the row `t`."""
     unit: int | str | None
-    """A number's units in a second, or the zone of a time without one. None for a timestamptz."""
+    """Units per second for a Unix timestamp, the time zone for a `timestamp` column, or None for a timestamptz."""
     checks: tuple[str, ...] = ()
     """The SQL of each check constraint that names this column."""
     risk: str | None = None
@@ -62,12 +62,13 @@ def find_delay_column(conn: psycopg.Connection[Any], table: tuple[str, str], sql
     """Return the column that a head start can set, or the reason why the table has none. No job is read."""
     options, reasons = sql.given, []
     table_params = {"schema": table[0], "table": table[1]}
-    # Any other use of the column would make the delay change more than a job's time, or outlast itself.
+    # If the column also serves in one of these settings, a delay would change the job's id, key or state, or would keep
+    # the job hidden after the delay has ended.
     other_uses = (*options.id_parts, options.key, options.state, *options.empty)
     for key, source in (("run_at", options.run_at), ("locked_until", options.locked_until)):
         if source is None:
             continue
-        reason = f"{key} is no column's time, and no number since 1970"
+        reason = f"{key} is neither a time column nor a Unix timestamp"
         for column in _candidate_columns(conn, table, sql, source):
             ((obstacle, checks),) = conn.execute(_sql("constraints"), {**table_params, "column": column.name})
             if any(column.name in columns_of(use) for use in other_uses):
@@ -97,7 +98,7 @@ def find_deferred_check(conn: psycopg.Connection[Any], table: tuple[str, str]) -
 def _candidate_columns(
     conn: psycopg.Connection[Any], table: tuple[str, str], sql: Fragments, source: Source
 ) -> Iterator[DelayColumn]:
-    """Yield each column of `source`, in the order of the text, in the form from which `source` reads a time."""
+    """Yield each column that determines the time of `source`, with its format, in order of appearance."""
     words = [source] if isinstance(source, str) else map(name_of, code_tokens(source.sql))
     names = [name for name in dict.fromkeys(words) if name and name in sql.types]
     zones = [*filter(None, [sql.given.time_zone]), "UTC", *([] if isinstance(source, str) else strings_in(source.sql))]

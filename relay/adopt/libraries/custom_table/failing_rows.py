@@ -15,14 +15,14 @@ from relay.basics.statements import statement
 from relay.errors import ActionRequired
 
 MAX_FAILING_ROWS: Final = 10_000
-"""The most failing rows that can be left out. Their names are part of every statement."""
+"""The maximum number of failing rows that can be skipped. The limit exists because every statement lists them."""
 
 
 class FailingRow(NamedTuple):
     """A row for which an expression fails."""
 
     name: str
-    """Its `Fragments.row_name`, which is usually the job's id."""
+    """The row's `Fragments.row_name`, which is usually the job's id."""
     reason: str
     may_wait: bool
     """False if the job is known to run or to have failed, so that it would not move anyway."""
@@ -51,10 +51,17 @@ def search(
         ActionRequired: more than `MAX_FAILING_ROWS` rows fail.
     """
     body = _sql(
-        "search", jobs=jobs, candidates=unguarded_sql.candidates(), waiting=unguarded_sql.waiting(), unfinished=unguarded_sql.unfinished(),
-        row_name=unguarded_sql.row_name(), job_key=unguarded_sql.values()["key"],
-        tries=SQL("").join(_sql("try_one", key=Literal(key), value=value) for key, value in _computed_values(unguarded_sql)),
-    )  # fmt: skip
+        "search",
+        jobs=jobs,
+        candidates=unguarded_sql.candidates(),
+        waiting=unguarded_sql.waiting(),
+        unfinished=unguarded_sql.unfinished(),
+        row_name=unguarded_sql.row_name(),
+        job_key=unguarded_sql.values()["key"],
+        tries=SQL("").join(
+            _sql("try_one", key=Literal(key), value=value) for key, value in _computed_values(unguarded_sql)
+        ),
+    )
     source = psycopg.ClientCursor(conn).mogrify(body, {**parameters, "most": MAX_FAILING_ROWS})
     conn.execute(_sql("run", body=Literal(source)), prepare=False)
     ((text,),) = conn.execute(statement("adopt/libraries/custom_table/failing_rows/result"))
@@ -63,13 +70,14 @@ def search(
     ]
     if len(failures) > MAX_FAILING_ROWS:
         raise ActionRequired(
-            f"more than {MAX_FAILING_ROWS:,} jobs cannot be read, such as {failures[0].name}: {failures[0].reason}; correct that key"
+            f"more than {MAX_FAILING_ROWS:,} jobs cannot be read, such as {failures[0].name}: {failures[0].reason}; "
+            "correct that key"
         )
     return failures
 
 
 def _computed_values(unguarded_sql: Fragments) -> list[tuple[str, Composable]]:
-    """Return all that statements compute for an unfinished job, each with its key."""
+    """Return a (setting, SQL) pair for each value that the statements compute for an unfinished job."""
     options = unguarded_sql.given
     expressions = [
         (key, _sql("has_id", value=raw(source)) if key == "id" else raw(source))

@@ -1,4 +1,4 @@
-"""Tells the conditions that select an adoption's rows from those that only track whether a row has been sent."""
+"""Separates the conditions that filter an adoption's rows from those that only track whether a row was sent."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Turns the keys of a table of your own into the SQL fragments that its statements have placeholders for.
+"""Builds the SQL fragments for a custom table's statements from its settings.
 
-In all of them, `t` is the job's row.
+In every fragment, the alias `t` is the job's row.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ ID_TYPES: Final[Mapping[str, LiteralString]] = {
     **{name: name for name in ("numeric", "bytea", "xid8", "date", ZONED, LOCAL)},
     "character": "bpchar",
 }
-"""The types that an id may have, with their spelling in a cast. So no text of the catalog enters SQL."""
+"""The supported id types, with their spelling in a cast. These constants keep catalog text out of the SQL."""
 COMMA: Final = SQL(", ")
 AND: Final = SQL(" and ")
 TRUE: Final = SQL("true")
@@ -41,7 +41,7 @@ TRUE: Final = SQL("true")
 
 @dataclass(frozen=True)
 class Fragments:
-    """The SQL for the keys `given`."""
+    """The SQL fragments for the table settings in `given`."""
 
     given: TableOptions
     types: Mapping[Source, str]
@@ -49,8 +49,8 @@ class Fragments:
     failing: Collection[str] | None = None
     """The `row_name` of each row for which an expression fails; None if no expression fails.
 
-    Unless this is None, expressions are evaluated only for the other rows, and only for unfinished jobs. PostgreSQL
-    then cannot use an index for them.
+    Unless this is None, each expression gets a *guard*, so that it is evaluated only for unfinished jobs that are not
+    listed here. PostgreSQL cannot use an index for a guarded expression.
     """
 
     def names(self) -> dict[str, Composable]:
@@ -80,7 +80,7 @@ class Fragments:
         }
 
     def values(self) -> dict[str, Composable]:
-        """Return the SQL for each value of a job, by its key."""
+        """Return the SQL for each field of a job, by the name of its setting."""
         options = self.given
         return {
             "id": self._id(),
@@ -148,9 +148,9 @@ class Fragments:
         return [source for source in self.given.id_parts if isinstance(source, str)]
 
     def row_name(self) -> Composable:
-        """Return a text that identifies a row. Unlike an id that is an expression, it cannot fail."""
+        """Return SQL for a text that identifies a row. It reads only columns, so it works even if `id` fails."""
         text = _as_one_text([raw(source) for source in self.id_columns()])
-        # The name is logged, and an expression may take the id from the payload.
+        # The name is logged, and an id expression may read the payload column, so its columns are hashed.
         return part("digest", text) if isinstance(self.given.id, Expression) else text
 
     def among_ids(self, ids: Composable) -> Composable:

@@ -17,7 +17,7 @@ from relay.basics.statements import statement
 
 class NeededIndex(NamedTuple):
     sql: str
-    """The statement that creates it, with a comment."""
+    """The CREATE INDEX statement, followed by an SQL comment."""
     name: str
     """A name that depends only on the table and the index's definition, so that a repeated setup finds the index."""
 
@@ -43,20 +43,23 @@ def needed_indexes(table: Table) -> Iterator[NeededIndex]:
             # PostgreSQL cannot build a partitioned table's index concurrently.
             how="" if table.is_partitioned else "concurrently ",
             table=Identifier(*table.table).as_string(),
-            columns=", ".join(_source_sql(definition, source) + " desc" * is_descending for source, is_descending in order.items()),
+            columns=", ".join(
+                _source_sql(definition, source) + " desc" * is_descending for source, is_descending in order.items()
+            ),
             where=f" where {' and '.join(conditions)}" if conditions else "",
         )  # fmt: skip
         caution = " It blocks writes, unless you first index each partition concurrently." * table.is_partitioned
         return NeededIndex(f"{create};  -- Finds the {rows}.{caution}", f"relay_poll_{zlib.crc32(create.encode()):08x}")
 
     waiting_conditions = _waiting_conditions(definition, options) if options.changes else {}
-    # No index provides the order of an expression such as a cast, so any index of the waiting rows has to do.
+    # If the first sort key is an expression, such as a cast, no column index provides that order. Any index on the
+    # waiting rows is then accepted.
     first_sort_key = next(iter(options.sorting))
     if not any(
         _supports_polling(index, options, waiting_conditions, first_sort_key) for index in definition.indexes
     ) and (waiting_conditions or isinstance(first_sort_key, str)):
         yield index_of("waiting rows in their order", order, list(waiting_conditions.values()))
-    # With a key, each poll also looks for the rows that workers have.
+    # With a key, each poll also looks for running rows, because they block the later rows of their keys.
     state, running, lease = options.state, options.running, options.locked_until
     leading_columns = {index.columns[0] for index in definition.indexes}
     if options.key and isinstance(state, str) and isinstance(running, tuple) and running:
@@ -72,7 +75,7 @@ def _waiting_conditions(definition: Definition, options: TableOptions) -> dict[S
     conditions |= {source: _source_sql(definition, source) for source in options.conditions}
     if options.state and isinstance(options.waiting, tuple):
         conditions[options.state] = _state_condition(definition, options.state, options.waiting)
-    # An index can use neither the clock nor the alias of the row.
+    # An index predicate can neither depend on the current time nor use the row alias `t`.
     return {
         source: condition
         for source, condition in conditions.items()

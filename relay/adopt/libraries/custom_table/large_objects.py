@@ -18,7 +18,7 @@ GUIDE: Final = "relay docs guides/existing-outbox.md#large-objects"
 
 
 def has_large_objects(conn: psycopg.Connection[Any], table: tuple[str, str], column: Column) -> bool:
-    """Return whether a column's type says so, or most of its first values are numbers of existing large objects."""
+    """Return whether a column refers to large objects, judging by its type, or else by a sample of its values."""
     if column.type not in ("text", "character varying"):
         return column.type.rpartition(".")[2] in ("oid", "lo")
     query = SQL(statement("adopt/inventory/sample/large_objects")).format(
@@ -45,8 +45,8 @@ def unread_large_objects(
     if names - {"t", "coalesce", "text", "json", "jsonb", "jsonb_build_object", *definition.columns}:
         return []
     return [
-        f"body: expected a payload in {column.name}, got the numbers of large objects: use the SQL {content_of(column)}, "
-        f"and see {GUIDE}"
+        f"body: expected a payload in {column.name}, got the numbers of large objects: use the SQL "
+        f"{content_of(column)}, and see {GUIDE}"
         for column in definition.columns.values()
         if column.name in names
         and (column.name == options.body or words.is_body(column.name))

@@ -1,4 +1,4 @@
-"""The keys of `[adopt.NAME]` for a table of your own."""
+"""The settings of `[adopt.NAME]` for a custom table."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Expression(BaseModel):
 
 
 def _expecting(description: str) -> WrapValidator:
-    """Return a validator that names all forms of a key in one error, where pydantic would give one error for each."""
+    """Return a validator that lists all forms of a setting in one error, instead of pydantic's one error per form."""
 
     def validate(value: Any, handler: ValidatorFunctionWrapHandler) -> Any:
         try:
@@ -50,9 +50,9 @@ States = Annotated[tuple[Scalar, ...] | Expression, _expecting("a list of states
 
 
 class TableOptions(LibraryOptions):
-    """Keys of `[adopt.NAME]` for a table of your own. `relay adopt plan` drafts them.
+    """Settings of `[adopt.NAME]` for a custom table. `relay adopt plan` drafts them.
 
-    Most keys name a column, or give an SQL expression in its place.
+    Most settings name a column, or give an SQL expression in its place.
     """
 
     id: Annotated[Column | tuple[Column, ...] | Expression, _expecting("a column, a list of columns")] = "id"
@@ -139,7 +139,7 @@ class TableOptions(LibraryOptions):
 
     @property
     def allows_delay(self) -> bool:
-        """True unless `head_start_by` chooses another way than a delay."""
+        """True if `head_start_by` permits a trigger to delay new jobs."""
         return self.head_start_by in ("auto", "delay")
 
     @property
@@ -154,7 +154,7 @@ class TableOptions(LibraryOptions):
 
     @property
     def sorting(self) -> dict[Source, bool]:
-        """What jobs are sorted by, each with True if it is descending."""
+        """The sort keys of the jobs, each mapped to True if it is descending."""
         sort_keys = self.order or tuple(filter(None, (self.run_at, *self.id_parts)))
         return dict(map(_split_direction, sort_keys)) if self.order else dict.fromkeys(sort_keys, False)
 
@@ -163,7 +163,7 @@ class TableOptions(LibraryOptions):
         return [source for _, source in self.sources() if isinstance(source, Expression)]
 
     def sources(self) -> Iterator[tuple[str, Source]]:
-        """Yield each column and expression that the keys give, with its key."""
+        """Yield a (setting, source) pair for each column and expression in the settings."""
         yield from (("order", source) for source in self.sorting if self.order)
         for key in (
             *("kind", "queue", "key", "state", "priority", "attempts", "max_attempts", "run_at", "locked_until"),
@@ -183,7 +183,7 @@ class TableOptions(LibraryOptions):
                 yield "done", value
 
     def check(self) -> None:
-        """Raise `BadOption` if the keys conflict with each other."""
+        """Raise `BadOption` if the settings conflict with each other."""
         for key, source in self.sources():
             if isinstance(source, Expression) and not is_one_expression(source.sql):
                 raise BadOption(key, "one SQL expression, with matching quotes and parentheses, and no semicolon")
@@ -215,7 +215,7 @@ def can_change(source: Source) -> bool:
 
 
 def _split_direction(source: Source) -> tuple[Source, bool]:
-    """Split an entry of `order` into what it sorts by, and True if it is descending."""
+    """Split an entry of `order` into its sort key and a flag that is True for descending order."""
     if isinstance(source, str):
         return source.removeprefix("-"), source.startswith("-")
     text, _, last_word = source.sql.strip().rpartition(" ")

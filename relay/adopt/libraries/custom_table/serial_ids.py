@@ -1,4 +1,4 @@
-"""Warns of a `message_id` setting whose values another database can have too."""
+"""Warns about a `message_id` setting whose values can collide with those of another database."""
 
 from __future__ import annotations
 

@@ -43,7 +43,7 @@ def unsent_columns(table: Table, sink: SinkKeys) -> list[str]:
     # AWS passes a key on only as the message group, which not every queue has.
     if format_name not in ("sidekiq", "celery", "sqs", "sns") or _has_placeholder(sink, "key"):
         sent_columns |= columns_of(options.key)
-    # Other values are hashed, and Sidekiq's job id has only 24 digits.
+    # Only a UUID arrives unchanged: other ids are hashed, and Sidekiq's job id has room for only 24 hex digits.
     if types.get(str(options.message_id)) == "uuid" and format_name != "sidekiq":
         sent_columns |= columns_of(options.message_id)
     return [name for name in types if name not in sent_columns]
@@ -83,7 +83,7 @@ def _has_placeholder(sink: SinkKeys, placeholder: str) -> bool:
 
 
 def _header_columns(headers: Source | None) -> Iterator[tuple[str | None, str | None]]:
-    """Yield each name in the `headers` setting, after the header that it fills. That is None if only the rows tell."""
+    """Yield (header, column) pairs for the `headers` setting. The header is None if its name depends on the row."""
     if not isinstance(headers, Expression):
         yield None, headers
         return

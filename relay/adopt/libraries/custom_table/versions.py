@@ -13,7 +13,8 @@ from relay.adopt.libraries.custom_table.checks import NUMBERS
 def version_columns(table: str, definition: Definition) -> list[Column]:
     """Return the columns that seem to hold the version of a row.
 
-    In an outbox or in a unique index, a plain `version` is rather that of an aggregate, which must not change.
+    In an outbox or in a unique index, a column named `version` is more likely the version of an aggregate, which the
+    relay must not change.
     """
     is_outbox = words.looks_like_outbox(table, definition.columns)
     unique_columns = {name for index in definition.indexes if index.is_unique for name in index.columns}

@@ -22,7 +22,7 @@ KIND: Final = (
     *CLEAR_KIND,
     *_words("task job actor command action operation event name method topic routingkey worker"),
 )
-"""The names after those of `CLEAR_KIND` may also mean something else, such as a title."""
+"""Names of a kind column. Those that are not in `CLEAR_KIND` are ambiguous: `name` may be a title, for example."""
 LIKE_KIND: Final = re.compile(r"(worker|handler|processor|[ck]lass)(name|type)?$")
 """Matches a column that may name a job's code, or else the process that has claimed the job."""
 KIND_IN_BODY: Final = _words(
@@ -33,7 +33,7 @@ BODY: Final = _words(
 )
 LIKE_BODY: Final = re.compile(r"(payload|params|args|arguments|(?<!meta)data|json|invocation)$|^serialized")
 BODY_OR_TEXT: Final = _words("body message content value")
-"""Names of a payload that an email's own text may have too."""
+"""Names of a column that may hold either a payload or plain text, such as the body of an email."""
 ADDRESSEE: Final = re.compile(r"^(recipients?|to)(email|address|phone)?$|^(email|phone)(address|number)?$|url$")
 """Matches a column without which a consumer could not deliver the payload."""
 HEADERS: Final = _words("headers metadata meta attributes properties")
@@ -103,30 +103,30 @@ STATES: Final = {
     ),
     "withheld": _words("cancelled canceled deleted paused blocked suspended disabled held onhold draft"),
 }
-"""The states by their meaning. A column such as `published`, `is_sent` or `locked_at` says the same as its state."""
+"""State names by their meaning. They also classify marker columns, such as `published`, `is_sent` or `locked_at`."""
 MAY_BE_RETRIED: Final = _words("failed error errored")
-"""The states of failure from which many workers take a job again."""
+"""The failure states that applications often retry."""
 ENABLING_FLAGS: Final = _words("enabled isenabled active isactive visible isvisible ready isready approved isapproved")
-"""Names of a flag without which a job does not run."""
+"""Names of a boolean column that must be true for a job to run."""
 SCHEDULE: Final = re.compile(r"^(is)?(cron|repeat|recurr|periodic|interval|frequency|rrule)(?!.*(id|until|count)$)")
 """Matches a column that makes its row a schedule, which runs again and again."""
 NO_JOBS: Final = (*STATES["failed"], "recurring", "periodic", "cron")
-"""Names of a queue, and parts of a key, that set rows apart from the waiting jobs."""
+"""Queue names and primary key values that mark a row as failed or recurring, rather than as a waiting job."""
 CONDITION: Final = re.compile(
     r"stat(us|e)(name|id|code)?$|delay|expir|lock(ed)?(by|id|token)?$|lease|owner|worker|depend|parent|^after|"
     r"attempt(s|count)?$|tries|retry(count)?$"
 )
-"""Matches columns that may say whether a job runs, although they are no time, flag or enum."""
+"""Matches columns that may control whether a job runs, even if their type is not a time, a boolean or an enum."""
 LOCK_VERSION: Final = re.compile(
     r"^(lock|row|record|entity|optimistic(lock)?|opt|occ|concurrency|claim)(version|rev(ision)?|stamp)$|"
     r"^(optlock|optimisticlock|concurrencytoken|etag)$"
 )
 """Matches the version of a row, as ORMs name it for optimistic locking."""
 VERSION: Final = _words("version ver revision rev versionid versionno versionnumber generation")
-"""Names of the version of a row that the version of a payload may have too."""
+"""Names that may mean either the version of the row or the version of its payload."""
 UPDATED_AT: Final = _words("updatedat updatedon updated modifiedat modifiedon modified lastmodified lastupdated mtime")
 LAST_CHANGE: Final = re.compile(r"^(last|updat|modif|mtime$)|heartbeat")
-"""Matches times that only record what has happened."""
+"""Matches timestamps that only record past activity, and do not control when a job runs."""
 BOOKKEEPING: Final = re.compile(
     r"error|exception|backtrace|stacktrace|result|heartbeat|worker|lock|lease|owner|^version$|^last|^updated|^modified|"
     r"(ed)(by|at|on)$|^mtime$|^expire|^ttl$|timeout|progress|duration"
@@ -137,12 +137,12 @@ END: Final = re.compile(r"^(date|time)?(stop(ped)?|end(ed)?|finish(ed)?)(at|on|t
 """Matches the time at which a run has ended."""
 
 SMALL_TABLE_COLUMNS: Final = 6
-"""The most columns of a table that a payload and a lock alone make a queue, whatever its name."""
+"""A table with at most this many columns counts as a queue if it has a payload and a lock column."""
 _QUEUE_WORD: Final = re.compile(r"job|task|queue|outbox")
 _QUEUE_NAME: Final = re.compile(
     r"(job|task|queue|outbox)(s|es)?(items?|entry|entries|messages?|events?|table)?(v?\d+)?$"
 )
-"""Matches a name that says that the rows are jobs. At its start, such a word may only be the prefix of a library."""
+"""Matches a table name that ends in a word such as `jobs`. At the start, such a word may just be a library's prefix."""
 _OTHER_NAME: Final = re.compile(
     r"((?<!back)log|history|histories|hist|archived?|result|stat|dead\w*|dlq|run|execution|attempt|error|failure|audit|"
     r"taskmeta|rundetail|schedule|batche|completed|finished|done|failed|backup)s?$|^(failed|dead)|inbox|"
@@ -151,7 +151,7 @@ _OTHER_NAME: Final = re.compile(
 
 
 def plain(name: str) -> str:
-    """Return a name as this module spells it."""
+    """Normalize a name to lower case without separators."""
     return re.sub(r"[\W_]", "", name).lower()
 
 

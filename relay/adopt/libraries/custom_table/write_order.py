@@ -22,13 +22,13 @@ _SEQUENCE_WARNINGS: Final = {
 
 class WriteOrder(NamedTuple):
     order: tuple[Source, ...]
-    """What an adoption with a key sorts by, in the form of the setting `order`."""
+    """The sort keys of an adoption that has a key, in the format of the setting `order`."""
     warning: str | None
-    """Why a key's rows may not move in the order of writing, with the remedies; None if they do, or have no key."""
+    """A warning, with remedies, if a key's rows may move out of write order; otherwise None."""
 
 
 def find_write_order(definition: Definition, options: TableOptions) -> WriteOrder:
-    """Return the explicit `order`, or else the best one that the catalog shows, and any doubt about it."""
+    """Return the configured `order`, or else the best order that the catalog suggests, with any warning about it."""
     order = options.order or _default_order(definition, options)
     # Sorting by the key itself does not change the order within a key.
     first_sort_key = next((source for source in order if source != options.key), order[0])
@@ -74,7 +74,7 @@ def find_counters(definition: Definition, options: TableOptions) -> list[str]:
 def _sequence_columns(definition: Definition, options: TableOptions) -> list[Column]:
     """Return the numeric columns that a sequence fills, the id first."""
     columns = [column for column in definition.columns.values() if column.sequence and column.type in _NUMBERS]
-    # A key that repeats is set by the application, whatever its default is.
+    # If the key column is not unique, the application sets its values, even if its default is a sequence.
     columns = [column for column in columns if column.name != options.key or definition.is_unique([column.name])]
     return sorted(
         columns, key=lambda column: (column.name not in options.id_parts, not definition.is_unique([column.name]))
@@ -84,7 +84,7 @@ def _sequence_columns(definition: Definition, options: TableOptions) -> list[Col
 def _default_order(definition: Definition, options: TableOptions) -> tuple[Source, ...]:
     write_order: list[Source | None] = [*find_counters(definition, options)[:1]]
     if not write_order:
-        # The rows of a transaction often share a time. Even a cached sequence puts those in order.
+        # Rows of one transaction often have the same timestamp. Even a cached sequence breaks those ties correctly.
         tie_breakers = [
             column.name for column in _sequence_columns(definition, options) if column.sequence != "unordered"
         ]
@@ -97,12 +97,12 @@ def _creation_time(definition: Definition, options: TableOptions) -> Source | No
     """Return the creation time to sort by; None if there is none, or if the id is likely to be more exact."""
     columns = definition.columns.values()
     id_column = next((column for column in columns if (column.name,) == options.id_parts), None)
-    # A view hides the sequence behind its id.
+    # A view's numeric id probably comes from a sequence, although the catalog does not show that.
     if id_column and (
         _TIME_BASED_UUID.search(id_column.default or "") or (id_column.type in _NUMBERS and not definition.is_table)
     ):
         return None
-    # A number may be a coarse time, which is only sure to be better than a random id.
+    # A numeric timestamp may have a coarse resolution, so it is preferred only to a random UUID.
     types = ("timestamp", *(_NUMBERS if id_column and id_column.type == "uuid" else ()))
     times = {plain(column.name): column.name for column in columns if column.type.startswith(types)}
     return options.created_at or next((times[name] for name in CREATED_AT if name in times), None)

@@ -36,7 +36,7 @@ Wrapper = Literal["ActiveJob::QueueAdapters::SidekiqAdapter::JobWrapper", "Sidek
 
 
 class ActiveJobOptions(LibraryOptions):
-    """Keys of `[adopt.NAME]` for queues of ActiveJob."""
+    """Settings of `[adopt.NAME]` for queues of ActiveJob."""
 
     wrapper: Wrapper = "ActiveJob::QueueAdapters::SidekiqAdapter::JobWrapper"
     """The Sidekiq worker class that runs moved ActiveJob jobs.
@@ -46,7 +46,7 @@ class ActiveJobOptions(LibraryOptions):
 
 
 class RailsOptions(ActiveJobOptions):
-    """Keys of `[adopt.NAME]` for ActiveJob queues whose tables were created by Rails migrations."""
+    """Settings of `[adopt.NAME]` for ActiveJob queues whose tables were created by Rails migrations."""
 
     time_zone: str = "UTC"
     """The zone of the table's times, which follows Rails' `default_timezone`. It is not used for `timestamptz`."""
@@ -91,7 +91,7 @@ class ActiveJobLibrary(RubyLibrary):
             )
         sidekiq: dict[str, Any] = {"class": self.options.wrapper, "queue": job.queue or "default"}
         if self.retries and job.attempts > 0:
-            # Only the sink knows its own `retry`, and routes may choose the sink.
+            # The sink computes the remaining retries, because its `retry` setting is unknown here if routes choose it.
             sidekiq["retries_used"] = job.attempts
         return Content(name, text, headers={"sidekiq": sidekiq}, key=job.key)
 

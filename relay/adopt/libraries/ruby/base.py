@@ -79,7 +79,7 @@ class RubyLibrary(Library):
 
     def names(self) -> Mapping[str, Composable]:
         rules = self.rules()
-        # One negation for each rule, because the planner has no statistics of a CASE.
+        # Negate each rule separately, because the planner cannot estimate the selectivity of a CASE expression.
         ordinary: list[Composable] = [SQL("not ({})").format(rule.condition) for rule in rules]
         reasons = [SQL("when ({}) is not false then {}").format(rule.condition, Literal(rule.reason)) for rule in rules]
         zones = {

@@ -1,8 +1,8 @@
-"""Reads the YAML that Ruby's Psych wrote, and loads no object: allow-listed tags only, everything else is an error.
+"""Safely reads YAML that Ruby's Psych wrote. No object is instantiated, and only allow-listed tags are accepted.
 
-libyaml's events become plain values as Psych's `ScalarScanner` reads them (`lib/psych/scalar_scanner.rb`), which is not
-how PyYAML reads YAML. Whatever is neither text, number, boolean nor null for Ruby (a symbol, a date, an object of a
-class) is `Unreadable`: better a job that stays where it is than one with other arguments.
+libyaml's events are converted to plain values by the rules of Psych's `ScalarScanner` (`lib/psych/scalar_scanner.rb`),
+which differ from PyYAML's. A Ruby symbol, date or object raises `Unreadable`, because it is safer to skip a job than to
+run it with altered arguments.
 """
 
 from __future__ import annotations
@@ -74,7 +74,8 @@ def read_object(text: str, name: str) -> RubyObject:
     """Read a document that is one object of the class `name`, made of plain values.
 
     Raises:
-        Unreadable: it is something else; there is a symbol, a date or another object in it; it is no YAML; or it is
+        Unreadable: the text is not valid YAML for such an object; it contains a symbol, a date or another object; or it
+            is
             larger than `LARGEST` or deeper than `DEEPEST`.
     """
     if len(text) > LARGEST:

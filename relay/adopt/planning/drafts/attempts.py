@@ -1,4 +1,4 @@
-"""The part of a draft that says how many attempts a job has had, and how many it may have."""
+"""Drafts the settings for a job's attempt count and attempt limit."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from relay.adopt.planning.drafts.draft import Draft, sql
 
 
 def draft_attempts(draft: Draft) -> None:
-    """Add the keys `attempts` and `max_attempts` to `draft`, and leave out the jobs that have used theirs up."""
+    """Add `attempts` and `max_attempts` to `draft`, and exclude the jobs that have exhausted their attempts."""
     counters = draft.matching(words.ATTEMPTS, NUMBERS)
     initial_values = {column.name: _initial_value(draft, column) for column in counters}
     up_counters = [column for column in counters if not initial_values[column.name] and column.default in (None, "0")]
@@ -30,23 +30,24 @@ def draft_attempts(draft: Draft) -> None:
 
 
 def _initial_value(draft: Draft, counter: Column) -> int | None:
-    """Return a counter's value in a job that has never failed; None if nothing shows it."""
+    """Return the counter's value for a job that has never failed; None if that value cannot be inferred."""
     no_error_conditions = [condition("no_error", column) for column in draft.matching(words.ERROR)[:1]]
     values = draft.sample.numbers(counter, *no_error_conditions, *_in_states(draft, "waiting"))
     default = int(counter.default) if counter.default and counter.default.isdecimal() else None
     most_common_value = next(iter(values), None)
-    # Without an error to tell them apart, the jobs that have used up their attempts look like new ones that count down.
+    # A high value can mean an exhausted job whose counter counts up, or a new job whose counter counts down. Without an
+    # error column, the sample cannot distinguish the two.
     may_be_exhausted = not no_error_conditions and (
         default == 0 or not _counts_retries(counter) or draft.matching(words.MAX_ATTEMPTS, NUMBERS)
     )
     if most_common_value is not None and most_common_value > 1:
         return most_common_value if most_common_value == max(values) and not may_be_exhausted else default or None
-    # Some workers count an attempt when they begin it.
+    # Some workers increment the counter when an attempt starts, so a sampled value of 1 also suggests a start at 0.
     return 0 if default is None and most_common_value is not None else default
 
 
 def _in_states(draft: Draft, key: str) -> list[Composable]:
-    """Return the condition that a row has one of the states of a key, if the key lists any."""
+    """Return the condition that a row is in one of the states of the setting `key`; empty if it lists no states."""
     state, states = draft.column_of("state"), draft.keys.get(key)
     return [condition("is_among", state, values=states)] if state and states and isinstance(states, list) else []
 
@@ -66,12 +67,13 @@ def _draft_up_counter(draft: Draft, attempts: Column, *, is_clear: bool) -> None
         if index.predicate and attempts.name in names_in(index.predicate)
     ]
     if index_predicates:
-        draft.add_condition(index_predicates[0], "Is the condition of the index that of the waiting jobs?")
+        draft.add_condition(index_predicates[0], "Does this index predicate select the waiting jobs?")
     if limit_column is None:
         _draft_implicit_limit(draft, attempts, index_predicates)
         if not index_predicates and "failed" not in draft.keys:
             draft.notes.append(
-                f"Do permanently failed jobs stay in the table? Then add {attempts_sql} < N to where, or they run again."
+                f"Do permanently failed jobs stay in the table? Then add {attempts_sql} < N to where, or they run "
+                "again."
             )
         return
     draft.set("max_attempts", limit_column.name)
@@ -79,15 +81,19 @@ def _draft_up_counter(draft: Draft, attempts: Column, *, is_clear: bool) -> None
         question = f"Does a job get a first attempt, and then {limit_column.name} more?"
         draft.set("max_attempts", sql(f"{limit_column.quoted} + 1"), question)
     if not index_predicates:
-        # The last retry still waits, unless only the count says that a job is given up.
-        test = f"{attempts_sql} {'<=' if _counts_retries(limit_column) and 'failed' in draft.keys else '<'} {limit_column.quoted}"
+        # A job whose count equals a retry limit may still be waiting for its last retry. Include it only if a failed
+        # state distinguishes it from an exhausted job.
+        test = (
+            f"{attempts_sql} {'<=' if _counts_retries(limit_column) and 'failed' in draft.keys else '<'} "
+            f"{limit_column.quoted}"
+        )
         draft.add_condition(test if limit_column.not_null else f"({test}) is not false")
     if not {"failed", "state", "empty"} & draft.keys.keys():
         draft.set("failed", sql(f"{attempts_sql} >= {limit_column.quoted}"))
 
 
 def _draft_implicit_limit(draft: Draft, attempts: Column, index_predicates: list[str]) -> None:
-    """Draft a limit that no column has, if an index names it, or the jobs that were given up agree on it."""
+    """Infer `max_attempts` without a column: from an index predicate, or from a count that all failed jobs share."""
     if index_predicates and (
         match := re.search(rf"(?<!\w){re.escape(attempts.quoted)} <(=?) (\d+)", index_predicates[0])
     ):
@@ -103,7 +109,7 @@ def _draft_implicit_limit(draft: Draft, attempts: Column, index_predicates: list
 
 
 def _draft_down_counter(draft: Draft, remaining_column: Column) -> None:
-    """Draft a counter of what a job has left. A column with a fixed limit gets the same keys, which fit it too."""
+    """Draft a counter of remaining attempts. The same settings also work if the column is really a fixed limit."""
     unit = "retries" if _counts_retries(remaining_column) else "attempts"
     is_clear = words.ATTEMPTS_LEFT.search(words.plain(remaining_column.name))
     question = (
@@ -118,5 +124,5 @@ def _draft_down_counter(draft: Draft, remaining_column: Column) -> None:
     )
     if "failed" not in draft.keys:
         test = f"{remaining_column.quoted} > 0"
-        question = f"Has a job failed permanently once {remaining_column.name} is 0? Such rows stay."
+        question = f"Has a job failed permanently once {remaining_column.name} is 0? Such rows are skipped."
         draft.add_condition(test if remaining_column.not_null else f"({test}) is not false", question)

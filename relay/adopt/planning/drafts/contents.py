@@ -1,4 +1,4 @@
-"""The part of a draft that says what a job consists of: its id, kind, payload and headers."""
+"""Drafts the settings for a job's contents: its id, kind, payload and headers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from relay.adopt.planning.drafts.order import draft_order
 
 
 def draft_id(draft: Draft) -> None:
-    """Add the key `id` to `draft`, and `message_id` if each job has a UUID of its own."""
+    """Add the setting `id` to `draft`, and `message_id` if each job has a UUID of its own."""
     definition = draft.definition
     keys = [key for key in definition.unique_keys() if all(definition.columns[name].not_null for name in key)]
     key = keys[0] if keys else ["id"]
@@ -40,12 +40,12 @@ def draft_id(draft: Draft) -> None:
     ]
     if id_column := next(draft.mark_used([*uuids, *candidates]), None):
         is_clear = definition.is_unique([id_column.name]) or draft.sample.spread(id_column).is_unique
-        question = f"Does each job have another {id_column.name}? Consumers drop a job whose id they have seen."
+        question = f"Does each job have a different {id_column.name}? Consumers drop a job whose id they have seen."
         draft.set("message_id", id_column.name, None if is_clear else question)
 
 
 def draft_contents(draft: Draft) -> None:
-    """Add the keys about a job's contents to `draft`, and list the columns that remain. Call this last."""
+    """Add the settings for a job's contents to `draft`, and list the columns that remain. Call this last."""
     kind = _draft_kind(draft)
     topics = [*draft.matching(words.TOPIC, TEXTS), *draft.matching(words.LIKE_TOPIC if draft.is_outbox else (), TEXTS)]
     if column := next(draft.mark_used([*draft.matching(words.QUEUE, TEXTS), *topics]), None):
@@ -56,7 +56,7 @@ def draft_contents(draft: Draft) -> None:
     draft.set_column("priority", words.PRIORITY, NUMBERS)
     body = draft.payload = _draft_body(draft)
     if kind is None and not (body and _draft_kind_from_body(draft, body)):
-        # A column that names the claiming process would be null in a new row.
+        # A nullable column such as `worker` may name the claiming process instead, so require NOT NULL.
         kind_column = next(
             draft.mark_used(column for column in draft.matching(words.LIKE_KIND, TEXTS) if column.not_null), None
         )
@@ -80,7 +80,7 @@ def draft_contents(draft: Draft) -> None:
 
 
 def draft_topic(draft: Draft, template: str) -> None:
-    """Make the column with an event's topic its kind, for a sink that derives the topic from `template`."""
+    """Use the topic column as the event's kind, for a sink that derives the topic from `template`."""
     keys, topic, kind = draft.keys, draft.column_of("queue"), draft.keys.get("kind")
     if not (draft.is_outbox or (topic and words.TOPIC.search(words.plain(topic.name)))):
         return
@@ -111,7 +111,7 @@ def add_header(draft: Draft, column: Column) -> None:
 
 
 def _draft_kind(draft: Draft) -> Column | None:
-    """Draft the key `kind`, and return its column. A column in which each job has its own value has no kinds."""
+    """Draft `kind`, and return its column. An ambiguously named column is rejected if its values are unique."""
     clear_candidates = draft.matching(words.CLEAR_KIND, TEXTS)
     candidates = (
         column
@@ -125,11 +125,14 @@ def _draft_kind(draft: Draft) -> Column | None:
 
 
 def _draft_key(draft: Draft) -> None:
-    """Draft the key `key`. All jobs of a key stay on one side, so a column with few values would undo the share."""
+    """Draft the setting `key`.
+
+    A cut-over moves either all jobs of a key or none, so a column with few values would skew the rollout percentage.
+    """
     if "key" in draft.keys or (column := next(iter(draft.matching(words.KEY)), None)) is None:
         return
     spread, name = draft.sample.spread(column), column.name
-    # Outside an outbox, a plain `key` is as often the name of a queue.
+    # Outside an outbox, a column named just `key` often holds the name of a queue.
     is_clear = words.plain(name) != "key" or bool(words.OUTBOX.search(words.plain(draft.table)))
     question = f"Must jobs with the same {name} run in order? If not, remove this line."
     if is_clear or spread.is_varied:
@@ -158,7 +161,7 @@ def _is_useful(column: Column) -> bool:
 
 
 def _payload_columns(draft: Draft, data_columns: Sequence[Column]) -> list[Column]:
-    """Return those of a job's `data_columns` columns that may have its whole payload, the likeliest first."""
+    """Return the columns that may hold a job's whole payload, the likeliest first."""
     if any(words.ADDRESSEE.search(words.plain(column.name)) for column in data_columns):
         return []
     if candidates := draft.matching(words.BODY, BODIES) or draft.matching(words.BODY_OR_TEXT, (*JSONS, "bytea")):
@@ -171,7 +174,7 @@ def _payload_columns(draft: Draft, data_columns: Sequence[Column]) -> list[Colum
     ]
     if len(content_columns) == 1 and (content_columns[0].type in JSONS or content_columns[0] in texts):
         return content_columns
-    # Without a sample, an email's text is told from a message's payload by its subject.
+    # Without sample rows, a subject or title column is the only sign that the text is an email and not a payload.
     is_message = "kind" in draft.keys and not draft.matching(("subject", "title"))
     candidates = [
         column for column in texts if (is_message or draft.sample.contents(column)) and _has_json(draft, column)
@@ -180,7 +183,7 @@ def _payload_columns(draft: Draft, data_columns: Sequence[Column]) -> list[Colum
 
 
 def _draft_body(draft: Draft) -> Column | None:
-    """Draft the key `body`. Returns its column; None if the payload is built from several, or is a large object."""
+    """Draft the setting `body`. Returns its column; None if the payload is built from several, or is a large object."""
     data_columns = [
         column for column in draft.unused_columns.values() if _is_useful(column) and column.name not in draft.id_columns
     ]
@@ -218,7 +221,7 @@ def _draft_body(draft: Draft) -> Column | None:
 
 
 def _draft_kind_from_body(draft: Draft, body: Column) -> bool:
-    """Draft the key `kind` from a field that most sampled payloads have. Returns False if there is none."""
+    """Draft the setting `kind` from a field that most sampled payloads have. Returns False if there is none."""
     values = [content.value for content in draft.sample.contents(body) if isinstance(content, Parsed)]
     fields = [
         name
@@ -285,7 +288,7 @@ def _header_object(columns: Sequence[Column]) -> str:
 
 
 def _draft_notify(draft: Draft) -> None:
-    """Draft how workers hear of a job that returns. If it returns by an insert, their own trigger tells them."""
+    """Draft `notify`, which wakes workers after a rollback. A reinserted row fires the table's own trigger instead."""
     triggers = draft.definition.notifying_triggers
     if triggers and draft.keys["done"] != "delete" and (call := _notification(draft, triggers[0])):
         question = "Does a job's id on this channel wake your workers? If not, give the whole call as SQL."
@@ -295,7 +298,7 @@ def _draft_notify(draft: Draft) -> None:
             f"Are the sessions that listen on {', '.join(draft.sample.channels[:5])} your workers? Then set notify, "
             "or they will not hear of jobs that a rollback returns."
         )
-    # Workers must poll a table with due times.
+    # Workers have to poll a table that has due times, so the question matters only without `run_at`.
     elif not triggers and "run_at" not in draft.keys and not draft.is_outbox:
         draft.notes.append(
             "Do your workers wait for a NOTIFY? Then set notify, or they will not hear of jobs that a rollback returns."
@@ -303,7 +306,7 @@ def _draft_notify(draft: Draft) -> None:
 
 
 def _notification(draft: Draft, source: str) -> dict[str, str] | str | None:
-    """Return the value of the key `notify` that repeats the notification of a trigger function."""
+    """Return the value of the setting `notify` that repeats the notification of a trigger function."""
     if call := re.search(r"(?is)\bpg_notify\s*\(.*?\)(?=\s*;)", source):
         text = re.sub(r"(?i)\bnew\b", "t", " ".join(call[0].split()))
         text = re.sub(

@@ -1,10 +1,10 @@
-"""Drafts the keys of `[adopt.NAME]` for a table of your own, from its definition and some of its values.
+"""Drafts the settings of `[adopt.NAME]` for a custom table, from its definition and sample values.
 
-`Draft` holds the keys and the columns that are still unexplained. `waiting_rows` drafts which rows wait, and
-`contents` what a job consists of.
+`Draft` holds the settings so far, and the columns that no setting uses yet. The module `waiting_rows` drafts which rows
+are waiting, and `contents` drafts the fields of a job.
 
-A key is a *guess* if it has a second likely reading that neither the catalog nor the sample rules out. Only a guess
-gets a question, so that the mark still warns.
+A setting is a *guess* if another interpretation is likely, and neither the catalog nor the sample rules it out. Only
+guesses get a question, so that users do not learn to ignore the questions.
 """
 
 from __future__ import annotations
@@ -23,15 +23,15 @@ from relay.adopt.libraries.sql_text import names_in
 TEXTS: Final = ("text", "character varying", "character")
 JSONS: Final = ("json", "jsonb")
 TIME_LIKE_TYPES: Final = (*TIMES, *NUMBERS, "numeric", "double precision")
-"""The types of a column with a time, which may be a number since 1970."""
+"""The types of a column that can hold a time, including Unix timestamps."""
 EPOCH_S: Final = 1e9
-"""A number of seconds that every time since 1970 in a queue exceeds, and no duration does."""
+"""The threshold above which a number is read as a Unix timestamp, and not as a duration."""
 UNITS: Final = ((1e14, "microseconds", " / 1000000.0"), (1e11, "milliseconds", " / 1000.0"), (0.0, "seconds", ""))
-"""The units of a time since 1970: the number that today's times exceed, the name, and the division into seconds."""
+"""The units of a Unix timestamp, as (minimum plausible value, name, SQL that converts to seconds)."""
 
 
 class Draft:
-    """The keys that have been drafted for one table so far."""
+    """The settings that have been drafted for one table so far."""
 
     def __init__(self, table: str, definition: Definition, sample: Sample, *, is_bridge: bool = False) -> None:
         self.is_bridge = is_bridge
@@ -44,11 +44,11 @@ class Draft:
         self.is_outbox = looks_like_outbox(table, definition.columns)
         self.keys: dict[str, Any] = {}
         self.guesses: dict[str, str] = {}
-        """The question that the user must answer, for each key that is a guess."""
+        """The question that the user must answer, for each setting that is a guess."""
         self.notes: list[str] = []
-        """Sentences on what the draft could not find out."""
+        """Questions and remarks for the user that belong to no single setting."""
         self.unused_columns = dict(definition.columns)
-        """The columns that no key uses yet."""
+        """The columns that no setting uses yet."""
 
     def set(self, key: str, value: Any, question: str | None = None) -> None:
         self.keys[key] = value
@@ -60,17 +60,17 @@ class Draft:
         self.guesses.pop(key, None)
 
     def ask(self, key: str, question: str) -> None:
-        """Mark a key as a guess, or add a question to those that it has."""
+        """Mark a setting as a guess, and append `question` to its questions."""
         self.guesses[key] = f"{self.guesses.get(key, '')} {question}".lstrip()
 
     def column_of(self, key: str) -> Column | None:
-        """Return the column that a key names, or that its SQL is computed from; None if that is not one column."""
+        """Return the column that a setting names or that its SQL reads; None unless there is exactly one."""
         value, columns = self.keys.get(key), self.definition.columns
         names = names_in(value["sql"]) & columns.keys() if isinstance(value, dict) else columns.keys() & [value]
         return columns[str(*names)] if len(names) == 1 else None
 
     def add_condition(self, condition: str, question: str | None = None) -> None:
-        """Add a condition to the key `where`."""
+        """Add a condition to the setting `where`."""
         conditions = list(filter(None, [self.keys.get("where"), condition]))
         text = " and ".join(
             f"({term})" if len(conditions) > 1 and "or" in names_in(term) else term for term in conditions
@@ -78,7 +78,7 @@ class Draft:
         self.set("where", text, question)
 
     def matching(self, names: Sequence[str] | Pattern[str], types: Collection[str] = ()) -> list[Column]:
-        """Return the free columns with one of these names, the likeliest first. An enum counts as text."""
+        """Return the unused columns with one of these names, the likeliest first. An enum counts as text."""
         unused_columns = [
             column
             for column in self.unused_columns.values()
@@ -92,17 +92,18 @@ class Draft:
         return [column for name in names for column in unused_columns if plain(column.name) == name]
 
     def take(self, names: Sequence[str] | Pattern[str], types: Collection[str] = ()) -> Column | None:
-        """Return the first of the `matching` columns, which is then no longer free."""
+        """Return the first of the `matching` columns, and mark it as used."""
         return next(self.mark_used(self.matching(names, types)), None)
 
     def take_all(self, test: Callable[[Column], object]) -> list[Column]:
         return list(self.mark_used([column for column in self.unused_columns.values() if test(column)]))
 
     def mark_used(self, columns: Iterable[Column]) -> Iterator[Column]:
+        """Yield the columns, and mark each as used only when it is yielded. So `next` uses up only the first."""
         return (self.unused_columns.pop(column.name, column) for column in columns)
 
     def set_column(self, key: str, names: Sequence[str], types: Collection[str] = ()) -> Column | None:
-        """Set a key to the likeliest column with one of these names, and return that column."""
+        """Set the setting `key` to the likeliest column with one of these names, and return that column."""
         if column := self.take(names, types):
             self.set(key, column.name)
         return column
@@ -113,7 +114,7 @@ class Draft:
         return [id_setting] if isinstance(id_setting, str) else list(id_setting)
 
     def times(self, names: Sequence[str] | Pattern[str]) -> list[Column]:
-        """Return the `matching` columns that may have a point in time. A small number is rather a duration."""
+        """Return the `matching` columns that may hold a point in time. Small numbers are assumed to be durations."""
         return [
             column
             for column in self.matching(names, TIME_LIKE_TYPES)
@@ -125,7 +126,7 @@ class Draft:
         return self.sample.largest(column) or (float(default) if default.isdecimal() else 0.0)
 
     def set_time(self, key: str, column: Column) -> None:
-        """Set a key to a column with a time, converted if that is a number."""
+        """Set the setting `key` to a time column, converting a Unix timestamp if necessary."""
         if column.type in TIMES:
             self.set(key, column.name)
             self.need_time_zone(column)
@@ -139,7 +140,7 @@ class Draft:
         self.set(key, sql(f"to_timestamp({column.quoted}{division})"), question)
 
     def need_time_zone(self, column: Column) -> None:
-        """Set the key `time_zone` if a column's times have none."""
+        """Draft `time_zone` if the column is a timestamp without a time zone."""
         if column.type != LOCAL or "time_zone" in self.keys:
             return
         defaults = [
@@ -156,7 +157,7 @@ class Draft:
         matching_zones = [
             zone for zone in zones for candidate in creation_columns[:1] if self.sample.is_recent(candidate, zone)
         ]
-        # A default that is the local time says little if an ORM made it: Prisma's client writes UTC itself.
+        # A local-time default is only weak evidence, because an ORM may bypass it: Prisma's client writes UTC itself.
         is_local = any("now()" in default and "utc" not in default for default in defaults)
         zone = next(iter(matching_zones), self.sample.time_zone if is_local else "UTC")
         is_clear = matching_zones or any("utc" in default for default in defaults)
@@ -165,10 +166,10 @@ class Draft:
 
 
 def sql(text: str) -> dict[str, str]:
-    """Return an expression as the configuration has it."""
+    """Wrap an SQL expression in the configuration's `{ sql = "..." }` form."""
     return {"sql": text}
 
 
 def quoted(text: str) -> str:
-    """Return a string constant of SQL."""
+    """Return `text` as an SQL string literal."""
     return "'" + text.replace("'", "''") + "'"

@@ -1,4 +1,4 @@
-"""The part of a draft that fits a row to Sidekiq or Celery, whose jobs have arguments and options, but no headers."""
+"""Adapts a draft to Sidekiq or Celery, whose jobs have arguments and options, but no message headers."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def draft_job(draft: Draft, format_name: str) -> None:
     keys, columns = draft.keys, draft.definition.columns
     headers, former_kind = keys.pop("headers", None), keys.get("kind")
     names = names_in(headers["sql"]) if isinstance(headers, dict) else columns_of(headers)
-    # A part of a composite id is often the tenant.
+    # A composite id often includes the tenant, which the job may need, so its columns are passed on too.
     names.update(draft.id_columns if len(draft.id_columns) > 1 else ())
     parts = _unpack_payload(draft, format_name)
     sources = (keys.get("key"), former_kind if former_kind not in (keys.get("kind"), keys.get("queue")) else None)
@@ -39,8 +39,8 @@ def draft_job(draft: Draft, format_name: str) -> None:
         )
         draft.ask(
             "headers",
-            f"Can your jobs run without {', '.join(column.name for column in extra_columns)} among their arguments? These "
-            f"values arrive as {carrier}. To pass them as arguments, add them to body.",
+            f"Can your jobs run without {', '.join(column.name for column in extra_columns)} among their arguments? "
+            f"These values arrive as {carrier}. To pass them as arguments, add them to body.",
         )
     if attributes := " || ".join(parts):
         value = attributes if format_name == "sidekiq" else f"jsonb_build_object('headers', {attributes})"
@@ -66,7 +66,7 @@ def _unpack_payload(draft: Draft, format_name: str) -> list[str]:
         draft.set("body", sql(f"{as_json(column, 'json')} -> 'args'"))
         draft.notes.append("Does anything look jobs up by the jid in their payload? The relay assigns a new jid.")
         if "run_at" not in draft.keys:
-            # No index can provide the order of this expression.
+            # The default order would use the `run_at` expression below, which no index supports. Sort by id instead.
             draft.keys.setdefault("order", draft.id_columns)
             draft.set("run_at", sql(f"to_timestamp(({job} ->> 'at')::float8)"))
         return [f"({job} - 'args')"]

@@ -1,4 +1,4 @@
-"""The part of a draft that says in which order jobs move."""
+"""Drafts the order in which jobs move."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from relay.adopt.libraries.custom_table.write_order import find_counters, find_w
 from relay.adopt.planning.drafts.draft import TIME_LIKE_TYPES, Draft, sql
 
 MIN_OVERTAKERS: Final = 5
-"""The fewest jobs that must have overtaken others in one direction to prove it."""
+"""The minimum number of sampled jobs that must have overtaken older jobs to show the direction of priorities."""
 CLEAR_MAJORITY: Final = 10
-"""The factor by which those must outnumber the jobs that did so in the other direction."""
+"""The factor by which the overtakers in one direction must outnumber those in the other."""
 
 
 def draft_order(draft: Draft) -> None:
-    """Add the key `order` to `draft`. It is always stated, so that no later change of the table changes the order."""
+    """Add `order` to `draft`. The setting is always explicit, so that a later schema change cannot alter the order."""
     keys = draft.keys
     is_ordered_outbox = draft.is_outbox and "key" in keys
     if is_ordered_outbox:
@@ -35,14 +35,14 @@ def draft_order(draft: Draft) -> None:
 
 
 def _prevent_overtaking(draft: Draft) -> None:
-    """Ignore a former poller's retry time. While a row waits for it, the later rows of its key would be sent."""
+    """Ignore the former poller's retry time, because later rows of a key would overtake a row that waits for it."""
     due_column = draft.column_of("run_at")
     if due_column and words.RETRY_TIME.search(words.plain(due_column.name)):
         draft.remove("run_at")
         draft.unused_columns[due_column.name] = due_column
         draft.notes.append(
-            f"Is {due_column.name} only for retries? The relay ignores it, and sends postponed rows at once, so that each key "
-            "keeps its order."
+            f"Is {due_column.name} only for retries? The relay ignores it, and sends postponed rows at once, so that "
+            "each key keeps its order."
         )
     elif "run_at" in draft.keys:
         draft.ask("run_at", "May later events of a key overtake one that is not due yet? If not, remove run_at.")
@@ -50,11 +50,11 @@ def _prevent_overtaking(draft: Draft) -> None:
 
 def _write_order(draft: Draft) -> list[Any]:
     settings = {name: draft.keys.get(name) for name in ("id", "key")}
-    # Unlike its conversion to a timestamp, the column itself can use an index.
+    # Sort by the column itself, because an expression that converts it to a timestamp cannot use an index.
     for name in ("run_at", "created_at"):
         settings[name] = column.name if (column := draft.column_of(name)) else draft.keys.get(name)
     options = TableOptions.model_validate(settings)
-    # An outbox's due time usually only spaces out retries.
+    # An outbox's due time usually only delays retries, so a sequence column alone gives the better order.
     counters = find_counters(draft.definition, options)
     if draft.is_outbox and counters:
         return counters[:1]
@@ -67,7 +67,10 @@ def _write_order(draft: Draft) -> list[Any]:
 
 
 def _has_uuid7_ids(draft: Draft) -> bool:
-    """A UUIDv7 has the time of the write, whereas a creation time is usually that of the transaction's start."""
+    """Return whether the ids are UUIDv7 values.
+
+    They record the time of the write, whereas a creation time usually records the start of the transaction.
+    """
     column = draft.column_of("id") if len(draft.id_columns) == 1 else None
     return column is not None and column.type == "uuid" and draft.sample.has_only_uuid7(column)
 
@@ -88,12 +91,12 @@ def _has_random_id(draft: Draft) -> bool:
 def _by_priority(draft: Draft, priority: Column, numbers: Collection[int]) -> list[str]:
     """Return the entry of `order` for the priority; none if nothing hints at its direction."""
     name = priority.name
-    # Each index gives the direction of the priority, followed by those of its later columns.
+    # For each index on the priority, list the DESC flags of the priority column and of the columns after it.
     index_directions = [
         index.descending[index.columns.index(name) :] for index in draft.definition.indexes if name in index.columns
     ]
     high_first = _high_ran_first(draft, priority)
-    # An index can be read backwards, so only one that differs from its next column says much.
+    # An index can be scanned backwards, so DESC on the priority is evidence only if the next column is not DESC too.
     if high_first is None and any(directions[0] and not any(directions[1:2]) for directions in index_directions):
         high_first = True
     if high_first is not None:
@@ -114,7 +117,7 @@ def _by_priority(draft: Draft, priority: Column, numbers: Collection[int]) -> li
 
 
 def _high_ran_first(draft: Draft, priority: Column) -> bool | None:
-    """Return the direction in which the sampled jobs have overtaken each other; None if it is not clear."""
+    """Return whether sampled jobs with higher priority numbers ran first; None if the sample is inconclusive."""
     times = [column for column in draft.definition.columns.values() if column.type in TIME_LIKE_TYPES]
     queued_at = next(
         (column for column in map(draft.column_of, ("run_at", "created_at")) if column and column.not_null), None
@@ -125,7 +128,7 @@ def _high_ran_first(draft: Draft, priority: Column) -> bool | None:
     ]
     if queued_at is None:
         return None
-    # A retry runs late, whatever its priority is.
+    # A retry runs late whatever its priority, so only first runs are compared.
     first_runs = [condition("is_first_run", attempts)] if (attempts := draft.column_of("attempts")) else []
     for ran_at in run_time_columns:
         high_first_count, low_first_count = draft.sample.overtakers(priority, queued_at, ran_at, *first_runs)

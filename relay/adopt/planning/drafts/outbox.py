@@ -1,4 +1,4 @@
-"""The part of a draft that only an outbox needs: it has consumers in a broker already, and no workers of its own."""
+"""Drafts the settings and questions for an outbox, whose rows go to a broker instead of being run by workers."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _KEY_CANDIDATE: Final = re.compile(r"(aggregate|entity|subject|stream|partition)
 
 
 def first_warning(draft: Draft) -> str | None:
-    """Return what the user must know before all else: whether the application sends by itself."""
+    """Return the warning to show first, which is about events that the application may also send by itself."""
     names = set(map(words.plain, draft.definition.columns))
     if not draft.is_outbox:
         has_topic = any(words.TOPIC.search(name) or name in ("aggregateid", "exchange", "routingkey") for name in names)
@@ -43,14 +43,15 @@ def first_warning(draft: Draft) -> str | None:
 
 def draft_outbox(draft: Draft) -> None:
     """Add `native_workers` to `draft`, and the questions about the key, the order and the format. Call this last."""
-    question = "Is this an outbox, whose rows are only sent on? If workers of yours run them, remove this line."
+    question = "Is this an outbox, whose rows only go to a broker? If your workers run them, remove this line."
     draft.set("native_workers", "none", None if "outbox" in words.plain(draft.table) else question)
     if "key" not in draft.keys:
         columns = [name for name in draft.definition.columns if name not in draft.id_columns]
         key_candidates = [name for name in columns if _KEY_CANDIDATE.fullmatch(words.plain(name))]
         key_hint = f"It may be {' or '.join(key_candidates)}, or" if key_candidates else "It may be"
         draft.notes.append(
-            f"Which key do the records have today? {key_hint} a field of the headers or the payload. Set key, and order = "
+            f"Which key do the records have today? {key_hint} a field of the headers or the payload. Set key, and "
+            "order = "
             '"key" in the sink. Without a key, events reach any partition in any order. Then run the plan again.'
         )
     order = draft.keys.get("order") or [*filter(None, [draft.keys.get("run_at")]), *draft.id_columns]

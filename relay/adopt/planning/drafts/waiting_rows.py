@@ -1,4 +1,9 @@
-"""The part of a draft that says which rows of a table wait, and what becomes of a moved job's row."""
+"""Drafts the settings that select a table's waiting rows, and `done`, which marks a moved job as finished.
+
+Tables record a job's progress in three ways: in a *state* column such as `status`, in a *lease* such as `locked_until`,
+or in *markers*. A marker is a column such as `published_at` or `is_failed`, which indicates a state by being set. Each
+step marks the columns that it recognizes as used, so the order of the steps matters.
+"""
 
 from __future__ import annotations
 
@@ -18,11 +23,11 @@ from relay.adopt.planning.drafts.attempts import draft_attempts
 from relay.adopt.planning.drafts.draft import EPOCH_S, TEXTS, TIME_LIKE_TYPES, Draft, quoted, sql
 
 _FILTER_SETTINGS: Final = frozenset(("state", "empty", "where", "locked_until"))
-"""The keys that say which rows wait."""
+"""The settings that select the waiting rows."""
 
 
 def draft_waiting(draft: Draft) -> None:
-    """Add the keys about times, attempts and states to `draft`, and notes on what else may make a row stay."""
+    """Add the settings for times, attempts and states to `draft`, with questions about unexplained columns."""
     _draft_times(draft)
     done_changes = _draft_state(draft)
     _draft_enabling_flags(draft)
@@ -44,7 +49,7 @@ def draft_waiting(draft: Draft) -> None:
 
 
 def _draft_version_changes(draft: Draft) -> dict[str, Any]:
-    """Return the changes that make a claim fail which compares the row with what the worker has read before."""
+    """Return the `done` changes that bump the row's version, so that an optimistic claim of a moved job fails."""
     versions = list(draft.mark_used(version_columns(draft.table, draft.definition)))
     for column in versions:
         if words.plain(column.name) in words.VERSION:
@@ -55,14 +60,14 @@ def _draft_version_changes(draft: Draft) -> dict[str, Any]:
             )
     if versions or draft.is_outbox:
         return {column.name: sql(next_version(column)) for column in versions}
-    # Without a counter, the time of the last change may serve as the version.
+    # Without a version column, workers may use a column such as `updated_at` for optimistic locking.
     return {
         column.name: _done_value(draft, column) for column in draft.mark_used(draft.matching(words.UPDATED_AT, TIMES))
     }
 
 
 def _add_open_questions(draft: Draft) -> None:
-    """Note what the draft does not know about which rows wait."""
+    """Add questions about anything else that may decide whether a row is waiting."""
     if result_column := result_only_column(draft.definition):
         draft.notes.append(f"Is this a table of results? Every row has {result_column}, so its jobs would run again.")
     if "run_at" not in draft.keys and not (draft.is_outbox or draft.is_bridge):
@@ -74,11 +79,13 @@ def _add_open_questions(draft: Draft) -> None:
         column.name for column in draft.unused_columns.values() if _may_control_execution(draft, column)
     ]:
         draft.notes.append(
-            f"Does {' or '.join(unexplained_columns)} say whether or when a job may run? Then use it in where or run_at."
+            f"Does {' or '.join(unexplained_columns)} say whether or when a job may run? Then use it in where or "
+            "run_at."
         )
 
 
 def _may_control_execution(draft: Draft, column: Column) -> bool:
+    """Return whether an unused column may decide whether or when a job runs."""
     name = words.plain(column.name)
     if words.meaning_of_mark(name):
         return "state" not in draft.keys
@@ -117,7 +124,10 @@ def _draft_lease(draft: Draft) -> None:
 
 
 def _is_lease_start(draft: Draft, lock: Column) -> bool:
-    """Return whether a time such as `lock` seems to say since when a job runs: it is null in some rows, never ahead."""
+    """Return whether a timestamp such as `lock` seems to hold the start of a lease rather than its end.
+
+    A start time is null in unclaimed rows, and is never in the future.
+    """
     return draft.sample.has_rows(condition("is_null", lock)) and not draft.sample.has_rows(condition("is_ahead", lock))
 
 
@@ -144,16 +154,17 @@ def _draft_state(draft: Draft) -> dict[str, Any]:
     }
     if not states_by_column:
         return {}
-    # An address has a state too, so the values decide between several columns.
+    # A column named `state` may be part of a postal address, so prefer a column whose values are known job states.
     column = draft.unused_columns.pop(
         max(states_by_column, key=lambda name: any(map(words.meaning_of_state, states_by_column[name])))
     )
     states = states_by_column[column.name]
     meanings = {state: words.meaning_of_state(state) for state in states}
     default = next(iter(_constants_in(column, column.default or "")), None)
-    # A new row waits, unless its state says otherwise, or other states say that they wait.
+    # If no state is recognized as waiting, assume that an unrecognized default is the waiting state.
     if default is not None and meanings.get(default) is None and "waiting" not in meanings.values():
         meanings[default] = "waiting"
+    # With `run_at`, the relay respects due times, so scheduled and retrying jobs can count as waiting.
     if "run_at" in draft.keys:
         meanings = {state: "waiting" if meaning == "later" else meaning for state, meaning in meanings.items()}
 
@@ -190,13 +201,14 @@ def _draft_state(draft: Draft) -> dict[str, Any]:
 
 
 def _waiting_question(waiting_states: list[Any], unclear_states: list[Any], is_complete: bool) -> str | None:
-    stay = f" Rows in these states stay: {', '.join(map(str, unclear_states))}." if unclear_states else ""
+    stay = f" Rows in these states are skipped: {', '.join(map(str, unclear_states))}." if unclear_states else ""
     if not waiting_states:
         return f"In which states does a job wait? List them.{stay}"
     return None if is_complete and not unclear_states else f"Do jobs wait in any other state?{stay}"
 
 
 def _failed_question(draft: Draft, state: Column, failed_states: list[Any]) -> str | None:
+    """Ask whether states such as `failed` are final, unless all sampled rows in them have exhausted their attempts."""
     if not (unclear_states := [value for value in failed_states if words.plain(value) in words.MAY_BE_RETRIED]):
         return None
     attempt_columns, limit_columns = (
@@ -244,7 +256,7 @@ def _columns_in(draft: Draft, text: str) -> set[str]:
 def _draft_enabling_flags(draft: Draft) -> None:
     """Draft the flags that must be true, such as `enabled`."""
     for flag in draft.matching(words.ENABLING_FLAGS, ("boolean",)):
-        # `active` may also mean running, unless a new row has it.
+        # `active` may also mean "running", so it counts as an enabling flag only if it defaults to true.
         if "active" not in flag.name.lower() or flag.default == "true":
             draft.add_condition(
                 draft.unused_columns.pop(flag.name).quoted, f"Does a job run only if {flag.name} is true?"
@@ -252,22 +264,22 @@ def _draft_enabling_flags(draft: Draft) -> None:
 
 
 def _exclude_special_queues(draft: Draft) -> None:
-    """Leave out the rows whose queue or key says that they are no waiting jobs, such as a queue named `failed`."""
+    """Exclude rows whose queue or composite id shows that they are not waiting jobs, as in a queue named `failed`."""
     id_columns = [draft.definition.columns[name] for name in draft.id_columns[1:]]
     for column in (*draft.matching(words.QUEUE, TEXTS)[:1], *(column for column in id_columns if column.type in TEXTS)):
         for value in draft.sample.among(column, words.NO_JOBS):
             exclusion = f"{column.quoted} {'<>' if column.not_null else 'is distinct from'} {quoted(value)}"
-            draft.add_condition(exclusion, f"Should the rows stay whose {column.name} is {value}?")
+            draft.add_condition(exclusion, f"Should the relay skip rows whose {column.name} is {value}?")
 
 
 def _marker_meaning(draft: Draft, column: Column) -> str | None:
-    """Return the key of `STATES` for what a column says by being set; None if it is no such column."""
+    """Return the state that a marker column indicates, as a key of `STATES`; None if the column is not a marker."""
     name = words.plain(column.name)
     if words.SCHEDULE.search(name):
         return "withheld"
     if words.LOCK.search(name) and column.type in TIMES:
         return "running"
-    # A queue delivers a job to a worker, and again if that worker does not delete it in time.
+    # In a table with queues, `delivered` means that a worker has received the job, not that the job is finished.
     if name.startswith("delivered") and draft.matching(("queue", "queuename")):
         return "running"
     can_be_unset = not column.not_null or _unset_value(column) is not None
@@ -275,7 +287,7 @@ def _marker_meaning(draft: Draft, column: Column) -> str | None:
 
 
 def _draft_markers(draft: Draft, done_changes: dict[str, Any]) -> dict[str, Any]:
-    """Draft the columns that say something by being set, such as `published_at`. Returns `done` with their changes."""
+    """Draft the settings for marker columns, such as `published_at`. Returns `done_changes` with the markers added."""
     has_state, has_lease = "state" in draft.keys, "locked_until" in draft.keys
     markers = [
         (column, meaning) for column in draft.unused_columns.values() if (meaning := _marker_meaning(draft, column))
@@ -287,7 +299,8 @@ def _draft_markers(draft: Draft, done_changes: dict[str, Any]) -> dict[str, Any]
             if not has_state and not _is_in_use(draft, column):
                 draft.ask("done", f"Do your workers set {column.name} after a success, and only then?")
             del draft.unused_columns[column.name]
-        # Beside a state or a lease, the mark of an earlier attempt may stay on a job that waits again.
+        # A retried job may keep the markers of its earlier attempt. So a marker need not be unset in a waiting row if a
+        # state column or a lease gives the same information. Markers such as `cancelled_at` must always be unset.
         if meaning == "withheld" or not (has_state or (has_lease and meaning == "running")):
             draft.unused_columns.pop(column.name, None)
             markers_by_meaning.setdefault(meaning, []).append(column)
@@ -300,9 +313,10 @@ def _draft_markers(draft: Draft, done_changes: dict[str, Any]) -> dict[str, Any]
     if attempt_markers := [*markers_by_meaning.get("running", ()), *markers_by_meaning.get("failed", ())]:
         draft.ask(
             "empty" if any(column.name in null_columns for column in attempt_markers) else "where",
-            f"Does no waiting job have {' or '.join(column.name for column in attempt_markers)} set, not even one that is retried? "
-            "Such a job would stay.",
+            f"Do all waiting jobs have {' or '.join(column.name for column in attempt_markers)} unset, even retried "
+            "jobs? Otherwise they are skipped.",
         )
+    # A finished job may keep its earlier markers, so a row is running or failed only while no later marker is set.
     for key, overriding_meanings in (("running", ("done", "failed", "withheld")), ("failed", ("done",))):
         if key in markers_by_meaning:
             conditions = [
@@ -318,7 +332,7 @@ def _draft_markers(draft: Draft, done_changes: dict[str, Any]) -> dict[str, Any]
 
 
 def _is_in_use(draft: Draft, marker: Column) -> bool:
-    """Return whether the rows or a partial index show that workers set a mark."""
+    """Return whether the rows or a partial index show that workers set this marker."""
     if any(marker.name in names_in(index.predicate or "") for index in draft.definition.indexes):
         return True
     distinct_count = draft.sample.spread(marker).values
@@ -326,6 +340,7 @@ def _is_in_use(draft: Draft, marker: Column) -> bool:
 
 
 def _done_value(draft: Draft, column: Column) -> Any:
+    """Return the value with which `done` sets this column; None if its type has no obvious value."""
     if column.type in TIMES:
         draft.need_time_zone(column)
         return NOW
@@ -340,7 +355,7 @@ def _done_value(draft: Draft, column: Column) -> Any:
 
 
 def _unset_value(column: Column) -> str | None:
-    """Return the SQL of the value that a mark has until it is set; None if that is null."""
+    """Return the SQL value of a marker that is not set; None if that value is null."""
     if column.type == "boolean":
         return "false"
     if column.type in NUMBERS:
@@ -369,9 +384,9 @@ def _is_unset_sql(column: Column) -> str:
 
 
 def _draft_filter_from_index(draft: Draft) -> None:
-    """Take the condition of a partial index for that of waiting jobs, which is what such an index is usually for."""
+    """Use the predicate of a partial index as `where`, because such an index usually covers the waiting jobs."""
     for index in draft.definition.indexes:
         if index.predicate and not index.is_unique:
-            draft.set("where", index.predicate, "Is this condition of an index that of the waiting jobs?")
+            draft.set("where", index.predicate, "Does this index predicate select the waiting jobs?")
             draft.take_all(lambda column: column.name in names_in(draft.keys["where"]))
             return
