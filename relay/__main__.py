@@ -27,7 +27,7 @@ LIBRARIES: Final = (
     "tzdata",
 )
 """The packages that the extra `relay` installs."""
-OWN_EXTRAS: Final = ("dashboard", "demo")
+COMMAND_EXTRAS: Final = ("dashboard", "demo")
 """Commands that need the package extra of the same name, which includes the extra `relay`."""
 THREAD_EXIT_TIMEOUT_S: Final = 3.0
 """Seconds to wait at exit for threads that libraries or handlers left running."""
@@ -42,7 +42,7 @@ def main() -> None:
         from relay.basics.installation import OWN_ENVIRONMENT, install_command
 
         command = next((word for word in sys.argv[1:] if not word.startswith("-")), None)
-        extra = command if command in OWN_EXTRAS else "relay"
+        extra = command if command in COMMAND_EXTRAS else "relay"
         sys.exit(f"{OWN_ENVIRONMENT}\nError: not installed: {', '.join(missing)}; run: {install_command(extra)}")
     # Imports create many objects and no garbage. Scanning them, also at exit, slows a short command down.
     gc.set_threshold(100_000)
@@ -52,9 +52,9 @@ def main() -> None:
 
     try:
         run()
-    except SystemExit as end:
+    except SystemExit as exit_request:
         if threading.active_count() > 1:
-            _limit_wait_for_threads(end.code if isinstance(end.code, int) else 1)
+            _limit_wait_for_threads(exit_request.code if isinstance(exit_request.code, int) else 1)
         raise
 
 

@@ -129,7 +129,9 @@ class LazyGroup(click.Group):
         """Complete a command's name from the table. click's own way would import every command."""
         from click.shell_completion import CompletionItem
 
-        names = [CompletionItem(name, help=one.help) for name, one in COMMANDS.items() if name.startswith(incomplete)]
+        names = [
+            CompletionItem(name, help=command.help) for name, command in COMMANDS.items() if name.startswith(incomplete)
+        ]
         return [*names, *click.Command.shell_complete(self, ctx, incomplete)]
 
 
@@ -139,8 +141,8 @@ def _suggestion(word: str) -> str:
 
     if word == "help":
         return "relay --help lists them"
-    inner = [f'"{name}"' for name in EXAMPLES if name.endswith(f" {'requeue' if word == 'retry' else word}")]
-    return f"perhaps {' or '.join(inner)}" if inner else nearest(word, COMMANDS)
+    subcommands = [f'"{name}"' for name in EXAMPLES if name.endswith(f" {'requeue' if word == 'retry' else word}")]
+    return f"perhaps {' or '.join(subcommands)}" if subcommands else nearest(word, COMMANDS)
 
 
 def _store_global(ctx: click.Context, param: click.Parameter, value: Any) -> None:
@@ -148,19 +150,19 @@ def _store_global(ctx: click.Context, param: click.Parameter, value: Any) -> Non
         setattr(ctx.ensure_object(Globals), str(param.name), value)
 
 
-def _json_anywhere(ctx: click.Context, _: click.Parameter, given: bool) -> bool:
+def _json_anywhere(ctx: click.Context, _: click.Parameter, is_set: bool) -> bool:
     """Return the value of a command's `--json`, which is also true if the flag stood before the command's name."""
     options = ctx.ensure_object(Globals)
-    options.as_json |= given
+    options.as_json |= is_set
     return options.as_json
 
 
 def _global_options(hidden: bool) -> list[click.Option]:
     option = partial(click.Option, expose_value=False, is_eager=True, callback=_store_global, hidden=hidden)
     file = click.Path(path_type=Path)
-    where = "Configuration file. Default: $RELAY_CONFIG, or ./relay.toml."
+    config_help = "Configuration file. Default: $RELAY_CONFIG, or ./relay.toml."
     return [
-        option(["--config"], type=file, metavar="FILE", help=where),
+        option(["--config"], type=file, metavar="FILE", help=config_help),
         option(["--json", "as_json"], is_flag=True, help="Print the result or the error as one JSON document."),
         option(["--debug"], is_flag=True, help="Show the traceback of an error."),
     ]
@@ -174,8 +176,8 @@ def _add_shared_parts(command: click.Command, words: str) -> None:
     from relay.commands.completion import adoption_names, sink_names
 
     if isinstance(command, click.Group):
-        for inner in command.commands.values():
-            _add_shared_parts(inner, f"{words} {inner.name}")
+        for subcommand in command.commands.values():
+            _add_shared_parts(subcommand, f"{words} {subcommand.name}")
     command.epilog = epilog(words)
     completions = {"sink": sink_names, "sinks": sink_names, "to_sink": sink_names, "name": adoption_names}
     for param in command.params:
@@ -183,8 +185,8 @@ def _add_shared_parts(command: click.Command, words: str) -> None:
             param.shell_complete = completions[param.name]  # type: ignore[method-assign,assignment]
         if param.name == "as_json" and param.expose_value:
             param.callback = _json_anywhere
-    taken = {name for param in command.params for name in param.opts}
-    command.params += [option for option in _global_options(hidden=True) if option.opts[0] not in taken]
+    existing_flags = {name for param in command.params for name in param.opts}
+    command.params += [option for option in _global_options(hidden=True) if option.opts[0] not in existing_flags]
 
 
 @click.command(
@@ -219,20 +221,20 @@ def main(args: Sequence[str] | None = None) -> NoReturn:
     options = Globals()
     words, pid = sys.argv[1:] if args is None else args, os.getpid()
     try:
-        ending = _run(words, options)
+        outcome = _run(words, options)
         # A usage error may come before click has read --json.
-        as_json = options.as_json or (ending and "--json" in takewhile("--".__ne__, words))
+        as_json = options.as_json or (outcome and "--json" in takewhile("--".__ne__, words))
         # The children of `relay run --processes` end here too, and share the parent's output.
         if as_json and os.getpid() == pid:
-            _print_document(options, ending if isinstance(ending, Failure) else None)
+            _print_document(options, outcome if isinstance(outcome, Failure) else None)
         sys.stdout.flush()
     except OSError as error:
         _drop_output()
         # After a broken pipe the reader went away (`relay config show | head`), which needs no message.
         if not isinstance(error, BrokenPipeError):
             _print_error(f"Error: cannot write the output: {error.strerror}")
-        ending = 1
-    sys.exit(ending.exit_code if isinstance(ending, Failure) else ending)
+        outcome = 1
+    sys.exit(outcome.exit_code if isinstance(outcome, Failure) else outcome)
 
 
 def _run(words: Sequence[str], options: Globals) -> Failure | int:

@@ -74,22 +74,22 @@ def inventory(options: Globals, name: str, payload: bool, as_json: bool, databas
     from relay.adopt.inventory.report import read_inventory
     from relay.config.load import load_usable
 
-    given = {} if database_url is None else {"RELAY_DATABASE_URL": database_url}
-    settings = load_usable(options.config, {**os.environ, **given})
+    env_overrides = {} if database_url is None else {"RELAY_DATABASE_URL": database_url}
+    settings = load_usable(options.config, {**os.environ, **env_overrides})
     adoption = _adoption(settings, name)
     timeout = max(STATEMENT_TIMEOUT_S, settings.database.timeout)
     with closing(open_database(settings, name="relay adopt inventory", timeout=timeout)) as database:
-        found = read_inventory(database, adoption, settings.sinks.get(adoption.sink or ""), sample, payload=payload)
+        report = read_inventory(database, adoption, settings.sinks.get(adoption.sink or ""), sample, payload=payload)
     if as_json:
-        print_json(found.document())
+        print_json(report.document())
     else:
-        _print(found)
-    if found.missing_grants:
-        grants = " ".join(found.missing_grants)
+        _print(report)
+    if report.missing_grants:
+        grants = " ".join(report.missing_grants)
         raise CheckFailed(f"this role may read the jobs, but not move them; as the owner of the tables, run: {grants}")
-    if found.problems:
-        jobs = sum(problem.jobs for problem in found.problems)
-        raise CheckFailed(f"{counted(jobs, 'job')} cannot be moved as they are; {found.sampled:,} were examined")
+    if report.problems:
+        jobs = sum(problem.jobs for problem in report.problems)
+        raise CheckFailed(f"{counted(jobs, 'job')} cannot be moved as they are; {report.sampled:,} were examined")
 
 
 @adopt.command()
@@ -117,28 +117,31 @@ def _adoption(settings: Settings, name: str) -> AdoptionSettings:
     try:
         return default_adoption(name)
     except UnknownPlugIn as error:
-        known = [*settings.adopt, *installed(LIBRARIES)]
-        raise UsageError(f'expected an adoption or a library ({nearest(name, known)}), got "{name}"') from error
+        known_names = [*settings.adopt, *installed(LIBRARIES)]
+        raise UsageError(f'expected an adoption or a library ({nearest(name, known_names)}), got "{name}"') from error
 
 
-def _print(found: Inventory) -> None:
-    print_table(TITLES, [_cells(count) for count in found.counts])
-    for example in found.examples:
+def _print(report: Inventory) -> None:
+    print_table(TITLES, [_cells(count) for count in report.counts])
+    for example in report.examples:
         click.echo("\n" + one_line(f"Job {example.id} of {example.kind}, as its consumer would get it:"))
         print_fields(
             {f"  {name}": value for name, value in asdict(example).items() if value and name not in ("id", "kind")}
         )
-    if found.examples:
+    if report.examples:
         click.echo()
-    scope = "all that wait" if found.complete else "the oldest"
-    lines = [f"{counted(found.sampled, 'job')} examined: {scope}"]
-    lines += [*map(skipped_line, found.problems), *(f"warning: {line}" for line in [*found.unknown, *found.warnings])]
-    lines += [f"existing {worker['name']}" for worker in found.workers]
+    scope = "all that wait" if report.complete else "the oldest"
+    lines = [f"{counted(report.sampled, 'job')} examined: {scope}"]
     lines += [
-        f"{counted(one['sessions'], 'session')} of {one['role']}, {one['application'] or 'unnamed'}"
-        for one in found.sessions
+        *map(skipped_line, report.problems),
+        *(f"warning: {line}" for line in [*report.unknown, *report.warnings]),
     ]
-    lines += [f"{one['role']} may {one['rights']} on {found.table}" for one in found.grants]
+    lines += [f"existing {worker['name']}" for worker in report.workers]
+    lines += [
+        f"{counted(client['sessions'], 'session')} of {client['role']}, {client['application'] or 'unnamed'}"
+        for client in report.sessions
+    ]
+    lines += [f"{grant['role']} may {grant['rights']} on {report.table}" for grant in report.grants]
     for line in lines:
         click.echo(one_line(line))
 

@@ -57,41 +57,43 @@ def plan(
     with closing(open_database(settings, name="relay adopt plan", timeout=timeout)) as database:
         plans = Planner(database, settings.sources, sink_type).plans(library)
     if as_json:
-        print_json({"plans": [asdict(one) for one in plans]})
-    for one in [] if as_json else plans:
+        print_json({"plans": [asdict(table_plan) for table_plan in plans]})
+    for table_plan in [] if as_json else plans:
         if as_sql or as_toml:
-            click.echo("\n".join(one.grants) if as_sql else one.configuration)
-            notices = [one.warning, one.problem, *one.existing, *one.questions]
-            notices += [f"Polling needs an index: {index}" for index in one.indexes]
-            for line in [one.problem] if as_sql else notices:
+            click.echo("\n".join(table_plan.grants) if as_sql else table_plan.configuration)
+            notices = [table_plan.warning, table_plan.problem, *table_plan.existing, *table_plan.questions]
+            notices += [f"Polling needs an index: {index}" for index in table_plan.indexes]
+            for line in [table_plan.problem] if as_sql else notices:
                 if line:
-                    print_notice(one_line(f"{one.table}: {line}"))
+                    print_notice(one_line(f"{table_plan.table}: {line}"))
         else:
-            _print_plan(one, is_one_of_several=len(plans) > 1 or library is not None)
+            _print_plan(table_plan, is_one_of_several=len(plans) > 1 or library is not None)
     if not plans:
         raise CheckFailed(
             f"found no table of {library or 'a known library'} in this database, and none that looks like a queue; "
             "to draft the section for a table, run: relay adopt plan TABLE"
         )
-    unread = [one for one in plans if one.problem]
+    failed_plans = [table_plan for table_plan in plans if table_plan.problem]
     # A table that only looks like a queue must not fail the plans of the others.
-    if len(unread) == len(plans) or not all(map(_is_draft, unread)):
-        raise CheckFailed(f"the jobs of {', '.join(one.table for one in unread)} cannot be read, or cannot move")
+    if len(failed_plans) == len(plans) or not all(map(_is_draft, failed_plans)):
+        raise CheckFailed(
+            f"the jobs of {', '.join(table_plan.table for table_plan in failed_plans)} cannot be read, or cannot move"
+        )
 
 
-def _is_draft(found: Plan) -> bool:
-    return found.library == "table" and f"[adopt.{found.name}]" in found.configuration
+def _is_draft(table_plan: Plan) -> bool:
+    return table_plan.library == "table" and f"[adopt.{table_plan.name}]" in table_plan.configuration
 
 
-def _capture_lines(found: Plan) -> list[str]:
-    if (capture := found.capture) is None:
+def _capture_lines(table_plan: Plan) -> list[str]:
+    if (capture := table_plan.capture) is None:
         return []
     guide = "relay docs guides/existing-outbox.md"
     cause = "No column records the order of writing, so polling can reorder a key's events."
     if capture.obstacles:
         remedy = f"Add a sequence column instead: {guide}#add-a-sequence-column"
         return [f"{cause} The trigger relay.capture() does not fit:", *capture.obstacles, remedy]
-    compare = ["relay", "compare", found.table, *(f"--column={one}" for one in capture.arguments)]
+    compare = ["relay", "compare", table_plan.table, *(f"--column={argument}" for argument in capture.arguments)]
     return [
         f"{cause} Recommended: the trigger relay.capture(), instead of an adoption.",
         *capture.cautions,
@@ -105,38 +107,42 @@ def _capture_lines(found: Plan) -> list[str]:
     ]
 
 
-def _print_plan(found: Plan, *, is_one_of_several: bool) -> None:
-    version = "" if found.version is None else f", schema version {found.version}"
-    waiting = "" if found.waiting is None else f": {counted(found.waiting, 'job')} waiting"
-    click.echo(one_line(f"{found.title} in {found.table}{version}{waiting}"))
-    queues = [f"The new workers must listen to these queues: {', '.join(found.queues)}."] if found.queues else []
-    remain = [f'If existing workers will keep running these, set native_workers = "remain" in [adopt.{found.name}].']
-    command = shlex.join(["relay", "adopt", "plan", *([found.table] if is_one_of_several else []), "--sql"])
+def _print_plan(table_plan: Plan, *, is_one_of_several: bool) -> None:
+    version = "" if table_plan.version is None else f", schema version {table_plan.version}"
+    waiting = "" if table_plan.waiting is None else f": {counted(table_plan.waiting, 'job')} waiting"
+    click.echo(one_line(f"{table_plan.title} in {table_plan.table}{version}{waiting}"))
+    queues = (
+        [f"The new workers must listen to these queues: {', '.join(table_plan.queues)}."] if table_plan.queues else []
+    )
+    remain_hint = [
+        f'If existing workers will keep running these, set native_workers = "remain" in [adopt.{table_plan.name}].'
+    ]
+    command = shlex.join(["relay", "adopt", "plan", *([table_plan.table] if is_one_of_several else []), "--sql"])
     trigger = [f"-- The rollout also needs a trigger. Once relay.toml is complete, this prints all of it: {command}"]
     guesses = ["Answer the question of each line that is marked as a guess, and correct the line if it is wrong."]
-    unsent = found.unsent_columns or found.left_behind
-    init = shlex.join(["relay", "init", "--table", found.table])
+    unsent = table_plan.unsent_columns or table_plan.left_behind
+    init = shlex.join(["relay", "init", "--table", table_plan.table])
     bridge = [
         f"To bridge the table permanently instead, without a cut-over, run: {init} --sidekiq URL (or --kafka HOST)"
     ]
     sections = {
-        "Read this first": [found.warning] if found.warning else [],
-        "Problem": [found.problem] if found.problem else [],
-        "Already configured": found.existing,
-        "Order of events": _capture_lines(found),
-        "Add to relay.toml": found.configuration.splitlines(),
-        "Check": [*(guesses if found.guesses else []), *found.questions],
+        "Read this first": [table_plan.warning] if table_plan.warning else [],
+        "Problem": [table_plan.problem] if table_plan.problem else [],
+        "Already configured": table_plan.existing,
+        "Order of events": _capture_lines(table_plan),
+        "Add to relay.toml": table_plan.configuration.splitlines(),
+        "Check": [*(guesses if table_plan.guesses else []), *table_plan.questions],
         "Columns that are not sent": [", ".join(unsent)] if unsent else [],
-        "Create, so that polls do not read the whole table": found.indexes,
+        "Create, so that polls do not read the whole table": table_plan.indexes,
         "After relay migrate, grant": [
-            *(one for one in found.grants if one not in found.trigger),
-            *(trigger if found.trigger else []),
+            *(grant for grant in table_plan.grants if grant not in table_plan.trigger),
+            *(trigger if table_plan.trigger else []),
         ],
-        "Jobs that will stay": [*map(skipped_line, found.skipped), *(remain if found.skipped else [])],
-        "Not known": found.unknown,
-        "What changes for the application": [*found.changes, *queues],
-        "Next": found.commands,
-        "Alternative": bridge if _is_draft(found) else [],
+        "Jobs that will stay": [*map(skipped_line, table_plan.skipped), *(remain_hint if table_plan.skipped else [])],
+        "Not known": table_plan.unknown,
+        "What changes for the application": [*table_plan.changes, *queues],
+        "Next": table_plan.commands,
+        "Alternative": bridge if _is_draft(table_plan) else [],
     }
     for title, lines in sections.items():
         if lines:

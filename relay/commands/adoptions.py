@@ -35,9 +35,9 @@ def adoption_of(options: Globals, name: str) -> Iterator[tuple[Database, Adoptio
     from relay.config.key_paths import nearest
 
     with database_of(options, "relay cutover", timeout=STATEMENT_TIMEOUT_S) as (database, settings):
-        known = list(settings.sources.at("adopt") or ())
-        if name not in known:
-            raise UsageError(f'expected a configured adoption ({nearest(name, known)}), got "{name}"')
+        adoption_names = list(settings.sources.at("adopt") or ())
+        if name not in adoption_names:
+            raise UsageError(f'expected a configured adoption ({nearest(name, adoption_names)}), got "{name}"')
         adoption = usable_adoption(settings.sources, name)
         if adoption.sink is None:
             raise ConfigError([f"adopt.{name}.sink: expected a configured sink, as a cut-over needs one, got nothing"])
@@ -62,6 +62,6 @@ def utc(time: datetime) -> str:
     return f"{time:%Y-%m-%d %H:%M:%S}Z"
 
 
-def skipped_line(one: Skipped) -> str:
+def skipped_line(group: Skipped) -> str:
     """Format one group of skipped jobs as a line of output."""
-    return f"{counted(one.jobs, 'job')} of {one.kind}: {one.reason} (such as {one.example})"
+    return f"{counted(group.jobs, 'job')} of {group.kind}: {group.reason} (such as {group.example})"

@@ -64,7 +64,7 @@ def apply(
     before it shortens or removes a history, and shows how many messages would be deleted. Pending messages stay in
     their sink when their route changes. The command counts them, and prints the command that moves them.
     """
-    from relay.admin import apply as work
+    from relay.admin import apply as apply_admin
     from relay.admin import restore, source_tables
     from relay.admin.apply_plan import difference
     from relay.admin.connections import crowding
@@ -78,52 +78,56 @@ def apply(
     with database_of(options, "relay apply") as (database, _), _skipping_replaced(as_json, dry_run):
         changes = difference(database.query, settings)
         try:
-            work.check_not_replaced(database.query, settings, changes)
-        except work.FileReplaced as error:
+            apply_admin.check_not_replaced(database.query, settings, changes)
+        except apply_admin.FileReplaced as error:
             if unless_replaced:
                 raise
             print_notice(f"Warning: {error}, so this is a rollback. At a host's start, use --unless-replaced")
         _check_expressions(database, settings)
-        if (crowded := crowding(database, settings)) is not None:
-            print_notice(f"Warning: {crowded}: lower database.pool_size, or run fewer relays")
+        if (connection_warning := crowding(database, settings)) is not None:
+            print_notice(f"Warning: {connection_warning}: lower database.pool_size, or run fewer relays")
         _warn_of_missing_units(changes, settings)
-        losses = work.history_losses(database, changes)
-        kept = [loss.sink for loss in losses if keep_history and loss.kept != 0]
-        if kept:
-            changes = difference(database.query, settings, keep_history=kept)
+        losses = apply_admin.history_losses(database, changes)
+        kept_sinks = [loss.sink for loss in losses if keep_history and loss.kept != 0]
+        if kept_sinks:
+            changes = difference(database.query, settings, keep_history=kept_sinks)
         for loss in losses:
-            print_notice(_kept_line(loss) if loss.sink in kept else _loss_line(loss))
-        losses = [loss for loss in losses if loss.sink not in kept]
+            print_notice(_kept_line(loss) if loss.sink in kept_sinks else _loss_line(loss))
+        losses = [loss for loss in losses if loss.sink not in kept_sinks]
         if dry_run:
-            left = list(work.left_behind(database, changes))
-            _show(changes, as_json, losses, left, dry_run=True, repaired=restore.find_problems(database))
-        draining = [old.name for old, new in changes.sinks if old and not new and drain is not None]
-        first = difference(database.query, settings, keep_history=kept + draining) if draining else changes
-        work.check_no_stranded_messages(database.query, first)
+            left_behind = list(apply_admin.left_behind(database, changes))
+            _show(changes, as_json, losses, left_behind, dry_run=True, repaired=restore.find_problems(database))
+        draining_sinks = [old.name for old, new in changes.sinks if old and not new and drain is not None]
+        initial_changes = (
+            difference(database.query, settings, keep_history=kept_sinks + draining_sinks)
+            if draining_sinks
+            else changes
+        )
+        apply_admin.check_no_stranded_messages(database.query, initial_changes)
         if dry_run:
             return
         if not yes:
-            _ask(changes, losses, database.connection().info.dbname)
+            _confirm_removals(changes, losses, database.connection().info.dbname)
         # First: with a sequence that is behind, the audit row of the changes would be refused.
         repaired = restore.repair(database, on_notice=print_notice)
-        changes = work.apply(
+        changes = apply_admin.apply(
             database,
             settings,
             on_notice=print_notice,
             may_remove=changes.removed,
-            keep_history=kept + draining,
+            keep_history=kept_sinks + draining_sinks,
             unless_replaced=unless_replaced,
         )
-        rerouted = sum(work.reroute(database))
+        rerouted = sum(apply_admin.reroute(database))
         source_tables.note_triggers(database)
-        if draining:
-            last = work.remove_drained(
+        if draining_sinks:
+            drain_changes = apply_admin.remove_drained(
                 database, settings, drain or 0, keep_history=keep_history, on_notice=print_notice
             )
-            changes = replace(changes, sinks=changes.sinks + last.sinks)
-        unrouted = work.unrouted(database)
-        left = list(work.left_behind(database, changes))
-        _show(changes, as_json, losses, left, repaired=repaired, rerouted=rerouted, unrouted=unrouted)
+            changes = replace(changes, sinks=changes.sinks + drain_changes.sinks)
+        unrouted = apply_admin.unrouted(database)
+        left_behind = list(apply_admin.left_behind(database, changes))
+        _show(changes, as_json, losses, left_behind, repaired=repaired, rerouted=rerouted, unrouted=unrouted)
 
 
 def _warn_of_adoptions(settings: Settings) -> None:
@@ -145,8 +149,8 @@ def _skipping_replaced(as_json: bool, dry_run: bool) -> Iterator[None]:
         yield
     except FileReplaced as error:
         print_notice(f"Warning: {error}. To go back to it, run relay apply without --unless-replaced or its variable")
-        nothing = {"changes": [], "dry_run": dry_run, "repaired": [], "rerouted": 0, "unrouted": 0}
-        print_result("nothing was changed", nothing | {"replaced": True}, as_json=as_json)
+        empty_result = {"changes": [], "dry_run": dry_run, "repaired": [], "rerouted": 0, "unrouted": 0}
+        print_result("nothing was changed", empty_result | {"replaced": True}, as_json=as_json)
 
 
 def _check_expressions(database: Database, settings: Settings) -> None:
@@ -166,15 +170,15 @@ def _warn_of_missing_units(changes: Difference, settings: Settings) -> None:
 
     for old, new in changes.sinks:
         if new and new.history and new.history != (old and old.history):
-            written = settings.sources.at("sinks", new.name, "history")
-            if not str(written).endswith("M") and (readings := ambiguity(written, max_days=365)):
-                print_notice(f"Warning: sinks.{new.name}.history: {readings}")
+            raw_value = settings.sources.at("sinks", new.name, "history")
+            if not str(raw_value).endswith("M") and (ambiguity_text := ambiguity(raw_value, max_days=365)):
+                print_notice(f"Warning: sinks.{new.name}.history: {ambiguity_text}")
 
 
-def _ask(changes: Difference, losses: Sequence[HistoryLoss], dbname: str) -> None:
+def _confirm_removals(changes: Difference, losses: Sequence[HistoryLoss], dbname: str) -> None:
     """Ask for a confirmation if something is removed. An empty history may get shorter without one."""
-    shorter = {(f"{loss.sink}: its history",) for loss in losses if loss.new_seconds}
-    removed = sorted(changes.removed - shorter)
+    shortened_histories = {(f"{loss.sink}: its history",) for loss in losses if loss.new_seconds}
+    removed = sorted(changes.removed - shortened_histories)
     for names in removed:
         noun = "route " if len(names) == 2 else "" if names[0].startswith("schedule ") else "sink "
         print_notice(f"- {noun}{' → '.join(names)}")
@@ -212,26 +216,26 @@ def _loss_line(loss: HistoryLoss) -> str:
 def _kept_line(loss: HistoryLoss) -> str:
     from sinks.quantities import format_duration
 
-    stays = "stays, without routes, and keeps" if loss.sink_removed else "keeps"
-    return f'Warning: sink "{loss.sink}" {stays} its history of {format_duration(loss.old_seconds)}: --keep-history'
+    verb = "stays, without routes, and keeps" if loss.sink_removed else "keeps"
+    return f'Warning: sink "{loss.sink}" {verb} its history of {format_duration(loss.old_seconds)}: --keep-history'
 
 
-def _left_text(left: LeftBehind) -> str:
-    if left.messages is None:
-        return f"left in sink {left.sink}: too many messages to count in time; see relay messages move --help"
-    counts = [counted(left.messages, "pending message")] if left.messages else []
-    if left.scheduled:
-        counts[0] += f" ({left.scheduled:,} scheduled)"
-    counts += [counted(left.dead, "dead message")] if left.dead else []
-    remedy = f"; to move the pending ones:\n  {left.command}" if left.command else ""
-    return f"left in sink {left.sink}: {' and '.join(counts)} of kind {left.kind}{remedy}"
+def _left_behind_text(left_behind: LeftBehind) -> str:
+    if left_behind.messages is None:
+        return f"left in sink {left_behind.sink}: too many messages to count in time; see relay messages move --help"
+    counts = [counted(left_behind.messages, "pending message")] if left_behind.messages else []
+    if left_behind.scheduled:
+        counts[0] += f" ({left_behind.scheduled:,} scheduled)"
+    counts += [counted(left_behind.dead, "dead message")] if left_behind.dead else []
+    remedy = f"; to move the pending ones:\n  {left_behind.command}" if left_behind.command else ""
+    return f"left in sink {left_behind.sink}: {' and '.join(counts)} of kind {left_behind.kind}{remedy}"
 
 
 def _show(
     changes: Difference,
     as_json: bool,
     losses: Sequence[HistoryLoss],
-    left: Sequence[LeftBehind],
+    left_behind: Sequence[LeftBehind],
     *,
     repaired: Sequence[str],
     dry_run: bool = False,
@@ -243,25 +247,27 @@ def _show(
         lines += [{"change": _sign(*change), **_schedule_fields(*change)} for change in changes.schedules]
         counts = {"rerouted": rerouted, "unrouted": unrouted}
         history = {"history_losses": [loss._asdict() for loss in losses]} if losses else {}
-        stay = {"left_behind": [one._asdict() for one in left]} if left else {}
-        print_json({"changes": lines, "dry_run": dry_run, "repaired": repaired, **counts, **history, **stay})
+        left_behind_field = {"left_behind": [group._asdict() for group in left_behind]} if left_behind else {}
+        print_json(
+            {"changes": lines, "dry_run": dry_run, "repaired": repaired, **counts, **history, **left_behind_field}
+        )
         return
     for old, new in changes:
-        was = f"{_fields_text(old)} → " if old and new else ""
+        old_text = f"{_fields_text(old)} → " if old and new else ""
         row: Any = new or old
         title = f"route {row.kind} → {row.sink}" if "kind" in row._fields else f"sink {row.name}"
-        click.echo(f"{_sign(old, new)} {title}: {was}{_fields_text(row)}")
+        click.echo(f"{_sign(old, new)} {title}: {old_text}{_fields_text(row)}")
     for change in changes.schedules:
         fields = _schedule_fields(*change)
         title = f"{_sign(*change)} schedule {fields.pop('name')}"
         click.echo(f"{title}: {', '.join(f'{name} {json.dumps(value)}' for name, value in fields.items())}")
-    for one in changes.switches:
+    for switch in changes.switches:
         click.echo(
-            f"hand-over of {counted(len(one.buckets), 'bucket')}: new messages in {one.new_sink} "
-            f"wait for the earlier ones in {one.old_sink}"
+            f"hand-over of {counted(len(switch.buckets), 'bucket')}: new messages in {switch.new_sink} "
+            f"wait for the earlier ones in {switch.old_sink}"
         )
-    for stays in left:
-        click.echo(_left_text(stays))
+    for group in left_behind:
+        click.echo(_left_behind_text(group))
     for problem in repaired:
         click.echo(f"{'to repair' if dry_run else 'repaired'}: {problem}")
     if not changes and not repaired:
@@ -309,16 +315,18 @@ def _schedule_fields(old: ScheduleRow | None, new: ScheduleRow | None) -> dict[s
     row: Any = new or old
     fields = {name: getattr(row, name) for name in ("name", "cron", "timezone", "kind")}
     if old and new:
-        changed = [name for name, was, now in zip(row._fields, old, new, strict=True) if was != now]
+        changed = [
+            name for name, old_value, new_value in zip(row._fields, old, new, strict=True) if old_value != new_value
+        ]
         fields["changed"] = [name.removeprefix("ordering_") for name in changed]
     return fields
 
 
 def _fields_text(row: Any) -> str:
     """Return a row's fields for a person, who need not read of the usual `schedule`."""
-    facts = {
+    fields = {
         name: json.dumps(value) for name, value in _json_fields(row).items() if (name, value) != ("schedule", "relay")
     }
-    if "share" in facts and (row.lo, row.hi) == (0, 100):
-        facts["share"] = "100%"
-    return ", ".join(f"{name} {text}" for name, text in facts.items() if name not in ("kind", "sink", "shadow"))
+    if "share" in fields and (row.lo, row.hi) == (0, 100):
+        fields["share"] = "100%"
+    return ", ".join(f"{name} {text}" for name, text in fields.items() if name not in ("kind", "sink", "shadow"))

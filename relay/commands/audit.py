@@ -33,19 +33,19 @@ def audit(options: Globals, since: timedelta | datetime | None, limit: int, as_j
     from relay.admin.dead import resolve_time
 
     with database_of(options, "relay audit") as (database, _):
-        found = runs(database, since=resolve_time(database, since), limit=limit + 1)
-    if len(found) > limit:
-        del found[limit:]
+        audit_runs = runs(database, since=resolve_time(database, since), limit=limit + 1)
+    if len(audit_runs) > limit:
+        del audit_runs[limit:]
         print_notice("there are more: --limit")
     if as_json:
-        print_json([{**run._asdict(), "at": run.at.isoformat()} for run in found])
-    elif not found:
+        print_json([{**run._asdict(), "at": run.at.isoformat()} for run in audit_runs])
+    elif not audit_runs:
         click.echo("no changes")
     else:
-        print_table(TITLES, [[cut(cell, LONGEST_CELL) for cell in _row(run)] for run in found])
+        print_table(TITLES, [[cut(cell, LONGEST_CELL) for cell in _row(run)] for run in audit_runs])
 
 
 def _row(run: AuditRun) -> tuple[str, ...]:
-    who = (run.role, f"{run.os_user}@{run.host}")
-    what = (run.command, json.dumps(run.filter, ensure_ascii=False), f"{run.changed:,}")
-    return (timestamp(run.at), *who, *what, run.reason or "")
+    user_cells = (run.role, f"{run.os_user}@{run.host}")
+    change_cells = (run.command, json.dumps(run.filter, ensure_ascii=False), f"{run.changed:,}")
+    return (timestamp(run.at), *user_cells, *change_cells, run.reason or "")

@@ -72,7 +72,7 @@ class BridgeSetup:
         # The findings about the broker repeat what its client library would log.
         logging.basicConfig(handlers=None if self.options.debug else [logging.NullHandler()])
         with _locked(self.file):
-            self._original = self._read_file()
+            self._original_contents = self._read_file()
             base = self._load("", load_base)
             if self.database_url not in (None, base.sources.copy().at("database", "url")):
                 raise UsageError(f"--url differs from {base.database_origin()}, which relay run would use")
@@ -80,8 +80,10 @@ class BridgeSetup:
                 planner = Planner(database, base.sources)
                 table = planner.table_named(self.table_name)
                 settings = self._load("", load)
-                if adoption := next((each for each in settings.adopt.values() if each.at.table == table), None):
-                    self._repeat(database, settings, adoption)
+                if adoption := next(
+                    (candidate for candidate in settings.adopt.values() if candidate.at.table == table), None
+                ):
+                    self._complete_existing(database, settings, adoption)
                 else:
                     self._create(database, settings, planner, table)
         run = ["relay", "run", *(["--config", str(self.file)] if self.options.config else [])]
@@ -98,7 +100,7 @@ class BridgeSetup:
         if database.query(statement("adopt/bridge/may_read"), {"schema": table[0], "table": table[1]}) != [(True,)]:
             raise OwnerNeeded(table_steps(database, table))
         draft = draft_bridge(database, table, sink, self.answers, is_new_sink=not self.sink_name)
-        while self._ask(draft):
+        while self._ask_questions(draft):
             draft = draft_bridge(database, table, sink, self.answers, is_new_sink=not self.sink_name)
         unanswered = {setting: text for setting, text in draft.questions.items() if setting not in self.accepted}
         addition = draft.toml(name, table, self.sink_name)
@@ -113,27 +115,27 @@ class BridgeSetup:
             if not unanswered:
                 raise
             print_notice(f"Warning: {error}")
-            raise self._unanswered(draft, unanswered) from error
+            raise self._unanswered_error(draft, unanswered) from error
         if unanswered:
-            raise self._unanswered(draft, unanswered)
+            raise self._unanswered_error(draft, unanswered)
         self._require_accepted(self._find_problems(settings.sinks[self.sink_name or name], review))
         self._confirm(database, settings.adopt[name], f"Write {self.file}, and install this?")
         try:
-            self.file.write_bytes(self._with(addition))
+            self.file.write_bytes(self._contents_with(addition))
         except OSError as error:
             raise UsageError(f"{self.file}: cannot write the file: {error.strerror}") from error
         self._install(database, settings, settings.adopt[name])
 
-    def _repeat(self, database: Database, settings: Settings, adoption: AdoptionSettings) -> None:
+    def _complete_existing(self, database: Database, settings: Settings, adoption: AdoptionSettings) -> None:
         """Complete a configured bridge. Nothing is inferred again, because other rows could give another result."""
         if not (isinstance(adoption.adapter, Table) and adoption.sink and is_bridge(database, adoption)):
             raise UsageError(
                 f"[adopt.{adoption.name}] already reads this table, but not as a bridge to one sink: "
                 "see relay docs start/bridge.md#turn-a-migration-into-a-bridge"
             )
-        if differing := list(self._differences(settings, adoption)):
+        if conflicts := list(self._differences(settings, adoption)):
             raise UsageError(
-                f"{self.file} already bridges this table with another {', '.join(differing)}: edit the file"
+                f"{self.file} already bridges this table with another {', '.join(conflicts)}: edit the file"
             )
         # A container that restarts must not wait for a count of the table, or for its broker.
         if not self.has_consent:
@@ -145,10 +147,14 @@ class BridgeSetup:
 
     def _differences(self, settings: Settings, adoption: AdoptionSettings) -> Iterator[str]:
         """Yield the settings for which the options contradict the file."""
-        written = settings.sources.copy()
+        sources = settings.sources.copy()
         for setting, value in ({"sink": self.sink_name or adoption.sink} | self._sink_answers() | self.answers).items():
-            where = ("sinks", str(adoption.sink)) if setting.startswith(SINK_PREFIX) else ("adopt", adoption.name)
-            if written.at(*where, *setting.removeprefix(SINK_PREFIX).split(".", 1)) != (None if value == "" else value):
+            section_path = (
+                ("sinks", str(adoption.sink)) if setting.startswith(SINK_PREFIX) else ("adopt", adoption.name)
+            )
+            if sources.at(*section_path, *setting.removeprefix(SINK_PREFIX).split(".", 1)) != (
+                None if value == "" else value
+            ):
                 yield setting
 
     def _sink_answers(self) -> dict[str, Any]:
@@ -157,26 +163,29 @@ class BridgeSetup:
 
     def _choose_name(self, database: Database, planner: Planner, table: Relation) -> str:
         """Return a name for the adoption and its sink. Raises `UsageError` if the table must not get a new bridge."""
-        qualified = ".".join(table)
+        qualified_name = ".".join(table)
         if library := planner.library_of(table):
             raise UsageError(
-                f"{qualified} belongs to a job library, which has its own adapter: relay adopt plan {library}"
+                f"{qualified_name} belongs to a job library, which has its own adapter: relay adopt plan {library}"
             )
-        taken, former = [], None
+        used_names, previous_name = [], None
         with suppress(ActionRequired):  # The schema need not exist yet.
-            ((taken, former),) = database.query(statement("adopt/bridge/known"), {"table": qualified})
-        if former and not self.force:
+            ((used_names, previous_name),) = database.query(statement("adopt/bridge/known"), {"table": qualified_name})
+        if previous_name and not self.force:
             raise UsageError(
-                f"a relay has read {qualified} with [adopt.{former}], which {self.file} lacks. Use that configuration, "
-                f"because a new draft could differ. To start again, run: relay adopt forget {shlex.quote(qualified)}"
+                f"a relay has read {qualified_name} with [adopt.{previous_name}], which {self.file} lacks. "
+                "Use that configuration, "
+                f"because a new draft could differ. To start again, run: "
+                f"relay adopt forget {shlex.quote(qualified_name)}"
             )
-        if others := [name for name in taken if planner.free_name(name) == name != former]:
+        if unconfigured_names := [name for name in used_names if planner.free_name(name) == name != previous_name]:
             print_notice(
-                f"Warning: this database also has {', '.join(others)}, which {self.file} lacks. A database has one "
+                f"Warning: this database also has {', '.join(unconfigured_names)}, which {self.file} lacks. "
+                "A database has one "
                 "configuration, so add the bridge to that file with --config FILE"
             )
         # The relays of another configuration would deliver a sink of the same name to their own broker.
-        return former or planner.free_name(qualified.removeprefix("public.").replace(".", "-"), taken)
+        return previous_name or planner.free_name(qualified_name.removeprefix("public.").replace(".", "-"), used_names)
 
     def _sink_keys(self, existing: Settings) -> dict[str, Any]:
         if self.sink_name is None:
@@ -191,7 +200,7 @@ class BridgeSetup:
             raise UsageError(f"--set does not change a configured sink: edit [sinks.{self.sink_name}]")
         return dict(existing.sources.at("sinks", self.sink_name))
 
-    def _ask(self, draft: BridgeDraft) -> bool:
+    def _ask_questions(self, draft: BridgeDraft) -> bool:
         """Ask the open questions on a terminal. Returns True after an answer that changes the draft."""
         for setting, question in draft.questions.items():
             if setting in self.accepted or self.has_consent or not sys.stdin.isatty():
@@ -204,7 +213,7 @@ class BridgeSetup:
             self.accepted.add(setting)
         return False
 
-    def _unanswered(self, draft: BridgeDraft, questions: dict[str, str]) -> UsageError:
+    def _unanswered_error(self, draft: BridgeDraft, questions: dict[str, str]) -> UsageError:
         lines = [f"{name} = {toml_value(draft.value_of(name))}: {text}" for name, text in questions.items()]
         self._print_section("Questions", lines)
         return UsageError(
@@ -220,15 +229,17 @@ class BridgeSetup:
         title = f"Row {review.example['id']}, as the consumer receives it" if fields else "Example"
         self._print_section(title, fields or ["There is no row to show. Run this command again when there is one."])
         outcome = "is deleted" if review.done == "delete" else f"stays in the table, and gets {toml_value(review.done)}"
-        later = f", and {review.scheduled:,} more when they are due" if review.scheduled else ""
-        stay = f"It leaves the other rows alone, including {review.failed:,} failed and {review.running:,} running."
+        scheduled_text = f", and {review.scheduled:,} more when they are due" if review.scheduled else ""
+        skipped_text = (
+            f"It leaves the other rows alone, including {review.failed:,} failed and {review.running:,} running."
+        )
         if review.running and adoption.adapter.options.key:
-            later += ". Rows behind a running row of their key wait for it"
+            scheduled_text += ". Rows behind a running row of their key wait for it"
         self._print_section(
             "What relay run will do",
             [
-                f"It sends {counted(review.due, 'row')} at first{later}.",
-                stay,
+                f"It sends {counted(review.due, 'row')} at first{scheduled_text}.",
+                skipped_text,
                 *([f"The sampled rows go to: {', '.join(review.destinations)}"] if review.destinations else []),
                 f"Once the relay has taken a row, the row {outcome}.",
                 f"Columns that do not arrive as they are: {', '.join(review.unsent_columns) or 'none'}",
@@ -267,9 +278,9 @@ class BridgeSetup:
             confirm(question)
 
     def _install(self, database: Database, settings: Settings, adoption: AdoptionSettings) -> None:
-        remaining = install(database, settings, [adoption], print_notice)
-        print_remaining(remaining)
-        self._report(file=self.file, adoption=adoption.name, owner_sql=owner_script(remaining))
+        remaining_steps = install(database, settings, [adoption], print_notice)
+        print_remaining(remaining_steps)
+        self._report(file=self.file, adoption=adoption.name, owner_sql=owner_script(remaining_steps))
 
     def _read_file(self) -> bytes:
         if self.file.exists() and not self.force:
@@ -279,8 +290,8 @@ class BridgeSetup:
             raise UsageError("expected the database's URL in --url or RELAY_DATABASE_URL")
         return section("database", {"url": self.database_url}).encode() if self.database_url else b""
 
-    def _with(self, addition: str) -> bytes:
-        return b"\n".join(filter(None, [self._original, addition.encode()]))
+    def _contents_with(self, addition: str) -> bytes:
+        return b"\n".join(filter(None, [self._original_contents, addition.encode()]))
 
     def _load(self, addition: str, loader: Callable[[Path, Any], T]) -> T:
         """Load the configuration as it would be with `addition`, without changing its file."""
@@ -289,7 +300,7 @@ class BridgeSetup:
         try:
             # The file's own folder may be the only one that a container can write to.
             with NamedTemporaryFile(dir=self.file.parent, prefix=".relay-draft-") as draft:
-                draft.write(self._with(addition))
+                draft.write(self._contents_with(addition))
                 draft.flush()
                 try:
                     settings = loader(Path(draft.name), os.environ)

@@ -78,55 +78,61 @@ def compare(
     if switch_steps or slot or publication:
         raise UsageError("expected a table with --switch-steps, and --slot or --publication only with both")
     with database_of(options, "relay compare", timeout=STATEMENT_TIMEOUT_S) as (database, settings):
-        sample = _read(database, settings, name, columns, sink, rows, wait)
+        sample = _read_sample(database, settings, name, columns, sink, rows, wait)
         sink = sink or _only_kafka_sink(options, list(sample.by_sink))
-        chosen, deadline = sink_settings(options, sink) if sink else None, time.monotonic() + wait
+        kafka_settings, deadline = sink_settings(options, sink) if sink else None, time.monotonic() + wait
         while True:
             is_last = time.monotonic() >= deadline
             sample.refresh(database)
-            found = _compared(chosen, sample, topics, records, with_values=payload)
-            _accept(found, accept)
-            if is_last or not found.may_change or _is_complete(found):
+            comparison = _compare_sample(kafka_settings, sample, topics, records, with_values=payload)
+            _accept(comparison, accept)
+            if is_last or not comparison.may_change or _is_complete(comparison):
                 break
             time.sleep(RETRY_S)
-    sampled = sum(row.scope != "excluded" for row in sample.by_sink[sink or ""])
-    left = [one.code for one in found.differences if not one.is_accepted]
-    is_equal = bool(found.compared and not left)
+    sampled_rows = sum(row.scope != "excluded" for row in sample.by_sink[sink or ""])
+    unaccepted_codes = [difference.code for difference in comparison.differences if not difference.is_accepted]
+    is_equal = bool(comparison.compared and not unaccepted_codes)
     if as_json:
-        print_json({"sink": sink, "rows": sampled, "equal": is_equal, **asdict(found)})
+        print_json({"sink": sink, "rows": sampled_rows, "equal": is_equal, **asdict(comparison)})
     else:
-        places = f" in {', '.join(found.topics)}" if found.topics else ""
-        click.echo(one_line(f"{counted(sampled, 'row')}, and {counted(found.compared, 'record')} of them{places}"))
-        for one in sorted(found.differences, key=lambda one: one.is_accepted):
-            _print(one, sink)
+        topics_text = f" in {', '.join(comparison.topics)}" if comparison.topics else ""
+        click.echo(
+            one_line(
+                f"{counted(sampled_rows, 'row')}, and {counted(comparison.compared, 'record')} of them{topics_text}"
+            )
+        )
+        for difference in sorted(comparison.differences, key=lambda difference: difference.is_accepted):
+            _print(difference, sink)
         if is_equal:
             click.echo("the records are equal in this sample")
-        for limit in found.not_checked.values() if found.compared else ():
+        for limit in comparison.not_checked.values() if comparison.compared else ():
             click.echo(one_line(f"not checked: {limit}"))
-    if left:
-        raise CheckFailed(f"the records differ: {', '.join(dict.fromkeys(left))}")
-    if not found.compared:
+    if unaccepted_codes:
+        raise CheckFailed(f"the records differ: {', '.join(dict.fromkeys(unaccepted_codes))}")
+    if not comparison.compared:
         remedy = "stop the producer, run this with --wait 5m, and restart it" if sample.table else "use --pending"
-        hint = "" if sampled or pending else f"; if rows are deleted at once, {remedy}"
+        hint = "" if sampled_rows or pending else f"; if rows are deleted at once, {remedy}"
         raise CheckFailed(f"found nothing to compare{hint}")
 
 
-def _accept(found: Comparison, accept: Sequence[str]) -> None:
+def _accept(comparison: Comparison, accept: Sequence[str]) -> None:
     codes = {*accept, *(("formatting", "nulls") if "value" in accept else ())}
-    for one in found.differences:
-        one.is_accepted |= one.code in codes or bool(one.names and codes.issuperset(_narrow_codes(one)))
+    for difference in comparison.differences:
+        difference.is_accepted |= difference.code in codes or bool(
+            difference.names and codes.issuperset(_narrow_codes(difference))
+        )
     if accept:
-        found.not_checked["accepted"] = f"anything that --accept hides: {', '.join(accept)}"
+        comparison.not_checked["accepted"] = f"anything that --accept hides: {', '.join(accept)}"
 
 
-def _narrow_codes(one: Difference) -> Iterator[str]:
-    return (f"{one.code}:{name}" for name in one.names)
+def _narrow_codes(difference: Difference) -> Iterator[str]:
+    return (f"{difference.code}:{name}" for name in difference.names)
 
 
-def _is_complete(found: Comparison) -> bool:
+def _is_complete(comparison: Comparison) -> bool:
     """Return whether the records are equal, and waiting could bring no further ones."""
-    return "expired" not in found.not_checked and all(
-        one.is_accepted and one.code != "missing" for one in found.differences
+    return "expired" not in comparison.not_checked and all(
+        difference.is_accepted and difference.code != "missing" for difference in comparison.differences
     )
 
 
@@ -144,7 +150,9 @@ def _print_steps(
     from relay.adopt.planning.capture import check_arguments
 
     settings = options.base()
-    sink = _only_kafka_sink(options, [one for one in settings.sources.at("sinks") or () if sink in (None, one)])
+    sink = _only_kafka_sink(
+        options, [sink_name for sink_name in settings.sources.at("sinks") or () if sink in (None, sink_name)]
+    )
     if sink is None:
         raise UsageError("expected a configured Kafka sink: see relay docs guides/debezium.md")
     with closing(open_database(settings, name="relay compare")) as database:
@@ -156,17 +164,17 @@ def _print_steps(
     checks = list(debezium.checks(setup, sink))
     *steps, rollback = debezium.steps(setup, sink, columns)
     if as_json:
-        print_json({"checks": checks, "steps": [one._asdict() for one in steps], "rollback": rollback._asdict()})
+        print_json({"checks": checks, "steps": [step._asdict() for step in steps], "rollback": rollback._asdict()})
         return
     click.echo("Nothing was changed or compared. Save these steps: they cannot be printed after the switch.\n")
     click.echo("\n- ".join(["Check first:", *map(one_line, checks)]))
     for label, step in (*enumerate(steps, 1), ("Rollback", rollback)):
         click.echo(f"\n{textwrap.fill(one_line(f'{label}. {step.text}'), 110)}\n")
-        for line in (*step.properties, *step.sql.splitlines(), *(f"$ {one}" for one in step.commands)):
+        for line in (*step.properties, *step.sql.splitlines(), *(f"$ {command}" for command in step.commands)):
             click.echo(f"    {shown(line)}")
 
 
-def _read(
+def _read_sample(
     database: Database,
     settings: BaseSettings,
     name: str | None,
@@ -197,46 +205,53 @@ def _only_kafka_sink(options: Globals, names: Sequence[str]) -> str | None:
     """Return the one of these sinks that can compare; None if there are no sinks."""
     from sinks.contract.takeover import Comparable
 
-    able = [name for name in names if issubclass(sink_settings(options, name).sink_class, Comparable)]
-    if names and len(able) != 1:
+    comparable_sinks = [name for name in names if issubclass(sink_settings(options, name).sink_class, Comparable)]
+    if names and len(comparable_sinks) != 1:
         raise UsageError(f"expected the rows to go to one Kafka sink, got {', '.join(names)}; name one with --sink")
-    return able[0] if able else None
+    return comparable_sinks[0] if comparable_sinks else None
 
 
-def _compared(
+def _compare_sample(
     settings: SinkSettings | None, sample: Sample, topics: Sequence[str], max_records: int, *, with_values: bool
 ) -> Comparison:
     from sinks.base import SinkUnavailable
     from sinks.contract.takeover import Comparable, Comparison, Difference
 
-    found = Comparison()
+    comparison = Comparison()
     if settings is not None:
         rows = sample.by_sink[settings.name]
         with closing(settings.sink_class(settings.config)) as sink:
             if not isinstance(sink, Comparable):
                 raise UsageError(f'expected a Kafka sink, got "{settings.name}" of the type {settings.type}')
             try:
-                found = sink.compare(rows, topics, with_values=with_values, max_records=max_records)
+                comparison = sink.compare(rows, topics, with_values=with_values, max_records=max_records)
             except SinkUnavailable as error:
                 raise ActionRequired(f'sink "{settings.name}" cannot be read: {error.reason}') from error
-        if not settings.ordered and (keyed := [row.id for row in rows if row.message.key]):
-            what = "the sink does not keep the order of their keys"
-            found.differences.append(Difference("unordered", what, len(keyed), keyed[0], setting='order = "key"'))
-        if others := sorted(sample.by_sink.keys() - {settings.name}):
-            found.not_checked["other_sinks"] = f"the rows that are routed to {', '.join(others)}"
-    found.differences += [Difference("unsent", reason, len(ids), ids[0]) for reason, ids in sample.unsent.items()]
-    found.not_checked = sample.not_checked | found.not_checked
-    return found
+        if not settings.ordered and (keyed_ids := [row.id for row in rows if row.message.key]):
+            description = "the sink does not keep the order of their keys"
+            comparison.differences.append(
+                Difference("unordered", description, len(keyed_ids), keyed_ids[0], setting='order = "key"')
+            )
+        if other_sinks := sorted(sample.by_sink.keys() - {settings.name}):
+            comparison.not_checked["other_sinks"] = f"the rows that are routed to {', '.join(other_sinks)}"
+    comparison.differences += [Difference("unsent", reason, len(ids), ids[0]) for reason, ids in sample.unsent.items()]
+    comparison.not_checked = sample.not_checked | comparison.not_checked
+    return comparison
 
 
-def _print(one: Difference, sink: str | None) -> None:
+def _print(difference: Difference, sink: str | None) -> None:
     lines = [
-        f"{one.code}{' (accepted)' * one.is_accepted}: {one.what}: {counted(one.rows, 'row')}, such as {one.example}"
+        f"{difference.code}{' (accepted)' * difference.is_accepted}: {difference.what}: "
+        f"{counted(difference.rows, 'row')}, such as {difference.example}"
     ]
-    lines += [f"  relay:    {one.ours}", f"  producer: {one.theirs}"] if one.ours is not None else []
-    lines += [f"  {one.advice}"] if one.advice and not one.is_accepted else []
-    if one.names and not one.is_accepted:
-        lines.append(f"  to allow only this, pass {shlex.join(f'--accept={code}' for code in _narrow_codes(one))}")
-    lines += [f"  set in [sinks.{sink}]: {line}" for line in (one.setting or "").splitlines()]
+    lines += (
+        [f"  relay:    {difference.ours}", f"  producer: {difference.theirs}"] if difference.ours is not None else []
+    )
+    lines += [f"  {difference.advice}"] if difference.advice and not difference.is_accepted else []
+    if difference.names and not difference.is_accepted:
+        lines.append(
+            f"  to allow only this, pass {shlex.join(f'--accept={code}' for code in _narrow_codes(difference))}"
+        )
+    lines += [f"  set in [sinks.{sink}]: {line}" for line in (difference.setting or "").splitlines()]
     for line in lines:
         click.echo(line[:2] + one_line(line[2:]))

@@ -31,18 +31,18 @@ def completion(ctx: click.Context, shell: str, as_json: bool) -> None:
     print_text("script", script(ctx.find_root().command, {}, "relay", VARIABLE).source(), as_json=as_json)
 
 
-def sink_names(ctx: click.Context, begun: str) -> list[CompletionItem]:
-    """Return the configured sinks whose names start with `begun`."""
-    return _configured(ctx, "sinks", begun)
+def sink_names(ctx: click.Context, prefix: str) -> list[CompletionItem]:
+    """Return the configured sinks whose names start with `prefix`."""
+    return _configured_names(ctx, "sinks", prefix)
 
 
-def adoption_names(ctx: click.Context, begun: str) -> list[CompletionItem]:
-    """Return the configured adoptions whose names start with `begun`."""
-    return _configured(ctx, "adopt", begun)
+def adoption_names(ctx: click.Context, prefix: str) -> list[CompletionItem]:
+    """Return the configured adoptions whose names start with `prefix`."""
+    return _configured_names(ctx, "adopt", prefix)
 
 
-def _configured(ctx: click.Context, section: str, begun: str) -> list[CompletionItem]:
-    """Return the names of the tables `[section.NAME]` that start with `begun`. Nothing is validated, no secret is read,
+def _configured_names(ctx: click.Context, section: str, prefix: str) -> list[CompletionItem]:
+    """Return the names of the tables `[section.NAME]` that start with `prefix`. Nothing is validated, no secret is read,
     and a missing or broken file gives no names: an error would garble the prompt."""
     from relay.config.sources import read_sources
 
@@ -53,4 +53,4 @@ def _configured(ctx: click.Context, section: str, begun: str) -> list[Completion
         return []
     # The shell reads one name from each line.
     names = [name for name in tables if name.isprintable()] if isinstance(tables, dict) else []
-    return [CompletionItem(name) for name in sorted(names) if name.startswith(begun)]
+    return [CompletionItem(name) for name in sorted(names) if name.startswith(prefix)]

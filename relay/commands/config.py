@@ -34,7 +34,7 @@ def check(options: Globals, as_json: bool) -> None:
 
     settings = options.settings()
     # They fail only the doctor, because deployments run this command, and their files have passed it so far.
-    advice = [describe(one) for one in examine_jobs(settings)]
+    advice = [describe(finding) for finding in examine_jobs(settings)]
     for line in advice:
         print_notice(f"Warning: {line}")
     if gaps := share_gaps(settings.routes):

@@ -76,11 +76,13 @@ def database_of(
     with closing(open_database(settings, name=name, timeout=timeout, needs=needs)) as database:
         check_version(database)
         context = click.get_current_context()
-        typed = {param.name: param.opts[0].lstrip("-") for param in context.command.params}
-        given = {
-            typed[key]: value for key, value in context.params.items() if key not in UNAUDITED and _is_given(value)
+        option_names = {param.name: param.opts[0].lstrip("-") for param in context.command.params}
+        audited_options = {
+            option_names[key]: value
+            for key, value in context.params.items()
+            if key not in UNAUDITED and _is_given(value)
         }
-        with acting(context.command_path, given, context.meta.get(REASON)):
+        with acting(context.command_path, audited_options, context.meta.get(REASON)):
             yield database, settings
 
 
@@ -95,8 +97,8 @@ def applied_sinks(database: Database) -> list[str]:
 
 def unknown_sink(database: Database, sink: str) -> UsageError:
     """Return the error for a sink that is not in the database. It suggests the most similar name."""
-    meant = nearest(sink, applied_sinks(database))
-    return UsageError(f'expected a sink that "relay apply" has written ({meant}), got "{sink}"')
+    suggestion = nearest(sink, applied_sinks(database))
+    return UsageError(f'expected a sink that "relay apply" has written ({suggestion}), got "{sink}"')
 
 
 def check_sink(database: Database, sink: str | None) -> None:
@@ -117,5 +119,5 @@ def warn_if_paused(database: Database, sink: str) -> None:
     """Print a warning if `sink` is paused, for a command that has just given it messages to deliver."""
     from relay.admin import routing
 
-    if any(one.name == sink and one.paused is not None for one in routing.sinks(database)):
+    if any(applied_sink.name == sink and applied_sink.paused is not None for applied_sink in routing.sinks(database)):
         print_notice(f'Warning: sink "{sink}" is paused, so they wait: relay resume {sink}')

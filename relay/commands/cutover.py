@@ -77,8 +77,8 @@ def shadow(options: Globals, name: str, off: bool, as_json: bool) -> None:
             document = {"adoption": name, "shadow": False, "discarded": discarded}
             print_result(f"shadow copies are off; discarded unsent: {discarded:,}", document, as_json=as_json)
             return
-        apart = adoption.cutover is None or adoption.cutover.shadow == "apart"
-        if apart and not options.settings(brokers=False).sinks[sink].sink_class.shadows:
+        separates_copies = adoption.cutover is None or adoption.cutover.shadow == "apart"
+        if separates_copies and not options.settings(brokers=False).sinks[sink].sink_class.shadows:
             raise UsageError(
                 f'sink "{sink}" cannot keep shadow copies apart from real jobs. If its consumers skip messages with '
                 f'the header relay.shadow, set shadow = "marked" in [cutover.{name}]'
@@ -101,7 +101,7 @@ def set_share(options: Globals, name: str, share: int, as_json: bool) -> None:
 
     A percentage above 0 creates a trigger on the jobs table, which gives relays a head start on new jobs.
     """
-    _change(options, name, share, "set", f'relays take {share} % of the jobs of "{name}"', as_json)
+    _change_share(options, name, share, "set", f'relays take {share} % of the jobs of "{name}"', as_json)
 
 
 @cutover.command()
@@ -111,7 +111,9 @@ def set_share(options: Globals, name: str, share: int, as_json: bool) -> None:
 @click.pass_obj
 def pause(options: Globals, name: str, as_json: bool) -> None:
     """Stop moving jobs by setting the rollout percentage to 0. Jobs that have already moved are still sent."""
-    _change(options, name, 0, "pause", f'relays take no more jobs of "{name}"; moved jobs are still sent', as_json)
+    _change_share(
+        options, name, 0, "pause", f'relays take no more jobs of "{name}"; moved jobs are still sent', as_json
+    )
 
 
 @cutover.command()
@@ -133,29 +135,40 @@ def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool)
 
     with adoption_of(options, name) as (database, adoption, sink):
         running_state(database, name)
-        ours = count_messages(database, adoption)
-        jobs = ours.waiting if force else ours.can_return
+        counts_before = count_messages(database, adoption)
+        jobs = counts_before.waiting if force else counts_before.can_return
         if not yes:
             confirm(f'Delivery to {sink} stops during the rollback. Roll back {counted(jobs, "job")} of "{name}"?')
         with progress("jobs", jobs) as advance:
-            done = roll_back(database, adoption, sink, on_notice=print_notice, advance=advance, force=force)
+            result = roll_back(database, adoption, sink, on_notice=print_notice, advance=advance, force=force)
         head_start.turn_off(database, adoption, print_notice)
-        left = count_messages(database, adoption)
+        counts_after = count_messages(database, adoption)
         for fault in stranded.find(database, name, adoption):
             print_notice(one_line(f"warning: {fault.text()}"))
     if as_json:
-        print_json({"back": done.back, "refused": dict(done.refused), "sent": left.waiting, "dead": left.dead})
-        return
-    click.echo(f'existing workers run every job of "{name}"; {counted(done.back, "job")} went back')
-    for why, jobs in done.refused.items():
-        click.echo(f"{counted(jobs, 'job')} did not go back, because the jobs table rejects them ({one_line(why)})")
-    if left.waiting:
-        hint = (
-            "; --force puts back those that the broker may have" if left.waiting > left.can_return and not force else ""
+        print_json(
+            {
+                "back": result.back,
+                "refused": dict(result.refused),
+                "sent": counts_after.waiting,
+                "dead": counts_after.dead,
+            }
         )
-        click.echo(f"{counted(left.waiting, 'message')} stay, and are sent" + hint)
-    if left.dead:
-        click.echo(f"{counted(left.dead, 'dead message')} stay: relay dead list --sink {sink}")
+        return
+    click.echo(f'existing workers run every job of "{name}"; {counted(result.back, "job")} went back')
+    for rejection, jobs in result.refused.items():
+        click.echo(
+            f"{counted(jobs, 'job')} did not go back, because the jobs table rejects them ({one_line(rejection)})"
+        )
+    if counts_after.waiting:
+        hint = (
+            "; --force puts back those that the broker may have"
+            if counts_after.waiting > counts_after.can_return and not force
+            else ""
+        )
+        click.echo(f"{counted(counts_after.waiting, 'message')} stay, and are sent" + hint)
+    if counts_after.dead:
+        click.echo(f"{counted(counts_after.dead, 'dead message')} stay: relay dead list --sink {sink}")
 
 
 @cutover.command()
@@ -169,13 +182,13 @@ def finish(options: Globals, name: str, as_json: bool) -> None:
     from relay.adopt.cutover.status import log_details, read_status
 
     with adoption_of(options, name) as (database, adoption, sink):
-        current = read_status(database, adoption, options.usable().sinks.get(sink), sample=None)
-        shut = [f"{gate.name}: {gate.found}" for gate in current.gates if not gate.holds]
-        if not shut and (jobs := stranded.count_left(database, name)):
-            shut = [f"reserved: {stranded.left_text(name, jobs)}"]
-        if shut:
-            raise CheckFailed(f'the cut-over "{name}" is not finished: ' + "\n".join(shut))
-        steps.finish(database, name, current.state, log_details(current))
+        cutover_status = read_status(database, adoption, options.usable().sinks.get(sink), sample=None)
+        failed_gates = [f"{gate.name}: {gate.found}" for gate in cutover_status.gates if not gate.holds]
+        if not failed_gates and (jobs := stranded.count_left(database, name)):
+            failed_gates = [f"reserved: {stranded.left_text(name, jobs)}"]
+        if failed_gates:
+            raise CheckFailed(f'the cut-over "{name}" is not finished: ' + "\n".join(failed_gates))
+        steps.finish(database, name, cutover_status.state, log_details(cutover_status))
         head_start.turn_off(database, adoption, print_notice)
         if jobs := stranded.count_left(database, name):
             raise CheckFailed(f"the cut-over is finished, but there are {stranded.left_text(name, jobs)}")
@@ -200,13 +213,15 @@ def status(options: Globals, name: str | None, as_json: bool) -> None:
         return
     documents: list[dict[str, Any]] = []
     failures = []
-    for one, has_started in _cutovers(options).items():
+    for cutover_name, has_started in _cutovers(options).items():
         if documents and not as_json:
             click.echo()
         try:
-            documents.append(_status(options, one, as_json) if has_started else _not_started(one, as_json))
+            documents.append(
+                _status(options, cutover_name, as_json) if has_started else _not_started(cutover_name, as_json)
+            )
         except RelayError as error:
-            failures.append(f"{one}: {error}")
+            failures.append(f"{cutover_name}: {error}")
     if as_json:
         print_json({"cutovers": documents})
     elif not documents and not failures:
@@ -231,10 +246,10 @@ def _status(options: Globals, name: str, as_json: bool) -> dict[str, Any]:
     from relay.adopt.cutover.status import read_status
 
     with adoption_of(options, name) as (database, adoption, sink):
-        current = read_status(database, adoption, options.usable().sinks.get(sink))
+        cutover_status = read_status(database, adoption, options.usable().sinks.get(sink))
     if not as_json:
-        _print(name, sink, adoption, current)
-    return {"adoption": name, "sink": sink, "next": current.next_step(name), **current.document()}
+        _print(name, sink, adoption, cutover_status)
+    return {"adoption": name, "sink": sink, "next": cutover_status.next_step(name), **cutover_status.document()}
 
 
 def _not_started(name: str, as_json: bool) -> dict[str, Any]:
@@ -257,82 +272,82 @@ def leaks(options: Globals, name: str, as_json: bool) -> None:
     from relay.adopt.cutover.status import find_leaks
 
     with adoption_of(options, name) as (database, adoption, _):
-        found = find_leaks(database, adoption)
+        leak_report = find_leaks(database, adoption)
     if as_json:
-        print_json({**found._asdict(), "sessions": [session._asdict() for session in found.sessions]})
+        print_json({**leak_report._asdict(), "sessions": [session._asdict() for session in leak_report.sessions]})
     else:
-        _print_leaks(found)
-    if any(found):
+        _print_leaks(leak_report)
+    if any(leak_report):
         raise CheckFailed(f'the jobs table of "{name}" was used since the rollout percentage last changed')
 
 
-def _change(options: Globals, name: str, share: int, step: str, done: str, as_json: bool) -> None:
+def _change_share(options: Globals, name: str, share: int, step: str, result_text: str, as_json: bool) -> None:
     from relay.adopt.cutover import steps
     from relay.adopt.cutover.share import after_share_change
     from relay.adopt.inventory.backlog import partial_share_warning
 
     with adoption_of(options, name) as (database, adoption, _):
-        line = steps.set_share(database, name, share, step=step)
-        print_result(done, {"adoption": name, "share": share}, as_json=as_json)
+        log_entry = steps.set_share(database, name, share, step=step)
+        print_result(result_text, {"adoption": name, "share": share}, as_json=as_json)
         if adoption.native_workers == "none" and 0 < share < 100:
             print_notice(f"warning: {partial_share_warning(name, share)}")
-        after_share_change(database, adoption, line, print_notice, with_head_start=share > 0, keep_reserving=False)
+        after_share_change(database, adoption, log_entry, print_notice, with_head_start=share > 0, keep_reserving=False)
 
 
-def _print_leaks(found: Leaks) -> None:
-    if not any(found):
+def _print_leaks(leak_report: Leaks) -> None:
+    if not any(leak_report):
         click.echo("no new jobs, and only relays were seen using the jobs table since the percentage last changed")
         click.echo("short-lived clients can be missed, as can most readers if relays lack pg_read_all_stats")
-    if found.sessions:
+    if leak_report.sessions:
         titles = ("ROLE", "APPLICATION", "ADDRESS", "ACCESS", "FIRST SEEN", "LAST SEEN")
         rows = [
-            (*one[:3], "writes" if one.writes else "reads", utc(one.first_seen), utc(one.last_seen))
-            for one in found.sessions
+            (*session[:3], "writes" if session.writes else "reads", utc(session.first_seen), utc(session.last_seen))
+            for session in leak_report.sessions
         ]
         print_table(titles, rows)
-    for worker in found.workers:
+    for worker in leak_report.workers:
         click.echo(one_line(f"existing {worker} is alive"))
-    if found.inserted_at is not None:
-        click.echo(f"new jobs were last written there at {utc(found.inserted_at)}")
+    if leak_report.inserted_at is not None:
+        click.echo(f"new jobs were last written there at {utc(leak_report.inserted_at)}")
 
 
-def _print(name: str, sink: str, adoption: AdoptionSettings, current: CutoverStatus) -> None:
-    state, native, ours = current.state, current.native, current.relay
+def _print(name: str, sink: str, adoption: AdoptionSettings, cutover_status: CutoverStatus) -> None:
+    state, native, outbox = cutover_status.state, cutover_status.native, cutover_status.relay
     table = ".".join(adoption.adapter.table)
-    ended = "" if state.finished_at is None else f"; finished {utc(state.finished_at)}"
-    measured = "" if current.measured_share is None else f" (measured: about {current.measured_share} %)"
-    click.echo(f"cut-over {name}: relays take {state.share} %{measured} since {utc(state.changed_at)}{ended}")
+    finished_text = "" if state.finished_at is None else f"; finished {utc(state.finished_at)}"
+    measured = "" if cutover_status.measured_share is None else f" (measured: about {cutover_status.measured_share} %)"
+    click.echo(f"cut-over {name}: relays take {state.share} %{measured} since {utc(state.changed_at)}{finished_text}")
     rate = "" if native.per_second is None else f"; {native.per_second:.2f} new per second"
     click.echo(
         f"jobs table {table}: {native.due:,} due, {native.scheduled:,} scheduled, {native.retrying:,} retrying, "
         f"{native.running:,} running, {native.failed:,} failed; oldest {age(native.oldest_seconds)}{rate}"
     )
     click.echo(
-        f"relay, sink {sink}: {ours.waiting:,} waiting (ahead = {adoption.ahead:,}), "
-        f"{ours.failed_before:,} of them failed before, "
-        f"{ours.dead:,} dead; oldest {age(ours.oldest_seconds)}; {ours.can_return:,} can be rolled back; "
-        f"{ours.per_second:.2f} delivered per second in the last minute"
+        f"relay, sink {sink}: {outbox.waiting:,} waiting (ahead = {adoption.ahead:,}), "
+        f"{outbox.failed_before:,} of them failed before, "
+        f"{outbox.dead:,} dead; oldest {age(outbox.oldest_seconds)}; {outbox.can_return:,} can be rolled back; "
+        f"{outbox.per_second:.2f} delivered per second in the last minute"
     )
-    if ours.shared_rate is not None:
-        why = "the rollout percentage is below 100" if state.share < 100 else "they may still run"
-        limit = f"each takes at most {ours.shared_rate:,} jobs per second without a head start (shared_rate)"
-        click.echo(f"relays are throttled for existing workers, because {why}: {limit}")
+    if outbox.shared_rate is not None:
+        cause = "the rollout percentage is below 100" if state.share < 100 else "they may still run"
+        limit = f"each takes at most {outbox.shared_rate:,} jobs per second without a head start (shared_rate)"
+        click.echo(f"relays are throttled for existing workers, because {cause}: {limit}")
     if state.shadow:
-        click.echo(f"shadow copies are on; jobs not yet copied: {ours.to_copy:,}")
-    for one in current.skipped:
-        click.echo(one_line(skipped_line(one)))
-    problems = [one.text() for one in current.problems]
-    for warning in current.warnings:
+        click.echo(f"shadow copies are on; jobs not yet copied: {outbox.to_copy:,}")
+    for group in cutover_status.skipped:
+        click.echo(one_line(skipped_line(group)))
+    problems = [problem.text() for problem in cutover_status.problems]
+    for warning in cutover_status.warnings:
         click.echo(one_line(f"{'problem' if warning in problems else 'warning'}: {warning}"))
-    if current.share_gap:
-        click.echo(one_line(f"warning: {current.share_gap.text(state.share)}"))
-    if current.ramp:
-        click.echo(one_line(f"{current.ramp.summary()} (plan: {current.ramp.progress.plan.text()})"))
-        print_tallies(current.ramp)
-        if current.ramp.state != "overridden":
-            checks = [(check.result, check.name, check.found) for check in current.ramp.progress.checks]
+    if cutover_status.share_gap:
+        click.echo(one_line(f"warning: {cutover_status.share_gap.text(state.share)}"))
+    if cutover_status.ramp:
+        click.echo(one_line(f"{cutover_status.ramp.summary()} (plan: {cutover_status.ramp.progress.plan.text()})"))
+        print_tallies(cutover_status.ramp)
+        if cutover_status.ramp.state != "overridden":
+            checks = [(check.result, check.name, check.found) for check in cutover_status.ramp.progress.checks]
             print_table(("", "CHECK", "FOUND"), checks)
-    gates = [("holds" if gate.holds else "fails", gate.name, gate.found) for gate in current.gates]
+    gates = [("holds" if gate.holds else "fails", gate.name, gate.found) for gate in cutover_status.gates]
     if gates:
         print_table(("", "GATE", "FOUND"), gates)
     steps = [
@@ -342,8 +357,8 @@ def _print(name: str, sink: str, adoption: AdoptionSettings, current: CutoverSta
             f"{step.share} %",
             step.person or step.role,
         )
-        for step in current.log
+        for step in cutover_status.log
     ]
     print_table(("AT", "STEP", "ROLLOUT", "BY"), steps)
-    if command := current.next_step(name):
+    if command := cutover_status.next_step(name):
         click.echo(f"next: {command}")

@@ -68,14 +68,18 @@ filter_options = stacked(
 
 
 def _filters_from_options(
-    database: Database, *, since: timedelta | datetime | None, until: timedelta | datetime | None, **given: Any
+    database: Database, *, since: timedelta | datetime | None, until: timedelta | datetime | None, **params: Any
 ) -> Filters:
     from relay.admin.dead import Filters, resolve_time
 
-    ids, message_ids = split(given.pop("ids"))
-    first, last = resolve_time(database, since), resolve_time(database, until)
+    ids, message_ids = split(params.pop("ids"))
+    since_time, until_time = resolve_time(database, since), resolve_time(database, until)
     return Filters(
-        ids, message_ids=jids.to_message_ids(database, message_ids, "dead"), since=first, until=last, **given
+        ids,
+        message_ids=jids.to_message_ids(database, message_ids, "dead"),
+        since=since_time,
+        until=until_time,
+        **params,
     )
 
 
@@ -98,18 +102,18 @@ def dead() -> None:
 @filter_options
 @paging_options
 @click.pass_obj
-def list_(options: Globals, /, limit: int | None, after: int, as_json: bool, everything: bool, **given: Any) -> None:
+def list_(options: Globals, /, limit: int | None, after: int, as_json: bool, everything: bool, **params: Any) -> None:
     """List dead messages in the order of their ids."""
     from relay.admin import dead
 
     limit = page_limit(limit, everything=everything, as_json=as_json)
     with database_of(options, "relay dead list", SCAN_TIMEOUT_S) as (database, _):
-        chosen = _filters_from_options(database, **given)
-        messages = (message for page in dead.pages(database, chosen, after=after) for message in page)
-        why = "" if chosen == dead.Filters() and not after else " match"
-        if chosen.sink is not None and chosen.sink not in applied_sinks(database):
-            why = f": no sink is called {shown(chosen.sink)}"
-        print_page(messages, limit, TITLES, _table_row, as_json=as_json, if_empty=f"no dead messages{why}")
+        filters = _filters_from_options(database, **params)
+        messages = (message for page in dead.pages(database, filters, after=after) for message in page)
+        explanation = "" if filters == dead.Filters() and not after else " match"
+        if filters.sink is not None and filters.sink not in applied_sinks(database):
+            explanation = f": no sink is called {shown(filters.sink)}"
+        print_page(messages, limit, TITLES, _table_row, as_json=as_json, if_empty=f"no dead messages{explanation}")
 
 
 @dead.command()
@@ -127,15 +131,17 @@ def show(options: Globals, id: int | UUID, sink: str | None, payload: bool, as_j
         matches = named(database, Filters(ids, sink, message_ids=message_ids))
         if copies := describe_copies(matches, message_ids or ()):
             raise UsageError(f"{copies}: choose one by its id, or with --sink")
-        found = find(database, matches[0].id, payload=payload) if matches else None
-    if found is None:
+        record = find(database, matches[0].id, payload=payload) if matches else None
+    if record is None:
         name = "id" if ids else "jid" if isinstance(id, jids.Jid) else "message_id"
-        what = f"{'' if sink is None else f'of sink {sink} '}has the {name} {id}"
-        raise RelayError(f"no dead message {what}: it was requeued or discarded, or never was one")
-    message, details = found
-    absent = {name for name in ("payload", "body") if getattr(details, name) is None}
-    facts = {name: value for name, value in (message._asdict() | details._asdict()).items() if name not in absent}
-    (print_json if as_json else print_fields)(jsonable(facts))
+        condition = f"{'' if sink is None else f'of sink {sink} '}has the {name} {id}"
+        raise RelayError(f"no dead message {condition}: it was requeued or discarded, or never was one")
+    message, details = record
+    absent_fields = {name for name in ("payload", "body") if getattr(details, name) is None}
+    fields = {
+        name: value for name, value in (message._asdict() | details._asdict()).items() if name not in absent_fields
+    }
+    (print_json if as_json else print_fields)(jsonable(fields))
 
 
 def _table_row(message: DeadMessage) -> tuple[str, ...]:
@@ -151,7 +157,7 @@ def _table_row(message: DeadMessage) -> tuple[str, ...]:
 @change_options
 @click.pass_obj
 def requeue(
-    options: Globals, /, yes: bool, dry_run: bool, as_json: bool, again: bool, wait: bool, **given: Any
+    options: Globals, /, yes: bool, dry_run: bool, as_json: bool, again: bool, wait: bool, **params: Any
 ) -> None:
     """Put dead messages back into the outbox (requeue, or retry).
 
@@ -168,28 +174,28 @@ def requeue(
     from relay.admin.requeue_outcome import requeue_outcome
 
     with database_of(options, "relay dead requeue", SCAN_TIMEOUT_S) as (database, _):
-        chosen, matched, missing = _choose(database, "requeue", sure=yes or dry_run, **given)
+        filters, matched, missing_ids = _select_messages(database, "requeue", is_confirmed=yes or dry_run, **params)
         requeued = duplicates = locked = 0
-        watched: list[RequeuedMessage] = []
+        watched_messages: list[RequeuedMessage] = []
         outcome = None
         if dry_run:
-            duplicates = count_duplicates(database, chosen)
+            duplicates = count_duplicates(database, filters)
         else:
-            began = str(resolve_time(database, timedelta()))
+            started_at = str(resolve_time(database, timedelta()))
             with progress("requeued", matched) as advance:
-                for page in pages(database, chosen):
+                for page in pages(database, filters):
                     batch = requeue(database, [message.id for message in page], again=again)
                     requeued += len(batch.ids)
                     duplicates += batch.duplicates
                     locked += batch.locked
-                    watched += batch.messages if wait else ()
+                    watched_messages += batch.messages if wait else ()
                     advance(len(page))
             if wait:
                 sinks = options.usable().sinks
-                _wait(database, watched)
-                outcome = requeue_outcome(database, watched, began, sinks)
+                _wait(database, watched_messages)
+                outcome = requeue_outcome(database, watched_messages, started_at, sinks)
                 if outcome.delivered and not again:
-                    _warn_of_unconfigured({one.sink for one in watched} - sinks.keys())
+                    _warn_of_unconfigured({message.sink for message in watched_messages} - sinks.keys())
     gone = 0 if dry_run else max(matched - requeued - duplicates - locked, 0)
     if as_json:
         document = {"matched": matched, "requeued": requeued, "skipped": duplicates + locked, "dry_run": dry_run}
@@ -198,12 +204,12 @@ def requeue(
     else:
         verb, number = ("would requeue", matched - duplicates) if dry_run else ("requeued", requeued)
         click.echo(f"{verb} {counted(number, 'message')}")
-        for number, why in ((duplicates, WOULD_STAY if dry_run else DUPLICATE), (locked, LOCKED), (gone, GONE)):
+        for number, explanation in ((duplicates, WOULD_STAY if dry_run else DUPLICATE), (locked, LOCKED), (gone, GONE)):
             if number:
-                click.echo(f"{counted(number, 'message')} {why}")
+                click.echo(f"{counted(number, 'message')} {explanation}")
         if outcome:
             _print_outcome(outcome)
-    _check_all_found(missing)
+    _check_all_found(missing_ids)
 
 
 dead.add_command(requeue, "retry")
@@ -224,8 +230,8 @@ def _not_zero(counts: dict[str, int]) -> dict[str, int]:
 
 def _outcome_fields(outcome: RequeueOutcome) -> dict[str, int]:
     """Return the JSON fields of `--wait`. Those of unusual outcomes are left out if they are 0."""
-    usual = {"delivered": outcome.delivered, "arrived_before": outcome.arrived_before, "dead": outcome.dead}
-    return usual | _not_zero(outcome._asdict())
+    usual_counts = {"delivered": outcome.delivered, "arrived_before": outcome.arrived_before, "dead": outcome.dead}
+    return usual_counts | _not_zero(outcome._asdict())
 
 
 def _print_outcome(outcome: RequeueOutcome) -> None:
@@ -234,12 +240,12 @@ def _print_outcome(outcome: RequeueOutcome) -> None:
         "had arrived before, not sent again": outcome.arrived_before,
         "dead again": outcome.dead,
     }
-    unusual = {
+    unusual_counts = {
         "cancelled or discarded meanwhile": outcome.removed,
         "either sent or cancelled (only a history could tell)": outcome.unknown,
         "requeued again meanwhile": outcome.pending,
     }
-    click.echo("; ".join(f"{what}: {number:,}" for what, number in (counts | _not_zero(unusual)).items()))
+    click.echo("; ".join(f"{label}: {number:,}" for label, number in (counts | _not_zero(unusual_counts)).items()))
     if outcome.maybe_dropped:
         click.echo(
             f"the broker may have dropped {counted(outcome.maybe_dropped, 'message')}: it silently drops a duplicate "
@@ -251,7 +257,7 @@ def _print_outcome(outcome: RequeueOutcome) -> None:
 @filter_options
 @change_options
 @click.pass_obj
-def discard(options: Globals, /, yes: bool, dry_run: bool, as_json: bool, **given: Any) -> None:
+def discard(options: Globals, /, yes: bool, dry_run: bool, as_json: bool, **params: Any) -> None:
     """Delete dead messages permanently. A key that one of them blocks stays blocked until "relay keys release".
 
     A MESSAGE_ID that is dead in several sinks needs --sink, or --all for every copy.
@@ -259,11 +265,11 @@ def discard(options: Globals, /, yes: bool, dry_run: bool, as_json: bool, **give
     from relay.admin.dead import discard, pages
 
     with database_of(options, "relay dead discard", SCAN_TIMEOUT_S) as (database, _):
-        chosen, matched, missing = _choose(database, "discard", sure=yes or dry_run, **given)
+        filters, matched, missing_ids = _select_messages(database, "discard", is_confirmed=yes or dry_run, **params)
         discarded, blocked = 0, list[tuple[str, str]]()
         if not dry_run:
             with progress("discarded", matched) as advance:
-                for page in pages(database, chosen):
+                for page in pages(database, filters):
                     batch = discard(database, [message.id for message in page])
                     discarded, blocked = discarded + len(batch.ids), blocked + batch.blocked
                     advance(len(page))
@@ -277,45 +283,49 @@ def discard(options: Globals, /, yes: bool, dry_run: bool, as_json: bool, **give
         if not dry_run and matched > discarded:
             click.echo(f"{counted(matched - discarded, 'message')} {GONE}")
         _print_blocked(blocked)
-    _check_all_found(missing)
+    _check_all_found(missing_ids)
 
 
-def _choose(
-    database: Database, verb: str, *, sure: bool, everything: bool, **given: Any
+def _select_messages(
+    database: Database, verb: str, *, is_confirmed: bool, everything: bool, **params: Any
 ) -> tuple[Filters, int, list[int | UUID]]:
-    """Return the filters from the options `given`, the number of matches, and the given ids that match nothing.
+    """Return the filters from the options `params`, the number of matches, and the given ids that match nothing.
 
-    Unless `sure`, it asks the user to confirm `verb` for the matches. Raises `UsageError` if there is neither a filter
+    Unless `is_confirmed`, it asks the user to confirm `verb` for the matches. Raises `UsageError` if there is neither a filter
     nor `everything` (`--all`), or if a discard names a message_id that has several copies, without `everything`.
     """
     from relay.admin.dead import Filters, count, named, resolve_time
 
-    chosen = _filters_from_options(database, **given)
-    if chosen == Filters() and not everything:
+    filters = _filters_from_options(database, **params)
+    if filters == Filters() and not everything:
         raise UsageError(f"expected ids, a filter or --all, got none: relay dead {verb} --help")
-    warn_if_unknown_sink(database, chosen.sink)
-    if not sure and chosen.until is None:
+    warn_if_unknown_sink(database, filters.sink)
+    if not is_confirmed and filters.until is None:
         # The answer covers only the messages that were counted, not those that die while the question is open.
-        chosen = replace(chosen, until=resolve_time(database, timedelta()))
-    found = named(database, chosen)
-    if copies := describe_copies(found, chosen.message_ids or ()):
+        filters = replace(filters, until=resolve_time(database, timedelta()))
+    named_messages = named(database, filters)
+    if copies := describe_copies(named_messages, filters.message_ids or ()):
         if verb == "discard" and not everything:
             raise UsageError(f"{copies}: choose by id or with --sink, or pass --all for every copy")
         print_notice(f"{copies}: this applies to all of them; --sink or an id chooses one")
-    there = {name for message in found for name in (message.id, message.message_id)}
-    wanted: list[int | UUID] = [*sorted(chosen.ids or ()), *(chosen.message_ids or ())]
-    matched, missing = count(database, chosen), [name for name in dict.fromkeys(wanted) if name not in there]
-    if matched and not sure:
+    existing_ids = {name for message in named_messages for name in (message.id, message.message_id)}
+    requested_ids: list[int | UUID] = [*sorted(filters.ids or ()), *(filters.message_ids or ())]
+    matched, missing_ids = (
+        count(database, filters),
+        [name for name in dict.fromkeys(requested_ids) if name not in existing_ids],
+    )
+    if matched and not is_confirmed:
         confirm(f"{verb.capitalize()} {counted(matched, 'dead message')}?")
-    return chosen, matched, missing
+    return filters, matched, missing_ids
 
 
-def _check_all_found(missing: list[int | UUID]) -> None:
-    if missing:
-        named = ", ".join(map(str, missing[:MAX_LISTED]))
-        more = f" and {len(missing) - MAX_LISTED:,} more" if len(missing) > MAX_LISTED else ""
+def _check_all_found(missing_ids: list[int | UUID]) -> None:
+    if missing_ids:
+        ids_text = ", ".join(map(str, missing_ids[:MAX_LISTED]))
+        more = f" and {len(missing_ids) - MAX_LISTED:,} more" if len(missing_ids) > MAX_LISTED else ""
         raise RelayError(
-            f"expected ids of dead messages, got others: {named}{more}: requeued or discarded by now, never dead, or "
+            f"expected ids of dead messages, got others: {ids_text}{more}: requeued or discarded by now, never dead, "
+            "or "
             "left out by the filters"
         )
 
@@ -331,15 +341,15 @@ def _wait(database: Database, messages: list[RequeuedMessage]) -> None:
     """Wait until the messages have left the outbox, and say what keeps their sinks from delivering."""
     from relay.admin.dead import still_pending, unserved
 
-    waiting, sinks = [one.id for one in messages], sorted({one.sink for one in messages})
+    waiting_ids, sinks = [message.id for message in messages], sorted({message.sink for message in messages})
     reported = set[tuple[str, str]]()
-    with progress("left the queue", len(waiting)) as advance:
-        while waiting:
-            now = still_pending(database, waiting, sinks)
-            advance(len(waiting) - len(now))
-            waiting = now
-            if waiting:
-                for sink, what in set(unserved(database, sinks)) - reported:
-                    reported.add((sink, what))
-                    click.echo(f'waiting, but sink "{shown(sink)}" {what}', err=True)
+    with progress("left the queue", len(waiting_ids)) as advance:
+        while waiting_ids:
+            pending_ids = still_pending(database, waiting_ids, sinks)
+            advance(len(waiting_ids) - len(pending_ids))
+            waiting_ids = pending_ids
+            if waiting_ids:
+                for sink, obstacle in set(unserved(database, sinks)) - reported:
+                    reported.add((sink, obstacle))
+                    click.echo(f'waiting, but sink "{shown(sink)}" {obstacle}', err=True)
                 time.sleep(POLL_INTERVAL_S)

@@ -49,6 +49,6 @@ def demo(messages: int, keep_running: bool, as_json: bool) -> None:
                 playground.run()
             document: dict[str, object] = {"stopped": True}
         else:
-            document = {"sinks": {sink: line._asdict() for sink, line in scenario.run(messages).items()}}
+            document = {"sinks": {sink: totals._asdict() for sink, totals in scenario.run(messages).items()}}
     if as_json:
         print_json(document)

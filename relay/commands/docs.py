@@ -73,39 +73,41 @@ def find_text(reference: str) -> str:
     path, _, anchor = reference.strip().lower().partition("#")
     name = re.sub(r"^(\.+/)*(docs/)?|\.md$", "", path)
     pages = read_pages()
-    named = [name] if name in pages or name in ALIASES else _ending_in(name, pages) or _ending_in(name, ALIASES)
-    places = [_place(page, anchor) for page in named]
-    found = {page: text for page, wanted in places if (text := _text(pages[page], wanted))}
-    if not found:
+    page_names = [name] if name in pages or name in ALIASES else _ending_in(name, pages) or _ending_in(name, ALIASES)
+    locations = [_resolve_alias(page, anchor) for page in page_names]
+    matches = {page: text for page, target_anchor in locations if (text := _section_text(pages[page], target_anchor))}
+    if not matches:
         # Searching all pages finds a bare code or alert name, and a section that has moved with its heading.
-        wanted = anchor or name.rpartition("/")[2]
-        found = {page: text for page in pages if wanted and (text := _text(pages[page], wanted))}
-    if not found and len(places) == 1:
-        page = places[0][0]
-        anchors = ", ".join(one.anchor for one in sections(pages[page]))
+        target_anchor = anchor or name.rpartition("/")[2]
+        matches = {
+            page: text for page in pages if target_anchor and (text := _section_text(pages[page], target_anchor))
+        }
+    if not matches and len(locations) == 1:
+        page = locations[0][0]
+        anchors = ", ".join(section.anchor for section in sections(pages[page]))
         raise UsageError(f'the manual has no page or section "{reference}"; the sections of {page} are: {anchors}')
-    if not found:
+    if not matches:
         raise UsageError(f'the manual has no page or section "{reference}"; to list the pages, run: relay docs')
-    if len(found) > 1:
-        raise UsageError(f'"{reference}" matches several pages; choose one of: {", ".join(found)}')
-    return next(iter(found.values()))
+    if len(matches) > 1:
+        raise UsageError(f'"{reference}" matches several pages; choose one of: {", ".join(matches)}')
+    return next(iter(matches.values()))
 
 
 def _ending_in(name: str, pages: Iterable[str]) -> list[str]:
     return [page for page in pages if page.endswith(f"/{name}")]
 
 
-def _place(page: str, anchor: str) -> tuple[str, str]:
+def _resolve_alias(page: str, anchor: str) -> tuple[str, str]:
     """Return today's page and anchor for a page and an anchor that may have moved."""
-    if moved := ALIASES.get(f"{page}#{anchor}"):
-        page, _, anchor = moved.partition("#")
+    if new_location := ALIASES.get(f"{page}#{anchor}"):
+        page, _, anchor = new_location.partition("#")
         return page, anchor
     page, _, section = ALIASES.get(page, page).partition("#")
     return page, anchor or section
 
 
-def _text(page_text: str, anchor: str) -> str | None:
+def _section_text(page_text: str, anchor: str) -> str | None:
     """Return the text of a section, or None if the page lacks it. An empty anchor stands for the whole page."""
     if not anchor:
         return page_text.rstrip()
-    return next((one.text for one in sections(page_text) if one.anchor == anchor), None)
+    return next((section.text for section in sections(page_text) if section.anchor == anchor), None)

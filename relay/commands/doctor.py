@@ -59,22 +59,22 @@ def doctor(
     # Silence the logs of sinks and their libraries: the findings report the same problems.
     logging.basicConfig(handlers=None if options.debug else [logging.NullHandler()])
     settings = options.usable()
-    known = [*settings.sinks, *settings.broken]
+    sink_names = [*settings.sinks, *settings.broken]
     for sink in sinks:
-        if sink not in known:
-            raise UsageError(f'--sink: expected a configured sink ({nearest(sink, known)}), got "{sink}"')
-    found = examine(settings, lambda: options.settings(brokers=False), Limits(max_age, max_xids), timeout, sinks)
-    by_level = {level: [one for one in found if one.kind.level == level] for level in SECTIONS}
+        if sink not in sink_names:
+            raise UsageError(f'--sink: expected a configured sink ({nearest(sink, sink_names)}), got "{sink}"')
+    findings = examine(settings, lambda: options.settings(brokers=False), Limits(max_age, max_xids), timeout, sinks)
+    by_level = {level: [finding for finding in findings if finding.kind.level == level] for level in SECTIONS}
     if as_json:
         print_json({key: [*map(_json_fields, by_level[level])] for level, key in SECTIONS.items()})
     else:
         for level in SECTIONS:
-            for one in by_level[level]:
-                _print(one)
+            for finding in by_level[level]:
+                _print(finding)
         problems, advice, unchecked = map(len, by_level.values())
         click.echo(f"{counted(problems, 'problem')}, {counted(advice, 'piece')} of advice, {unchecked} not checked")
-    if failed := found if strict else by_level["problem"]:
-        raise CheckFailed(f"found: {', '.join(dict.fromkeys(one.kind.code for one in failed))}")
+    if failures := findings if strict else by_level["problem"]:
+        raise CheckFailed(f"found: {', '.join(dict.fromkeys(finding.kind.code for finding in failures))}")
 
 
 def _json_fields(finding: Finding) -> dict[str, Any]:

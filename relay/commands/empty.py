@@ -24,24 +24,24 @@ def empty(options: Globals, dry_run: bool, yes: bool, as_json: bool) -> None:
     stay. So do large payloads in S3, which the original needs, and the rows of source tables, which the command names.
     Cut-overs get a new ledger id, so that relay verify does not count the original's deliveries.
     """
-    from relay.admin import empty as work
+    from relay.admin import empty as empty_admin
     from relay.admin.source_tables import tables_with_copies
 
     with database_of(options, "relay empty", SCAN_TIMEOUT_S, needs="owner") as (database, settings):
-        found = work.contents(database)
+        contents = empty_admin.contents(database)
         if tables := tables_with_copies(database, settings.sources):
             print_notice(
                 f"Warning: these source tables are not emptied: {shown(', '.join(tables))}. An adoption still sends "
                 "their waiting rows. Delete those, or remove the adoption, before you start a relay."
             )
         server = database.connection().info
-        what = (
-            f"{found.pending:,} pending, {found.dead:,} dead and {found.history:,} delivered messages "
-            f'from the database "{found.database}" on {server.host}:{server.port}'
+        description = (
+            f"{contents.pending:,} pending, {contents.dead:,} dead and {contents.history:,} delivered messages "
+            f'from the database "{contents.database}" on {server.host}:{server.port}'
         )
         if not dry_run:
             if not yes:
-                confirm(f"Delete {what}? This cannot be undone.")
-            work.empty(database, found, print_notice)
-    said = f"would delete {what}" if dry_run else f"deleted {what}"
-    print_result(said, found._asdict() | {"dry_run": dry_run, "source_tables": tables}, as_json=as_json)
+                confirm(f"Delete {description}? This cannot be undone.")
+            empty_admin.empty(database, contents, print_notice)
+    text = f"would delete {description}" if dry_run else f"deleted {description}"
+    print_result(text, contents._asdict() | {"dry_run": dry_run, "source_tables": tables}, as_json=as_json)

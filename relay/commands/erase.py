@@ -50,7 +50,7 @@ def erase(
     header's value. Source tables, brokers and backups are not affected.
     """
     from relay.admin import audit, erase_search
-    from relay.admin import erase as work
+    from relay.admin import erase as erase_admin
     from relay.admin.messages import header_values
     from relay.admin.source_tables import tables_with_copies
     from relay.admin.stored_payloads import StoredPayloads, open_storages
@@ -60,11 +60,11 @@ def erase(
         raise UsageError("expected a message_id, --key or --header, got none: --sink and --kind only narrow these")
     context = click.get_current_context()
     reason = context.meta.get(REASON)
-    _refuse_repeated(reason, {"--key": key, "--header": header and str(header[1])})
+    _refuse_values_in_reason(reason, {"--key": key, "--header": header and str(header[1])})
     name, values = (header[0], header_values(header[1])) if header else (None, None)
     if header and values and isinstance(header[1], ExactText):
         values = values[:1]
-    wanted = erase_search.Selection(message_ids, key, name, values, sink, kind)
+    criteria = erase_search.Selection(message_ids, key, name, values, sink, kind)
     with (
         database_of(options, "relay erase", SCAN_TIMEOUT_S) as (database, settings),
         open_storages(settings, sink) as storages,
@@ -75,14 +75,18 @@ def erase(
                 f"Warning: nothing is erased from these source tables: {shown(', '.join(tables))}. An adoption still "
                 "sends their waiting rows. Delete the matching rows there, and then run this again."
             )
-        selection = erase_search.select(database, wanted, ids, progress)
+        selection = erase_search.select(database, criteria, ids, progress)
         payloads = StoredPayloads(storages, database, selection) if storages else None
-        unknown = [one for one in applied_sinks(database) if one not in settings.shards and sink in (None, one)]
-        result = work.Erasure(payloads=payloads)
+        unconfigured_sinks = [
+            sink_name
+            for sink_name in applied_sinks(database)
+            if sink_name not in settings.shards and sink in (None, sink_name)
+        ]
+        result = erase_admin.Erasure(payloads=payloads)
         if dry_run or not yes:
             groups = erase_search.find(database, selection, progress)
-            for found in groups:
-                result.erased[found.sink, found.place] += found.messages
+            for group in groups:
+                result.erased[group.sink, group.place] += group.messages
             if payloads is not None:
                 payloads.note(groups)
                 payloads.search()
@@ -94,20 +98,22 @@ def erase(
         elif not (dry_run or yes) and erase_search.stuck_keys(database, selection):
             confirm("The key has no messages, but is stuck or blocked. Erase that record?")
         if not dry_run:
-            audited = {
+            redacted_options = {
                 "message_ids": selection.message_ids,
                 "key": key if key is None else "(erased)",
                 "header": name and f"{name}=(erased)",
                 "sink": sink,
                 "kind": kind,
             }
-            chosen = {option: value for option, value in audited.items() if value is not None}
-            with audit.acting(context.command_path, chosen, reason):
-                result = work.erase(database, selection, wait=wait, on_progress=progress, payloads=payloads)
+            audit_filter = {option: value for option, value in redacted_options.items() if value is not None}
+            with audit.acting(context.command_path, audit_filter, reason):
+                result = erase_admin.erase(database, selection, wait=wait, on_progress=progress, payloads=payloads)
         mentions = erase_search.mentions(database, selection)
         statistics = erase_search.old_statistics(database)
-    if unknown:
-        print_notice(f"Warning: these sinks are not configured here, so any payloads in S3 stay: {', '.join(unknown)}")
+    if unconfigured_sinks:
+        print_notice(
+            f"Warning: these sinks are not configured here, so any payloads in S3 stay: {', '.join(unconfigured_sinks)}"
+        )
     if statistics:
         print_notice(
             f"Warning: pg_stats still has content of {', '.join(statistics)} from before an upgrade: "
@@ -138,7 +144,7 @@ def _check_complete(result: Erasure) -> None:
         )
 
 
-def _refuse_repeated(reason: str | None, values: dict[str, str | None]) -> None:
+def _refuse_values_in_reason(reason: str | None, values: dict[str, str | None]) -> None:
     """Raise `UsageError` if `reason`, which the audit log keeps, has the value of one of these options as a word."""
     for option, value in values.items():
         if reason and value and re.search(rf"(?<!\w){re.escape(value)}(?!\w)", reason, re.IGNORECASE):
@@ -157,17 +163,17 @@ def _show(result: Erasure, mentions: dict[str, int], tables: list[str], *, dry_r
     from relay.admin.erase_search import PLACES
 
     counts = result.erased
-    left = sorted(result.payloads.left) if result.payloads else []
-    objects = len(result.payloads.found - {*left}) if result.payloads else 0
+    remaining_urls = sorted(result.payloads.left) if result.payloads else []
+    objects = len(result.payloads.found - {*remaining_urls}) if result.payloads else 0
     unlabelled = len(result.payloads.unlabelled - result.payloads.found) if result.payloads else 0
     if as_json:
-        sinks = {sink: {place: counts[sink, place] for place in PLACES} for sink, _ in sorted(counts)}
+        sinks = {sink: {location: counts[sink, location] for location in PLACES} for sink, _ in sorted(counts)}
         print_json(
             {
                 "dry_run": dry_run,
                 "matched": counts.total() + result.remaining,
                 "erased": 0 if dry_run else counts.total(),
-                **{place: sum(of_sink[place] for of_sink in sinks.values()) for place in PLACES},
+                **{location: sum(sink_counts[location] for sink_counts in sinks.values()) for location in PLACES},
                 "sinks": sinks,
                 "remaining": result.remaining,
                 "claimed": len(result.claimed),
@@ -176,7 +182,7 @@ def _show(result: Erasure, mentions: dict[str, int], tables: list[str], *, dry_r
                 "mentions": mentions,
                 "source_tables": tables,
                 "objects": objects,
-                "objects_left": left,
+                "objects_left": remaining_urls,
                 "objects_unlabelled": unlabelled,
             }
         )
@@ -185,7 +191,7 @@ def _show(result: Erasure, mentions: dict[str, int], tables: list[str], *, dry_r
         click.echo(line)
     total = counted(counts.total(), "message")
     click.echo(f"would erase {total}; nothing was changed" if dry_run else f"erased {total}")
-    for url in left:
+    for url in remaining_urls:
         click.echo(f"not deleted: {shown(url)}")
     remarks = {
         f"stored payloads that {'would be' if dry_run else 'were'} deleted: {{:,}}": objects,

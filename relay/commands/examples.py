@@ -100,6 +100,8 @@ EXAMPLES: Final[dict[str, list[str]]] = {
 
 def epilog(command: str) -> str:
     """Return the section "Examples" for a command's help. A group gets the first example of each sub-command."""
-    lines = EXAMPLES.get(command) or [own[0] for name, own in EXAMPLES.items() if name.startswith(f"{command} ")]
+    lines = EXAMPLES.get(command) or [
+        examples[0] for name, examples in EXAMPLES.items() if name.startswith(f"{command} ")
+    ]
     # click does not rewrap a paragraph that begins with \b.
     return "\n".join(["\b", "Examples:", *(f"  {line}" for line in lines)]) if lines else ""

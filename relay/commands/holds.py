@@ -26,7 +26,13 @@ TITLES = ("HOLD", "MESSAGES OF", "WAITING", "SINCE", "UNTIL", "BY", "REASON")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def hold(
-    options: Globals, /, seconds: float | None, reason: str, as_json: bool, header: tuple[str, Any] | None, **given: Any
+    options: Globals,
+    /,
+    seconds: float | None,
+    reason: str,
+    as_json: bool,
+    header: tuple[str, Any] | None,
+    **params: Any,
 ) -> None:
     """Hold back the messages that match all filters, including future ones, until "relay release-hold".
 
@@ -35,28 +41,28 @@ def hold(
     from relay.admin import holds
     from relay.admin.messages import Filters, header_values
 
-    if given["kind"] is None and given["key"] is None and header is None:
+    if params["kind"] is None and params["key"] is None and header is None:
         raise UsageError("expected --kind, --key or --header, got none; to stop a whole sink: relay pause")
     if seconds == 0:
         raise UsageError("expected --for longer than 0")
     with database_of(options, "relay hold", SCAN_TIMEOUT_S) as (database, _):
-        check_sink(database, given["sink"])
-        chosen = (
-            Filters(**given)
+        check_sink(database, params["sink"])
+        filters = (
+            Filters(**params)
             if header is None
-            else Filters(header=header[0], header_values=header_values(header[1]), **given)
+            else Filters(header=header[0], header_values=header_values(header[1]), **params)
         )
-        number = holds.begin(database, chosen, reason, seconds)
+        hold_id = holds.begin(database, filters, reason, seconds)
         if not as_json:
-            click.echo(f"hold {number} is in force; to end it: relay release-hold {number}")
-        due, chosen = holds.due(database, chosen)
+            click.echo(f"hold {hold_id} is in force; to end it: relay release-hold {hold_id}")
+        due, filters = holds.due(database, filters)
         parked = 0
         with progress("held", due) as advance:
-            for messages in holds.park(database, number, chosen):
+            for messages in holds.park(database, hold_id, filters):
                 parked += messages
                 advance(messages)
     if as_json:
-        print_json({"hold": number, "held": parked})
+        print_json({"hold": hold_id, "held": parked})
     else:
         click.echo(f"held {counted(parked, 'due message')}; new ones wait too")
 
@@ -72,11 +78,11 @@ def holds(options: Globals, as_json: bool) -> None:
     from relay.admin.holds import listed
 
     with database_of(options, "relay holds") as (database, _):
-        found = listed(database)
+        active_holds = listed(database)
     if as_json:
-        print_json([jsonable(one._asdict()) for one in found])
-    elif found:
-        print_table(TITLES, [_row(one) for one in found])
+        print_json([jsonable(active_hold._asdict()) for active_hold in active_holds])
+    elif active_holds:
+        print_table(TITLES, [_row(active_hold) for active_hold in active_holds])
     else:
         click.echo("no holds")
 
@@ -94,15 +100,25 @@ def release_hold(options: Globals, ids: tuple[int, ...], everything: bool, as_js
     if everything == bool(ids):
         raise UsageError(f"expected numbers of holds (relay holds) or --all, got {'both' if ids else 'neither'}")
     with database_of(options, "relay release-hold") as (database, _):
-        ended = end(database, list(ids) or None)
+        ended_ids = end(database, list(ids) or None)
     if as_json:
-        print_json({"released": ended})
+        print_json({"released": ended_ids})
     else:
-        click.echo(f"released {counted(len(ended), 'hold')}")
-    if others := [str(one) for one in ids if one not in ended]:
-        raise RelayError(f"expected holds that are in force, got others: {', '.join(others)}; relay holds lists them")
+        click.echo(f"released {counted(len(ended_ids), 'hold')}")
+    if unknown_ids := [str(hold_id) for hold_id in ids if hold_id not in ended_ids]:
+        raise RelayError(
+            f"expected holds that are in force, got others: {', '.join(unknown_ids)}; relay holds lists them"
+        )
 
 
-def _row(one: ActiveHold) -> tuple[str, ...]:
-    until = timestamp(one.until) if one.until else "release-hold"
-    return (str(one.id), describe_hold(one), f"{one.waiting:,}", timestamp(one.since), until, one.role, one.reason)
+def _row(active_hold: ActiveHold) -> tuple[str, ...]:
+    until = timestamp(active_hold.until) if active_hold.until else "release-hold"
+    return (
+        str(active_hold.id),
+        describe_hold(active_hold),
+        f"{active_hold.waiting:,}",
+        timestamp(active_hold.since),
+        until,
+        active_hold.role,
+        active_hold.reason,
+    )

@@ -135,9 +135,9 @@ def _answer(text: str) -> tuple[str, Any]:
 def _starter(jobs: tuple[str, ...], url: str | None) -> str:
     # A shell completes the module's file, and not its name.
     modules = [name.removeprefix("./").removesuffix(".py").rstrip("/").replace("/", ".") for name in jobs]
-    for given, module in zip(jobs, modules, strict=True):
+    for argument, module in zip(jobs, modules, strict=True):
         if not all(part.isidentifier() for part in module.split(".")):
-            raise UsageError(f'--jobs: expected a module as Python imports it, such as shop.jobs, got "{given}"')
+            raise UsageError(f'--jobs: expected a module as Python imports it, such as shop.jobs, got "{argument}"')
     text = resources.files("relay.config").joinpath("starter_jobs.toml" if jobs else "starter.toml").read_text("utf-8")
     text = text.replace('["shop.jobs"]', json.dumps(modules, ensure_ascii=False))
     if jobs and url is None and os.environ.get("RELAY_DATABASE_URL"):

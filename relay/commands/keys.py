@@ -44,22 +44,26 @@ def blocked(options: Globals, sink: str | None, everything: bool, limit: int | N
         limit = DEFAULT_LIMIT
     with database_of(options, "relay keys blocked") as (database, _):
         check_sink(database, sink)
-        found = stuck_keys(database, sink=sink, everything=everything)
-        rows = list(islice(found, limit))
-        more = next(found, None) is not None
-        behind = read_bottlenecks(database)
-    hot = {name: one for name, one in behind.items() if one.key is not None and sink in (None, name)}
-    for name, one in hot.items():
-        print_notice(f'Sink "{name}" is behind. {one.text}')
+        waiting_keys = stuck_keys(database, sink=sink, everything=everything)
+        rows = list(islice(waiting_keys, limit))
+        has_more = next(waiting_keys, None) is not None
+        bottlenecks = read_bottlenecks(database)
+    hot_keys = {
+        name: bottleneck
+        for name, bottleneck in bottlenecks.items()
+        if bottleneck.key is not None and sink in (None, name)
+    }
+    for name, bottleneck in hot_keys.items():
+        print_notice(f'Sink "{name}" is behind. {bottleneck.text}')
     if as_json:
         print_json([_json_fields(row) for row in rows])
         return
     if not rows:
-        nothing = "no key waits for a retry, a hold or a destination" if hot else "no key waits"
-        click.echo(nothing if everything else "no blocked keys; --all lists keys that wait for a retry, too")
+        empty_text = "no key waits for a retry, a hold or a destination" if hot_keys else "no key waits"
+        click.echo(empty_text if everything else "no blocked keys; --all lists keys that wait for a retry, too")
         return
     print_table(TITLES, [_row(row) for row in rows])
-    if more:
+    if has_more:
         click.echo("there are more: --limit", err=True)
 
 
@@ -84,22 +88,26 @@ def release(options: Globals, keys: tuple[str, ...], sink: str | None, everythin
         raise UsageError("expected --sink with keys")
     with database_of(options, "relay keys release") as (database, _):
         check_sink(database, sink)
-        held = on_hold(database, sink=sink, keys=keys or None)
+        held_keys = on_hold(database, sink=sink, keys=keys or None)
         released = release(database, sink=sink, keys=keys or None)
     if as_json:
-        print_json({"released": len(released)} | ({"on_hold": [one._asdict() for one in held]} if held else {}))
+        print_json(
+            {"released": len(released)}
+            | ({"on_hold": [held_key._asdict() for held_key in held_keys]} if held_keys else {})
+        )
     else:
         click.echo(f"released {counted(len(released), 'key')}")
-    left = [
-        f'key "{shown_key(one.key)}" of sink {one.sink} still waits, for hold {one.hold}: relay release-hold {one.hold}'
-        for one in held[:DEFAULT_LIMIT]
+    notices = [
+        f'key "{shown_key(held_key.key)}" of sink {held_key.sink} still waits, for hold {held_key.hold}: '
+        f"relay release-hold {held_key.hold}"
+        for held_key in held_keys[:DEFAULT_LIMIT]
     ]
-    waiting = {*released, *(one.key for one in held)}
-    if others := ", ".join(f'"{shown_key(key)}"' for key in keys if key not in waiting):
-        left.append(f"no messages of these keys wait: {others}; relay keys blocked --all lists those that do")
-    if left and not released:
-        raise RelayError("; ".join(left))
-    for line in left:
+    waiting = {*released, *(held_key.key for held_key in held_keys)}
+    if unknown_keys := ", ".join(f'"{shown_key(key)}"' for key in keys if key not in waiting):
+        notices.append(f"no messages of these keys wait: {unknown_keys}; relay keys blocked --all lists those that do")
+    if notices and not released:
+        raise RelayError("; ".join(notices))
+    for line in notices:
         print_notice(line)
 
 

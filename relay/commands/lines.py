@@ -35,7 +35,7 @@ class BadLine(ValueError):
 
     def __init__(self, number: int, problem: str) -> None:
         super().__init__(f"line {number}: expected {problem}")
-        self.unwritten = number
+        self.first_unwritten_line = number
 
 
 def batches(descriptor: int) -> Iterator[list[Line]]:
@@ -44,22 +44,22 @@ def batches(descriptor: int) -> Iterator[list[Line]]:
     Raises:
         BadLine: a line cannot be read. The batch that it would have joined is dropped.
     """
-    splitter, batch, characters, due = _Splitter(), list[Line](), 0, 0.0
+    splitter, batch, characters, deadline = _Splitter(), list[Line](), 0, 0.0
     try:
         while not splitter.ended:
-            if batch and not select.select([descriptor], [], [], max(due - time.monotonic(), 0))[0]:
+            if batch and not select.select([descriptor], [], [], max(deadline - time.monotonic(), 0))[0]:
                 yield batch
                 batch, characters = [], 0
             for line in splitter.feed(os.read(descriptor, _CHUNK_BYTES)):
                 if not batch:
-                    due = time.monotonic() + BATCH_WAIT_S
+                    deadline = time.monotonic() + BATCH_WAIT_S
                 batch.append(line)
                 characters += len(line.text)
                 if len(batch) >= BATCH_LINES or characters >= BATCH_CHARACTERS:
                     yield batch
                     batch, characters = [], 0
     except BadLine as error:
-        error.unwritten = batch[0].number if batch else error.unwritten
+        error.first_unwritten_line = batch[0].number if batch else error.first_unwritten_line
         raise
     if batch:
         yield batch
@@ -70,11 +70,11 @@ class _Splitter:
 
     def __init__(self) -> None:
         self.ended = False
-        self._start = b""
+        self._first_bytes = b""
         self._decoder: io.IncrementalNewlineDecoder | None = None
-        self._number = 1
+        self._line_number = 1
         self._pieces: list[str] = []
-        self._bytes = 0
+        self._line_bytes = 0
 
     def feed(self, chunk: bytes) -> Iterator[Line]:
         """Yield the lines that `chunk` completes. An empty chunk is the end of the input."""
@@ -83,8 +83,8 @@ class _Splitter:
         for piece in [*complete, rest] if self.ended else complete:
             self._add(piece)
             # Files that were joined by `cat` each bring their byte-order mark.
-            line = Line(self._number, "".join(self._pieces).removeprefix(BOM).strip(" \t\v\f"))
-            self._number, self._pieces, self._bytes = self._number + 1, [], 0
+            line = Line(self._line_number, "".join(self._pieces).removeprefix(BOM).strip(" \t\v\f"))
+            self._line_number, self._pieces, self._line_bytes = self._line_number + 1, [], 0
             if line.text:
                 yield line
         if not self.ended:
@@ -92,22 +92,28 @@ class _Splitter:
 
     def _decode(self, chunk: bytes) -> str:
         if self._decoder is None:
-            self._start += chunk
-            if len(self._start) < len(codecs.BOM_UTF32) and self._start[:1] in b"\0\xfe\xff" and not self.ended:
+            self._first_bytes += chunk
+            if (
+                len(self._first_bytes) < len(codecs.BOM_UTF32)
+                and self._first_bytes[:1] in b"\0\xfe\xff"
+                and not self.ended
+            ):
                 return ""
             # Invalid bytes become surrogates, so that `_add` can name their line.
-            decoder = codecs.getincrementaldecoder(encoding_of(self._start))("surrogateescape")
-            self._decoder, chunk = io.IncrementalNewlineDecoder(decoder, translate=True), self._start
+            decoder = codecs.getincrementaldecoder(encoding_of(self._first_bytes))("surrogateescape")
+            self._decoder, chunk = io.IncrementalNewlineDecoder(decoder, translate=True), self._first_bytes
         try:
             return self._decoder.decode(chunk, final=self.ended)
         except UnicodeDecodeError:
-            raise BadLine(self._number, "the encoding of the byte-order mark, got other bytes here or later") from None
+            raise BadLine(
+                self._line_number, "the encoding of the byte-order mark, got other bytes here or later"
+            ) from None
 
     def _add(self, piece: str) -> None:
         try:
-            self._bytes += len(piece.encode())
+            self._line_bytes += len(piece.encode())
         except UnicodeEncodeError:
-            raise BadLine(self._number, "UTF-8, got another encoding") from None
-        if self._bytes > MAX_LINE_MIB * 2**20:
-            raise BadLine(self._number, f"at most {MAX_LINE_MIB} MiB, got more")
+            raise BadLine(self._line_number, "UTF-8, got another encoding") from None
+        if self._line_bytes > MAX_LINE_MIB * 2**20:
+            raise BadLine(self._line_number, f"at most {MAX_LINE_MIB} MiB, got more")
         self._pieces.append(piece)

@@ -29,9 +29,11 @@ class Copy(Protocol):
 
 def any_id(text: str) -> int | UUID:
     """Parse a row id, a message_id or a jid. Raises `UsageError` if `text` is none of them."""
-    bare = text.strip()
+    stripped_text = text.strip()
     try:
-        return jids.parse(bare) or (UUID(bare) if len(bare) >= 32 else ID.convert(bare, None, None))
+        return jids.parse(stripped_text) or (
+            UUID(stripped_text) if len(stripped_text) >= 32 else ID.convert(stripped_text, None, None)
+        )
     except (ValueError, UsageError):
         raise UsageError(
             "expected the id of a message (a whole number), its message_id (a UUID) or its jid (24 hex digits), "
@@ -39,21 +41,21 @@ def any_id(text: str) -> int | UUID:
         ) from None
 
 
-def split(named: Sequence[int | UUID]) -> tuple[list[int] | None, list[UUID] | None]:
-    """Return the row ids, and the message_ids and jids, in `named`; None in place of an empty list."""
-    ids = [one for one in named if isinstance(one, int)]
-    message_ids = [one for one in named if isinstance(one, UUID)]
+def split(identifiers: Sequence[int | UUID]) -> tuple[list[int] | None, list[UUID] | None]:
+    """Return the row ids, and the message_ids and jids, in `identifiers`; None in place of an empty list."""
+    ids = [identifier for identifier in identifiers if isinstance(identifier, int)]
+    message_ids = [identifier for identifier in identifiers if isinstance(identifier, UUID)]
     return ids or None, message_ids or None
 
 
-def describe_copies(messages: Iterable[Copy], named: Iterable[UUID]) -> str | None:
-    """Describe the message_ids in `named` that several of `messages` have. Returns None if there is none."""
+def describe_copies(messages: Iterable[Copy], message_ids: Iterable[UUID]) -> str | None:
+    """Describe the message_ids in `message_ids` that several of `messages` have. Returns None if there is none."""
     copies: dict[UUID, list[str]] = defaultdict(list)
     for message in messages:
         copies[message.message_id].append(f"id {message.id} in sink {shown(message.sink)}")
     lines = [
-        f"message_id {one} has {len(copies[one]):,} copies ({', '.join(copies[one][:MAX_COPIES])})"
-        for one in dict.fromkeys(named)
-        if len(copies[one]) > 1
+        f"message_id {message_id} has {len(copies[message_id]):,} copies ({', '.join(copies[message_id][:MAX_COPIES])})"
+        for message_id in dict.fromkeys(message_ids)
+        if len(copies[message_id]) > 1
     ]
     return "; ".join(lines[:MAX_COPIES]) or None

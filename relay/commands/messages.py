@@ -133,19 +133,19 @@ def messages() -> None:
 @paging_options
 @click.pass_obj
 def list_(
-    options: Globals, /, *, running: bool, limit: int | None, after: int, as_json: bool, everything: bool, **given: Any
+    options: Globals, /, *, running: bool, limit: int | None, after: int, as_json: bool, everything: bool, **params: Any
 ) -> None:
     """List pending messages in the order of their ids, without payloads."""
     from relay.admin.messages import listed
 
     limit = page_limit(limit, everything=everything, as_json=as_json)
     with database_of(options, "relay messages", SCAN_TIMEOUT_S) as (database, _):
-        chosen = _filters_from_options(database, **given)
+        filters = _filters_from_options(database, **params)
         if running:
-            list_jobs(database, chosen, limit=limit, after=after, as_json=as_json)
+            list_jobs(database, filters, limit=limit, after=after, as_json=as_json)
         else:
-            found = listed(database, chosen, after=after, limit=limit and limit + 1)
-            print_page(found, limit, TITLES, _row, as_json=as_json, if_empty="no messages")
+            matches = listed(database, filters, after=after, limit=limit and limit + 1)
+            print_page(matches, limit, TITLES, _row, as_json=as_json, if_empty="no messages")
 
 
 @messages.command()
@@ -154,23 +154,23 @@ def list_(
 @single_option("--sink", metavar="NAME", help="The sink, if the message goes to several.")
 @show_options
 @click.pass_obj
-def show(options: Globals, /, id: int | UUID | None, payload: bool, as_json: bool, **given: Any) -> None:
+def show(options: Globals, /, id: int | UUID | None, payload: bool, as_json: bool, **params: Any) -> None:
     """Show a pending message: its state, what it waits for, its headers and errors."""
     from relay.admin.messages import find
 
-    if id is None and given["dedupe_key"] is None:
+    if id is None and params["dedupe_key"] is None:
         raise UsageError("expected an id, a message_id or --dedupe-key, got none")
     with database_of(options, "relay messages", SCAN_TIMEOUT_S) as (database, _):
-        chosen = _filters_from_options(database, ids=() if id is None else (id,), **given)
-        found = list(islice(find(database, chosen, payload=payload), 2))
-        copies = _copies(database, chosen) if len(found) > 1 else None
-    if not found:
+        filters = _filters_from_options(database, ids=() if id is None else (id,), **params)
+        matches = list(islice(find(database, filters, payload=payload), 2))
+        copies = _copies(database, filters) if len(matches) > 1 else None
+    if not matches:
         raise RelayError(
             "no such pending message: it was delivered, cancelled or never written, or is dead (relay dead list)"
         )
-    if len(found) > 1:
+    if len(matches) > 1:
         print_notice(f"there are more such messages: {copies or 'relay messages list names them all'}")
-    (print_json if as_json else print_fields)(jsonable(found[0]))
+    (print_json if as_json else print_fields)(jsonable(matches[0]))
 
 
 @messages.command()
@@ -181,17 +181,17 @@ def show(options: Globals, /, id: int | UUID | None, payload: bool, as_json: boo
 )
 @change_options
 @click.pass_obj
-def cancel(options: Globals, /, force: bool, running: bool, **given: Any) -> None:
+def cancel(options: Globals, /, force: bool, running: bool, **params: Any) -> None:
     """Delete pending messages permanently. Messages in flight are kept, but --running stops a Python job."""
     from relay.admin.messages import CANCEL
 
     with database_of(options, "relay messages", SCAN_TIMEOUT_S) as (database, _):
         if running:
-            modes = {name: given.pop(name) for name in ("yes", "dry_run", "as_json")}
-            cancel_jobs(database, _chosen(database, **given), **modes)
+            modes = {name: params.pop(name) for name in ("yes", "dry_run", "as_json")}
+            cancel_jobs(database, _required_filters(database, **params), **modes)
         else:
-            what = replace(CANCEL, spares=frozenset()) if force else CANCEL
-            _change(database, what, ("cancel", "cancelled"), **given)
+            operation = replace(CANCEL, spares=frozenset()) if force else CANCEL
+            _change(database, operation, ("cancel", "cancelled"), **params)
 
 
 @messages.command()
@@ -202,22 +202,22 @@ def cancel(options: Globals, /, force: bool, running: bool, **given: Any) -> Non
 @click.option("--force", is_flag=True, help="Also messages that the broker may have, or whose key's order would break.")
 @change_options
 @click.pass_obj
-def delay(options: Globals, /, until: timedelta | datetime, force: bool, **given: Any) -> None:
+def delay(options: Globals, /, until: timedelta | datetime, force: bool, **params: Any) -> None:
     """Set the time before which messages are not sent."""
     from relay.admin.dead import resolve_time
     from relay.admin.messages import Operation, set_run_at
 
     with database_of(options, "relay messages", SCAN_TIMEOUT_S) as (database, _):
         write = partial(set_run_at, run_at=resolve_time(database, -until if isinstance(until, timedelta) else until))
-        what = Operation(write, frozenset(() if force else ["in_doubt", "in_order"]))
-        _change(database, what, ("delay", "delayed"), **given)
+        operation = Operation(write, frozenset(() if force else ["in_doubt", "in_order"]))
+        _change(database, operation, ("delay", "delayed"), **params)
 
 
 @messages.command()
 @filter_options
 @change_options
 @click.pass_obj
-def now(options: Globals, /, **given: Any) -> None:
+def now(options: Globals, /, **params: Any) -> None:
     """Make messages due now if they wait for their scheduled time or their next attempt.
 
     To unblock a key, use "relay keys release". To end a hold, use "relay release-hold".
@@ -226,7 +226,7 @@ def now(options: Globals, /, **given: Any) -> None:
 
     with database_of(options, "relay messages", SCAN_TIMEOUT_S) as (database, _):
         _change(
-            database, Operation(set_run_at), ("reschedule", "rescheduled"), states_of=("later", "retrying"), **given
+            database, Operation(set_run_at), ("reschedule", "rescheduled"), states_of=("later", "retrying"), **params
         )
 
 
@@ -248,7 +248,7 @@ def move(
     yes: bool,
     dry_run: bool,
     as_json: bool,
-    **given: Any,
+    **params: Any,
 ) -> None:
     """Move pending messages from the sink that --sink names to another one. Change the routes first.
 
@@ -258,58 +258,60 @@ def move(
     from relay.admin.messages import written_by_now
     from relay.admin.move import Move
 
-    if given["sink"] in (None, to_sink):
+    if params["sink"] in (None, to_sink):
         raise UsageError(f"expected --sink and --to-sink with two different sinks, got only {to_sink}")
     with database_of(options, "relay messages", SCAN_TIMEOUT_S) as (database, _):
         check_sink(database, to_sink)
-        chosen = written_by_now(database, _chosen(database, **given))
-        missing = _missing(database, chosen)
-        work = Move(database, chosen, to_sink, as_routed=as_routed, copies=copies, force=force, on_notice=print_notice)
-        results = work.preview() if dry_run or not yes else Counter()
+        filters = written_by_now(database, _required_filters(database, **params))
+        missing_ids = _missing_ids(database, filters)
+        mover = Move(
+            database, filters, to_sink, as_routed=as_routed, copies=copies, force=force, on_notice=print_notice
+        )
+        results = mover.preview() if dry_run or not yes else Counter()
         total = results.total()
         if dry_run:
             del results["changed"]
         else:
             if total:
                 confirm(f'Move {counted(results["changed"], "message")} to sink "{to_sink}"?')
-            results = _collect(work.run(), "moved", total or None)
+            results = _collect(mover.run(), "moved", total or None)
             if results["changed"]:
                 warn_if_paused(database, to_sink)
     _report(results, total, ("move", "moved"), MOVE_SKIP_REASONS, dry_run=dry_run, as_json=as_json)
-    _check_named(chosen, missing, results, "moved", dry_run=dry_run)
+    _check_named(filters, missing_ids, results, "moved", dry_run=dry_run)
 
 
 @messages.command("hand-over")
 @filter_options
 @change_options
 @click.pass_obj
-def hand_over(options: Globals, /, **given: Any) -> None:
+def hand_over(options: Globals, /, **params: Any) -> None:
     """Let relays send a sink's scheduled jobs now. Celery or Sidekiq then keeps each job until its time.
 
     Use it, with --sink, before you remove the outbox. A job that expires before its time stays in the outbox.
     """
-    from relay.admin import messages as work
+    from relay.admin import messages as messages_admin
 
-    sink = given["sink"] or ""
-    configured = options.settings(brokers=False).sinks.get(sink)
-    if configured is None or not configured.sink_class.takes_hand_over(configured.options):
+    sink = params["sink"] or ""
+    sink_settings = options.settings(brokers=False).sinks.get(sink)
+    if sink_settings is None or not sink_settings.sink_class.takes_hand_over(sink_settings.options):
         raise UsageError(f'--sink: expected a sink for Celery or Sidekiq in the configuration, got "{sink}"')
-    given |= {"states_of": ("later",), "expires_later": True}
+    params |= {"states_of": ("later",), "expires_later": True}
     with database_of(options, "relay messages", SCAN_TIMEOUT_S) as (database, _):
-        _change(database, work.Operation(work.hand_over), ("release", "released"), **given)
+        _change(database, messages_admin.Operation(messages_admin.hand_over), ("release", "released"), **params)
 
 
 def _change(
     database: Database,
-    what: Operation,
+    operation: Operation,
     verbs: tuple[str, str],
     *,
     yes: bool,
     dry_run: bool,
     as_json: bool,
-    **given: Any,
+    **params: Any,
 ) -> None:
-    """Apply `what` to the messages that the options `given` select, and print the result.
+    """Apply `operation` to the messages that the options `params` select, and print the result.
 
     Unless `yes`, it first counts them and asks for confirmation. `dry_run` changes nothing. `verbs` is the action for
     the output, such as `("cancel", "cancelled")`.
@@ -319,28 +321,28 @@ def _change(
     """
     from relay.admin.messages import change, count, preview, written_by_now
 
-    verb, done = verbs
-    chosen = _chosen(database, **given)
+    verb, past_verb = verbs
+    filters = _required_filters(database, **params)
     # With --yes, skip the count: relays would send more of the messages while it runs.
-    total, chosen = (None, written_by_now(database, chosen)) if yes and not dry_run else count(database, chosen)
-    missing = _missing(database, chosen)
-    if copies := _copies(database, chosen):
+    total, filters = (None, written_by_now(database, filters)) if yes and not dry_run else count(database, filters)
+    missing_ids = _missing_ids(database, filters)
+    if copies := _copies(database, filters):
         print_notice(f"{copies}: this applies to all of them; --sink or an id chooses one")
     if total and not dry_run:
         confirm(f"{verb.capitalize()} {counted(total, 'message')}?")
     if dry_run:
-        results = preview(database, chosen, what)
+        results = preview(database, filters, operation)
         del results["changed"]
     else:
-        results = _collect(change(database, chosen, what), done, total)
+        results = _collect(change(database, filters, operation), past_verb, total)
     _report(results, total, verbs, SKIP_REASONS, dry_run=dry_run, as_json=as_json)
-    _check_named(chosen, missing, results, done, dry_run=dry_run)
+    _check_named(filters, missing_ids, results, past_verb, dry_run=dry_run)
 
 
-def _collect(batches: Iterable[Counter[ChangeResult]], done: str, total: int | None) -> Counter[ChangeResult]:
+def _collect(batches: Iterable[Counter[ChangeResult]], past_verb: str, total: int | None) -> Counter[ChangeResult]:
     """Add up the results of a change, and show its progress. `total` is the number of messages that were counted."""
     results: Counter[ChangeResult] = Counter()
-    with progress(done, total) as advance:
+    with progress(past_verb, total) as advance:
         for batch in batches:
             results += batch
             advance(batch.total())
@@ -359,63 +361,78 @@ def _report(
     as_json: bool,
 ) -> None:
     """Print the number of changed messages, and of the others by their reason."""
-    verb, done = verbs
+    verb, past_verb = verbs
     matched = max(total or 0, results.total())
     if as_json:
         print_json(
-            {"matched": matched, done: results["changed"], **{why: results[why] for why in reasons}, "dry_run": dry_run}
+            {
+                "matched": matched,
+                past_verb: results["changed"],
+                **{reason: results[reason] for reason in reasons},
+                "dry_run": dry_run,
+            }
         )
         return
-    summary, number = (f"would {verb}", matched - results.total()) if dry_run else (done, results["changed"])
+    summary, number = (f"would {verb}", matched - results.total()) if dry_run else (past_verb, results["changed"])
     click.echo(f"{summary} {counted(number, 'message')}")
-    for why in filter(results.__getitem__, reasons):
-        click.echo(f"{counted(results[why], 'message')} {'would not be' if dry_run else 'not'} {done}: {reasons[why]}")
+    for reason in filter(results.__getitem__, reasons):
+        click.echo(
+            f"{counted(results[reason], 'message')} {'would not be' if dry_run else 'not'} {past_verb}: "
+            f"{reasons[reason]}"
+        )
 
 
 def _check_named(
-    chosen: Filters, missing: list[str], results: Counter[ChangeResult], done: str, *, dry_run: bool
+    filters: Filters, missing_ids: list[str], results: Counter[ChangeResult], past_verb: str, *, dry_run: bool
 ) -> None:
     """Raise `RelayError` if messages were named by id or dedupe_key, and not all of them were found and changed."""
-    if missing:
+    if missing_ids:
         raise RelayError(
-            f"expected messages that wait, got others: {cut(', '.join(missing), LONGEST_ERROR)}: too late (delivered "
+            f"expected messages that wait, got others: {cut(', '.join(missing_ids), LONGEST_ERROR)}: "
+            "too late (delivered "
             "or dead), never written, or left out by the filters"
         )
-    if not dry_run and (chosen.ids or chosen.message_ids or chosen.dedupe_key) and results["changed"] < results.total():
-        raise RelayError(f"not all of the named messages were {done}")
+    if (
+        not dry_run
+        and (filters.ids or filters.message_ids or filters.dedupe_key)
+        and results["changed"] < results.total()
+    ):
+        raise RelayError(f"not all of the named messages were {past_verb}")
 
 
-def _chosen(database: Database, *, everything: bool, states_of: tuple[str, ...] = (), **given: Any) -> Filters:
-    """Return the filters from the options `given`, narrowed to the states in `states_of` if there are any.
+def _required_filters(
+    database: Database, *, everything: bool, states_of: tuple[str, ...] = (), **params: Any
+) -> Filters:
+    """Return the filters from the options `params`, narrowed to the states in `states_of` if there are any.
 
     Raises `UsageError` if there is neither a filter nor `everything` (`--all`).
     """
     from relay.admin.messages import Filters
 
-    chosen = _filters_from_options(database, **given)
-    if chosen == Filters() and not everything:
+    filters = _filters_from_options(database, **params)
+    if filters == Filters() and not everything:
         raise UsageError(
             f"expected ids, a filter or --all, got none: {click.get_current_context().command_path} --help"
         )
-    states = [state for state in states_of if state in (chosen.states or states_of)]
-    return replace(chosen, states=states) if states_of else chosen
+    states = [state for state in states_of if state in (filters.states or states_of)]
+    return replace(filters, states=states) if states_of else filters
 
 
-def _copies(database: Database, chosen: Filters) -> str | None:
-    """Describe the message_ids in `chosen` that stand for several pending messages, if there are any."""
+def _copies(database: Database, filters: Filters) -> str | None:
+    """Describe the message_ids in `filters` that stand for several pending messages, if there are any."""
     from relay.admin.messages import listed
 
-    return describe_copies(listed(database, chosen), chosen.message_ids) if chosen.message_ids else None
+    return describe_copies(listed(database, filters), filters.message_ids) if filters.message_ids else None
 
 
-def _missing(database: Database, chosen: Filters) -> list[str]:
-    """Return the ids, message ids and dedupe_key in `chosen` for which no pending message passes all its filters."""
+def _missing_ids(database: Database, filters: Filters) -> list[str]:
+    """Return the ids, message ids and dedupe_key in `filters` for which no pending message passes all its filters."""
     from relay.admin.messages import listed
 
-    named = [*(chosen.ids or ()), *(chosen.message_ids or ()), *filter(None, [chosen.dedupe_key])]
-    found = listed(database, chosen) if named else ()
-    there = {name for message in found for name in (message.id, message.message_id, message.dedupe_key)}
-    return [str(name) for name in named if name not in there]
+    requested_ids = [*(filters.ids or ()), *(filters.message_ids or ()), *filter(None, [filters.dedupe_key])]
+    matches = listed(database, filters) if requested_ids else ()
+    existing_ids = {name for message in matches for name in (message.id, message.message_id, message.dedupe_key)}
+    return [str(name) for name in requested_ids if name not in existing_ids]
 
 
 def _row(message: LiveMessage) -> tuple[str, ...]:

@@ -44,10 +44,10 @@ def migrate(options: Globals, sql: bool, after: int | None, check: bool, beside_
     if after is not None and after > newest:
         raise UsageError(f"--after: expected a version up to {newest}, got {after}")
     if sql:
-        later = [file for file in files if file.version > (after or 0)]
-        if migrations.blocks_writers(later):
+        selected_migrations = [file for file in files if file.version > (after or 0)]
+        if migrations.blocks_writers(selected_migrations):
             print_notice(f"Warning: {migrations.BLOCKING_WARNING}")
-        print_text("sql", migrations.script(later), as_json=as_json)
+        print_text("sql", migrations.script(selected_migrations), as_json=as_json)
         return
     database = open_database(options.base(), name="relay migrate", timeout=MIGRATION_TIMEOUT_S, needs="owner")
     applied: list[str] = []
@@ -58,22 +58,22 @@ def migrate(options: Globals, sql: bool, after: int | None, check: bool, beside_
         if check:
             _check(database)
         else:
-            done = schema.migrate(database, on_notice=print_notice, beside_debezium=beside_debezium)
-            applied = [str(migration) for migration in done]
+            applied_migrations = schema.migrate(database, on_notice=print_notice, beside_debezium=beside_debezium)
+            applied = [str(migration) for migration in applied_migrations]
             if not as_json:
-                _print_applied(done)
+                _print_applied(applied_migrations)
         version = max(migrations.applied_versions(database.query))
     state = "up to date" if version == newest else f"newer than this release, which knows {newest} and works with it"
     document = {"version": version, "applied": applied, "newer": version > newest}
     print_result(f'schema "relay" is {state}: version {version}', document, as_json=as_json)
 
 
-def _print_applied(done: Sequence[migrations.Migration]) -> None:
+def _print_applied(applied_migrations: Sequence[migrations.Migration]) -> None:
     """Print a line for each applied migration, or a single line if the schema is new."""
-    if len(done) > 1 and done[0].version == 1:
-        click.echo(f"applied {done[-1]}, and all before it")
+    if len(applied_migrations) > 1 and applied_migrations[0].version == 1:
+        click.echo(f"applied {applied_migrations[-1]}, and all before it")
         return
-    for migration in done:
+    for migration in applied_migrations:
         click.echo(f"applied {migration}")
 
 
@@ -81,10 +81,10 @@ def _check(database: Database) -> None:
     from relay.database import schema
 
     try:
-        todo = [f"{migration} is to be applied" for migration in migrations.missing(database.query)]
+        problems = [f"{migration} is to be applied" for migration in migrations.missing(database.query)]
     except SchemaMismatch as error:
         raise CheckFailed(str(error)) from error
-    todo += [f"{step} is not finished" for step in migrations.unfinished(database.query)]
-    todo += [f"index {name} was left half-built" for name in schema.invalid_indexes(database)]
-    if todo:
-        raise CheckFailed(f"{'; '.join(todo)}; run: relay migrate")
+    problems += [f"{step} is not finished" for step in migrations.unfinished(database.query)]
+    problems += [f"index {name} was left half-built" for name in schema.invalid_indexes(database)]
+    if problems:
+        raise CheckFailed(f"{'; '.join(problems)}; run: relay migrate")

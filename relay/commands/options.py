@@ -53,14 +53,14 @@ def reason(*, required: bool = False) -> Decorator:
             raise UsageError("expected a reason, got an empty text")
         return line
 
-    shown = "relay status and relay audit show it" if required else "relay audit shows it"
+    shown_in = "relay status and relay audit show it" if required else "relay audit shows it"
     return click.option(
         "--reason",
         required=required,
         expose_value=required,
         callback=remember,
         metavar="TEXT",
-        help=f"The reason; {shown}.",
+        help=f"The reason; {shown_in}.",
     )
 
 
@@ -105,8 +105,10 @@ def _refuse_ambiguous(text: str) -> None:
     from sinks.quantities import ambiguity
 
     name = _command_name()
-    if name not in READING_COMMANDS and (readings := ambiguity(text, max_days=365 if name in DELETING_COMMANDS else 0)):
-        raise click.BadParameter(f"expected a value with one reading: {readings}")
+    if name not in READING_COMMANDS and (
+        ambiguity_text := ambiguity(text, max_days=365 if name in DELETING_COMMANDS else 0)
+    ):
+        raise click.BadParameter(f"expected a value with one reading: {ambiguity_text}")
 
 
 def _command_name() -> str | None:
@@ -161,15 +163,15 @@ def header(text: str) -> tuple[str, Any]:
         raise click.BadParameter(f'expected NAME=TEXT or NAME:=JSON, got "{cut(text, 100)}"')
     if not name.endswith(":"):
         return name, value
-    too_many = click.BadParameter(f"expected at most {MAX_DEPTH} levels of JSON after {cut(name, 100)}=, got more")
+    depth_error = click.BadParameter(f"expected at most {MAX_DEPTH} levels of JSON after {cut(name, 100)}=, got more")
     try:
         document = json.loads(value)
     except RecursionError:
-        raise too_many from None
+        raise depth_error from None
     except ValueError as error:
         raise click.BadParameter(f"expected JSON after {cut(name, 100)}=, got something else: {error}") from error
     if too_deep(document):
-        raise too_many
+        raise depth_error
     return name[:-1], ExactText(document) if isinstance(document, str) else document
 
 

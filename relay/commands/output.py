@@ -47,12 +47,12 @@ def confirm(question: str) -> None:
     if not sys.stdin.isatty() and not select.select([sys.stdin], [], [], CONFIRM_TIMEOUT_S)[0]:
         raise no_answer
     try:
-        sure = click.confirm(f"{question} (--yes skips this question)", err=True)
+        is_confirmed = click.confirm(f"{question} (--yes skips this question)", err=True)
     except click.Abort as error:
         if isinstance(error.__context__, EOFError):
             raise no_answer from error
         raise
-    if not sure:
+    if not is_confirmed:
         raise click.Abort
 
 
@@ -128,30 +128,30 @@ def print_page(
     if as_json:
         stream_json(message._asdict() for message in islice(messages, limit))
     elif page := list(islice(messages, limit)):
-        more = next(messages, None) is not None
+        has_more = next(messages, None) is not None
         print_table(titles, [row(message) for message in page])
-        if more:
+        if has_more:
             print_notice(f"there are more: --after {page[-1].id}, or --all")
     else:
         click.echo(if_empty)
 
 
-def print_fields(facts: Mapping[str, Any]) -> None:
+def print_fields(message: Mapping[str, Any]) -> None:
     """Print a message's fields, one line for each field and for each item of a list. Its failed attempts follow."""
-    fields = {name: value for name, value in facts.items() if name != "failed_attempts"}
+    fields = {name: value for name, value in message.items() if name != "failed_attempts"}
     width = max(map(len, fields))
     for name, value in fields.items():
-        whole = name in ("payload", "body")
+        is_payload = name in ("payload", "body")
         for line in value if isinstance(value, list) else [value]:
             text = line if isinstance(line, str) else json.dumps(line, ensure_ascii=False)
-            click.echo(f"{name:{width}}  {shown(text) if whole else _shortened(text)}")
-    before = None
-    for one in facts.get("failed_attempts", ()):
-        click.echo(f"\nattempt {one['attempt']} failed at {one['failed_at']}: {_shortened(one['error'])}")
-        if (traceback := one["traceback"]) is not None:
-            lines = ["(the same traceback)"] if traceback == before else traceback.split("\n")
+            click.echo(f"{name:{width}}  {shown(text) if is_payload else _shortened(text)}")
+    previous_traceback = None
+    for attempt in message.get("failed_attempts", ()):
+        click.echo(f"\nattempt {attempt['attempt']} failed at {attempt['failed_at']}: {_shortened(attempt['error'])}")
+        if (traceback := attempt["traceback"]) is not None:
+            lines = ["(the same traceback)"] if traceback == previous_traceback else traceback.split("\n")
             click.echo("\n".join(f"  {shown(line)}".rstrip() for line in lines))
-        before = traceback
+        previous_traceback = traceback
 
 
 def _shortened(text: str) -> str:
@@ -163,9 +163,9 @@ def _shortened(text: str) -> str:
     return shown(text) if rest <= 0 else f"{shown(text[:LONGEST_FIELD])}… ({rest:,} more characters: --json)"
 
 
-def jsonable(facts: Mapping[str, Any]) -> dict[str, Any]:
+def jsonable(fields: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields with values that JSON can hold: times in ISO 8601, UUIDs as text, bytes in base64."""
-    return {name: _jsonable_value(value) for name, value in facts.items()}
+    return {name: _jsonable_value(value) for name, value in fields.items()}
 
 
 def _jsonable_value(value: Any) -> Any:
@@ -194,8 +194,8 @@ def age(seconds: float | None) -> str:
     return f"{seconds:.1f}s"
 
 
-def describe_hold(one: ActiveHold) -> str:
+def describe_hold(hold: ActiveHold) -> str:
     """Describe the filters of a hold: `sink orders, kind order.*`."""
-    header = None if one.header is None else f"{one.header}={one.header_value}"
-    filters = {"sink": one.sink, "kind": one.kind, "key": one.key, "header": header}
+    header = None if hold.header is None else f"{hold.header}={hold.header_value}"
+    filters = {"sink": hold.sink, "kind": hold.kind, "key": hold.key, "header": header}
     return ", ".join(f"{name} {shown_key(value)}" for name, value in filters.items() if value is not None)

@@ -37,11 +37,13 @@ def resume(options: Globals, sink: str, as_json: bool) -> None:
     from relay.admin.pause import resume
 
     with database_of(options, "relay resume") as (database, _):
-        before = resume(database, sink)
-        if not before:
+        previous_pause = resume(database, sink)
+        if not previous_pause:
             raise unknown_sink(database, sink)
-        resharding = any(one.name == sink and one.resharding for one in routing.sinks(database))
-    reason, seconds = before
+        resharding = any(
+            applied_sink.name == sink and applied_sink.resharding for applied_sink in routing.sinks(database)
+        )
+    reason, seconds = previous_pause
     text = "was not paused" if reason is None else f"is resumed; it was paused for {age(seconds)}: {one_line(reason)}"
     document = {"sink": sink, "resumed": reason is not None, "pause_reason": reason, "paused_seconds": seconds}
     print_result(f'sink "{sink}" {text}', document | {"resharding": resharding}, as_json=as_json)

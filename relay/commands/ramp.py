@@ -35,7 +35,7 @@ def _keep_commands(context: click.Context, _: click.Parameter, commands: tuple[s
     context.meta[_COMMANDS] = commands
 
 
-def _positive(text: str) -> float:
+def _positive_duration(text: str) -> float:
     if not (seconds := duration(text)):
         raise click.BadParameter(f'expected a duration above 0, got "{cut(text, 100)}"')
     return seconds
@@ -54,7 +54,9 @@ def _percentage(text: str) -> float:
     "--time", type=duration, metavar="TIME", help="Default time for which checks must pass at each step (10m)."
 )
 @single_option("--min-jobs", type=click.IntRange(1), metavar="N", help="Minimum finished jobs per step (20).")
-@single_option("--max-age", type=_positive, metavar="TIME", help="Longest wait in the outbox, and for a result (1m).")
+@single_option(
+    "--max-age", type=_positive_duration, metavar="TIME", help="Longest wait in the outbox, and for a result (1m)."
+)
 @single_option(
     "--max-depth",
     type=click.IntRange(1),
@@ -72,7 +74,7 @@ def _percentage(text: str) -> float:
     help="A shell command that must exit with 0 at every check.",
 )
 @click.option("--without", multiple=True, type=Word(OPTIONAL_CHECKS), help="Skip this check.")
-@single_option("--interval", type=_positive, metavar="TIME", help="Time between checks (10s).")
+@single_option("--interval", type=_positive_duration, metavar="TIME", help="Time between checks (10s).")
 @click.option("--restart", is_flag=True, help="Replace the last ramp, starting from the current percentage.")
 @reason()
 @click.option("--json", "as_json", is_flag=True, help="Log in JSON, and print one JSON document at the end.")
@@ -100,66 +102,76 @@ def ramp(
 
     commands = click.get_current_context().meta[_COMMANDS]
     with adoption_of(options, name) as (database, adoption, sink):
-        found = read_ramp(database, name)
-        last = Plan() if found is None or (restart and steps) else found.progress.plan
-        plan = make_plan(last, " ".join(steps), time, {**limits, "commands": len(commands) or None})
-        if found and not restart and plan != found.progress.plan:
-            raise UsageError(f"expected the last plan and limits, or --restart, as {one_line(found.summary())}")
-        if found is None or restart or found.is_active:
+        current_ramp = read_ramp(database, name)
+        base_plan = Plan() if current_ramp is None or (restart and steps) else current_ramp.progress.plan
+        plan = make_plan(base_plan, " ".join(steps), time, {**limits, "commands": len(commands) or None})
+        if current_ramp and not restart and plan != current_ramp.progress.plan:
+            raise UsageError(f"expected the last plan and limits, or --restart, as {one_line(current_ramp.summary())}")
+        if current_ramp is None or restart or current_ramp.is_active:
             options.start_logging(options.base().log)
             settings = sink_settings(options, sink)
             with closing(Driver(database, adoption, settings, plan, print_notice, commands)) as driver:
-                if found is None or restart:
+                if current_ramp is None or restart:
                     driver.begin()
                 else:
                     driver.give_head_start()
-                found = driver.follow()
-        jobs, advice = _unfinished(options, database, found, sink) if found.state == "stepped_back" else (None, "")
-    _report(found, jobs, advice, as_json)
+                current_ramp = driver.follow()
+        jobs, advice = (
+            _unfinished_jobs(options, database, current_ramp, sink)
+            if current_ramp.state == "stepped_back"
+            else (None, "")
+        )
+    _report(current_ramp, jobs, advice, as_json)
 
 
-def make_plan(last: Plan, steps: str, seconds: float | None, limits: dict[str, Any]) -> Plan:
-    """Return the plan `last`, changed by the arguments that were given. Raises `UsageError` if `steps` is wrong."""
+def make_plan(base_plan: Plan, steps: str, seconds: float | None, limits: dict[str, Any]) -> Plan:
+    """Return the plan `base_plan`, changed by the arguments that were given. Raises `UsageError` if `steps` is wrong."""
     from relay.adopt.cutover.ramp.state import Plan
 
-    given = {key: value for key, value in limits.items() if value not in (None, ())}
+    overrides = {key: value for key, value in limits.items() if value not in (None, ())}
     if steps or seconds is not None:
-        given["steps"] = _parse_steps(steps or ",".join(str(step.share) for step in last.steps), seconds)
-    return Plan.model_validate({**last.model_dump(), **given})
+        overrides["steps"] = _parse_steps(steps or ",".join(str(step.share) for step in base_plan.steps), seconds)
+    return Plan.model_validate({**base_plan.model_dump(), **overrides})
 
 
 def _parse_steps(text: str, seconds: float | None) -> list[Step]:
     from relay.adopt.cutover.ramp.state import Step
 
     steps: list[Step] = []
-    wrong = f'expected rising percentages from 1 to 100, such as 1,10,50,100 or 1:10m,100:1h, got "{cut(text, 100)}"'
+    error_text = (
+        f'expected rising percentages from 1 to 100, such as 1,10,50,100 or 1:10m,100:1h, got "{cut(text, 100)}"'
+    )
     # A space separates steps only before a share, as a time may have one: "10:1h 30m 50".
     for part in re.split(r"\s*[,;]\s*|(?<![:=\s])\s+(?=\d+\s*(?:[%:=,;]|\s\d|$))", text.strip().rstrip(",; ")):
-        share, *own = re.split("[:=]", part, maxsplit=1)
+        share, *step_time = re.split("[:=]", part, maxsplit=1)
         try:
             step = Step(share=Percent().convert(share.replace(" %", "%"), None, None))
-            time = duration(own[0]) if own else seconds
+            time = duration(step_time[0]) if step_time else seconds
         except click.BadParameter as error:
-            raise UsageError(f"{wrong}: {error.message}") from None
+            raise UsageError(f"{error_text}: {error.message}") from None
         if step.share <= (steps[-1].share if steps else 0):
-            raise UsageError(wrong)
+            raise UsageError(error_text)
         steps.append(step if time is None else Step(share=step.share, seconds=time))
     return steps
 
 
-def _unfinished(options: Globals, database: Database, ended: Ramp, sink: str) -> tuple[list[MovedJob] | None, str]:
+def _unfinished_jobs(
+    options: Globals, database: Database, ended_ramp: Ramp, sink: str
+) -> tuple[list[MovedJob] | None, str]:
     """Return the ramp's jobs that are not known to have finished (None if nobody can tell), and the remedy."""
     from relay.adopt.cutover.ramp.local_jobs import runs_jobs
     from relay.history.resend import find_unfinished
 
-    progress = ended.progress
+    progress = ended_ramp.progress
     if not (progress.plan.needs_results and progress.tallies):
         since = timestamp(datetime.fromtimestamp(progress.started_at, UTC))
         return None, f"To resend everything since the ramp began, run: relay replay --sink {sink} --from {since}"
-    advice = f"After fixing the cause, resend the lost jobs: {ended.resend_command()}"
+    advice = f"After fixing the cause, resend the lost jobs: {ended_ramp.resend_command()}"
     try:
         settings = sink_settings(options, sink)
-        jobs, _ = find_unfinished(database, ended.adoption, settings, progress.tallies[0].since, progress.notes, None)
+        jobs, _ = find_unfinished(
+            database, ended_ramp.adoption, settings, progress.tallies[0].since, progress.notes, None
+        )
     except RelayError as error:
         print_notice(f"warning: the unfinished jobs cannot be listed: {error}")
         return None, advice
@@ -168,28 +180,28 @@ def _unfinished(options: Globals, database: Database, ended: Ramp, sink: str) ->
     return jobs, advice if jobs else ""
 
 
-def print_tallies(found: Ramp) -> None:
+def print_tallies(current_ramp: Ramp) -> None:
     """Print the numbers of jobs in each step as a table."""
-    if rows := [[f"{number:,}" for number in tally.document().values()] for tally in found.progress.tallies]:
+    if rows := [[f"{number:,}" for number in tally.document().values()] for tally in current_ramp.progress.tallies]:
         print_table(("ROLLOUT", "MOVED", "FINISHED", "FAILED", "UNKNOWN"), rows)
 
 
-def _report(ended: Ramp, jobs: list[MovedJob] | None, advice: str, as_json: bool) -> None:
-    name, summary = ended.adoption, one_line(ended.summary())
+def _report(ended_ramp: Ramp, jobs: list[MovedJob] | None, advice: str, as_json: bool) -> None:
+    name, summary = ended_ramp.adoption, one_line(ended_ramp.summary())
     if not as_json:
-        print_tallies(ended)
+        print_tallies(ended_ramp)
         if jobs:
             click.echo(f"\n{counted(len(jobs), 'job')} not known to have finished:")
             print_jobs(jobs[:LISTED_JOBS])
             if len(jobs) > LISTED_JOBS:
-                click.echo(f"To list them all, run: {ended.resend_command()} --dry-run")
-    if as_json or ended.state == "done":
-        unchecked = ended.progress.findings("off")
+                click.echo(f"To list them all, run: {ended_ramp.resend_command()} --dry-run")
+    if as_json or ended_ramp.state == "done":
+        unchecked = ended_ramp.progress.findings("off")
         text = summary + (f". Not checked: {unchecked}" if unchecked else "") + f". Next: relay cutover status {name}"
-        listed = None if jobs is None else [job.document() for job in jobs]
-        print_result(text, {"adoption": name, **ended.document(), "unfinished": listed}, as_json=as_json)
+        job_documents = None if jobs is None else [job.document() for job in jobs]
+        print_result(text, {"adoption": name, **ended_ramp.document(), "unfinished": job_documents}, as_json=as_json)
     if advice:
         print_notice(advice)
-    if ended.state != "done":
-        error = CheckFailed if ended.state == "stepped_back" else ActionRequired
+    if ended_ramp.state != "done":
+        error = CheckFailed if ended_ramp.state == "stepped_back" else ActionRequired
         raise error(f"{summary}. To ramp again, run: relay cutover ramp {name} --restart")

@@ -29,16 +29,18 @@ def recover(options: Globals, name: str, sources: tuple[str, ...], renamed: tupl
     """
     from relay.adopt.cutover import recovery, stranded
 
-    for one in renamed:
-        if one.find("=") < 1:
-            raise UsageError(f'--renamed: expected OLD=NEW or OLD=, got "{one}"')
-    names = {old: new for old, _, new in (one.partition("=") for one in renamed)}
+    for rename in renamed:
+        if rename.find("=") < 1:
+            raise UsageError(f'--renamed: expected OLD=NEW or OLD=, got "{rename}"')
+    names = {old: new for old, _, new in (rename.partition("=") for rename in renamed)}
     with adoption_of(options, name) as (database, adoption, _):
-        done = recovery.recover(database, adoption, sources, names)
-        left = stranded.find(database, name, adoption)
-    text = f"{counted(done.back, 'job')} went back; sent, as the jobs table refuses them: {done.sent:,}"
-    print_result(text, {"adoption": name, **done._asdict()}, as_json=as_json)
-    if left:
+        result = recovery.recover(database, adoption, sources, names)
+        faults = stranded.find(database, name, adoption)
+    text = f"{counted(result.back, 'job')} went back; sent, as the jobs table refuses them: {result.sent:,}"
+    print_result(text, {"adoption": name, **result._asdict()}, as_json=as_json)
+    if faults:
         hint = "; if a column was renamed or dropped, say so with --renamed OLD=NEW or --renamed OLD="
-        reasons = [f"{counted(jobs, 'job')} did not go back: {why}{hint}" for why, jobs in done.refused.items()]
-        raise CheckFailed("\n".join(map(one_line, [*reasons, *(fault.text() for fault in left)])))
+        reasons = [
+            f"{counted(jobs, 'job')} did not go back: {rejection}{hint}" for rejection, jobs in result.refused.items()
+        ]
+        raise CheckFailed("\n".join(map(one_line, [*reasons, *(fault.text() for fault in faults)])))

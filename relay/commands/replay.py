@@ -54,7 +54,7 @@ def replay(
     dry_run: bool,
     yes: bool,
     as_json: bool,
-    **given: Any,
+    **params: Any,
 ) -> None:
     """Send messages of a sink's history again, in the order of their delivery.
 
@@ -66,9 +66,9 @@ def replay(
     """
     with database_of(options, "relay replay") as (database, _):
         if abandon:
-            document, text = _abandon(database, given["to_sink"] or given["sink"], dry_run)
+            document, text = _abandon(database, params["to_sink"] or params["sink"], dry_run)
         else:
-            document, text = _replay(options, database, given, rate, dry_run=dry_run, yes=yes)
+            document, text = _replay(options, database, params, rate, dry_run=dry_run, yes=yes)
     if as_json:
         print_json(document | {"dry_run": dry_run})
     else:
@@ -76,57 +76,73 @@ def replay(
 
 
 def _abandon(database: Database, target: str, dry_run: bool) -> tuple[dict[str, Any], str]:
-    from relay.history import replay as work
+    from relay.history import replay as replays
 
-    found = work.unfinished(database, target)
-    ended = (found.id, found.messages) if found and dry_run else work.abandon(database, target) if found else None
-    if ended is None:
+    unfinished_replay = replays.unfinished(database, target)
+    id_and_count = (
+        (unfinished_replay.id, unfinished_replay.messages)
+        if unfinished_replay and dry_run
+        else replays.abandon(database, target)
+        if unfinished_replay
+        else None
+    )
+    if id_and_count is None:
         raise UsageError(f'expected an unfinished replay into sink "{target}", got none')
-    text = f"{'would abandon' if dry_run else 'abandoned'} replay {ended[0]} after {counted(ended[1], 'message')}"
-    return {"replay": ended[0], "replayed": ended[1]}, text
+    text = f"{'would abandon' if dry_run else 'abandoned'} replay {id_and_count[0]} after {counted(id_and_count[1], 'message')}"
+    return {"replay": id_and_count[0], "replayed": id_and_count[1]}, text
 
 
 def _replay(
-    options: Globals, database: Database, given: dict[str, Any], rate: float | None, *, dry_run: bool, yes: bool
+    options: Globals, database: Database, params: dict[str, Any], rate: float | None, *, dry_run: bool, yes: bool
 ) -> tuple[dict[str, Any], str]:
-    from relay.history import replay as work
+    from relay.history import replay as replays
     from relay.history.compaction import compaction_warning
     from relay.history.seeding import routes_for, seed
 
-    one = _chosen(database, **given)
+    replay_run = _find_or_build_replay(database, **params)
     routes = (
-        routes_for(database.query(statement("admin/apply/configured_routes")), one, given["kind"]) if one.seeds else []
+        routes_for(database.query(statement("admin/apply/configured_routes")), replay_run, params["kind"])
+        if replay_run.seeds
+        else []
     )
-    left = work.count(database, one)
-    start = work.history_start(database, one.source)
-    is_short = start is not None and one.since is not None and datetime.fromisoformat(one.since) < start
+    message_count = replays.count(database, replay_run)
+    start = replays.history_start(database, replay_run.source)
+    is_short = start is not None and replay_run.since is not None and datetime.fromisoformat(replay_run.since) < start
     if start and is_short:
         print_notice(
-            f'Warning: the history of sink "{one.source}" begins at {timestamp(start)}, after --from: whatever was '
+            f'Warning: the history of sink "{replay_run.source}" begins at {timestamp(start)}, after --from: '
+            "whatever was "
             "delivered earlier cannot be replayed"
         )
     # Seeding ends with the newest message of each key, so it undoes nothing.
-    warning = compaction_warning(database, one, _settings_of(options, one.target)) if left and not one.seeds else None
+    warning = (
+        compaction_warning(database, replay_run, _settings_of(options, replay_run.target))
+        if message_count and not replay_run.seeds
+        else None
+    )
     if warning:
         print_notice(f"Warning: {warning}")
-    what = f'{counted(left, "message")} of sink "{one.source}"' + f' into sink "{one.target}"' * bool(given["to_sink"])
-    what += ", and then give it the live messages too" * one.seeds
-    if not dry_run and (one.id or left or one.seeds):
-        if one.id:
-            print_notice(f"continuing replay {one.id} after {counted(one.messages, 'message')}")
+    description = (
+        f'{counted(message_count, "message")} of sink "{replay_run.source}"'
+        + f' into sink "{replay_run.target}"' * bool(params["to_sink"])
+    )
+    description += ", and then give it the live messages too" * replay_run.seeds
+    if not dry_run and (replay_run.id or message_count or replay_run.seeds):
+        if replay_run.id:
+            print_notice(f"continuing replay {replay_run.id} after {counted(replay_run.messages, 'message')}")
         else:
             if not yes:
-                confirm(f"Replay {what}?")
-            work.begin(database, one)
-        with progress("replayed", left) as on_progress:
-            if one.seeds:
-                routes = seed(database, one, given["kind"], rate, on_progress, print_notice)
+                confirm(f"Replay {description}?")
+            replays.begin(database, replay_run)
+        with progress("replayed", message_count) as on_progress:
+            if replay_run.seeds:
+                routes = seed(database, replay_run, params["kind"], rate, on_progress, print_notice)
             else:
-                work.run(database, one, rate, on_progress)
+                replays.run(database, replay_run, rate, on_progress)
     document: dict[str, Any] = {
-        "replay": one.id,
-        "matched": left,
-        "replayed": one.messages,
+        "replay": replay_run.id,
+        "matched": message_count,
+        "replayed": replay_run.messages,
         "routes": list(map(_json_fields, routes)),
     }
     if start and is_short:
@@ -134,10 +150,10 @@ def _replay(
     if warning:
         document["warning"] = warning
     if dry_run:
-        return document, f"would replay {what}"
-    if one.id:
-        warn_if_paused(database, one.target)
-    return document, _done(one, routes)
+        return document, f"would replay {description}"
+    if replay_run.id:
+        warn_if_paused(database, replay_run.target)
+    return document, _result_text(replay_run, routes)
 
 
 def _settings_of(options: Globals, sink: str) -> SinkSettings | None:
@@ -148,7 +164,7 @@ def _settings_of(options: Globals, sink: str) -> SinkSettings | None:
         return None
 
 
-def _chosen(
+def _find_or_build_replay(
     database: Database,
     *,
     sink: str,
@@ -172,16 +188,17 @@ def _chosen(
     target = to_sink or sink
     check_sink(database, sink)
     check_sink(database, target)
-    given = {"--sink": sink, "--to-sink": to_sink, "--kind": kind, "--key": key, "--from": since, "--to": until}
-    words = [word for name, value in given.items() if value is not None for word in (name, _option_text(value))]
+    params = {"--sink": sink, "--to-sink": to_sink, "--kind": kind, "--key": key, "--from": since, "--to": until}
+    words = [word for name, value in params.items() if value is not None for word in (name, _option_text(value))]
     command = shlex.join(["relay", "replay", *words])
-    if found := unfinished(database, target):
-        if found.command != command:
+    if unfinished_replay := unfinished(database, target):
+        if unfinished_replay.command != command:
             raise ActionRequired(
-                f'replay {found.id} into sink "{target}" is not finished. Continue it: {found.command}; or end it '
+                f'replay {unfinished_replay.id} into sink "{target}" is not finished. Continue it: '
+                f"{unfinished_replay.command}; or end it "
                 "by that command with --abandon"
             )
-        return found
+        return unfinished_replay
     if not database.query(statement("history/replay/sink"), {"sink": sink})[0][0]:
         raise UsageError(f'sink "{sink}" keeps no history: give it a key such as history = "7d", and run relay apply')
     seeds = target != sink and key is None and until is None
@@ -213,10 +230,13 @@ def _json_fields(route: RouteRow) -> dict[str, Any]:
     return {"kind": route.kind, "sink": route.sink, **share}
 
 
-def _done(one: Replay, routes: list[RouteRow]) -> str:
-    if one.id is None:
+def _result_text(replay_run: Replay, routes: list[RouteRow]) -> str:
+    if replay_run.id is None:
         return "no message of the history matches"
-    lines = [f'replay {one.id} wrote {counted(one.messages, "message")} for sink "{one.target}"; relays deliver them']
+    lines = [
+        f'replay {replay_run.id} wrote {counted(replay_run.messages, "message")} for sink "{replay_run.target}"; '
+        "relays deliver them"
+    ]
     if routes:
         lines.append(
             'It gets the live messages now. Add its routes to the configuration, or "relay apply" removes them:'

@@ -23,14 +23,14 @@ def prepare(options: Globals, as_json: bool) -> None:
 
     Run it on the old server, as the schema's owner, before you make the copy. Writers and relays continue.
     """
-    from relay.admin import replication as work
+    from relay.admin import replication as replication_admin
 
     with database_of(options, "relay replication", MIGRATION_TIMEOUT_S, needs="owner") as (database, _):
-        work.prepare(database, print_notice)
-    said = (
+        replication_admin.prepare(database, print_notice)
+    text = (
         "the database can be copied and replicated; after the switch, run on the new server: relay replication finish"
     )
-    print_result(said, {"prepared": True}, as_json=as_json)
+    print_result(text, {"prepared": True}, as_json=as_json)
 
 
 @replication.command()
@@ -38,8 +38,8 @@ def prepare(options: Globals, as_json: bool) -> None:
 @click.pass_obj
 def finish(options: Globals, as_json: bool) -> None:
     """Undo the preparation. Run it as the schema's owner, when the subscription has ended."""
-    from relay.admin import replication as work
+    from relay.admin import replication as replication_admin
 
     with database_of(options, "relay replication", needs="owner") as (database, _):
-        work.finish(database, print_notice)
+        replication_admin.finish(database, print_notice)
     print_result("the database is no longer prepared for replication", {"prepared": False}, as_json=as_json)

@@ -46,7 +46,7 @@ def resend(
     from relay.adopt.cutover.ramp.jobs import database_now
     from relay.adopt.cutover.ramp.state import read_ramp
     from relay.adopt.cutover.steps import running_state
-    from relay.history import resend as work
+    from relay.history import resend as resending
 
     with adoption_of(options, name) as (database, _, sink):
         running_state(database, name)
@@ -59,17 +59,17 @@ def resend(
             raise UsageError(f'expected --from, as no ramp has followed the results of the jobs of "{name}"')
         notes = ramp.progress.notes if ramp else {}
         settings = sink_settings(options, sink)
-        jobs, lost = work.find_unfinished(database, name, settings, start, notes, wait)
+        jobs, lost = resending.find_unfinished(database, name, settings, start, notes, wait)
         sent = missing = removed = 0
         if lost and not dry_run:
             if not yes:
                 unknown = sum(job.result.state == "unknown" for job in lost)
                 risk = f" Those without a result ({unknown:,}) may have run already." * bool(unknown)
                 confirm(f"Send {counted(len(lost), 'job')} again?{risk}")
-            copied, missing = work.resend(database, name, sink, lost)
+            copied, missing = resending.resend(database, name, sink, lost)
             sent = len(copied)
             try:
-                removed = work.remove_originals(database, name, settings, copied)
+                removed = resending.remove_originals(database, name, settings, copied)
             except RelayError as error:
                 print_notice(f"warning: do not retry the originals in the broker, which were not removed: {error}")
             warn_if_paused(database, sink)

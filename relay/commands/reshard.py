@@ -36,28 +36,29 @@ def reshard(options: Globals, sink: str, shards: int, dry_run: bool, yes: bool, 
     Afterwards, put the same number into the configuration. Running relays continue by themselves, unless the sink
     changes between ordered and unordered: then they need the new configuration first.
     """
-    from relay.admin import reshard as work
+    from relay.admin import reshard as resharding
 
     with database_of(options, "relay reshard", timeout=SCAN_TIMEOUT_S) as (database, settings):
-        current = work.shards_and_messages(database, sink)
-        if current is None:
+        sink_counts = resharding.shards_and_messages(database, sink)
+        if sink_counts is None:
             raise unknown_sink(database, sink)
         if dry_run:
-            _show_plan(sink, current, shards, as_json)
+            _show_plan(sink, sink_counts, shards, as_json)
             return
         if not yes:
-            confirm(f"{_plan(sink, current, shards)}. Go on?")
-        old, moved = _reshard(database, sink, shards)
+            confirm(f"{_plan(sink, sink_counts, shards)}. Go on?")
+        old_shards, moved = _reshard(database, sink, shards)
     if as_json:
-        print_json({"sink": sink, "before": old, "shards": shards, "moved": moved, "dry_run": False})
+        print_json({"sink": sink, "before": old_shards, "shards": shards, "moved": moved, "dry_run": False})
     else:
         click.echo(
-            f'sink "{sink}" has {_shards_text(shards)}; it had {_shards_text(old)}; moved {counted(moved, "message")}'
+            f'sink "{sink}" has {_shards_text(shards)}; it had {_shards_text(old_shards)}; '
+            f"moved {counted(moved, 'message')}"
         )
     if settings.shards.get(sink) != shards:
         line = f'order = "key", shards = {shards}' if shards else 'order = "none"'
         print_notice(f"now update the configuration: [sinks.{sink}] {line}")
-    if (old == 0) != (shards == 0):
+    if (old_shards == 0) != (shards == 0):
         print_notice(
             "relays serve the sink once their configuration matches: change it, then send them SIGHUP or restart them"
         )
@@ -65,43 +66,43 @@ def reshard(options: Globals, sink: str, shards: int, dry_run: bool, yes: bool, 
 
 def _reshard(database: Database, sink: str, shards: int) -> tuple[int, int]:
     """Run all steps. Return the former number of shards, and the number of moved messages."""
-    from relay.admin import reshard as work
+    from relay.admin import reshard as resharding
 
-    old, moved = None, 0
+    old_shards, moved = None, 0
     try:
-        if (old := work.begin(database, sink, shards, on_notice=print_notice)) is None:
+        if (old_shards := resharding.begin(database, sink, shards, on_notice=print_notice)) is None:
             raise unknown_sink(database, sink)
-        work.wait(database, sink, on_notice=print_notice)
+        resharding.wait(database, sink, on_notice=print_notice)
         while True:
-            with progress("pages", work.pages(database)) as advance:
-                for pages, messages in work.move(database, sink):
+            with progress("pages", resharding.pages(database)) as advance:
+                for pages, messages in resharding.move(database, sink):
                     moved += messages
                     advance(pages)
-            if work.finish(database, sink, shards):
+            if resharding.finish(database, sink, shards):
                 break
     except BaseException as error:
-        if old is not None:
+        if old_shards is not None:
             print_notice(f'nothing is delivered to sink "{sink}" until this has finished: run it again')
         elif isinstance(error, KeyboardInterrupt):  # It may have come while `begin` committed.
             print_notice(f'sink "{sink}" may be paused until this has finished: run it again')
         raise
-    return old, moved
+    return old_shards, moved
 
 
-def _plan(sink: str, current: tuple[int, int], shards: int) -> str:
-    old, messages = current
+def _plan(sink: str, sink_counts: tuple[int, int], shards: int) -> str:
+    old_shards, messages = sink_counts
     return (
-        f'Sink "{sink}" has {_shards_text(old)} and {counted(messages, "message")}, and gets '
+        f'Sink "{sink}" has {_shards_text(old_shards)} and {counted(messages, "message")}, and gets '
         f"{_shards_text(shards)}; nothing of it is delivered meanwhile"
     )
 
 
-def _show_plan(sink: str, current: tuple[int, int], shards: int, as_json: bool) -> None:
-    old, messages = current
+def _show_plan(sink: str, sink_counts: tuple[int, int], shards: int, as_json: bool) -> None:
+    old_shards, messages = sink_counts
     if as_json:
-        print_json({"sink": sink, "before": old, "shards": shards, "messages": messages, "dry_run": True})
+        print_json({"sink": sink, "before": old_shards, "shards": shards, "messages": messages, "dry_run": True})
     else:
-        click.echo(f"{_plan(sink, current, shards)}. Nothing was changed.")
+        click.echo(f"{_plan(sink, sink_counts, shards)}. Nothing was changed.")
 
 
 def _shards_text(shards: int) -> str:

@@ -37,17 +37,19 @@ def rewind(options: Globals, sink: str, to: timedelta | datetime, yes: bool, as_
     settings = options.usable()
     if sink in settings.broken:
         raise UsageError("\n".join(settings.broken[sink]))
-    consuming = {name: one for name, one in settings.sinks.items() if one.source is not None}
-    if sink not in consuming:
-        raise UsageError(f'expected a sink with the key consume ({nearest(sink, consuming)}), got "{sink}"')
+    consuming_sinks = {
+        name: sink_settings for name, sink_settings in settings.sinks.items() if sink_settings.source is not None
+    }
+    if sink not in consuming_sinks:
+        raise UsageError(f'expected a sink with the key consume ({nearest(sink, consuming_sinks)}), got "{sink}"')
     # The broker's clock dates its messages, so the database's would be no better than this machine's.
-    at = datetime.now(UTC) - to if isinstance(to, timedelta) else to
-    group, shown = consuming[sink].subscription.group, at.isoformat(timespec="seconds")
-    with database_of(options, "relay rewind") as (database, _), closing(open_source(consuming[sink])) as source:
+    target_time = datetime.now(UTC) - to if isinstance(to, timedelta) else to
+    group, time_text = consuming_sinks[sink].subscription.group, target_time.isoformat(timespec="seconds")
+    with database_of(options, "relay rewind") as (database, _), closing(open_source(consuming_sinks[sink])) as source:
         if not yes:
-            confirm(f'Make group "{group}" run all messages since {shown}, and no earlier ones?')
+            confirm(f'Make group "{group}" run all messages since {time_text}, and no earlier ones?')
         try:
-            source.rewind(round(at.timestamp() * 1000))
+            source.rewind(round(target_time.timestamp() * 1000))
             with database.transaction() as conn:
                 audit.record(conn, 1)
             lag = source.lag()
@@ -56,5 +58,5 @@ def rewind(options: Globals, sink: str, to: timedelta | datetime, yes: bool, as_
         except SinkUnavailable as error:
             raise RelayError(f"the broker is unavailable: {error.reason}") from error
         warn_if_paused(database, sink)
-    text = f'group "{group}" goes on from {shown}, with about {counted(lag, "message")} to run'
-    print_result(text, {"sink": sink, "group": group, "to": at.isoformat(), "lag": lag}, as_json=as_json)
+    text = f'group "{group}" goes on from {time_text}, with about {counted(lag, "message")} to run'
+    print_result(text, {"sink": sink, "group": group, "to": target_time.isoformat(), "lag": lag}, as_json=as_json)

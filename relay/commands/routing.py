@@ -28,16 +28,16 @@ def sinks(options: Globals, as_json: bool) -> None:
     from relay.admin import routing
 
     with database_of(options, "relay sinks") as (database, settings):
-        found = routing.sinks(database)
+        applied_sinks = routing.sinks(database)
     if as_json:
-        print_json([{**one._asdict(), "type": _type(settings, one.name)} for one in found])
-    elif found:
+        print_json([{**sink._asdict(), "type": _type(settings, sink.name)} for sink in applied_sinks])
+    elif applied_sinks:
         titles = ("SINK", "TYPE", "ORDER", "MAX ATTEMPTS", "HISTORY", "RELAYS", "PAUSED")
-        print_table(titles, [_row(one, _type(settings, one.name)) for one in found])
+        print_table(titles, [_row(sink, _type(settings, sink.name)) for sink in applied_sinks])
     else:
         click.echo("no sinks")
-    if new := sorted(settings.shards.keys() - {one.name for one in found}):
-        print_notice(f"configured, but not in the database until relay apply: {', '.join(new)}")
+    if unapplied_names := sorted(settings.shards.keys() - {sink.name for sink in applied_sinks}):
+        print_notice(f"configured, but not in the database until relay apply: {', '.join(unapplied_names)}")
 
 
 @click.command()
@@ -54,13 +54,19 @@ def routes(options: Globals, kind: str | None, sink: str | None, as_json: bool) 
 
     with database_of(options, "relay routes") as (database, _):
         check_sink(database, sink)
-        found = routing.routes(database, kind=kind, sink=sink)
+        matching_routes = routing.routes(database, kind=kind, sink=sink)
     if as_json:
-        print_json([{"kind": one.kind, "sink": one.sink, "share": [one.lo, one.hi]} for one in found])
-    elif found:
+        print_json(
+            [{"kind": route.kind, "sink": route.sink, "share": [route.lo, route.hi]} for route in matching_routes]
+        )
+    elif matching_routes:
         rows = [
-            (one.kind, one.sink, f"{one.hi - one.lo} %" + f" [{one.lo}, {one.hi}]" * (one.hi - one.lo < 100))
-            for one in found
+            (
+                route.kind,
+                route.sink,
+                f"{route.hi - route.lo} %" + f" [{route.lo}, {route.hi}]" * (route.hi - route.lo < 100),
+            )
+            for route in matching_routes
         ]
         print_table(("KIND", "SINK", "SHARE"), rows)
     else:
@@ -69,8 +75,8 @@ def routes(options: Globals, kind: str | None, sink: str | None, as_json: bool) 
 
 
 def _type(settings: BaseSettings, sink: str) -> str | None:
-    found = settings.sources.shown(("sinks", sink, "type"))
-    return found if isinstance(found, str) else None
+    sink_type = settings.sources.shown(("sinks", sink, "type"))
+    return sink_type if isinstance(sink_type, str) else None
 
 
 def _row(sink: AppliedSink, type_: str | None) -> tuple[str, ...]:

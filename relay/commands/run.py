@@ -70,15 +70,15 @@ def run(
         from relay.commands.setup import set_up_all
 
         set_up_all(options)
-    with forked(processes, base) as role, ExitStack() as beside:
+    with forked(processes, base) as role, ExitStack() as side_services:
         settings = options.usable()
         options.start_logging(settings.log, with_pid=processes > 1)
         if isinstance(role, Parent) and dashboard.runs_with_relay(settings.sources):
-            beside.enter_context(dashboard_server(settings).in_thread())
+            side_services.enter_context(dashboard_server(settings).in_thread())
         if isinstance(role, Parent) and watchdog.runs_with_relay(settings.sources):
             from relay.watchdog.loop import watching
 
-            beside.enter_context(watching(settings))
+            side_services.enter_context(watching(settings))
         Service(
             settings, options.usable, sinks, drain=drain, http=http, grace=grace_s, stop_timeout=timeout_s, role=role
         ).run()

@@ -39,19 +39,28 @@ def cancel_jobs(database: Database, filters: Filters, *, yes: bool, dry_run: boo
     jobs = _find(database, filters)
     if jobs and not (yes or dry_run):
         confirm(f"Stop {counted(len(jobs), 'running job')}, never to run again?")
-    done = [job for job in jobs if dry_run or cancel(database, job.relay, job.number)]
-    too_late = len(jobs) - len(done)
+    cancelled_jobs = [job for job in jobs if dry_run or cancel(database, job.relay, job.number)]
+    too_late = len(jobs) - len(cancelled_jobs)
     if as_json:
-        spared = {"too_late": too_late, "in_doubt": 0, "in_order": 0}
-        print_json({"matched": len(jobs), "cancelled": 0 if dry_run else len(done), **spared, "dry_run": dry_run})
+        skipped_counts = {"too_late": too_late, "in_doubt": 0, "in_order": 0}
+        print_json(
+            {
+                "matched": len(jobs),
+                "cancelled": 0 if dry_run else len(cancelled_jobs),
+                **skipped_counts,
+                "dry_run": dry_run,
+            }
+        )
     else:
-        click.echo(f"{'would cancel' if dry_run else 'cancelled'} {counted(len(done), 'running job')}")
+        click.echo(f"{'would cancel' if dry_run else 'cancelled'} {counted(len(cancelled_jobs), 'running job')}")
         if too_late:
             click.echo(f"{counted(too_late, 'job')} not cancelled: too late, the run has ended")
-        if done and not dry_run:
+        if cancelled_jobs and not dry_run:
             print_notice("relay messages list --running shows a cancelled job until it has ended")
-    found = {name for job in done for name in (job.id, job.message_id)}
-    if missing := [str(name) for name in (*(filters.ids or ()), *(filters.message_ids or ())) if name not in found]:
+    cancelled_ids = {name for job in cancelled_jobs for name in (job.id, job.message_id)}
+    if missing := [
+        str(name) for name in (*(filters.ids or ()), *(filters.message_ids or ())) if name not in cancelled_ids
+    ]:
         raise RelayError(
             f"expected jobs that are listed as running, got others: {cut(', '.join(missing), LONGEST_ERROR)}; to "
             "cancel a message that waits, leave out --running"

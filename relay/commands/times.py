@@ -45,17 +45,17 @@ def parse_time(text: str, *, future: bool) -> timedelta | datetime:
     relative = (_FUTURE if future else _PAST).fullmatch(text)
     try:
         return timedelta(seconds=parse_duration(relative[1] or relative[2] if relative else text))
-    except ValueError as no_duration:
-        found = _absolute(text, future)
-        if found is None:
+    except ValueError as duration_error:
+        moment = _parse_absolute(text, future)
+        if moment is None:
             unix = f" or, for Unix time, @{text}" if re.fullmatch(r"[0-9]{10}", text) else ""
-            raise ValueError(f"{no_duration}, or a time such as {_EXAMPLE}{unix}") from None
-    if found.tzinfo is None:
+            raise ValueError(f"{duration_error}, or a time such as {_EXAMPLE}{unix}") from None
+    if moment.tzinfo is None:
         raise ValueError("a time with its zone, such as 2026-01-31T12:00:00+02:00")
-    return found
+    return moment
 
 
-def _absolute(text: str, future: bool) -> datetime | None:
+def _parse_absolute(text: str, future: bool) -> datetime | None:
     """Return the time that `text` names, without a zone if it names none. None if it is no time."""
     if re.fullmatch(r"@[0-9]{1,10}(\.[0-9]+)?", text):
         return datetime.fromtimestamp(float(text[1:]), UTC)
@@ -71,10 +71,10 @@ def _absolute(text: str, future: bool) -> datetime | None:
     with suppress(ValueError):
         return datetime.combine(date.fromisoformat(local), time(), zone or UTC)
     try:
-        found = datetime.fromisoformat(re.sub(r" (?=[+-][0-9:]+$)", "", local))
+        moment = datetime.fromisoformat(re.sub(r" (?=[+-][0-9:]+$)", "", local))
     except ValueError:
         return _rfc_5322(text)
-    return _in_zone(found, zone) if zone and found.tzinfo is None else found
+    return _in_zone(moment, zone) if zone and moment.tzinfo is None else moment
 
 
 def _zone(name: str) -> tzinfo:
@@ -97,18 +97,18 @@ def _today_at(clock: str, zone: tzinfo, future: bool) -> datetime | None:
         local = datetime.combine(now.date(), time.fromisoformat(clock if clock[1] != ":" else f"0{clock}"))
     except ValueError:
         return None
-    found = _in_zone(local, zone)
-    if (found > now) != future:
-        other = found + timedelta(days=1 if future else -1)
-        raise ValueError(f"a date as well: {found.isoformat()} (today) or {other.isoformat()}")
-    return found
+    moment = _in_zone(local, zone)
+    if (moment > now) != future:
+        other_day = moment + timedelta(days=1 if future else -1)
+        raise ValueError(f"a date as well: {moment.isoformat()} (today) or {other_day.isoformat()}")
+    return moment
 
 
 def _rfc_5322(text: str) -> datetime | None:
     """Parse the form of HTTP headers and of `date -u`. Abbreviations such as CST name several zones, and give None."""
     if re.search(r" [0-9]{4}\b", text) and re.search(r" (UTC|GMT|[+-][0-9]{4})( [0-9]{4})?$", text):
         with suppress(ValueError, OverflowError):
-            half = re.search(r" ([AP])M ", text)
-            time = parsedate_to_datetime(text.replace(half[0], " ") if half else text)
-            return time.replace(hour=time.hour % 12 + 12 * (half[1] == "P")) if half else time
+            am_pm = re.search(r" ([AP])M ", text)
+            time = parsedate_to_datetime(text.replace(am_pm[0], " ") if am_pm else text)
+            return time.replace(hour=time.hour % 12 + 12 * (am_pm[1] == "P")) if am_pm else time
     return None

@@ -49,35 +49,44 @@ def trace(
     only if its sink keeps a history.
     """
     from relay.admin.dead import resolve_time
-    from relay.history import trace as work
+    from relay.history import trace as tracing
 
     if (message is None) == (key is None):
         raise UsageError(f"expected either an ID, a MESSAGE_ID or --key, got {'neither' if key is None else 'both'}")
     with database_of(options, "relay trace", timeout=SCAN_TIMEOUT_S) as (database, _):
         warn_if_unknown_sink(database, sink)
-        first = resolve_time(database, since)
+        since_time = resolve_time(database, since)
         ids, message_ids = split([] if message is None else [message])
-        find = partial(work.find, database, id=ids[0] if ids else None, key=key, sink=sink, since=first)
+        find = partial(tracing.find, database, id=ids[0] if ids else None, key=key, sink=sink, since=since_time)
         # A caller who chooses jids may have given one to several messages.
-        resolved: Sequence[UUID | None] = jids.to_message_ids(database, message_ids, "anywhere", first) or [None]
-        traces = [found for one in resolved[: limit + 1] for found in find(message_id=one, limit=limit + 1)]
+        resolved_ids: Sequence[UUID | None] = jids.to_message_ids(database, message_ids, "anywhere", since_time) or [
+            None
+        ]
+        traces = [
+            message_trace
+            for message_id in resolved_ids[: limit + 1]
+            for message_trace in find(message_id=message_id, limit=limit + 1)
+        ]
         if len(traces) > limit:
             del traces[:-limit]
             print_notice(f"only the newest {limit:,} are shown: --limit")
-        without_history = work.without_history(database, sink)
-    if any(one.state == "delivered" for one in traces):
-        work.ask_brokers(traces, options.usable().sinks)
+        without_history = tracing.without_history(database, sink)
+    if any(message_trace.state == "delivered" for message_trace in traces):
+        tracing.ask_brokers(traces, options.usable().sinks)
     if as_json:
         print_json({"messages": list(map(_document, traces)), "sinks_without_history": without_history})
         return
-    for one in traces:
-        click.echo(f"{one.message_id}  {shown(one.kind or '')}" + (f"  key {shown_key(one.key)}" if one.key else ""))
-        for step, at, text in _steps(one):
-            click.echo(f"  {step:<10} {_time(at) if at else '':<24}  {one_line(text)}".rstrip())
+    for message_trace in traces:
+        click.echo(
+            f"{message_trace.message_id}  {shown(message_trace.kind or '')}"
+            + (f"  key {shown_key(message_trace.key)}" if message_trace.key else "")
+        )
+        for step, time, text in _steps(message_trace):
+            click.echo(f"  {step:<10} {_time(time) if time else '':<24}  {one_line(text)}".rstrip())
         click.echo()
     if not traces:
-        narrowed = " since that time" * (since is not None) + ("" if sink is None else f", in sink {shown(sink)}")
-        click.echo(f"no such message waits, is dead, or is in a history{narrowed}")
+        filter_text = " since that time" * (since is not None) + ("" if sink is None else f", in sink {shown(sink)}")
+        click.echo(f"no such message waits, is dead, or is in a history{filter_text}")
     if without_history:
         names = ", ".join(without_history)
         click.echo(
@@ -85,34 +94,40 @@ def trace(
         )
 
 
-def _time(at: datetime) -> str:
-    return at.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+def _time(time: datetime) -> str:
+    return time.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
-def _document(one: Trace) -> dict[str, Any]:
-    facts = {name: _time(value) if isinstance(value, datetime) else value for name, value in vars(one).items()}
-    return facts | {"consumers": None if one.consumers is None else [each._asdict() for each in one.consumers]}
+def _document(message_trace: Trace) -> dict[str, Any]:
+    fields = {
+        name: _time(value) if isinstance(value, datetime) else value for name, value in vars(message_trace).items()
+    }
+    return fields | {
+        "consumers": None
+        if message_trace.consumers is None
+        else [consumer._asdict() for consumer in message_trace.consumers]
+    }
 
 
-def _steps(one: Trace) -> Iterator[tuple[str, datetime | None, str]]:
-    transaction = f"transaction {one.transaction}" if one.transaction else ""
-    yield "written", one.written_at, "" if one.replay else transaction
-    if one.replay:
-        yield "replayed", None, f"by replay {one.replay}, {transaction}".removesuffix(", ")
-    yield "routed", None, f"to sink {one.sink}, id {one.id}"
-    if one.failed_attempts:
-        yield "failed", None, counted(one.failed_attempts, "attempt")
-    for error in one.errors:
+def _steps(message_trace: Trace) -> Iterator[tuple[str, datetime | None, str]]:
+    transaction = f"transaction {message_trace.transaction}" if message_trace.transaction else ""
+    yield "written", message_trace.written_at, "" if message_trace.replay else transaction
+    if message_trace.replay:
+        yield "replayed", None, f"by replay {message_trace.replay}, {transaction}".removesuffix(", ")
+    yield "routed", None, f"to sink {message_trace.sink}, id {message_trace.id}"
+    if message_trace.failed_attempts:
+        yield "failed", None, counted(message_trace.failed_attempts, "attempt")
+    for error in message_trace.errors:
         yield "error", None, error
-    for token in one.unknown_claims:
+    for token in message_trace.unknown_claims:
         yield "claimed", None, f"token {token}; its outcome is unknown"
-    if one.worker:
-        yield "claimed", one.claimed_at, f"by {one.worker}"
-    if one.state == "delivered":
-        yield "sent", one.at, " ".join(filter(None, (one.destination, one.position)))
-        for consumer in one.consumers or ():
+    if message_trace.worker:
+        yield "claimed", message_trace.claimed_at, f"by {message_trace.worker}"
+    if message_trace.state == "delivered":
+        yield "sent", message_trace.at, " ".join(filter(None, (message_trace.destination, message_trace.position)))
+        for consumer in message_trace.consumers or ():
             yield consumer.state, None, f"group {consumer.group}: {consumer.detail}"
-        if not one.consumers:
-            yield "consumed?", None, one.consumers_unknown or "no consumer group is known"
-    elif one.state != "claimed":
-        yield one.state, one.at, one.reason or ""
+        if not message_trace.consumers:
+            yield "consumed?", None, message_trace.consumers_unknown or "no consumer group is known"
+    elif message_trace.state != "claimed":
+        yield message_trace.state, message_trace.at, message_trace.reason or ""

@@ -48,28 +48,39 @@ def verify(
     """
     from relay.admin.dead import resolve_time
     from relay.adopt.cutover import faults, steps, stranded
-    from relay.adopt.cutover import verify as work
+    from relay.adopt.cutover import verify as verification
     from relay.adopt.inventory.backlog import current_source_tables
     from relay.adopt.inventory.report import delivered_kind_warnings
     from relay.adopt.libraries import table_checks
     from relay.adopt.libraries.table import Table
 
     with adoption_of(options, name) as (database, adoption, sink):
-        first, last = resolve_time(database, since), resolve_time(database, until)
+        since_time, until_time = resolve_time(database, since), resolve_time(database, until)
         settings = sink_settings(options, sink)
         refusals = table_checks.refusals(database, adoption, reading_jobs=False)
-        doubt = adoption.adapter.order_doubt if settings.ordered and isinstance(adoption.adapter, Table) else None
-        report = work.verify(
-            database, name, settings, since=first, until=last, max_age=max_age, limit=limit, moves_in_order=not doubt
+        order_caveat = (
+            adoption.adapter.order_doubt if settings.ordered and isinstance(adoption.adapter, Table) else None
+        )
+        report = verification.verify(
+            database,
+            name,
+            settings,
+            since=since_time,
+            until=until_time,
+            max_age=max_age,
+            limit=limit,
+            moves_in_order=not order_caveat,
         )
         warnings = delivered_kind_warnings(database, name, settings)
-        warnings += [f"the order was checked only from the outbox to the broker: {doubt}"] if doubt else []
-        warnings += [f"jobs may be left in the jobs table: {one}" for one in refusals]
+        warnings += (
+            [f"the order was checked only from the outbox to the broker: {order_caveat}"] if order_caveat else []
+        )
+        warnings += [f"jobs may be left in the jobs table: {refusal}" for refusal in refusals]
         state = steps.running_state(database, name)
-        broken = [] if refusals else faults.of_table(database, adoption, state.share, has_shadow=state.shadow)
-        warnings += [fault.text() for fault in (*stranded.find(database, name, adoption), *broken)]
-        tables = [one for one in current_source_tables(database, options.base()) if one.adoption == name]
-        warnings += filter(None, (one.fault(max_age) for one in tables if not refusals))
+        table_faults = [] if refusals else faults.of_table(database, adoption, state.share, has_shadow=state.shadow)
+        warnings += [fault.text() for fault in (*stranded.find(database, name, adoption), *table_faults)]
+        tables = [table for table in current_source_tables(database, options.base()) if table.adoption == name]
+        warnings += filter(None, (table.fault(max_age) for table in tables if not refusals))
     if as_json:
         findings = [finding._asdict() for finding in report.findings]
         print_json({"adoption": name, "sink": sink, **report.document(), "findings": findings, "warnings": warnings})

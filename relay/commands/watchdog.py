@@ -44,8 +44,8 @@ def watchdog(options: Globals, once: bool, dry_run: bool, as_json: bool) -> None
     settings = settings.model_copy(update={"dry_run": dry_run or settings.dry_run})
     options.start_logging(base.log)
     if once:
-        with closing(new_watchdog(base, settings)) as dog:
-            _report(dog.check(), as_json=as_json)
+        with closing(new_watchdog(base, settings)) as checker:
+            _report(checker.check(), as_json=as_json)
         return
     # Block the signals before the thread starts, so that it inherits the mask and no signal interrupts a check.
     signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
@@ -55,7 +55,7 @@ def watchdog(options: Globals, once: bool, dry_run: bool, as_json: bool) -> None
         print_json({"stopped": True})
 
 
-def _report(look: WatchdogReport, *, as_json: bool) -> None:
+def _report(report: WatchdogReport, *, as_json: bool) -> None:
     """Print each session that is over its limit, and what the watchdog did about it.
 
     Raises `RelayError` afterwards if a server could not be checked.
@@ -64,19 +64,27 @@ def _report(look: WatchdogReport, *, as_json: bool) -> None:
 
     if as_json:
         print_json(
-            [{**session_fields(late), "action": action, "reason": reason} for late, action, reason in look.decisions]
+            [
+                {**session_fields(violation), "action": action, "reason": reason}
+                for violation, action, reason in report.decisions
+            ]
         )
-    elif look.decisions:
-        print_table(TITLES, [_row(verdict) for verdict in look.decisions])
-    elif not look.failures:
+    elif report.decisions:
+        print_table(TITLES, [_row(decision) for decision in report.decisions])
+    elif not report.failures:
         click.echo("no session is over its limit")
-    if look.failures:
-        raise RelayError("; ".join(f"{server}: {reason}" for server, reason in look.failures.items()))
+    if report.failures:
+        raise RelayError("; ".join(f"{server}: {reason}" for server, reason in report.failures.items()))
 
 
-def _row(verdict: Decision) -> list[str]:
-    late, action, reason = verdict
-    one = late.session
-    who = (one.server, one.pid, one.role, one.application, one.state)
-    done = f"{action}: {reason}" if reason else action
-    return [*(str(cell or "-") for cell in who), f"{late.held:,.0f}s", str(late.rule_index), done]
+def _row(decision: Decision) -> list[str]:
+    violation, action, reason = decision
+    session = violation.session
+    session_cells = (session.server, session.pid, session.role, session.application, session.state)
+    action_text = f"{action}: {reason}" if reason else action
+    return [
+        *(str(cell or "-") for cell in session_cells),
+        f"{violation.held:,.0f}s",
+        str(violation.rule_index),
+        action_text,
+    ]

@@ -120,8 +120,8 @@ def enqueue(options: Globals, /, args: str, as_json: bool, **fields: Any) -> Non
     _write(options, fields, args, as_json, rows_of)
 
 
-def _fields(given: str, options: dict[str, Any]) -> dict[str, Any]:
-    if given == STDIN and options["dedupe_key"] is not None:
+def _fields(argument: str, options: dict[str, Any]) -> dict[str, Any]:
+    if argument == STDIN and options["dedupe_key"] is not None:
         raise UsageError("expected one message with --dedupe-key, got standard input")
     max_wait = None if options["max_wait"] is None else timedelta(seconds=options["max_wait"])
     return {**options, "headers": dict(options["headers"]) or None, "max_wait": max_wait}
@@ -132,12 +132,14 @@ def _warn_of_unknown(database: Database, settings: BaseSettings, sinks: str | No
     if not sinks:
         return
     try:
-        known, where = applied_sinks(database), "applied"
+        sink_names, origin = applied_sinks(database), "applied"
     except ActionRequired:  # This role may not read them.
-        known, where = list(settings.shards), "configured here"
+        sink_names, origin = list(settings.shards), "configured here"
     for name in filter(None, sinks.split(",")):
-        if name not in known:
-            print_notice(f'sink "{shown(name)}" is not {where} ({nearest(name, known)}): its messages wait until it is')
+        if name not in sink_names:
+            print_notice(
+                f'sink "{shown(name)}" is not {origin} ({nearest(name, sink_names)}): its messages wait until it is'
+            )
 
 
 def _unrouted_warning(database: Database, settings: BaseSettings, kind: str) -> str | None:
@@ -145,28 +147,28 @@ def _unrouted_warning(database: Database, settings: BaseSettings, kind: str) -> 
     from relay.admin import routing
 
     if routing.may_read_routes(database):
-        is_routed, where = bool(routing.routes(database, kind=kind)), "applied"
+        is_routed, origin = bool(routing.routes(database, kind=kind)), "applied"
     else:
         routes = settings.sources.at("routes")
         if not isinstance(routes, list) or not all(isinstance(route, dict) for route in routes):
             return None
-        is_routed, where = any(matches(str(route.get("kind")), kind) for route in routes), "configured here"
+        is_routed, origin = any(matches(str(route.get("kind")), kind) for route in routes), "configured here"
     if is_routed:
         return None
-    return f'Warning: no route that is {where} matches kind "{shown_key(kind)}": its messages wait until one does'
+    return f'Warning: no route that is {origin} matches kind "{shown_key(kind)}": its messages wait until one does'
 
 
-def _write(options: Globals, fields: dict[str, Any], given: str, as_json: bool, rows_of: RowsOf) -> None:
+def _write(options: Globals, fields: dict[str, Any], argument: str, as_json: bool, rows_of: RowsOf) -> None:
     settings = options.base()
     with closing(open_database(settings, name="relay write", needs="relay_writer")) as database:
         # The schema version is not checked: a role that may only insert cannot read it.
         refuse_foreign(database.query, only_reads=True)
         _warn_of_unknown(database, settings, fields["sink"])
         warning = None if fields["sink"] else _unrouted_warning(database, settings, fields["kind"])
-        if given == STDIN:
+        if argument == STDIN:
             _write_lines(database, as_json, rows_of)
         else:
-            _write_one(database, as_json, rows_of, given)
+            _write_one(database, as_json, rows_of, argument)
     if warning:
         print_notice(warning)
 
@@ -186,7 +188,7 @@ def _write_one(database: Database, as_json: bool, rows_of: RowsOf, text: str) ->
     if as_json:
         print_json({"message_id": message_id})
     else:
-        click.echo(_shown(message_id))
+        click.echo(_id_text(message_id))
 
 
 def _write_lines(database: Database, as_json: bool, rows_of: RowsOf) -> None:
@@ -201,14 +203,14 @@ def _write_lines(database: Database, as_json: bool, rows_of: RowsOf) -> None:
                     message_ids = _insert(database, rows_of([line.text for line in batch]))
                 print_ids(message_ids)
         except BadLine as error:
-            raise RelayError(f"{error}; nothing was written from line {error.unwritten} on") from error
+            raise RelayError(f"{error}; nothing was written from line {error.first_unwritten_line} on") from error
 
 
 @contextmanager
 def _id_printer(as_json: bool) -> Iterator[Callable[[Sequence[UUID | None]], None]]:
     """Yield a function that prints message ids at once. With `as_json` they form one list, also after an error."""
     if not as_json:
-        yield lambda message_ids: click.echo("\n".join(map(_shown, message_ids)))
+        yield lambda message_ids: click.echo("\n".join(map(_id_text, message_ids)))
         return
     begin_json_list()
     separator = "[\n"
@@ -245,9 +247,9 @@ def _problem_of_line(line: Line, error: RelayError) -> str:
     problem = f"line {line.number}: expected JSON with one value per line, got an error at column {syntax.colno}"
     remedy = {"[": "; jq -c '.[]' prints each item of an array as a line", "{": "; jq -c . prints an object as a line"}
     # A value that goes on in the next line has its error at the end of this one.
-    goes_on = syntax.pos >= len(line.text) - 1
-    return f"{problem} ({syntax.msg}){remedy.get(line.text[0], '') if goes_on else ''}"
+    is_multiline = syntax.pos >= len(line.text) - 1
+    return f"{problem} ({syntax.msg}){remedy.get(line.text[0], '') if is_multiline else ''}"
 
 
-def _shown(message_id: UUID | None) -> str:
+def _id_text(message_id: UUID | None) -> str:
     return str(message_id) if message_id else "duplicate"

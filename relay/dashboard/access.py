@@ -109,7 +109,9 @@ class Access:
 
     def _recent_failures(self, address: str, name: str) -> list[float]:
         return [
-            at for at in self._failed_logins.get((address, name[:200]), ()) if at > time.monotonic() - LOGIN_PERIOD_S
+            failed_at
+            for failed_at in self._failed_logins.get((address, name[:200]), ())
+            if failed_at > time.monotonic() - LOGIN_PERIOD_S
         ]
 
     def _password_digest(self, user: User) -> str:
@@ -149,10 +151,10 @@ def _without_port(host: str) -> str:
     return re.sub(r":[0-9]+\Z", "", host)
 
 
-def _equals_securely(given: str, expected: str | None) -> bool:
+def _equals_securely(actual: str, expected: str | None) -> bool:
     """Return whether the texts are equal, in a time that reveals not even the length of `expected`. False if `expected`
     is None."""
-    digests = [hashlib.sha256(text.encode(errors="replace")).digest() for text in (given, expected or "")]
+    digests = [hashlib.sha256(text.encode(errors="replace")).digest() for text in (actual, expected or "")]
     return hmac.compare_digest(*digests) and expected is not None
 
 
@@ -180,15 +182,15 @@ class Guard:
         self._app, self._hosts = app, hosts
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        async def restricted(message: Message) -> None:
+        async def send_with_headers(message: Message) -> None:
             if message["type"] == "http.response.start":
                 headers = MutableHeaders(scope=message)
                 headers.update(HEADERS)
                 headers["Cache-Control"] = "no-cache" if scope["path"].startswith("/static/") else "no-store"
             await send(message)
 
-        known = _without_port(Headers(scope=scope).get("host", "").lower()) in self._hosts
-        app = self._app if known else PlainTextResponse("Unknown host name: add it to dashboard.hosts.\n", 400)
+        is_known_host = _without_port(Headers(scope=scope).get("host", "").lower()) in self._hosts
+        app = self._app if is_known_host else PlainTextResponse("Unknown host name: add it to dashboard.hosts.\n", 400)
         if scope["path"] in HEALTH_PATHS:
             app = PlainTextResponse("ok\n")
-        await app(scope, receive, restricted)
+        await app(scope, receive, send_with_headers)

@@ -82,30 +82,30 @@ def application(site: Site) -> ASGIApp:
         secret_key=site.access.secret,
         # With this prefix, a browser lets no other host of the domain set the cookie.
         # It also demands the path "/", so dashboards under one host name need different names.
-        session_cookie=("__Host-relay" if site.own.https else "relay") + site.own.path_prefix.replace("/", "."),
+        session_cookie=("__Host-relay" if site.config.https else "relay") + site.config.path_prefix.replace("/", "."),
         max_age=SESSION_S,
-        https_only=site.own.https,
+        https_only=site.config.https,
     )
     app = Starlette(routes=routes(site), middleware=[sessions])
     app.router.redirect_slashes = False
-    return PathPrefix(Guard(app, site.own.hosts), site.own.path_prefix)
+    return PathPrefix(Guard(app, site.config.hosts), site.config.path_prefix)
 
 
 def _endpoint(site: Site, view: View) -> Callable[[Request], Awaitable[Response]]:
     async def endpoint(request: Request) -> Response:
-        person, posts = site.access.person(request), request.method == "POST"
-        given = await _read_parameters(request)
-        visit = Visit(site, request, person, given or {})
-        if given is None:
+        person, is_post = site.access.person(request), request.method == "POST"
+        params = await _read_parameters(request)
+        visit = Visit(site, request, person, params or {})
+        if params is None:
             return visit.refuse(400, "Bad request", "The request is too long or too slow, or has a NUL character.")
-        if posts and is_forged(request, given, site.own.hosts):
+        if is_post and is_forged(request, params, site.config.hosts):
             hint = "Behind a proxy, dashboard.hosts must have the host name that the browser uses."
             return visit.refuse(403, "Refused", f"This form is not from your session. Load the page again. {hint}")
         if view in (_login, _logout):
             return view(visit)
         if person is None:
-            return visit.refuse(403, "Refused", "Sign in first.") if posts else _to_login(visit)
-        if posts and not person.may_act:
+            return visit.refuse(403, "Refused", "Sign in first.") if is_post else _to_login(visit)
+        if is_post and not person.may_act:
             return visit.refuse(403, "Refused", "Actions need the role operator, and dashboard.operator_url.")
         return await run_in_threadpool(_run_view, view, visit)
 
@@ -138,10 +138,10 @@ async def _read_parameters(request: Request) -> dict[str, str] | None:
     pairs = parse_qsl(text.decode(errors="replace"))
     # A browser changes the line breaks in a field, so a form carries the filter of a list URL-encoded.
     pairs += parse_qsl(dict(pairs).get("filter", ""))
-    given = {name: value for name, value in pairs if name != "filter"}
-    if "id" in given:
-        given["id"] = ",".join(value for name, value in pairs if name == "id")
-    return None if any("\0" in value or len(value) > MAX_VALUE_LENGTH for value in given.values()) else given
+    params = {name: value for name, value in pairs if name != "filter"}
+    if "id" in params:
+        params["id"] = ",".join(value for name, value in pairs if name == "id")
+    return None if any("\0" in value or len(value) > MAX_VALUE_LENGTH for value in params.values()) else params
 
 
 def _to_login(visit: Visit) -> Response:
@@ -156,16 +156,16 @@ def _to_login(visit: Visit) -> Response:
 def _login(visit: Visit) -> Response:
     request, access = visit.request, visit.site.access
     # Browsers read "//host" and "/\host" as another site, and skip tabs and line breaks.
-    target = visit.given.get("next", "")
+    target = visit.params.get("next", "")
     target = target if re.fullmatch(r"/(?![/\\])[!-~]*", target) else "/"
     if request.method != "POST":
         return visit.render("login", next=target, problem=None)
-    address, name = access.address(request), visit.given.get("name", "")
+    address, name = access.address(request), visit.params.get("name", "")
     if access.must_wait(address, name):
         return visit.render("login", 429, next=target, problem="Too many wrong passwords. Wait a minute.")
-    if not access.sign_in(request, address, name, visit.given.get("password", "")):
+    if not access.sign_in(request, address, name, visit.params.get("password", "")):
         # An unknown name may be a password in the wrong field.
-        user = name if name in visit.site.own.users else None
+        user = name if name in visit.site.config.users else None
         log.warning("wrong name or password", code="dashboard_login_failed", user=user, address=address)
         return visit.render("login", 403, next=target, problem="Wrong name or password.")
     return RedirectResponse(request.scope["prefix"] + target, 303)

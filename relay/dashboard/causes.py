@@ -39,16 +39,16 @@ def message_values(visit: Visit, rows: Sequence[Row]) -> dict[str, Any]:
     `blocks` has the number of messages behind each dead one that blocks a key. `blockers` has the id of the dead
     message that a parked one waits for. `runs` has the running job of a claimed one.
     """
-    dead = [row["id"] for row in rows if row.get("state", "dead") == "dead"]
-    places = [row["place"] for row in rows if row.get("state") == "keys"]
-    claimed = [row["id"] for row in rows if row.get("state") == "claimed"]
+    dead_ids = [row["id"] for row in rows if row.get("state", "dead") == "dead"]
+    ctids = [row["place"] for row in rows if row.get("state") == "keys"]
+    claimed_ids = [row["id"] for row in rows if row.get("state") == "claimed"]
     runs: Panel[list[running.RunningJob]] = Panel()
-    if claimed:
-        runs = visit.panel(lambda database: running.listed(database, messages.Filters(claimed)), primary=True)
+    if claimed_ids:
+        runs = visit.panel(lambda database: running.listed(database, messages.Filters(claimed_ids)), primary=True)
     return {
         **cause_values(visit),
-        "blocks": blocking_dead(visit, dead),
-        "blockers": _by_id(visit, "blockers", places=places) if places else {},
+        "blocks": blocking_dead(visit, dead_ids),
+        "blockers": _by_id(visit, "blockers", places=ctids) if ctids else {},
         "runs": {job.id: job for job in runs.value or ()},
         "most_waiting": MAX_WAITING,
     }
@@ -69,11 +69,11 @@ def _read_causes(database: BoundedDatabase) -> dict[str, Cause | None]:
     """Return the cause for each sink that the database has; None if nothing delays the sink."""
     sinks = database.rows(statement("dashboard/dashboard/sink_causes"))
     limits = read_limit_states(database, [sink["name"] for sink in sinks])
-    paced = {name: limit.waits for name, limit in limits.items() if limit.is_recent}
-    return {sink["name"]: _cause(sink, paced.get(sink["name"])) for sink in sinks}
+    throttle_reasons = {name: limit.waits for name, limit in limits.items() if limit.is_recent}
+    return {sink["name"]: _cause(sink, throttle_reasons.get(sink["name"])) for sink in sinks}
 
 
-def _cause(sink: Row, paced: str | None) -> Cause | None:
+def _cause(sink: Row, throttle_reason: str | None) -> Cause | None:
     page = f"/sinks/{sink['name']}"
     if sink["is_paused"]:
         return Cause(f"is paused: {sink['paused_reason']}", page)
@@ -83,7 +83,7 @@ def _cause(sink: Row, paced: str | None) -> Cause | None:
         return Cause(f"is unavailable: {sink['circuit']}", page)
     if not sink["is_served"]:
         return Cause(f"is served by no relay: {sink['waits'] or 'none runs with it'}", "/relays")
-    if paced:
-        return Cause(f"is paced: {paced}", page, is_fault=False)
+    if throttle_reason:
+        return Cause(f"is paced: {throttle_reason}", page, is_fault=False)
     jobs = sink["jobs"] and f"{counted(sink['jobs'], 'running job')}, for up to {span(sink['seconds'])}"
     return Cause(f"is busy with {jobs}", "/running", is_fault=False) if jobs else None

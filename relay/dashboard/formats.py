@@ -38,8 +38,8 @@ def templates() -> Environment:
 
 def link(path: str, /, **query: Any) -> str:
     """Return `path`, URL-quoted, with `query` as its query string. Values that are None or empty are left out."""
-    given = {name: value for name, value in query.items() if value is not None and value != ""}
-    return quote(path) + (f"?{urlencode(given)}" if given else "")
+    params = {name: value for name, value in query.items() if value is not None and value != ""}
+    return quote(path) + (f"?{urlencode(params)}" if params else "")
 
 
 def text(value: Any, longest: int = 200) -> str:
@@ -58,7 +58,7 @@ def number(value: float | None) -> str:
 def rounded(value: float) -> str:
     """Format a number with two significant digits: `0.25`, `950`, `210k`, `1.2M`."""
     value = float(f"{value:.2g}")
-    unit, suffix = next((one for one in ((1e9, "G"), (1e6, "M"), (1e3, "k")) if value >= one[0]), (1, ""))
+    unit, suffix = next((scale for scale in ((1e9, "G"), (1e6, "M"), (1e3, "k")) if value >= scale[0]), (1, ""))
     return f"{value / unit:g}{suffix}"
 
 

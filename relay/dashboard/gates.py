@@ -14,7 +14,7 @@ from relay.config.settings import SinkSettings
 from relay.dashboard.queries import BoundedDatabase, Panel, PanelReader
 
 
-class Checked(NamedTuple):
+class GateResult(NamedTuple):
     """The result of one gate. `holds` is None if it could not be checked, and `found` then says why."""
 
     name: str
@@ -24,29 +24,29 @@ class Checked(NamedTuple):
 
 def costly_gates(
     viewer: PanelReader, operator: PanelReader, adoption: AdoptionSettings, sink: SinkSettings | None
-) -> Panel[list[Checked]]:
+) -> Panel[list[GateResult]]:
     """Check the gates that scan the native table or the dead messages. `operator` reads the headers of the latter."""
 
     def native(database: BoundedDatabase) -> Iterable[Gate]:
         return gates.native_gates(adoption, count_jobs(database, adoption), read_skipped(database, adoption, sink))
 
-    found = [
+    results = [
         *_check(viewer, "native", native),
         *_check(operator, "dead", lambda database: gates.sink_gates(database, adoption)),
         *_check(viewer, "horizon", lambda database: gates.horizon_gates(database, adoption)),
     ]
-    return Panel(found, at=datetime.now(UTC))
+    return Panel(results, at=datetime.now(UTC))
 
 
-def quick_gates(viewer: PanelReader, adoption: AdoptionSettings, share: int) -> list[Checked]:
+def quick_gates(viewer: PanelReader, adoption: AdoptionSettings, share: int) -> list[GateResult]:
     """Check the other gates. Unlike the command, this does not record who uses the native table now: relays do."""
     return [
-        Checked(*gates.share_gate(share)),
+        GateResult(*gates.share_gate(share)),
         *_check(viewer, "shadow", lambda database: gates.shadow_gates(database, adoption)),
         *_check(viewer, "verified, quiet, deployed", lambda database: gates.recorded_gates(database, adoption)),
     ]
 
 
-def _check(reading: PanelReader, name: str, read: Callable[[BoundedDatabase], Iterable[Gate]]) -> list[Checked]:
-    panel = reading.panel(lambda database: [Checked(*gate) for gate in read(database)], primary=True)
-    return [Checked(name, None, panel.problem)] if panel.problem else panel.value or []
+def _check(reader: PanelReader, name: str, read: Callable[[BoundedDatabase], Iterable[Gate]]) -> list[GateResult]:
+    panel = reader.panel(lambda database: [GateResult(*gate) for gate in read(database)], primary=True)
+    return [GateResult(name, None, panel.problem)] if panel.problem else panel.value or []

@@ -47,26 +47,26 @@ def dead_groups(database: BoundedDatabase, params: Mapping[str, Any]) -> list[Gr
     rows = database.rows(list_statement("dead_groups", "dead"), **params, **bounds)
     is_complete = sum(row["messages"] for row in rows) <= MAX_MATCHES and all(row["nth"] < WINDOW for row in rows)
     if not is_complete:
-        below = min(row["id"] for row in rows)
+        lowest_id = min(row["id"] for row in rows)
         rows += database.rows(
-            statement("dashboard/dashboard/sample_dead_groups"), **params, below=below, pages=SAMPLE_PAGES
+            statement("dashboard/dashboard/sample_dead_groups"), **params, below=lowest_id, pages=SAMPLE_PAGES
         )
-    alike: defaultdict[tuple[str, str, str], list[Row]] = defaultdict(list)
+    rows_by_pattern: defaultdict[tuple[str, str, str], list[Row]] = defaultdict(list)
     for row in rows:
         if row["matches"]:
-            alike[row["sink"], row["kind"], _VARYING.sub("…", row["error"])].append(row)
-    groups = [_group(*names, rows, is_complete) for names, rows in alike.items()]
+            rows_by_pattern[row["sink"], row["kind"], _VARYING.sub("…", row["error"])].append(row)
+    groups = [_group(*names, rows, is_complete) for names, rows in rows_by_pattern.items()]
     return sorted(groups, key=lambda group: -group.messages)
 
 
 def _group(sink: str, kind: str, pattern: str, rows: list[Row], is_complete: bool) -> Group:
     errors = list({row["error"] for row in rows})
-    constant = [part for part in pattern.split("…") if all(part in error for error in errors)]
+    constant_parts = [part for part in pattern.split("…") if all(part in error for error in errors)]
     # The errors that were not read may differ anywhere but in the constant parts.
     prefix = os.path.commonprefix(errors) if is_complete else ""  # noqa: RUF071  (texts, not paths)
-    common = max([prefix, *constant], key=len)
+    common = max([prefix, *constant_parts], key=len)
     messages, accuracy = sum(row["messages"] for row in rows), "exact" if is_complete else "minimum"
     if sum(row["messages"] for row in rows if "weight" in row) >= MIN_SAMPLED:
         messages, accuracy = round(sum(row["messages"] * row.get("weight", 1) for row in rows)), "estimate"
-    shown = errors[0] if len(errors) == 1 and is_complete else pattern
-    return Group(sink, kind, shown, common, messages, accuracy, max(row["died_at"] for row in rows))
+    error_text = errors[0] if len(errors) == 1 and is_complete else pattern
+    return Group(sink, kind, error_text, common, messages, accuracy, max(row["died_at"] for row in rows))

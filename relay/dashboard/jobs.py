@@ -14,7 +14,7 @@ PAYLOAD_BYTES: Final = 4096
 """The most bytes of a payload that are read. An ActiveJob's arguments can be found only if all of it fits."""
 
 
-class JobFacts(NamedTuple):
+class JobSummary(NamedTuple):
     queue: str | None
     arguments: str | None
     """The beginning of the payload as JSON; None if it was not asked for, or is binary or large."""
@@ -22,25 +22,25 @@ class JobFacts(NamedTuple):
 
 def read_jobs(
     database: BoundedDatabase, rows: Sequence[Row], paths: Sequence[str], *, arguments: bool
-) -> dict[int, JobFacts]:
+) -> dict[int, JobSummary]:
     """Return the facts of the listed `rows` by id, without the values that the mask `paths` match."""
-    places = [row["place"] for row in rows if "place" in row] or None
-    asked = {"ids": [row["id"] for row in rows], "places": places, "payloads": arguments, "bytes": PAYLOAD_BYTES}
+    ctids = [row["place"] for row in rows if "place" in row] or None
+    params = {"ids": [row["id"] for row in rows], "places": ctids, "payloads": arguments, "bytes": PAYLOAD_BYTES}
 
     def text(root: str, data: bytes | None) -> str | None:
-        seen = data and masks.masked(data, masks.paths_under(root, paths), database.encoding)
-        return seen.decode(database.encoding, errors="replace") if seen else None
+        masked_data = data and masks.masked(data, masks.paths_under(root, paths), database.encoding)
+        return masked_data.decode(database.encoding, errors="replace") if masked_data else None
 
     return {
-        id: JobFacts(_queue(text("headers", headers)), _arguments(text("payload", payload)))
-        for id, headers, payload in database.query(statement("dashboard/dashboard/job_facts"), asked)
+        id: JobSummary(_queue(text("headers", headers)), _arguments(text("payload", payload)))
+        for id, headers, payload in database.query(statement("dashboard/dashboard/job_facts"), params)
     }
 
 
 def _queue(text: str | None) -> str | None:
     headers = _object(text)
-    places = (headers.get("sidekiq"), headers.get("bullmq"), headers)
-    return next((str(place["queue"]) for place in places if isinstance(place, dict) and "queue" in place), None)
+    header_groups = (headers.get("sidekiq"), headers.get("bullmq"), headers)
+    return next((str(group["queue"]) for group in header_groups if isinstance(group, dict) and "queue" in group), None)
 
 
 def _arguments(text: str | None) -> str | None:
@@ -50,7 +50,7 @@ def _arguments(text: str | None) -> str | None:
 
 def _object(text: str | None) -> dict[str, Any]:
     try:
-        found = json.loads(text or "")
+        value = json.loads(text or "")
     except (ValueError, RecursionError):
         return {}
-    return found if isinstance(found, dict) else {}
+    return value if isinstance(value, dict) else {}

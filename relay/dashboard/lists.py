@@ -54,50 +54,50 @@ def search(database: BoundedDatabase, name: str, params: Mapping[str, Any], afte
     index = params.get("index", name)
     if index == INDEXES["due"] and after is not None and after.endswith("|parked"):
         index = INDEXES["held"]
-    found: list[Row] = []
-    looked, end = 0, time.monotonic() + SEARCH_S
+    matches: list[Row] = []
+    examined_rows, deadline = 0, time.monotonic() + SEARCH_S
     while True:
         # The state of each parked message costs a look-up of its key.
         window = WINDOW // 2 if index == INDEXES["held"] else WINDOW
         # One extra row shows whether there is a next page.
-        wanted = rows + 1 - len(found)
-        got = database.rows(list_statement(name, index), **params, after=after, window=window, rows=wanted)
-        found += [row for row in got if row["matches"]]
-        if len(found) > rows:
-            return Page(found[:rows], found[rows - 1]["position"])
-        if not got or got[-1]["nth"] < window:
+        limit = rows + 1 - len(matches)
+        window_rows = database.rows(list_statement(name, index), **params, after=after, window=window, rows=limit)
+        matches += [row for row in window_rows if row["matches"]]
+        if len(matches) > rows:
+            return Page(matches[:rows], matches[rows - 1]["position"])
+        if not window_rows or window_rows[-1]["nth"] < window:
             if index != INDEXES["due"]:
-                return Page(found, None)
+                return Page(matches, None)
             index, after = INDEXES["held"], None
             continue
-        after, looked = got[-1]["position"], looked + window
-        if time.monotonic() > end:
-            return Page(found, after, looked if len(found) < rows else 0)
+        after, examined_rows = window_rows[-1]["position"], examined_rows + window
+        if time.monotonic() > deadline:
+            return Page(matches, after, examined_rows if len(matches) < rows else 0)
 
 
-def found_before(given: Mapping[str, str], rows: int) -> int:
+def found_before(params: Mapping[str, str], rows: int) -> int:
     """Return the number of matches that earlier steps have put on a page of `rows`, from the request parameter `found`.
     Raises `UsageError`."""
-    return min(number(given.get("found", "0")), rows - 1)
+    return min(number(params.get("found", "0")), rows - 1)
 
 
-def dead_filter(given: Mapping[str, str]) -> dict[str, Any]:
-    """Return the filter for dead messages from the request parameters `given`: `sink`, `kind`, `error` and `expired`,
+def dead_filter(params: Mapping[str, str]) -> dict[str, Any]:
+    """Return the filter for dead messages from the request parameters `params`: `sink`, `kind`, `error` and `expired`,
     as in `relay.admin.dead.Filters`. Raises `UsageError` if `expired` is given and is not `yes` or `no`."""
     expired = {None: None, "yes": True, "no": False}
-    if given.get("expired") not in expired:
+    if params.get("expired") not in expired:
         raise UsageError("expected yes or no for expired")
-    return {name: given.get(name) for name in ("sink", "kind", "error")} | {"expired": expired[given.get("expired")]}
+    return {name: params.get(name) for name in ("sink", "kind", "error")} | {"expired": expired[params.get("expired")]}
 
 
-def live_filter(given: Mapping[str, str]) -> dict[str, Any]:
-    """Return the filter for pending messages from the request parameters `given`: fields of
+def live_filter(params: Mapping[str, str]) -> dict[str, Any]:
+    """Return the filter for pending messages from the request parameters `params`: fields of
     `relay.admin.messages.Filters`, and the `index` to scan. The state `due` includes claimed messages. Raises
     `UsageError` without a sink or a state of `INDEXES`."""
-    state = given.get("state")
-    if state not in INDEXES or "sink" not in given:
+    state = params.get("state")
+    if state not in INDEXES or "sink" not in params:
         raise UsageError(f"expected a sink, and one of these states: {', '.join(INDEXES)}")
-    texts = {name: given.get(name) for name in ("sink", "kind", "key", "error")}
+    texts = {name: params.get(name) for name in ("sink", "kind", "key", "error")}
     return texts | {"states": ["due", "claimed"] if state == "due" else [state], "index": INDEXES[state]}
 
 

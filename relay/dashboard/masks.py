@@ -32,7 +32,7 @@ def paths_under(root: str, paths: Iterable[str]) -> Suffixes:
     """Return the rest of each dotted mask path that applies inside `root` (`payload` or `headers`), for `masked`. Empty
     if nothing there is masked."""
     # The headers of a Celery task quote its arguments in a text, where no path reaches.
-    paths = [*given, "headers.celery.headers"] if (given := list(paths)) else []
+    paths = [*configured_paths, "headers.celery.headers"] if (configured_paths := list(paths)) else []
     # "card.**" also stands for "card" itself, which may be a string.
     return _step(frozenset(tuple(re.sub(r"(\.\*\*)+$", "", path).casefold().split(".")) for path in paths), root)
 
@@ -49,15 +49,15 @@ def masked(text: bytes, suffixes: Suffixes, encoding: str = "utf-8") -> bytes:
 
 def indented(text: bytes) -> bytes:
     """Indent JSON text to one value a line, leaving its tokens unchanged."""
-    pieces, depth, before = [], 0, b""
+    pieces, depth, previous_token = [], 0, b""
     for token in _TOKEN.findall(text):
-        closes, opened = token in b"}]", before in (b"{", b"[")
+        closes, opened = token in b"}]", previous_token in (b"{", b"[")
         depth -= closes
-        if before == b"," or closes != opened:
+        if previous_token == b"," or closes != opened:
             pieces.append(b"\n" + b"  " * min(depth, MAX_INDENT))
         pieces.append(b": " if token == b":" else token)
         depth += token in b"{["
-        before = token
+        previous_token = token
     return b"".join(pieces)
 
 
@@ -65,8 +65,8 @@ def _spans(text: bytes, suffixes: Suffixes, encoding: str) -> Iterator[tuple[int
     levels: list[_Level] = []
     tokens = _TOKEN.finditer(text)
     expects_name = False
-    for found in tokens:
-        token = found[0]
+    for match in tokens:
+        token = match[0]
         if token in b"}]":
             levels.pop()
         elif token == b",":
@@ -80,7 +80,7 @@ def _spans(text: bytes, suffixes: Suffixes, encoding: str) -> Iterator[tuple[int
         elif token == b":":
             continue
         elif () in suffixes:
-            yield found.start(), _end_of(found, tokens, len(text))
+            yield match.start(), _end_of(match, tokens, len(text))
         elif token in b"{[":
             expects_name = token == b"{"
             levels.append(_Level(suffixes, None if expects_name else 0))
@@ -93,10 +93,10 @@ def _end_of(first: re.Match[bytes], tokens: Iterator[re.Match[bytes]], length: i
     depth = int(first[0] in b"{[")
     if not depth:
         return first.end()
-    for found in tokens:
-        depth += (found[0] in b"{[") - (found[0] in b"}]")
+    for match in tokens:
+        depth += (match[0] in b"{[") - (match[0] in b"}]")
         if not depth:
-            return found.end()
+            return match.end()
     return length
 
 
@@ -119,11 +119,11 @@ def _step_by_name(suffixes: Suffixes, name: str) -> Suffixes:
 def _step(suffixes: Suffixes, name: str) -> Suffixes:
     """Return the suffixes one level down, below `name`. `*` stands for any one name or index, `**` for any number of
     them."""
-    found: set[tuple[str, ...]] = set()
+    next_suffixes: set[tuple[str, ...]] = set()
     for suffix in suffixes:
         while suffix[:1] == ("**",):
-            found |= {suffix} if len(suffix) > 1 else {()}
+            next_suffixes |= {suffix} if len(suffix) > 1 else {()}
             suffix = suffix[1:]
         if suffix and suffix[0] in ("*", name):
-            found.add(suffix[1:])
-    return frozenset(found)
+            next_suffixes.add(suffix[1:])
+    return frozenset(next_suffixes)

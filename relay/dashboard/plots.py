@@ -79,64 +79,67 @@ def plots(
     """Return one `Plot` for each entry of `layout`, drawn from `points`, from `start` to `end` (in seconds since
     1970)."""
 
-    def percent(at: float) -> float:
-        return round(min(max((at - start) / (end - start), 0), 1) * 100, 2)
+    def percent(timestamp: float) -> float:
+        return round(min(max((timestamp - start) / (end - start), 0), 1) * 100, 2)
 
-    every = int(_step((end - start) / MAX_X_STEPS, 60, is_time=True))
-    times = [(percent(at), _clock(at)) for at in range(math.ceil(start / every) * every, int(end) + 1, every)]
-    found = []
-    for title, write, fields in layout:
+    label_interval = int(_step((end - start) / MAX_X_STEPS, 60, is_time=True))
+    times = [
+        (percent(timestamp), _clock(timestamp))
+        for timestamp in range(math.ceil(start / label_interval) * label_interval, int(end) + 1, label_interval)
+    ]
+    results = []
+    for title, format_value, fields in layout:
         series = {
             name: {point.at: value for point in points if _is_number(value := getattr(point, field))}
             for field, name in fields.items()
         }
-        is_time = write in (span, about_span)
-        most = max((value for values in series.values() for value in values.values()), default=0) or 1
-        step = _step(most / MAX_Y_STEPS, 1 if write in (_backlog, _percent) else 0.001, is_time=is_time)
-        steps = math.ceil(most / step)
+        is_time = format_value in (span, about_span)
+        max_value = max((value for values in series.values() for value in values.values()), default=0) or 1
+        step = _step(max_value / MAX_Y_STEPS, 1 if format_value in (_backlog, _percent) else 0.001, is_time=is_time)
+        steps = math.ceil(max_value / step)
         lines = [
             Line(
                 name,
                 _path(values, percent, steps * step, GAP_POINTS * 60 * minutes_per_point),
                 _path(dict(list(values.items())[-1:]), percent, steps * step, 0),
-                write(values.get(points[-1].at)),
-                write(max(values.values(), default=None)),
+                format_value(values.get(points[-1].at)),
+                format_value(max(values.values(), default=None)),
             )
             for name, values in series.items()
         ]
         levels = [(span if is_time else rounded)(n * step) for n in range(steps, 0, -1)] + ["0"]
         grid = "".join(f"M0 {n / steps * HEIGHT:.1f}H{WIDTH}" for n in range(steps + 1))
-        grid += "".join(f"M{place / 100 * WIDTH:.1f} 0V{HEIGHT}" for place, _ in times)
+        grid += "".join(f"M{position / 100 * WIDTH:.1f} 0V{HEIGHT}" for position, _ in times)
         readings = [
-            [percent(point.at), _clock(point.at), *(write(values.get(point.at)) for values in series.values())]
+            [percent(point.at), _clock(point.at), *(format_value(values.get(point.at)) for values in series.values())]
             for point in points
         ]
-        found.append(Plot(title, levels, times, grid, lines, json.dumps(readings, ensure_ascii=False)))
-    return found
+        results.append(Plot(title, levels, times, grid, lines, json.dumps(readings, ensure_ascii=False)))
+    return results
 
 
 def _is_number(value: float | None) -> bool:
     return value is not None and math.isfinite(value)
 
 
-def _clock(at: float) -> str:
-    return moment(at).strftime("%H:%M")
+def _clock(timestamp: float) -> str:
+    return moment(timestamp).strftime("%H:%M")
 
 
-def _step(least: float, smallest: float, *, is_time: bool) -> float:
-    """Return the smallest round distance between two labels that is at least `least` and `smallest`."""
-    least = max(least, smallest)
-    if is_time and least <= STEPS_S[-1]:
-        return next(step for step in STEPS_S if step >= least)
-    unit = 86_400 if is_time else smallest
-    return next(step for power in count() for digit in (1, 2, 5) if (step := digit * unit * 10.0**power) >= least)
+def _step(min_step: float, resolution: float, *, is_time: bool) -> float:
+    """Return the smallest round distance between two labels that is at least `min_step` and `resolution`."""
+    min_step = max(min_step, resolution)
+    if is_time and min_step <= STEPS_S[-1]:
+        return next(step for step in STEPS_S if step >= min_step)
+    unit = 86_400 if is_time else resolution
+    return next(step for power in count() for digit in (1, 2, 5) if (step := digit * unit * 10.0**power) >= min_step)
 
 
 def _path(values: dict[float, float], percent: Callable[[float], float], top: float, gap_s: float) -> str:
-    steps, before = [], -math.inf
-    for at, value in values.items():
-        place = f"{percent(at) / 100 * WIDTH:.1f} {HEIGHT - value / top * HEIGHT:.1f}"
+    steps, previous_timestamp = [], -math.inf
+    for timestamp, value in values.items():
+        position = f"{percent(timestamp) / 100 * WIDTH:.1f} {HEIGHT - value / top * HEIGHT:.1f}"
         # A line of no length is drawn as a dot, so a single minute can be seen.
-        steps.append(f"M{place}h0" if at - before > gap_s else f"L{place}")
-        before = at
+        steps.append(f"M{position}h0" if timestamp - previous_timestamp > gap_s else f"L{position}")
+        previous_timestamp = timestamp
     return "".join(steps)

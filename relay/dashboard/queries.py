@@ -60,13 +60,13 @@ class BoundedDatabase(Database):
         with self.transaction() as conn:
             cursor = _execute(conn, sql, params)
             columns = [(column.name, readers.get(column.type_code)) for column in cursor.description or ()]
-            found = cursor.fetchall()
+            rows = cursor.fetchall()
         return [
             {
                 name: read(value) if read and value is not None else value
                 for (name, read), value in zip(columns, row, strict=True)
             }
-            for row in found
+            for row in rows
         ]
 
 
@@ -83,10 +83,10 @@ class Pool:
 
     def __init__(self, url: Callable[[], str], seconds: float, needs: Role) -> None:
         self._seconds = seconds
-        self._all = [BoundedDatabase(url, seconds, needs) for _ in range(CONNECTIONS)]
+        self._connections = [BoundedDatabase(url, seconds, needs) for _ in range(CONNECTIONS)]
         self._free: LifoQueue[BoundedDatabase] = LifoQueue()
-        self._checked: dict[BoundedDatabase, int] = {}
-        for database in self._all:
+        self._version_checked: dict[BoundedDatabase, int] = {}
+        for database in self._connections:
             self._free.put(database)
 
     @contextmanager
@@ -101,15 +101,15 @@ class Pool:
             if _was_closed_by_server(database.connection()):
                 database.close()
                 database.connection()
-            if self._checked.get(database) != database.connections:
+            if self._version_checked.get(database) != database.connections:
                 check_version(database)
-                self._checked[database] = database.connections
+                self._version_checked[database] = database.connections
             yield database
         finally:
             self._free.put(database)
 
     def close(self) -> None:
-        for database in self._all:
+        for database in self._connections:
             database.close()
 
 
@@ -148,11 +148,11 @@ class PanelReader:
     from the primary. An unavailable server is tried only once in a request.
 
     Args:
-        last: the last good value of panels that have a name; all requests share it.
+        cache: the last good value of panels that have a name; all requests share it.
     """
 
-    def __init__(self, primary: Pool, standby: Pool | None, last: dict[str, Panel[Any]]) -> None:
-        self._primary, self._standby, self._last = primary, standby, last
+    def __init__(self, primary: Pool, standby: Pool | None, cache: dict[str, Panel[Any]]) -> None:
+        self._primary, self._standby, self._cache = primary, standby, cache
         self._unavailable: dict[Pool, RelayError] = {}
         self.from_standby = False
 
@@ -186,9 +186,9 @@ class PanelReader:
         try:
             panel = Panel(self._read(read, primary), at=datetime.now(UTC))
         except RelayError as error:
-            return replace(self._last.get(name or "", Panel()), problem=describe_problem(error))
+            return replace(self._cache.get(name or "", Panel()), problem=describe_problem(error))
         if name:
-            self._last[name] = panel
+            self._cache[name] = panel
         return panel
 
     def _read(self, read: Callable[[BoundedDatabase], T], primary: bool) -> T:

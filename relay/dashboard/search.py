@@ -34,7 +34,7 @@ MESSAGES_PER_PAGE: Final = 25
 """The number of dead or delivered messages that count as one page."""
 MAX_SEEN: Final = 100
 """The number of matches from which the second passes are left out. Their ids travel in the URL."""
-AGAIN: Final = "_again"
+REPEAT_SUFFIX: Final = "_again"
 _ESCAPE: Final = re.compile(r"\\(?:[nrt]|x(?!00)[0-9a-f]{2}|u(?!0000|d[89a-f])[0-9a-f]{4})")
 
 
@@ -72,12 +72,12 @@ class Position(NamedTuple):
     @property
     def table(self) -> str:
         """`pending`, `dead` or `delivered`."""
-        return self.source.removesuffix(AGAIN)
+        return self.source.removesuffix(REPEAT_SUFFIX)
 
     @property
     def skipped(self) -> list[int]:
         """The ids that this pass leaves out."""
-        return list(self.seen) if self.source.endswith(AGAIN) else []
+        return list(self.seen) if self.source.endswith(REPEAT_SUFFIX) else []
 
 
 class Step(NamedTuple):
@@ -93,8 +93,8 @@ class Step(NamedTuple):
 STARTS: Final = (
     Position("pending", 0),
     Position("dead", LAST_ID),
-    Position("pending" + AGAIN, 0),
-    Position("dead" + AGAIN, LAST_ID),
+    Position("pending" + REPEAT_SUFFIX, 0),
+    Position("dead" + REPEAT_SUFFIX, LAST_ID),
     Position("delivered", LAST_ID),
 )
 SOURCES: Final = [start.source for start in STARTS]
@@ -102,20 +102,24 @@ SOURCES: Final = [start.source for start in STARTS]
 
 def read_terms(text: str) -> Terms:
     """Return the readings of the text in the search box."""
-    bare = text.strip()
-    unquoted = bare[1:-1] if len(bare) > 2 and bare[0] == bare[-1] and bare[0] in "\"'" else bare
+    stripped_text = text.strip()
+    unquoted = (
+        stripped_text[1:-1]
+        if len(stripped_text) > 2 and stripped_text[0] == stripped_text[-1] and stripped_text[0] in "\"'"
+        else stripped_text
+    )
     # Pages show control characters as escapes, and people copy keys from there.
-    unescaped = _ESCAPE.sub(lambda found: found[0].encode().decode("unicode_escape"), bare)
-    terms = Terms(list({text, bare, unquoted, unescaped}), pattern=unquoted if "*" in unquoted else None)
+    unescaped = _ESCAPE.sub(lambda match: match[0].encode().decode("unicode_escape"), stripped_text)
+    terms = Terms(list({text, stripped_text, unquoted, unescaped}), pattern=unquoted if "*" in unquoted else None)
     with suppress(UsageError):
         terms = terms._replace(id=lists.number(unquoted.removeprefix("#").replace(",", "")))
     with suppress(ValueError):
         terms = terms._replace(message_id=UUID(unquoted))
     if jid := jids.parse(unquoted):
         terms = terms._replace(jid=jids.prefix(jid))
-    if found := re.fullmatch(r"([^\s=]+?)(?:\s*=\s*|:\s+)(.+)", bare, re.DOTALL):
+    if match := re.fullmatch(r"([^\s=]+?)(?:\s*=\s*|:\s+)(.+)", stripped_text, re.DOTALL):
         terms = terms._replace(
-            header=found[1], header_values=header_values(found[2].removeprefix('"').removesuffix('"'))
+            header=match[1], header_values=header_values(match[2].removeprefix('"').removesuffix('"'))
         )
     return terms
 
@@ -135,34 +139,34 @@ def read_position(text: str | None) -> Position:
     """Parse a position from a URL; None is the start. Raises `UsageError`."""
     if text is None:
         return STARTS[0]
-    found = re.fullmatch(r"(\w+)\.([0-9]+)\.([0-9]{1,9})((?:\.[0-9]+)*)", text)
-    if not found or found[1] not in SOURCES:
+    match = re.fullmatch(r"(\w+)\.([0-9]+)\.([0-9]{1,9})((?:\.[0-9]+)*)", text)
+    if not match or match[1] not in SOURCES:
         raise UsageError("expected a position for after, as in the links of the search")
-    return Position(found[1], lists.number(found[2]), int(found[3]), tuple(map(lists.number, found[4].split(".")[1:])))
+    return Position(match[1], lists.number(match[2]), int(match[3]), tuple(map(lists.number, match[4].split(".")[1:])))
 
 
 def step(database: BoundedDatabase, terms: Terms, position: Position, rows: int) -> Step:
     """Search on from `position` until `rows` messages are found, or for `lists.SEARCH_S` seconds. Raises as
     `Database.query` does."""
-    found: list[Row] = []
-    pages, end = FIRST_PAGES, time.monotonic() + lists.SEARCH_S
+    matches: list[Row] = []
+    pages, deadline = FIRST_PAGES, time.monotonic() + lists.SEARCH_S
     while True:
-        began = time.monotonic()
+        started_at = time.monotonic()
         read = _pending if position.table == "pending" else _newest_first
-        part = read(database, terms, position, pages, rows - len(found))
-        found += part.rows
+        part = read(database, terms, position, pages, rows - len(matches))
+        matches += part.rows
         seen = (*position.seen, *(row["id"] for row in part.rows))[:MAX_SEEN]
-        if len(found) == rows:
-            return Step(found, Position(position.source, found[-1]["major"], found[-1]["minor"], seen), part.done)
+        if len(matches) == rows:
+            return Step(matches, Position(position.source, matches[-1]["major"], matches[-1]["minor"], seen), part.done)
         if part.next:
-            position, is_quick = part.next._replace(seen=seen), time.monotonic() - began < QUICK_S
+            position, is_quick = part.next._replace(seen=seen), time.monotonic() - started_at < QUICK_S
             pages = min(2 * pages, MAX_PAGES) if is_quick else pages
-        elif later := STARTS[SOURCES.index(position.source) + 1 :]:
-            position, pages = later[0 if len(seen) < MAX_SEEN else -1]._replace(seen=seen), FIRST_PAGES
+        elif later_passes := STARTS[SOURCES.index(position.source) + 1 :]:
+            position, pages = later_passes[0 if len(seen) < MAX_SEEN else -1]._replace(seen=seen), FIRST_PAGES
         else:
-            return Step(found, None)
-        if time.monotonic() > end:
-            return Step(found, position, part.done)
+            return Step(matches, None)
+        if time.monotonic() > deadline:
+            return Step(matches, position, part.done)
 
 
 def pending_message(database: BoundedDatabase, id: int, page: int) -> list[Row]:
@@ -188,26 +192,26 @@ def matched_by(terms: Terms, row: Row) -> str:
     )
 
 
-def _pending(database: BoundedDatabase, terms: Terms, at: Position, pages: int, rows: int) -> Step:
+def _pending(database: BoundedDatabase, terms: Terms, position: Position, pages: int, rows: int) -> Step:
     ((total,),) = database.query(statement("dashboard/dashboard/outbox_pages"))
-    end = min(at.major + pages, total)
-    bounds = {"after": f"({at.major},{at.minor})", "before": f"({end},0)"}
-    found = _matches(database, "pending", terms, rows, skipped=at.skipped, **bounds)
-    return Step(found, Position(at.source, end), end / total) if end < total else Step(found, None)
+    end = min(position.major + pages, total)
+    bounds = {"after": f"({position.major},{position.minor})", "before": f"({end},0)"}
+    matches = _matches(database, "pending", terms, rows, skipped=position.skipped, **bounds)
+    return Step(matches, Position(position.source, end), end / total) if end < total else Step(matches, None)
 
 
-def _newest_first(database: BoundedDatabase, terms: Terms, at: Position, pages: int, rows: int) -> Step:
-    highest = at.major if at.minor else at.major - 1
-    asked = {"highest": highest, "messages": pages * MESSAGES_PER_PAGE}
-    ((lowest, first, last),) = database.query(statement(f"dashboard/dashboard/range_of_{at.table}"), asked)
+def _newest_first(database: BoundedDatabase, terms: Terms, position: Position, pages: int, rows: int) -> Step:
+    highest = position.major if position.minor else position.major - 1
+    params = {"highest": highest, "messages": pages * MESSAGES_PER_PAGE}
+    ((lowest, first, last),) = database.query(statement(f"dashboard/dashboard/range_of_{position.table}"), params)
     if lowest is None:
         return Step([], None)
-    bounds = {"lowest": lowest, "highest": highest, "before": at.minor or None}
-    found = _matches(database, at.table, terms, rows, skipped=at.skipped, **bounds)
+    bounds = {"lowest": lowest, "highest": highest, "before": position.minor or None}
+    matches = _matches(database, position.table, terms, rows, skipped=position.skipped, **bounds)
     return (
-        Step(found, Position(at.source, lowest), (last - lowest) / (last - first))
+        Step(matches, Position(position.source, lowest), (last - lowest) / (last - first))
         if lowest > first
-        else Step(found, None)
+        else Step(matches, None)
     )
 
 
@@ -216,8 +220,8 @@ def _matches(database: BoundedDatabase, source: str, terms: Terms, rows: int, **
     sql = SQL(statement(f"dashboard/dashboard/search_{source}")).format(
         headers=Identifier("headers") if terms.header else NULL
     )
-    found = database.rows(sql, **terms._asdict(), **{"skipped": [], **bounds}, rows=rows)
-    for row in found:
+    matches = database.rows(sql, **terms._asdict(), **{"skipped": [], **bounds}, rows=rows)
+    for row in matches:
         attempts, errors, *_ = json.loads(row.pop("failures") or "[0, []]")
         row.update(attempts=attempts, errors=errors or [], source=source)
-    return found
+    return matches

@@ -35,14 +35,14 @@ class Server:
 
     def __init__(self, settings: Settings) -> None:
         sources = settings.sources.copy()
-        own = sources.checked(read_dashboard(sources))
-        if not any(user.password or own.proxy_header for user in own.users.values()):
+        dashboard_settings = sources.checked(read_dashboard(sources))
+        if not any(user.password or dashboard_settings.proxy_header for user in dashboard_settings.users.values()):
             raise UsageError(
                 "expected a user who can sign in to the dashboard, got none: add [dashboard.users.NAME] with a password"
             )
-        self._socket = _listen(own.address)
+        self._socket = _listen(dashboard_settings.address)
         self.port: int = self._socket.getsockname()[1]
-        self.site = Site(settings, own)
+        self.site = Site(settings, dashboard_settings)
         config = uvicorn.Config(
             application(self.site),
             http="h11",
@@ -79,7 +79,7 @@ class Server:
             thread.join(2 * STOP_TIMEOUT_S + 1)
 
     def _serve(self) -> None:
-        host = self.site.own.address.rpartition(":")[0]
+        host = self.site.config.address.rpartition(":")[0]
         log.info("dashboard is listening", code="dashboard_started", url=f"http://{host}:{self.port}/")
         with closing(self.site), self._socket:
             self._server.run([self._socket])
@@ -109,9 +109,9 @@ def _listen(address: str) -> socket.socket:
     host, port = split_address(address)
     try:
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        listening = socket.create_server((host, port), family=family)
+        listener = socket.create_server((host, port), family=family)
     except OSError as error:
         raise UsageError(f"dashboard.address: cannot listen on {address}: {error.strerror}") from error
     # Accepted connections inherit it. Without it, a page waits 40 ms for the acknowledgement of its headers.
-    listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    return listening
+    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return listener

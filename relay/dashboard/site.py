@@ -17,7 +17,7 @@ from relay.config.settings import Settings
 from relay.dashboard.access import Access, Person, csrf_token
 from relay.dashboard.actions.runner import ActionRunner
 from relay.dashboard.formats import link, templates
-from relay.dashboard.gates import Checked, costly_gates
+from relay.dashboard.gates import GateResult, costly_gates
 from relay.dashboard.queries import BackgroundValue, Panel, PanelReader, Pool
 from relay.errors import UsageError
 
@@ -26,21 +26,21 @@ NATIVE_COUNT_S = 60.0
 
 
 class Site:
-    """The settings, connection pools and caches that all dashboard requests share. `own` is the `[dashboard]` section.
+    """The settings, connection pools and caches that all dashboard requests share. `config` is the `[dashboard]` section.
     Connects only when a request needs it."""
 
-    def __init__(self, settings: Settings, own: DashboardSettings) -> None:
-        self.settings, self.own = settings, own
-        self.access = Access(own)
+    def __init__(self, settings: Settings, config: DashboardSettings) -> None:
+        self.settings, self.config = settings, config
+        self.access = Access(config)
         self.templates = templates()
-        self._last: dict[str, Panel[Any]] = {}
+        self._panel_cache: dict[str, Panel[Any]] = {}
         url, standby, operator = (self._url(key) for key in ("url", "standby_url", "operator_url"))
-        self.primary = Pool(url or settings.database_url, own.timeout, "relay_viewer")
-        self.standby = Pool(standby, own.timeout, "relay_viewer") if standby else None
-        self.operator = Pool(operator, own.timeout, "relay_operator") if operator else None
+        self.primary = Pool(url or settings.database_url, config.timeout, "relay_viewer")
+        self.standby = Pool(standby, config.timeout, "relay_viewer") if standby else None
+        self.operator = Pool(operator, config.timeout, "relay_operator") if operator else None
         self.runner = ActionRunner(operator, settings.adopt) if operator else None
         self.other_servers = {
-            name: Pool(url, own.timeout, "relay_viewer") for name, url in settings.standby_urls().items()
+            name: Pool(url, config.timeout, "relay_viewer") for name, url in settings.standby_urls().items()
         }
         self.native_counts = {
             name: BackgroundValue(partial(self._count_native, adoption), NATIVE_COUNT_S)
@@ -51,10 +51,10 @@ class Site:
             for name, adoption in settings.adopt.items()
         }
 
-    def reading(self) -> PanelReader:
-        return PanelReader(self.primary, self.standby, self._last)
+    def reader(self) -> PanelReader:
+        return PanelReader(self.primary, self.standby, self._panel_cache)
 
-    def operator_reading(self) -> PanelReader:
+    def operator_reader(self) -> PanelReader:
         """Return a reader for what `relay_viewer` may not see. Without `operator_url` it tries `url`."""
         return PanelReader(self.operator or self.primary, None, {})
 
@@ -66,29 +66,29 @@ class Site:
             pool.close()
 
     def _url(self, key: str) -> Callable[[], str] | None:
-        url = getattr(self.own, key)
+        url = getattr(self.config, key)
         return None if url is None else partial(self.settings.sources.current, ("dashboard", key), url)
 
     def _count_native(self, adoption: AdoptionSettings) -> Panel[list[KindCount]]:
-        return self.reading().panel(lambda database: count_jobs(database, adoption), name=f"native {adoption.name}")
+        return self.reader().panel(lambda database: count_jobs(database, adoption), name=f"native {adoption.name}")
 
-    def _check_gates(self, adoption: AdoptionSettings) -> Panel[list[Checked]]:
+    def _check_gates(self, adoption: AdoptionSettings) -> Panel[list[GateResult]]:
         sink = self.settings.sinks.get(adoption.sink or "")
-        return costly_gates(self.reading(), self.operator_reading(), adoption, sink)
+        return costly_gates(self.reader(), self.operator_reader(), adoption, sink)
 
 
 class Visit:
     """One HTTP request as a view sees it: the user, the parameters, and ways to read panels and render a page.
 
     Args:
-        given: the request parameters: the form of a POST, else the query string; without empty values.
+        params: the request parameters: the form of a POST, else the query string; without empty values.
     """
 
-    def __init__(self, site: Site, request: Request, person: Person | None, given: Mapping[str, str]) -> None:
-        self.site, self.request, self.given = site, request, given
+    def __init__(self, site: Site, request: Request, person: Person | None, params: Mapping[str, str]) -> None:
+        self.site, self.request, self.params = site, request, params
         self._person = person
-        self.reading = site.reading()
-        self.panel = self.reading.panel
+        self.reader = site.reader()
+        self.panel = self.reader.panel
 
     @property
     def person(self) -> Person:
@@ -109,7 +109,7 @@ class Visit:
             live: False for a page that must not refresh itself.
         """
         path = self.request.scope["path"]
-        query = {} if self.request.method == "POST" else self.given
+        query = {} if self.request.method == "POST" else self.params
         html = self.site.templates.get_template(f"{template}.html").render(
             values,
             person=self._person,
@@ -119,8 +119,8 @@ class Visit:
             given=query,
             link=self.link,
             here=lambda **changes: self.link(path, **{**query, **changes}),
-            reading=self.reading,
-            standby_lag=self.reading.standby_lag(),
+            reading=self.reader,
+            standby_lag=self.reader.standby_lag(),
             now=datetime.now(UTC),
         )
         return HTMLResponse(html, status)

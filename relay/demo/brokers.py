@@ -65,10 +65,10 @@ def _kafka(consumer: Any) -> Broker:
         return sum(consumer.get_watermark_offsets(partition, timeout=5.0)[1] for partition in partitions())
 
     def ids() -> Iterator[str]:
-        left = count()
+        unread_count = count()
         consumer.assign(partitions())
-        while left > 0 and (records := consumer.consume(1000, timeout=5.0)):
-            left -= len(records)
+        while unread_count > 0 and (records := consumer.consume(1000, timeout=5.0)):
+            unread_count -= len(records)
             yield from (short_id(dict(record.headers())["message_id"].decode()) for record in records)
 
     return Broker("Kafka topic", count, ids)
@@ -83,11 +83,13 @@ def _sqs(url: str) -> Broker:
 
     def ids() -> Iterator[str]:
         """Receive and delete all messages: SQS has no other way to list them."""
-        asked = {"MaxNumberOfMessages": 10, "MessageAttributeNames": ["message_id"]}
-        while messages := client.receive_message(QueueUrl=url, **asked).get("Messages"):
-            entries = [{"Id": str(at), "ReceiptHandle": one["ReceiptHandle"]} for at, one in enumerate(messages)]
+        params = {"MaxNumberOfMessages": 10, "MessageAttributeNames": ["message_id"]}
+        while messages := client.receive_message(QueueUrl=url, **params).get("Messages"):
+            entries = [
+                {"Id": str(index), "ReceiptHandle": message["ReceiptHandle"]} for index, message in enumerate(messages)
+            ]
             client.delete_message_batch(QueueUrl=url, Entries=entries)
-            yield from (short_id(one["MessageAttributes"]["message_id"]["StringValue"]) for one in messages)
+            yield from (short_id(message["MessageAttributes"]["message_id"]["StringValue"]) for message in messages)
 
     return Broker("SQS queue", count, ids)
 
@@ -131,10 +133,10 @@ def messages_for(sink: str, transactions: Sequence[Transaction], routes: Sequenc
     ]
 
 
-def add_up(held: Iterable[str], written: Sequence[str], rolled_back: Sequence[str]) -> Totals:
-    """Return one broker's `Totals`. The arguments are short message ids: of every copy in the broker (`held`), and of
+def add_up(broker_ids: Iterable[str], written: Sequence[str], rolled_back: Sequence[str]) -> Totals:
+    """Return one broker's `Totals`. The arguments are short message ids: of every copy in the broker (`broker_ids`), and of
     the messages for it in committed (`written`) and in `rolled_back` transactions."""
-    copies = Counter(held)
+    copies = Counter(broker_ids)
     return Totals(
         written=len(written),
         rolled_back=len(rolled_back),
@@ -145,11 +147,13 @@ def add_up(held: Iterable[str], written: Sequence[str], rolled_back: Sequence[st
     )
 
 
-def report(sums: Mapping[str, Totals]) -> None:
-    """Print `sums`, the totals by broker title, as a table. Then raise `RelayError` if any broker has lost, duplicate
+def report(broker_totals: Mapping[str, Totals]) -> None:
+    """Print `broker_totals`, the totals by broker title, as a table. Then raise `RelayError` if any broker has lost, duplicate
     or unexpected messages."""
     # Unexpected messages have no column: they show as more delivered than written.
-    print_table(TITLES, [(title, *(f"{number:,}" for number in line[:-1])) for title, line in sums.items()])
-    wrong = [title for title, line in sums.items() if not line.adds_up]
-    if wrong:
-        raise RelayError(f"it does not add up: {', '.join(wrong)}")
+    print_table(
+        TITLES, [(title, *(f"{number:,}" for number in totals[:-1])) for title, totals in broker_totals.items()]
+    )
+    failed_brokers = [title for title, totals in broker_totals.items() if not totals.adds_up]
+    if failed_brokers:
+        raise RelayError(f"it does not add up: {', '.join(failed_brokers)}")

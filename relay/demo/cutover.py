@@ -53,14 +53,14 @@ def play(database: Database, url: str, settings: Settings, stream: Any) -> None:
         RelayError: a job was lost, or ran on both sides.
     """
     adoption = settings.adopt[SINK]
-    ran: list[int] = []  # Numbers of the jobs that native workers ran.
+    native_jobs: list[int] = []  # Numbers of the jobs that native workers ran.
     paused = threading.Event()
 
     def work(stopping: threading.Event) -> None:
         with psycopg.connect(url, autocommit=True, application_name="letters") as conn:
             while not stopping.wait(WORK_INTERVAL_S):
                 if not paused.is_set():
-                    ran.extend([number for (number,) in conn.execute(statement("demo/demo/run_jobs"))])
+                    native_jobs.extend([number for (number,) in conn.execute(statement("demo/demo/run_jobs"))])
 
     def waiting() -> int:
         return count_messages(database, adoption).waiting
@@ -70,34 +70,34 @@ def play(database: Database, url: str, settings: Settings, stream: Any) -> None:
         database.run(statement("demo/demo/add_jobs"), {"first": 1, "last": JOBS})
         click.echo(f"{JOBS:,} jobs in a table, {WORKERS} existing workers; relays may take half of them")
         steps.set_share(database, adoption.name, 50, step="set")
-        wait_for(lambda: len(ran) + stream.xlen(SINK) == JOBS, "running the first jobs")
-        click.echo(f"existing workers ran {len(ran):,}, the stream has {stream.xlen(SINK):,}")
+        wait_for(lambda: len(native_jobs) + stream.xlen(SINK) == JOBS, "running the first jobs")
+        click.echo(f"existing workers ran {len(native_jobs):,}, the stream has {stream.xlen(SINK):,}")
         paused.set()
         stream.client_pause(REDIS_PAUSE_MS, all=False)
         steps.set_share(database, adoption.name, 100, step="set")
         database.run(statement("demo/demo/add_jobs"), {"first": JOBS + 1, "last": 2 * JOBS})
         wait_for(lambda: waiting() >= JOBS // 2, "moving the other jobs")
         click.echo(f"{JOBS:,} more jobs; Redis takes nothing now, so {waiting():,} wait in the relay")
-        back = roll_back(database, adoption, SINK, on_notice=click.echo, advance=lambda _: None).back
+        returned_jobs = roll_back(database, adoption, SINK, on_notice=click.echo, advance=lambda _: None).back
         stream.client_unpause()
-        click.echo(f"rolled back: {counted(back, 'job')} went back into the table, for the existing workers")
+        click.echo(f"rolled back: {counted(returned_jobs, 'job')} went back into the table, for the existing workers")
         paused.clear()
-        wait_for(lambda: len(ran) + stream.xlen(SINK) >= 2 * JOBS, "running the other jobs")
+        wait_for(lambda: len(native_jobs) + stream.xlen(SINK) >= 2 * JOBS, "running the other jobs")
         click.echo("\nThird act: a ramp raises the rollout percentage as long as the consumer finishes its jobs.")
-        jobs = _ramp(database, settings, stream, lambda: len(ran) + stream.xlen(SINK))
-        wait_for(lambda: len(ran) + stream.xlen(SINK) >= jobs, "running the last jobs")
+        jobs = _ramp(database, settings, stream, lambda: len(native_jobs) + stream.xlen(SINK))
+        wait_for(lambda: len(native_jobs) + stream.xlen(SINK) >= jobs, "running the last jobs")
     wait_for(lambda: not waiting(), "settling the last jobs")
     report = verify(database, adoption.name, settings.sinks[SINK])
     click.echo(f"verified against the stream: {report.summary()}")
     if not report.clean:
         raise RelayError("it does not add up: the ledger and the stream differ")
-    _add_up(jobs, ran, [json.loads(fields[b"payload"])[0] for _, fields in stream.xrange(SINK)])
+    _add_up(jobs, native_jobs, [json.loads(fields[b"payload"])[0] for _, fields in stream.xrange(SINK)])
 
 
-def _ramp(database: Database, settings: Settings, stream: Any, done: Callable[[], int]) -> int:
+def _ramp(database: Database, settings: Settings, stream: Any, count_handled: Callable[[], int]) -> int:
     """Play a ramp that steps back because the consumer stops, and one that ends. Returns the number of all jobs.
 
-    `done` returns how many jobs native workers have run or the stream has got.
+    `count_handled` returns how many jobs native workers have run or the stream has got.
     """
     jobs, state = 2 * JOBS, ""
     structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # The demo tells the steps in its own words.
@@ -107,10 +107,10 @@ def _ramp(database: Database, settings: Settings, stream: Any, done: Callable[[]
         for _, entries in stream.xreadgroup("consumer", "one", {SINK: ">"}):
             stream.xack(SINK, "consumer", *(entry for entry, _ in entries))
 
-    def take_round(driver: Driver, stop_at: int | None) -> bool:
+    def run_round(driver: Driver, stop_at: int | None) -> bool:
         nonlocal jobs, state
         # So few jobs are under way that only a stopped consumer lets the stream reach its limit, on any machine.
-        if jobs - done() <= RAMP_JOBS:
+        if jobs - count_handled() <= RAMP_JOBS:
             database.run(statement("demo/demo/add_jobs"), {"first": jobs + 1, "last": jobs + RAMP_JOBS})
             jobs += RAMP_JOBS
         if (share := steps.running_state(database, SINK).share) != stop_at:
@@ -121,20 +121,23 @@ def _ramp(database: Database, settings: Settings, stream: Any, done: Callable[[]
             click.echo(ramp.summary())
             rows = [[f"{number:,}" for number in tally.document().values()] for tally in ramp.progress.tallies]
             print_table(("ROLLOUT", "MOVED", "FINISHED", "FAILED", "UNKNOWN"), rows)
-        elif (new := ramp.progress.share) < share:
-            click.echo(f"the jobs of {share} % do not finish, so back to {new} %; now the consumer runs again")
-        elif new > share:
-            click.echo(f"{share} % was healthy, so on to {new} %" + "; now the consumer is stopped" * (new == stop_at))
+        elif (new_share := ramp.progress.share) < share:
+            click.echo(f"the jobs of {share} % do not finish, so back to {new_share} %; now the consumer runs again")
+        elif new_share > share:
+            click.echo(
+                f"{share} % was healthy, so on to {new_share} %"
+                + "; now the consumer is stopped" * (new_share == stop_at)
+            )
         return not ramp.is_active
 
     for shares, stop_at, expected in (((10, 50, 100), 50, "stepped_back"), ((50, 100), None, "done")):
-        ahead = [Step(share=share, seconds=0.5) for share in shares]
-        plan = Plan(steps=ahead, min_jobs=10, max_depth=3 * RAMP_JOBS, max_age=600)
+        ramp_steps = [Step(share=share, seconds=0.5) for share in shares]
+        plan = Plan(steps=ramp_steps, min_jobs=10, max_depth=3 * RAMP_JOBS, max_age=600)
         consume()
         click.echo(f"the consumer runs: relay cutover ramp {SINK} {plan.text()}" + " --restart" * (stop_at is None))
         with closing(Driver(database, settings.adopt[SINK], settings.sinks[SINK], plan, click.echo)) as driver:
             driver.begin()
-            wait_for(partial(take_round, driver, stop_at), "the ramp")
+            wait_for(partial(run_round, driver, stop_at), "the ramp")
         if state != expected:
             raise RelayError(f"expected the ramp to end as {expected}, got {state}")
     return jobs

@@ -74,9 +74,11 @@ def end(process: subprocess.Popen[bytes], ended_by: signal.Signals = signal.SIGT
 
 
 @contextmanager
-def threads(what: str, number: int, work: Callable[[threading.Event], None]) -> Iterator[Callable[[], bool]]:
-    """Run `work` in `number` threads during a `with` block. At its end, set the event that `work` was given, and wait
-    for the threads. Yields a function that returns whether any still runs. `what` names the work in errors.
+def threads(
+    description: str, thread_count: int, work: Callable[[threading.Event], None]
+) -> Iterator[Callable[[], bool]]:
+    """Run `work` in `thread_count` threads during a `with` block. At its end, set the event that `work` was given, and wait
+    for the threads. Yields a function that returns whether any still runs. `description` names the work in errors.
 
     Raises:
         RelayError: a thread failed. Raised by that function, and at the end of the block.
@@ -86,11 +88,11 @@ def threads(what: str, number: int, work: Callable[[threading.Event], None]) -> 
     def busy() -> bool:
         for run in runs:
             if run.done() and (error := run.exception()):
-                raise RelayError(f"{what} failed: {error}") from error
+                raise RelayError(f"{description} failed: {error}") from error
         return not all(run.done() for run in runs)
 
-    with ThreadPoolExecutor(number, what) as pool:
-        runs = [pool.submit(work, stopping) for _ in range(number)]
+    with ThreadPoolExecutor(thread_count, description) as pool:
+        runs = [pool.submit(work, stopping) for _ in range(thread_count)]
         try:
             yield busy
         finally:
@@ -98,8 +100,8 @@ def threads(what: str, number: int, work: Callable[[threading.Event], None]) -> 
     busy()
 
 
-def wait_for(condition: Callable[[], object], what: str) -> None:
-    """Poll until `condition` is true; an `OSError` from it means "not yet". `what` names the step in the error.
+def wait_for(condition: Callable[[], object], description: str) -> None:
+    """Poll until `condition` is true; an `OSError` from it means "not yet". `description` names the step in the error.
 
     Raises:
         RelayError: it took longer than `WAIT_TIMEOUT_S` seconds.
@@ -110,7 +112,7 @@ def wait_for(condition: Callable[[], object], what: str) -> None:
             if condition():
                 return
         if time.monotonic() > deadline:
-            raise RelayError(f"{what} took longer than {WAIT_TIMEOUT_S:g} s")
+            raise RelayError(f"{description} took longer than {WAIT_TIMEOUT_S:g} s")
         time.sleep(0.02)
 
 
@@ -176,9 +178,9 @@ class Relay:
 def relay(name: str, folder: Path, variables: Mapping[str, str], *arguments: str) -> Iterator[Relay]:
     """Run `relay run` with `arguments` during a `with` block, then kill it. `folder` holds its `relay.toml` and its
     log. Its environment is this process's without the `RELAY_` and `AWS_` variables, plus `variables`."""
-    ours = {name: value for name, value in os.environ.items() if not name.startswith(("RELAY_", "AWS_"))}
-    nowhere_else = {"NO_PROXY": LOCALHOST, "no_proxy": LOCALHOST, "AWS_EC2_METADATA_DISABLED": "true"}
-    environment = {**ours, **variables, **nowhere_else}
+    inherited_env = {name: value for name, value in os.environ.items() if not name.startswith(("RELAY_", "AWS_"))}
+    local_only_env = {"NO_PROXY": LOCALHOST, "no_proxy": LOCALHOST, "AWS_EC2_METADATA_DISABLED": "true"}
+    environment = {**inherited_env, **variables, **local_only_env}
     argv = [sys.executable, "-m", "relay", "--config", str(folder / "relay.toml"), "run", *arguments]
     log = folder / f"{name.replace(' ', '-')}.log"
     with child(argv, log, environment) as process:
@@ -190,9 +192,9 @@ def interrupt_once() -> None:
     `finally` blocks can stop its servers undisturbed."""
 
     def interrupt(number: int, frame: FrameType | None) -> None:
-        for each in _SIGNALS:
-            signal.signal(each, signal.SIG_IGN)
+        for signal_number in _SIGNALS:
+            signal.signal(signal_number, signal.SIG_IGN)
         raise KeyboardInterrupt
 
-    for each in _SIGNALS:
-        signal.signal(each, interrupt)
+    for signal_number in _SIGNALS:
+        signal.signal(signal_number, interrupt)

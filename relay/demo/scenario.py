@@ -36,7 +36,7 @@ from relay.errors import RelayError
 from relay.process.drain import is_drained
 
 WRITTEN: Final = "written"
-CAUGHT_IN: Final = {"stream", "jobs"}
+KILL_ON_CLAIM_SINKS: Final = {"stream", "jobs"}
 """The demo kills a relay at a moment when it holds a claim for one of these sinks."""
 VICTIM_SINKS: Final = ("stream", "jobs", "sqs")
 """The sinks served by the relay that the demo kills. Not kafka: what a killed relay has produced there may be produced
@@ -64,8 +64,8 @@ class Scene:
         self.database.run(statement("demo/demo/create_jobs"))
         self.redis = stack.enter_context(closing(redis.Redis.from_url(self.servers.redis)))
         self.brokers = stack.enter_context(connected(self.servers, self.redis))
-        only = [f"--sink={sink}" for sink in VICTIM_SINKS]
-        self.victim = stack.enter_context(relay("relay 1", folder, variables, *only))
+        sink_options = [f"--sink={sink}" for sink in VICTIM_SINKS]
+        self.victim = stack.enter_context(relay("relay 1", folder, variables, *sink_options))
         self.survivor = stack.enter_context(relay("relay 2", folder, variables))
         self.transactions = plan(messages)
         wait_for(self._both_run, "starting two relays")
@@ -77,8 +77,12 @@ class Scene:
 
     def messages(self, sink: str, *, rolled_back: bool = False) -> list[str]:
         """Return the short ids of the committed, or the `rolled_back`, messages written for a sink so far."""
-        done = [one for one in self.transactions if one.done and one.rolled_back is rolled_back]
-        return messages_for(sink, done, self.settings.routes)
+        transactions = [
+            transaction
+            for transaction in self.transactions
+            if transaction.done and transaction.rolled_back is rolled_back
+        ]
+        return messages_for(sink, transactions, self.settings.routes)
 
 
 def run(messages: int) -> dict[str, Totals]:
@@ -91,10 +95,12 @@ def run(messages: int) -> dict[str, Totals]:
         RelayError: the numbers do not add up, or a step failed.
     """
     click.echo("starting PostgreSQL, Redis, Kafka (librdkafka's mock cluster) and SQS (moto)")
-    began = time.monotonic()
+    started_at = time.monotonic()
     with ExitStack() as stack:
         scene = Scene(stack, messages)
-        click.echo(f"ready after {time.monotonic() - began:.1f} s: 2 relays, {len(scene.transactions)} transactions")
+        click.echo(
+            f"ready after {time.monotonic() - started_at:.1f} s: 2 relays, {len(scene.transactions)} transactions"
+        )
         _play(scene)
         totals = _add_up(scene)
         click.echo("\nSecond act: a table queue migrates gradually to a stream, and then rolls back.")
@@ -107,23 +113,27 @@ def run(messages: int) -> dict[str, Totals]:
 
 def _add_up(scene: Scene) -> dict[str, Totals]:
     click.echo("asking the brokers what they hold")
-    sums = {
+    totals_by_sink = {
         sink: add_up(broker.ids(), scene.messages(sink), scene.messages(sink, rolled_back=True))
         for sink, broker in scene.brokers.items()
     }
-    report({scene.brokers[sink].title: line for sink, line in sums.items()})
-    everywhere = set.intersection(*(set(scene.messages(sink)) for sink in sums))
-    click.echo(f"It adds up: {len(everywhere):,} messages, each inserted once, are in all {len(sums)} of them.")
-    return sums
+    report({scene.brokers[sink].title: totals for sink, totals in totals_by_sink.items()})
+    ids_in_all_brokers = set.intersection(*(set(scene.messages(sink)) for sink in totals_by_sink))
+    click.echo(
+        f"It adds up: {len(ids_in_all_brokers):,} messages, each inserted once, "
+        f"are in all {len(totals_by_sink)} of them."
+    )
+    return totals_by_sink
 
 
 def _play(scene: Scene) -> None:
     """Write the planned transactions, kill the victim relay half-way, and show the progress until the outbox is empty,
     or until `DELIVERY_TIMEOUT_S` after the last planned write."""
-    kept = [one for one in scene.transactions if not one.rolled_back]
-    totals = {WRITTEN: sum(len(one.messages) for one in kept)}
+    committed = [transaction for transaction in scene.transactions if not transaction.rolled_back]
+    totals = {WRITTEN: sum(len(transaction.messages) for transaction in committed)}
     totals |= {
-        broker.title: len(messages_for(sink, kept, scene.settings.routes)) for sink, broker in scene.brokers.items()
+        broker.title: len(messages_for(sink, committed, scene.settings.routes))
+        for sink, broker in scene.brokers.items()
     }
     half = len(scene.transactions) // 2
     deadline = time.monotonic() + scene.transactions[-1].at + DELIVERY_TIMEOUT_S
@@ -133,7 +143,7 @@ def _play(scene: Scene) -> None:
         while time.monotonic() < deadline:
             scene.survivor.check()
             drained = not busy() and is_drained(scene.database, list(sinks))
-            written = sum(len(one.messages) for one in kept if one.done)
+            written = sum(len(transaction.messages) for transaction in committed if transaction.done)
             show({WRITTEN: written} | {broker.title: broker.count() for broker in scene.brokers.values()})
             if drained:
                 return
@@ -142,17 +152,17 @@ def _play(scene: Scene) -> None:
 
     with _display(totals) as show:
         with writing(scene.servers.database, scene.transactions[:half]) as busy:
-            watch(busy, CAUGHT_IN)
+            watch(busy, KILL_ON_CLAIM_SINKS)
         with ExitStack() as second_half:
-            with _trap(scene):
+            with _force_victim_to_claim(scene):
                 busy = second_half.enter_context(writing(scene.servers.database, scene.transactions[half:]))
-                held = scene.victim.kill_while_claiming(CAUGHT_IN, scene.database)
-            _report_kill(scene, held)
+                claimed_counts = scene.victim.kill_while_claiming(KILL_ON_CLAIM_SINKS, scene.database)
+            _report_kill(scene, claimed_counts)
             watch(busy, scene.brokers)
 
 
 @contextmanager
-def _trap(scene: Scene) -> Iterator[None]:
+def _force_victim_to_claim(scene: Scene) -> Iterator[None]:
     """Suspend the surviving relay and Redis' writes during a `with` block, so that the relay to be killed claims the
     next batch for Redis and cannot finish it.
 
@@ -167,10 +177,12 @@ def _trap(scene: Scene) -> Iterator[None]:
             scene.redis.client_unpause()
 
 
-def _report_kill(scene: Scene, held: Mapping[str, int]) -> None:
-    left = ", ".join(f"{number:,} for {scene.brokers[sink].title}" for sink, number in sorted(held.items()))
-    if left:
-        _print(f"{scene.victim.name} killed with SIGKILL while it held {left}")
+def _report_kill(scene: Scene, claimed_counts: Mapping[str, int]) -> None:
+    claims_text = ", ".join(
+        f"{number:,} for {scene.brokers[sink].title}" for sink, number in sorted(claimed_counts.items())
+    )
+    if claims_text:
+        _print(f"{scene.victim.name} killed with SIGKILL while it held {claims_text}")
         _print(f"{scene.survivor.name} takes that over once the leases have run out")
     else:
         _print(f"{scene.victim.name} killed with SIGKILL between two batches: this run shows no take-over")
@@ -187,7 +199,7 @@ def _display(totals: Mapping[str, int]) -> Iterator[Callable[[Mapping[str, int]]
     columns = (TextColumn("{task.description:<15}"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
     bars = Progress(*columns)
     tasks = {name: bars.add_task(name, total=total) for name, total in totals.items()}
-    began, printed_at = time.monotonic(), -PRINT_INTERVAL_S
+    started_at, printed_at = time.monotonic(), -PRINT_INTERVAL_S
     printed: Mapping[str, int] = {}
 
     def draw(numbers: Mapping[str, int]) -> None:
@@ -196,7 +208,7 @@ def _display(totals: Mapping[str, int]) -> Iterator[Callable[[Mapping[str, int]]
 
     def print_line(numbers: Mapping[str, int]) -> None:
         nonlocal printed, printed_at
-        seconds = time.monotonic() - began
+        seconds = time.monotonic() - started_at
         if numbers != printed and (seconds - printed_at >= PRINT_INTERVAL_S or numbers == totals):
             counts = (f"{name} {number:,}/{totals[name]:,}" for name, number in numbers.items())
             click.echo(f"{seconds:5.1f} s  {', '.join(counts)}")

@@ -58,8 +58,8 @@ def _message(number: int) -> Event:
         key = f"customer-{customer}"
         return Event(kind="OrderPlaced", payload=[order], key=key, headers={"queue": "orders"}, message_id=uuid4())
     if number % 2:
-        to = random.choice(("default", "mailers"))
-        return Event(kind="SendReceipt", payload=[number, "de"], headers={"queue": to}, message_id=uuid4())
+        queue = random.choice(("default", "mailers"))
+        return Event(kind="SendReceipt", payload=[number, "de"], headers={"queue": queue}, message_id=uuid4())
     article = number % 97
     payload = {"article": article, "by": -1}
     return Event(kind="StockChanged", payload=payload, key=f"article-{article}", message_id=uuid4())
@@ -72,12 +72,12 @@ def writing(url: str, transactions: Sequence[Transaction]) -> AbstractContextMan
 
     Yields and raises as `threads` does.
     """
-    todo, began = iter(transactions), time.monotonic() - transactions[0].at
+    unwritten_transactions, started_at = iter(transactions), time.monotonic() - transactions[0].at
 
     def write(stopping: threading.Event) -> None:
         with psycopg.connect(url, autocommit=True) as connection:
-            for transaction in todo:
-                if stopping.wait(transaction.at - (time.monotonic() - began)):
+            for transaction in unwritten_transactions:
+                if stopping.wait(transaction.at - (time.monotonic() - started_at)):
                     return
                 with connection.transaction(force_rollback=transaction.rolled_back):
                     publish_many(connection, transaction.messages)

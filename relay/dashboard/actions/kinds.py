@@ -39,9 +39,9 @@ messages, whose further fate the action's page reports."""
 
 
 class Count(NamedTuple):
-    things: int
+    target_count: int
     is_exact: bool
-    chosen: Selection
+    selection: Selection
 
 
 class Request(NamedTuple):
@@ -79,204 +79,213 @@ def _count(database: BoundedDatabase, name: str, params: Mapping[str, Any], colu
     return len(page.rows), is_exact, [row[column] for row in page.rows]
 
 
-def _selected(text: str) -> tuple[int, bool, list[int]]:
+def _parse_selected_ids(text: str) -> tuple[int, bool, list[int]]:
     ids = sorted(set(map(lists.number, text.split(","))))
     return len(ids), True, ids
 
 
-def _count_dead(database: BoundedDatabase, given: Mapping[str, str]) -> Count:
-    params = lists.dead_filter(given)
-    if "id" in given:
-        things, is_exact, ids = _selected(given["id"])
+def _count_dead(database: BoundedDatabase, form: Mapping[str, str]) -> Count:
+    params = lists.dead_filter(form)
+    if "id" in form:
+        target_count, is_exact, ids = _parse_selected_ids(form["id"])
     else:
-        things, is_exact, ids = _count(database, "dead", params, "id")
+        target_count, is_exact, ids = _count(database, "dead", params, "id")
     # By time, not by id: an old message can die later, and a requeued one can die again.
     until = dead.resolve_time(database, timedelta())
-    return Count(things, is_exact, {**params, "ids": ids if is_exact else None, "until": until})
+    return Count(target_count, is_exact, {**params, "ids": ids if is_exact else None, "until": until})
 
 
-def _count_live(database: BoundedDatabase, given: Mapping[str, str]) -> Count:
-    params = lists.live_filter(given)
-    last = messages.written_by_now(database, messages.Filters()).last
-    if "id" in given:
-        things, is_exact, ids = _selected(given["id"])
+def _count_live(database: BoundedDatabase, form: Mapping[str, str]) -> Count:
+    params = lists.live_filter(form)
+    last_id = messages.written_by_now(database, messages.Filters()).last
+    if "id" in form:
+        target_count, is_exact, ids = _parse_selected_ids(form["id"])
     else:
-        things, is_exact, ids = _count(database, "messages", params, "id")
+        target_count, is_exact, ids = _count(database, "messages", params, "id")
     del params["index"]
-    return Count(things, is_exact, {**params, "ids": ids if is_exact else None, "last": None if is_exact else last})
+    return Count(
+        target_count, is_exact, {**params, "ids": ids if is_exact else None, "last": None if is_exact else last_id}
+    )
 
 
-def _count_scheduled(database: BoundedDatabase, given: Mapping[str, str]) -> Count:
-    if given.get("state") not in ("later", "retrying"):
+def _count_scheduled(database: BoundedDatabase, form: Mapping[str, str]) -> Count:
+    if form.get("state") not in ("later", "retrying"):
         raise UsageError("expected the state later or retrying: other messages do not wait for a time")
-    return _count_live(database, given)
+    return _count_live(database, form)
 
 
-def _count_jobs(database: BoundedDatabase, given: Mapping[str, str]) -> Count:
+def _count_jobs(database: BoundedDatabase, form: Mapping[str, str]) -> Count:
     try:
-        filters = messages.Filters(message_ids=[UUID(given.get("message_id", ""))], sink=_sink(given))
+        filters = messages.Filters(message_ids=[UUID(form.get("message_id", ""))], sink=_sink(form))
     except ValueError:
         raise UsageError("expected the message_id of a running job") from None
     jobs = [(job.relay, job.number) for job in running.listed(database, filters)]
     return Count(len(jobs), True, {"jobs": jobs})
 
 
-def _count_keys(database: BoundedDatabase, given: Mapping[str, str]) -> Count:
-    """Select and count the blocked keys of the `sink` in `given`, or only the one with its `digest`. The selection
+def _count_keys(database: BoundedDatabase, form: Mapping[str, str]) -> Count:
+    """Select and count the blocked keys of the `sink` in `form`, or only the one with its `digest`. The selection
     lists at most `MAX_COUNT` keys. It is never a filter, which could not exclude keys that are blocked later."""
-    sink = _sink(given)
-    if "digest" not in given:
+    sink = _sink(form)
+    if "digest" not in form:
         digests = _count(database, "keys", {"sink": sink, "everything": False, "most_waiting": 0}, "digest")[2]
-    elif re.fullmatch("[0-9a-f]{64}", given["digest"]):
-        digests = [given["digest"]]
+    elif re.fullmatch("[0-9a-f]{64}", form["digest"]):
+        digests = [form["digest"]]
     else:
         raise UsageError("expected the digest of a key, 64 hexadecimal digits")
     digests = digests[:MAX_COUNT]
     return Count(len(digests), True, {"sink": sink, "digests": digests})
 
 
-def _count_sink(_: BoundedDatabase, given: Mapping[str, str]) -> Count:
-    return Count(1, True, {"sink": _sink(given)})
+def _count_sink(_: BoundedDatabase, form: Mapping[str, str]) -> Count:
+    return Count(1, True, {"sink": _sink(form)})
 
 
-def _count_schedule(_: BoundedDatabase, given: Mapping[str, str]) -> Count:
-    return Count(1, True, {"schedule": given.get("schedule", "")})
+def _count_schedule(_: BoundedDatabase, form: Mapping[str, str]) -> Count:
+    return Count(1, True, {"schedule": form.get("schedule", "")})
 
 
-def _count_hold(_: BoundedDatabase, given: Mapping[str, str]) -> Count:
-    return Count(1, True, {"ids": [lists.number(given.get("hold", ""))]})
+def _count_hold(_: BoundedDatabase, form: Mapping[str, str]) -> Count:
+    return Count(1, True, {"ids": [lists.number(form.get("hold", ""))]})
 
 
-def _count_new_hold(database: BoundedDatabase, given: Mapping[str, str]) -> Count:
-    if not given.keys() & {"kind", "key", "header"}:
+def _count_new_hold(database: BoundedDatabase, form: Mapping[str, str]) -> Count:
+    if not form.keys() & {"kind", "key", "header"}:
         raise UsageError("expected a kind, a key or a header, got none. To stop a whole sink, pause it")
-    chosen: Selection = {name: given.get(name) for name in ("sink", "kind", "key")}
-    if chosen["sink"] not in (None, *(sink["name"] for sink in database.rows(statement("dashboard/dashboard/sinks")))):
+    selection: Selection = {name: form.get(name) for name in ("sink", "kind", "key")}
+    if selection["sink"] not in (
+        None,
+        *(sink["name"] for sink in database.rows(statement("dashboard/dashboard/sinks"))),
+    ):
         raise UsageError("expected a sink that is configured")
-    terms = search.read_terms(given.get("header", ""))
-    if "header" in given and terms.header is None:
+    terms = search.read_terms(form.get("header", ""))
+    if "header" in form and terms.header is None:
         raise UsageError("expected the header as NAME=VALUE")
     try:
-        seconds = parse_duration(given["for"]) if "for" in given else None
+        seconds = parse_duration(form["for"]) if "for" in form else None
     except ValueError as error:
         raise UsageError(f"for: expected {error}") from None
-    if readings := ambiguity(given.get("for")):
-        raise UsageError(f"for: {readings}")
+    if ambiguity_text := ambiguity(form.get("for")):
+        raise UsageError(f"for: {ambiguity_text}")
     if seconds == 0:
         raise UsageError("for: expected more than 0")
-    chosen |= {"header": terms.header, "header_values": terms.header_values}
-    return Count(1, True, {"filters": chosen, "seconds": seconds, "since": dead.resolve_time(database, timedelta())})
+    selection |= {"header": terms.header, "header_values": terms.header_values}
+    return Count(1, True, {"filters": selection, "seconds": seconds, "since": dead.resolve_time(database, timedelta())})
 
 
-def _count_cutover(database: BoundedDatabase, given: Mapping[str, str]) -> Count:
-    state = steps.read_state(database, given.get("adoption", ""))
+def _count_cutover(database: BoundedDatabase, form: Mapping[str, str]) -> Count:
+    state = steps.read_state(database, form.get("adoption", ""))
     if state is None or state.finished_at:
         raise UsageError("expected the adoption of a cut-over that is running")
-    return Count(1, True, {"adoption": given["adoption"], "share": 0})
+    return Count(1, True, {"adoption": form["adoption"], "share": 0})
 
 
-def _count_share(database: BoundedDatabase, given: Mapping[str, str]) -> Count:
-    if not (share := re.fullmatch(r"\s*(100|[0-9]{1,2})\s*%?\s*", given.get("share", ""))):
+def _count_share(database: BoundedDatabase, form: Mapping[str, str]) -> Count:
+    if not (share := re.fullmatch(r"\s*(100|[0-9]{1,2})\s*%?\s*", form.get("share", ""))):
         raise UsageError("expected a rollout percentage, which is a whole number from 0 to 100")
-    return Count(1, True, _count_cutover(database, given).chosen | {"share": int(share[1])})
+    return Count(1, True, _count_cutover(database, form).selection | {"share": int(share[1])})
 
 
-def _count_rollback(database: BoundedDatabase, given: Mapping[str, str]) -> Count:
-    ((may, role),) = database.query(statement("dashboard/dashboard/may_roll_back"))
-    if not may:
+def _count_rollback(database: BoundedDatabase, form: Mapping[str, str]) -> Count:
+    ((is_allowed, role),) = database.query(statement("dashboard/dashboard/may_roll_back"))
+    if not is_allowed:
         raise UsageError(
             "Nothing was changed. A rollback writes to the jobs table, so it needs the privileges of a relay: "
             f"grant relay_worker to {role}. Without them, pause the cut-over here, and run relay cutover rollback"
         )
-    return _count_cutover(database, given)
+    return _count_cutover(database, form)
 
 
-def _sink(given: Mapping[str, str]) -> str:
-    if "sink" not in given:
+def _sink(form: Mapping[str, str]) -> str:
+    if "sink" not in form:
         raise UsageError("expected a sink")
-    return given["sink"]
+    return form["sink"]
 
 
-def _requeue(database: Database, chosen: Selection, _: Request) -> Batches:
-    for page in dead.pages(database, dead.Filters(**chosen)):
+def _requeue(database: Database, selection: Selection, _: Request) -> Batches:
+    for page in dead.pages(database, dead.Filters(**selection)):
         batch = dead.requeue(database, [message.id for message in page])
-        stayed = {"duplicate": batch.duplicates, "locked": batch.locked}
-        yield {"changed": len(batch.ids), **stayed, "followed": batch.messages}
+        skipped_counts = {"duplicate": batch.duplicates, "locked": batch.locked}
+        yield {"changed": len(batch.ids), **skipped_counts, "followed": batch.messages}
 
 
-def _discard(database: Database, chosen: Selection, _: Request) -> Batches:
-    for page in dead.pages(database, dead.Filters(**chosen)):
+def _discard(database: Database, selection: Selection, _: Request) -> Batches:
+    for page in dead.pages(database, dead.Filters(**selection)):
         batch = dead.discard(database, [message.id for message in page])
         yield {"changed": len(batch.ids), "still_blocked": len(batch.blocked)}
 
 
-def _change(what: messages.Operation, database: Database, chosen: Selection, _: Request) -> Batches:
-    filters = messages.Filters(**{name: value for name, value in chosen.items() if value is not None})
-    for fates in messages.change(database, filters, what):
-        yield {str(fate): things for fate, things in fates.items()}
+def _change(operation: messages.Operation, database: Database, selection: Selection, _: Request) -> Batches:
+    filters = messages.Filters(**{name: value for name, value in selection.items() if value is not None})
+    for outcomes in messages.change(database, filters, operation):
+        yield {str(outcome): target_count for outcome, target_count in outcomes.items()}
 
 
-def _stop_jobs(database: Database, chosen: Selection, _: Request) -> Batches:
-    for relay, number in chosen["jobs"]:
+def _stop_jobs(database: Database, selection: Selection, _: Request) -> Batches:
+    for relay, number in selection["jobs"]:
         yield {"changed" if running.cancel(database, relay, number) else "ended": 1}
 
 
-def _release_keys(database: Database, chosen: Selection, _: Request) -> Batches:
-    digests = [bytes.fromhex(digest) for digest in chosen["digests"]]
+def _release_keys(database: Database, selection: Selection, _: Request) -> Batches:
+    digests = [bytes.fromhex(digest) for digest in selection["digests"]]
     for start in range(0, len(digests), KEYS_AT_ONCE):
-        some = digests[start : start + KEYS_AT_ONCE]
-        yield {"changed": len(keys.release(database, sink=chosen["sink"], keys=None, digests=some))}
+        batch = digests[start : start + KEYS_AT_ONCE]
+        yield {"changed": len(keys.release(database, sink=selection["sink"], keys=None, digests=batch))}
 
 
-def _pause(database: Database, chosen: Selection, request: Request) -> Batches:
-    yield {"changed": int(pause.pause(database, chosen["sink"], request.reason or ""))}
+def _pause(database: Database, selection: Selection, request: Request) -> Batches:
+    yield {"changed": int(pause.pause(database, selection["sink"], request.reason or ""))}
 
 
-def _resume(database: Database, chosen: Selection, _: Request) -> Batches:
-    before = pause.resume(database, chosen["sink"])
-    yield {"changed": int(before is not None and before[0] is not None)}
+def _resume(database: Database, selection: Selection, _: Request) -> Batches:
+    previous_pause = pause.resume(database, selection["sink"])
+    yield {"changed": int(previous_pause is not None and previous_pause[0] is not None)}
 
 
-def _pause_schedule(database: Database, chosen: Selection, request: Request) -> Batches:
-    schedules.pause(database, chosen["schedule"], request.reason or "")
+def _pause_schedule(database: Database, selection: Selection, request: Request) -> Batches:
+    schedules.pause(database, selection["schedule"], request.reason or "")
     yield {"changed": 1}
 
 
-def _resume_schedule(database: Database, chosen: Selection, _: Request) -> Batches:
-    yield {"changed": int(schedules.resume(database, chosen["schedule"]) is not None)}
+def _resume_schedule(database: Database, selection: Selection, _: Request) -> Batches:
+    yield {"changed": int(schedules.resume(database, selection["schedule"]) is not None)}
 
 
-def _run_schedule(database: Database, chosen: Selection, _: Request) -> Batches:
-    yield {"changed" if schedules.run_now(database, chosen["schedule"]).message_id else "not_written": 1}
+def _run_schedule(database: Database, selection: Selection, _: Request) -> Batches:
+    yield {"changed" if schedules.run_now(database, selection["schedule"]).message_id else "not_written": 1}
 
 
-def _hold(database: Database, chosen: Selection, request: Request) -> Batches:
+def _hold(database: Database, selection: Selection, request: Request) -> Batches:
     # An action that is resumed has made its hold already.
-    made = database.query(
+    existing_holds = database.query(
         statement("dashboard/dashboard/same_hold"),
-        chosen["filters"] | {"since": chosen["since"], "reason": request.reason},
+        selection["filters"] | {"since": selection["since"], "reason": request.reason},
     )
-    filters = messages.Filters(**chosen["filters"])
-    hold = made[0][0] if made else holds.begin(database, filters, request.reason or "", chosen["seconds"])
-    yield {"changed": int(not made)}
+    filters = messages.Filters(**selection["filters"])
+    hold = (
+        existing_holds[0][0]
+        if existing_holds
+        else holds.begin(database, filters, request.reason or "", selection["seconds"])
+    )
+    yield {"changed": int(not existing_holds)}
     for parked in holds.park(database, hold, holds.due(database, filters)[1]):
         yield {"parked": parked}
 
 
-def _release_hold(database: Database, chosen: Selection, _: Request) -> Batches:
-    yield {"changed": len(holds.end(database, chosen["ids"]))}
+def _release_hold(database: Database, selection: Selection, _: Request) -> Batches:
+    yield {"changed": len(holds.end(database, selection["ids"]))}
 
 
-def _set_share(step: str, database: Database, chosen: Selection, request: Request) -> Batches:
-    line = steps.set_share(database, chosen["adoption"], chosen["share"], step=step)
+def _set_share(step: str, database: Database, selection: Selection, request: Request) -> Batches:
+    log_entry = steps.set_share(database, selection["adoption"], selection["share"], step=step)
     yield {"changed": 1}
     # The warnings are dropped, because the page itself warns of a missing trigger.
-    if adoption := request.adoptions.get(chosen["adoption"]):
-        after_share_change(database, adoption, line, _ignore, with_head_start=chosen["share"] > 0)
+    if adoption := request.adoptions.get(selection["adoption"]):
+        after_share_change(database, adoption, log_entry, _ignore, with_head_start=selection["share"] > 0)
 
 
-def _roll_back(database: Database, chosen: Selection, request: Request) -> Batches:
-    adoption = request.adoptions.get(chosen["adoption"])
+def _roll_back(database: Database, selection: Selection, request: Request) -> Batches:
+    adoption = request.adoptions.get(selection["adoption"])
     if adoption is None or adoption.sink is None:
         raise UsageError("Nothing was changed: the dashboard's configuration does not have this adoption")
 

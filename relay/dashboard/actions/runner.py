@@ -19,7 +19,7 @@ from relay.database.connection import Database
 from relay.errors import RelayError, UsageError
 from relay.runtime.log import log
 
-VALID_S: Final = 15 * 60.0
+CONFIRMATION_TIMEOUT_S: Final = 15 * 60.0
 """Seconds within which an operator can confirm an action after its targets were counted."""
 INTERRUPTED_AFTER_S: Final = 30.0
 """Seconds without progress after which an action is shown as interrupted."""
@@ -34,7 +34,7 @@ def read_actions(
 ) -> list[Row]:
     """Return a list with the operator action `id`, or else with up to `rows` confirmed actions, newest first, whose ids
     are below `after`. Actions of a kind that this release lacks are left out. Raises as `Database.query` does."""
-    params = {"id": id, "after": after, "rows": rows, "valid": VALID_S, "silence": INTERRUPTED_AFTER_S}
+    params = {"id": id, "after": after, "rows": rows, "valid": CONFIRMATION_TIMEOUT_S, "silence": INTERRUPTED_AFTER_S}
     return [
         {**row, "filter": json.loads(row["filter"]), "outcome": json.loads(row["outcome"]), "kind": KINDS[row["name"]]}
         for row in database.rows(statement("dashboard/dashboard/read_action"), **params)
@@ -78,26 +78,26 @@ class ActionRunner:
     def close(self) -> None:
         """Tell every running action to stop after its current batch, and wait up to `STOP_TIMEOUT_S` for that."""
         self._closing.set()
-        end = time.monotonic() + STOP_TIMEOUT_S
+        deadline = time.monotonic() + STOP_TIMEOUT_S
         for thread in self._threads:
-            thread.join(max(end - time.monotonic(), 0))
+            thread.join(max(deadline - time.monotonic(), 0))
 
     def _run(self, identity: dict[str, Any], row: Row, person: str) -> None:
         database = Database(
             self._url, timeout=STATEMENT_TIMEOUT_S, name="relay dashboard action", brief=True, needs="relay_operator"
         )
         with closing(database):
-            end: dict[str, Any] = {"finished": False, "error": None}
+            result: dict[str, Any] = {"finished": False, "error": None}
             try:
-                end["finished"] = self._work(database, identity, row, person)
+                result["finished"] = self._work(database, identity, row, person)
             except RelayError as error:
-                end["error"] = describe_problem(error)
+                result["error"] = describe_problem(error)
                 log.warning(
-                    "action stopped", code="dashboard_action_failed", action=identity["id"], reason=end["error"]
+                    "action stopped", code="dashboard_action_failed", action=identity["id"], reason=result["error"]
                 )
             # If this fails too, the action is shown as interrupted after `INTERRUPTED_AFTER_S`.
             with suppress(RelayError):
-                database.run(statement("dashboard/dashboard/end_action"), identity | end)
+                database.run(statement("dashboard/dashboard/end_action"), identity | result)
 
     def _work(self, database: Database, identity: dict[str, Any], row: Row, person: str) -> bool:
         """Run the action, storing its progress after each batch. Return False if it was stopped before its end."""
@@ -108,17 +108,17 @@ class ActionRunner:
             params["ids"] = json.loads(row["chosen"])["ids"]
             del params["id"]
 
-        def report(more: Mapping[str, int]) -> bool:
+        def report(counts: Mapping[str, int]) -> bool:
             return database.query(
-                statement("dashboard/dashboard/report_action"), {**identity, "more": json.dumps(more)}
+                statement("dashboard/dashboard/report_action"), {**identity, "more": json.dumps(counts)}
             ) == [(True,)]
 
         with audit.acting(kind.command, params, row["reason"], user=person):
             for batch in kind.run(database, json.loads(row["chosen"]), Request(row["reason"], self._adoptions, report)):
-                more = {fate: things for fate, things in batch.items() if fate != "followed"}
+                counts = {outcome: count for outcome, count in batch.items() if outcome != "followed"}
                 if batch.get("followed"):
                     followed = {"messages": json.dumps(batch["followed"], default=str)}
                     database.run(statement("dashboard/dashboard/follow_messages"), identity | followed)
-                if not report(more) or self._closing.is_set():
+                if not report(counts) or self._closing.is_set():
                     return False
         return True

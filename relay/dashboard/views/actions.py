@@ -17,7 +17,7 @@ from relay.admin.requeue_outcome import requeue_outcome
 from relay.basics.statements import statement
 from relay.dashboard import lists, search
 from relay.dashboard.actions.kinds import KINDS, MAX_COUNT, OUTCOME_LABELS
-from relay.dashboard.actions.runner import VALID_S, ActionRunner, read_actions
+from relay.dashboard.actions.runner import CONFIRMATION_TIMEOUT_S, ActionRunner, read_actions
 from relay.dashboard.causes import blocking_dead
 from relay.dashboard.queries import BoundedDatabase, Panel, Row
 from relay.dashboard.site import Visit
@@ -28,27 +28,27 @@ MAX_REASON_LENGTH = 500
 
 
 def listed(visit: Visit) -> Response:
-    after = visit.given.get("after")
+    after = visit.params.get("after")
     actions = visit.panel(lambda database: read_actions(database, after=after, rows=lists.ROWS), primary=True)
     return visit.render("actions", actions=actions, rows=lists.ROWS)
 
 
 def show(visit: Visit, problem: str | None = None) -> Response:
-    found = visit.panel(lambda database: read_actions(database, id=_id(visit)), primary=True)
-    if found.value == []:
+    panel = visit.panel(lambda database: read_actions(database, id=_id(visit)), primary=True)
+    if panel.value == []:
         return visit.refuse(404, "No such action", "Actions are kept for 30 days, unconfirmed ones for a day.")
-    action = found.value[0] if found.value else None
-    discarded = action["filter"].get("id") if action and action["name"] == "discard" else None
-    blocks = blocking_dead(visit, list(map(lists.number, discarded.split(",")))) if discarded else {}
+    action = panel.value[0] if panel.value else None
+    discarded_ids = action["filter"].get("id") if action and action["name"] == "discard" else None
+    blocks = blocking_dead(visit, list(map(lists.number, discarded_ids.split(",")))) if discarded_ids else {}
     requeued: Panel[dict[str, Any]] = Panel()
     if action and action["followed"] and action["state"] != "running":
-        requeued = visit.site.operator_reading().panel(partial(_requeued, visit, action))
+        requeued = visit.site.operator_reader().panel(partial(_requeued, visit, action))
     return visit.render(
         "action",
         400 if problem else 200,
         live=False,
         id=_id(visit),
-        found=Panel(action, found.problem),
+        found=Panel(action, panel.problem),
         phrase=action and _phrase(action),
         problem=problem,
         fates=OUTCOME_LABELS,
@@ -61,52 +61,52 @@ def show(visit: Visit, problem: str | None = None) -> Response:
 def count(visit: Visit) -> Response:
     """Count an action's targets and ask for a confirmation. With the parameter `now`, an action on one message
     that the form names is done at once, unless it cannot be undone."""
-    name, given = visit.given.get("action", ""), visit.given
+    name, form = visit.params.get("action", ""), visit.params
     if name not in KINDS:
         raise UsageError(f"expected one of these actions: {', '.join(KINDS)}")
-    params = {key: given[key] for key in KINDS[name].filters if key in given}
-    if "now" in given and "id" not in params:
+    params = {key: form[key] for key in KINDS[name].filters if key in form}
+    if "now" in form and "id" not in params:
         # Without an id, the action would take all that match.
         raise UsageError("Nothing was changed. Select at least one message.")
     header = search.read_terms(params.get("header", "")).header
-    if header and (refusal := search.header_refusal(header, visit.person.payloads, visit.site.own.masks)):
+    if header and (refusal := search.header_refusal(header, visit.person.payloads, visit.site.config.masks)):
         raise UsageError(f"Nothing was changed: {refusal}.")
-    with _operating(visit) as (database, runner):
-        things, is_exact, chosen = KINDS[name].count(database, params)
-        texts = {"filter": json.dumps(params, ensure_ascii=False), "chosen": json.dumps(chosen, ensure_ascii=False)}
-        facts = {"name": name, "counted": things, "is_exact": is_exact, "person": visit.person.name}
-        ((action,),) = database.query(statement("dashboard/dashboard/propose_action"), texts | facts)
-        if "now" in given and things == 1 and not KINDS[name].destroys:
+    with _operator_connection(visit) as (database, runner):
+        target_count, is_exact, selection = KINDS[name].count(database, params)
+        texts = {"filter": json.dumps(params, ensure_ascii=False), "chosen": json.dumps(selection, ensure_ascii=False)}
+        metadata = {"name": name, "counted": target_count, "is_exact": is_exact, "person": visit.person.name}
+        ((action,),) = database.query(statement("dashboard/dashboard/propose_action"), texts | metadata)
+        if "now" in form and target_count == 1 and not KINDS[name].destroys:
             _start(database, runner, action, visit.person.name, None)
     return _to_page(visit, action)
 
 
 def confirm(visit: Visit) -> Response:
     action, person = _id(visit), visit.person.name
-    reason = one_line(cut(visit.given.get("reason", ""), MAX_REASON_LENGTH)) or None
-    with _operating(visit) as (database, runner):
-        found = read_actions(database, id=action)
-        problem = found and _confirmation_problem(found[0], person, visit.given.get("phrase", ""), reason)
-        if found and not problem:
+    reason = one_line(cut(visit.params.get("reason", ""), MAX_REASON_LENGTH)) or None
+    with _operator_connection(visit) as (database, runner):
+        actions = read_actions(database, id=action)
+        problem = actions and _confirmation_problem(actions[0], person, visit.params.get("phrase", ""), reason)
+        if actions and not problem:
             _start(database, runner, action, person, reason)
     return show(visit, problem) if problem else _to_page(visit, action)
 
 
 def stop(visit: Visit) -> Response:
-    ended = {"id": _id(visit), "runner": None, "finished": False, "error": f"Stopped by {visit.person.name}."}
-    with _operating(visit) as (database, _):
-        database.query(statement("dashboard/dashboard/end_action"), ended)
+    params = {"id": _id(visit), "runner": None, "finished": False, "error": f"Stopped by {visit.person.name}."}
+    with _operator_connection(visit) as (database, _):
+        database.query(statement("dashboard/dashboard/end_action"), params)
     return _to_page(visit, _id(visit))
 
 
 def resume(visit: Visit) -> Response:
-    with _operating(visit) as (database, runner):
+    with _operator_connection(visit) as (database, runner):
         runner.start(database, _id(visit), visit.person.name)
     return _to_page(visit, _id(visit))
 
 
 def _start(database: BoundedDatabase, runner: ActionRunner, action: int, person: str, reason: str | None) -> None:
-    params = {"id": action, "person": person, "reason": reason, "valid": VALID_S}
+    params = {"id": action, "person": person, "reason": reason, "valid": CONFIRMATION_TIMEOUT_S}
     if database.query(statement("dashboard/dashboard/confirm_action"), params):
         runner.start(database, action, person)
 
@@ -119,28 +119,28 @@ def _phrase(action: Row) -> str | None:
     return f"{action['name']} {action['counted'] if action['is_exact'] else 'all'}"
 
 
-def _confirmation_problem(action: Row, person: str, typed: str, reason: str | None) -> str | None:
+def _confirmation_problem(action: Row, person: str, typed_phrase: str, reason: str | None) -> str | None:
     if action["person"] != person:
         return "Only the operator who asked for this count can confirm it."
     phrase = _phrase(action)
-    if phrase and typed.lower().replace(",", "").split() != phrase.split():
+    if phrase and typed_phrase.lower().replace(",", "").split() != phrase.split():
         return f"Nothing was changed. Type exactly: {phrase}"
     return "Nothing was changed. Give a reason." if action["kind"].needs_reason and not reason else None
 
 
 def _requeued(visit: Visit, action: Row, database: BoundedDatabase) -> dict[str, Any]:
     """Return the ids of the messages that `action` requeued and follows, and what has become of them."""
-    stored = database.query(statement("dashboard/dashboard/followed_messages"), {"id": action["id"]})[0][0]
+    messages_json = database.query(statement("dashboard/dashboard/followed_messages"), {"id": action["id"]})[0][0]
     messages = [
         RequeuedMessage(id, sink, UUID(message_id), datetime.fromisoformat(died_at), *flags)
-        for id, sink, message_id, died_at, *flags in json.loads(stored)
+        for id, sink, message_id, died_at, *flags in json.loads(messages_json)
     ]
     outcome = requeue_outcome(database, messages, action["confirmed_at"].isoformat(), visit.site.settings.sinks)
     return {"ids": [message.id for message in messages], "outcome": outcome}
 
 
 @contextmanager
-def _operating(visit: Visit) -> Iterator[tuple[BoundedDatabase, ActionRunner]]:
+def _operator_connection(visit: Visit) -> Iterator[tuple[BoundedDatabase, ActionRunner]]:
     pool, runner = visit.site.operator, visit.site.runner
     if pool is None or runner is None:
         raise UsageError("this dashboard is read-only")

@@ -20,7 +20,7 @@ from relay.errors import RelayError, UsageError
 from relay.runtime.log import log
 from relay.runtime.terminal import shown
 
-BYTES: Final = {"text": 64 * 1024, "raw": 16 * 1024, "download": 2**20}
+MAX_PAYLOAD_BYTES: Final = {"text": 64 * 1024, "raw": 16 * 1024, "download": 2**20}
 """The most bytes of a payload that are read, for each value of the parameter `show`."""
 FOLD_LINES, FOLD_CHARACTERS = 25, 2500
 """A text of more than twice as many lines or characters is folded after this many."""
@@ -54,63 +54,74 @@ def dead_message(visit: Visit) -> Response:
 
 
 def live_message(visit: Visit) -> Response:
-    place = re.fullmatch(r"\(([0-9]{1,10}),[0-9]{1,5}\)", visit.given.get("place", ""))
-    if not place:
+    ctid = re.fullmatch(r"\(([0-9]{1,10}),[0-9]{1,5}\)", visit.params.get("place", ""))
+    if not ctid:
         raise UsageError("expected the place of the message, as in the links of the list")
-    return _message(visit, int(place[1]))
+    return _message(visit, int(ctid[1]))
 
 
 def _message(visit: Visit, page: int | None) -> Response:
     """Show the dead message of the URL's id, or else the pending one in this page of `relay.outbox`."""
-    id, way = lists.number(visit.request.path_params["id"]), visit.given.get("show")
-    if way is not None and way not in BYTES:
-        raise UsageError(f"expected one of these for show: {', '.join(BYTES)}")
-    if way and visit.person.payloads == "none":
+    id, display_mode = lists.number(visit.request.path_params["id"]), visit.params.get("show")
+    if display_mode is not None and display_mode not in MAX_PAYLOAD_BYTES:
+        raise UsageError(f"expected one of these for show: {', '.join(MAX_PAYLOAD_BYTES)}")
+    if display_mode and visit.person.payloads == "none":
         return visit.refuse(403, "Refused", "Your user may not see payloads.")
-    found = visit.panel(
+    panel = visit.panel(
         lambda database: (
             search.dead_message(database, id) if page is None else search.pending_message(database, id, page)
         )
     )
-    if found.value == []:
-        fate = "It was requeued or discarded." if page is None else "It was delivered, or has changed its state."
-        return visit.render("refused", 404, title=f"Message {id} is not here", text=fate, search=id)
-    contents = _contents(visit, id, found.value[0]["place"], BYTES[way]) if way and found.value else Panel[Contents]()
-    if way == "download" and contents.value:
+    if panel.value == []:
+        explanation = "It was requeued or discarded." if page is None else "It was delivered, or has changed its state."
+        return visit.render("refused", 404, title=f"Message {id} is not here", text=explanation, search=id)
+    contents = (
+        _contents(visit, id, panel.value[0]["place"], MAX_PAYLOAD_BYTES[display_mode])
+        if display_mode and panel.value
+        else Panel[Contents]()
+    )
+    if display_mode == "download" and contents.value:
         return _download(visit, id, contents.value)
-    texts = {name: _fold(text) for name, text in _texts(contents.value, way).items()} if contents.value else {}
-    causes = message_values(visit, found.value or [])
-    failures = _failures(visit, id, found.value[0]["place"], contents) if found.value else Panel[Failures]()
-    values: dict[str, Any] = {"found": found, "contents": contents, "texts": texts, "failures": failures}
+    texts = {name: _fold(text) for name, text in _texts(contents.value, display_mode).items()} if contents.value else {}
+    causes = message_values(visit, panel.value or [])
+    failures = _failures(visit, id, panel.value[0]["place"], contents) if panel.value else Panel[Failures]()
+    values: dict[str, Any] = {"found": panel, "contents": contents, "texts": texts, "failures": failures}
     # Not live: each view of a payload is logged.
-    return visit.render("message", live=not way, id=id, is_dead=page is None, **values, **causes)
+    return visit.render("message", live=not display_mode, id=id, is_dead=page is None, **values, **causes)
 
 
-def _failures(visit: Visit, id: int, place: str | None, contents: Panel[Contents]) -> Panel[Failures]:
+def _failures(visit: Visit, id: int, ctid: str | None, contents: Panel[Contents]) -> Panel[Failures]:
     """Return a message's failed attempts. The texts of exceptions are shown together with the `contents`."""
     # A mask names a place in the payload, and cannot find that value in the text of an exception.
     may_see_text = visit.person.payloads != "none" and not _masks(visit)
     with_text = may_see_text and contents.value is not None
 
     def read(database: BoundedDatabase) -> Failures:
-        bare = failed_attempts(database, id, place, with_text=False)
-        attempts = failed_attempts(database, id, place, with_text=True) if with_text else bare
-        groups = [list(alike) for _, alike in groupby(reversed(attempts), lambda one: (one.error, one.traceback))]
-        return Failures(groups, any(one.traceback for one in bare), may_see_text, attempts != bare)
+        attempts_without_text = failed_attempts(database, id, ctid, with_text=False)
+        attempts = failed_attempts(database, id, ctid, with_text=True) if with_text else attempts_without_text
+        groups = [
+            list(group) for _, group in groupby(reversed(attempts), lambda attempt: (attempt.error, attempt.traceback))
+        ]
+        return Failures(
+            groups,
+            any(attempt.traceback for attempt in attempts_without_text),
+            may_see_text,
+            attempts != attempts_without_text,
+        )
 
-    return visit.site.operator_reading().panel(read) if with_text else visit.panel(read)
+    return visit.site.operator_reader().panel(read) if with_text else visit.panel(read)
 
 
 def _masks(visit: Visit) -> Sequence[str]:
-    return visit.site.own.masks if visit.person.payloads == "masked" else ()
+    return visit.site.config.masks if visit.person.payloads == "masked" else ()
 
 
-def _contents(visit: Visit, id: int, place: str | None, most: int) -> Panel[Contents]:
+def _contents(visit: Visit, id: int, ctid: str | None, max_bytes: int) -> Panel[Contents]:
     site, person = visit.site, visit.person
     try:
         with (site.operator or site.primary).borrow() as database:
             rows = database.query(
-                statement("dashboard/dashboard/list_contents"), {"id": id, "place": place, "bytes": most + 1}
+                statement("dashboard/dashboard/list_contents"), {"id": id, "place": ctid, "bytes": max_bytes + 1}
             )
             encoding = database.encoding
     except RelayError as error:
@@ -122,10 +133,21 @@ def _contents(visit: Visit, id: int, place: str | None, most: int) -> Panel[Cont
     log.info("payload was shown", code="dashboard_payload_shown", user=person.name, id=id, payloads=person.payloads)
     ((headers, payload, is_json),) = rows
     paths = _masks(visit)
-    rests = masks.paths_under("payload", paths)
-    seen = masks.masked(payload[:most], rests, encoding) if is_json else None if rests else payload[:most]
-    headers = headers and masks.masked(headers[:most], masks.paths_under("headers", paths), encoding)
-    return Panel(Contents(headers, seen, is_json, len(payload) > most, seen != payload[:most], encoding))
+    suffixes = masks.paths_under("payload", paths)
+    visible_payload = (
+        masks.masked(payload[:max_bytes], suffixes, encoding) if is_json else None if suffixes else payload[:max_bytes]
+    )
+    headers = headers and masks.masked(headers[:max_bytes], masks.paths_under("headers", paths), encoding)
+    return Panel(
+        Contents(
+            headers,
+            visible_payload,
+            is_json,
+            len(payload) > max_bytes,
+            visible_payload != payload[:max_bytes],
+            encoding,
+        )
+    )
 
 
 def _download(visit: Visit, id: int, contents: Contents) -> Response:
@@ -139,12 +161,12 @@ def _download(visit: Visit, id: int, contents: Contents) -> Response:
     return Response(contents.payload, media_type="application/octet-stream", headers=headers)
 
 
-def _texts(contents: Contents, way: str | None) -> dict[str, str]:
+def _texts(contents: Contents, display_mode: str | None) -> dict[str, str]:
     def readable(text: bytes) -> str:
         return "\n".join(map(shown, masks.indented(text).decode(contents.encoding, errors="replace").split("\n")))
 
     payload = contents.payload
-    show = readable if contents.is_json and way == "text" else hex_dump
+    show = readable if contents.is_json and display_mode == "text" else hex_dump
     return {
         "Payload": WITHHELD if payload is None else show(payload),
         "Headers": readable(contents.headers) if contents.headers else "none",
@@ -162,8 +184,8 @@ def _fold(text: str) -> tuple[str, str]:
 
 def hex_dump(data: bytes) -> str:
     """Format bytes as lines of an offset, 16 bytes in hex, and the same bytes as ASCII."""
-    lines = ((at, data[at : at + 16]) for at in range(0, len(data), 16))
+    lines = ((offset, data[offset : offset + 16]) for offset in range(0, len(data), 16))
     return "\n".join(
-        f"{at:06x}  {line.hex(' '):47}  {''.join(chr(byte) if 32 <= byte < 127 else '.' for byte in line)}"
-        for at, line in lines
+        f"{offset:06x}  {line.hex(' '):47}  {''.join(chr(byte) if 32 <= byte < 127 else '.' for byte in line)}"
+        for offset, line in lines
     )

@@ -28,25 +28,25 @@ def cutovers(visit: Visit) -> Response:
     relays, configured = relays_panel(visit), visit.site.settings.adopt
     states = cutovers_panel(visit)
     by_name = {state["adoption"]: state for state in states.value or ()}
-    reported = {name for relay in relays.value or () for name in relay.adoptions}
+    reported_names = {name for relay in relays.value or () for name in relay.adoptions}
     adoptions = []
-    for name in sorted({*configured, *by_name, *reported}):
+    for name in sorted({*configured, *by_name, *reported_names}):
         reports = [relay.adoptions[name] for relay in relays.value or () if name in relay.adoptions]
-        place = next((report for report in reports if "table" in report), {})
+        metadata = next((report for report in reports if "table" in report), {})
         if adoption := configured.get(name):
-            place = {"library": adoption.library, "table": ".".join(adoption.adapter.table), "sink": adoption.sink}
+            metadata = {"library": adoption.library, "table": ".".join(adoption.adapter.table), "sink": adoption.sink}
         counts = visit.site.native_counts[name].latest() if name in configured else None
         state, gates = by_name.get(name), None
         share = state["share"] if state and not state["finished_at"] else 0
         # A standby has no statistics of the primary's tables, and sees no relay.
         details: Panel[Any] = visit.panel(
-            partial(_details, name, place, adoption, share), name=f"cutover {name}", primary=True
+            partial(_details, name, metadata, adoption, share), name=f"cutover {name}", primary=True
         )
         if adoption and state and not state["finished_at"]:
             costly = visit.site.costly_gates[name].latest()
-            gates = {"quick": quick_gates(visit.reading, adoption, state["share"]), "costly": costly}
+            gates = {"quick": quick_gates(visit.reader, adoption, state["share"]), "costly": costly}
         adoptions.append(
-            {"name": name, "place": place, "state": state, "reports": reports}
+            {"name": name, "place": metadata, "state": state, "reports": reports}
             | {"counts": counts, "details": details, "gates": gates}
         )
     return visit.render("cutovers", adoptions=adoptions, states=states, relays=relays, stats=stats_panel(visit))
@@ -60,24 +60,24 @@ def _plots(points: list[Sides], share: int) -> list[Plot]:
     end = max(time.time(), points[-1].at)
     axis = (min(points[0].at, end - MIN_RANGE_S), end, minutes)
     # A share that is newer than the last sample shows at once, or the legend would contradict the heading.
-    newer = [] if share == points[-1].share else [points[-1]._replace(at=end, share=share, measured_share=None)]
-    return plots([*points, *newer], *axis, SHARE_PLOT) + plots(points, *axis, SIDES_PLOTS)
+    extra_points = [] if share == points[-1].share else [points[-1]._replace(at=end, share=share, measured_share=None)]
+    return plots([*points, *extra_points], *axis, SHARE_PLOT) + plots(points, *axis, SIDES_PLOTS)
 
 
 def _details(
-    name: str, place: dict[str, Any], adoption: AdoptionSettings | None, share: int, database: BoundedDatabase
+    name: str, metadata: dict[str, Any], adoption: AdoptionSettings | None, share: int, database: BoundedDatabase
 ) -> dict[str, Any]:
     """Read what the page shows of one adoption. `adoption` is None if the dashboard's configuration lacks it."""
-    schema, _, table = place.get("table", "").partition(".")
-    asked = {"adoption": name, "sink": place.get("sink"), "steps": STEPS}
-    warnings = [line for (line,) in database.query(statement("adopt/cutover/status/warnings"), asked)]
+    schema, _, table = metadata.get("table", "").partition(".")
+    params = {"adoption": name, "sink": metadata.get("sink"), "steps": STEPS}
+    warnings = [line for (line,) in database.query(statement("adopt/cutover/status/warnings"), params)]
     if adoption and share:
-        broken = [fault.text() for fault in faults.of_table(database, adoption, share)]
-        warnings += broken or head_start.missing(database, adoption)
+        table_faults = [fault.text() for fault in faults.of_table(database, adoption, share)]
+        warnings += table_faults or head_start.missing(database, adoption)
     return {
         "statistics": database.rows(statement("dashboard/dashboard/native_table"), schema=schema, table=table),
         "warnings": warnings,
         "plots": _plots(read_sides(database, name), share),
-        "sessions": database.rows(statement("adopt/cutover/status/sessions"), **asked),
-        "log": database.rows(statement("adopt/cutover/status/read_log"), **asked),
+        "sessions": database.rows(statement("adopt/cutover/status/sessions"), **params),
+        "log": database.rows(statement("adopt/cutover/status/read_log"), **params),
     }

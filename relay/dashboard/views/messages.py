@@ -13,7 +13,7 @@ from relay.config.settings import UNROUTED
 from relay.dashboard import lists
 from relay.dashboard.causes import MAX_WAITING, cause_values, message_values
 from relay.dashboard.groups import dead_groups
-from relay.dashboard.jobs import JobFacts, read_jobs
+from relay.dashboard.jobs import JobSummary, read_jobs
 from relay.dashboard.queries import Panel
 from relay.dashboard.site import Visit
 from relay.dashboard.views.overview import MAX_HOLDS, hold_values, sinks_panel, stats_panel
@@ -25,29 +25,29 @@ GROUPS = 20
 def waiting(visit: Visit) -> Response:
     stats, names = stats_panel(visit), _sink_names(visit)
     # The page's links and refreshes keep the list that it has opened on.
-    visit.given = given = {"sink": names[0], "state": "due", **_longest_wait(visit), **visit.given}
-    asked = lists.live_filter(given)
+    visit.params = query = {"sink": names[0], "state": "due", **_longest_wait(visit), **visit.params}
+    params = lists.live_filter(query)
     return visit.render(
         "messages",
-        **_with_jobs(visit, _page(visit, "messages", asked)),
+        **_with_jobs(visit, _page(visit, "messages", params)),
         **cause_values(visit),
         stats=stats,
         names=names,
-        chosen=_only(given, "sink", "state", "kind", "key", "error"),
+        chosen=_select_params(query, "sink", "state", "kind", "key", "error"),
         states=lists.INDEXES,
     )
 
 
 def dead(visit: Visit) -> Response:
-    asked = lists.dead_filter(visit.given)
-    is_first = "after" not in visit.given
-    values = _with_jobs(visit, _page(visit, "dead", asked))
+    params = lists.dead_filter(visit.params)
+    is_first = "after" not in visit.params
+    values = _with_jobs(visit, _page(visit, "dead", params))
     return visit.render(
         "dead",
         **values,
         **message_values(visit, values["page"].value.rows if values["page"].value else []),
-        groups=visit.panel(lambda database: dead_groups(database, asked)) if is_first else Panel([]),
-        filter=_only(visit.given, *asked),
+        groups=visit.panel(lambda database: dead_groups(database, params)) if is_first else Panel([]),
+        filter=_select_params(visit.params, *params),
         most_groups=GROUPS,
         stats=stats_panel(visit),
         names=_sink_names(visit),
@@ -55,10 +55,10 @@ def dead(visit: Visit) -> Response:
 
 
 def keys(visit: Visit) -> Response:
-    asked = {"sink": visit.given.get("sink"), "everything": "all" in visit.given, "most_waiting": MAX_WAITING + 1}
+    params = {"sink": visit.params.get("sink"), "everything": "all" in visit.params, "most_waiting": MAX_WAITING + 1}
     return visit.render(
         "keys",
-        **_page(visit, "keys", asked),
+        **_page(visit, "keys", params),
         **hold_values(visit, lists.ROWS),
         **cause_values(visit),
         names=_sink_names(visit),
@@ -70,35 +70,43 @@ def keys(visit: Visit) -> Response:
 
 def _longest_wait(visit: Visit) -> dict[str, str]:
     """Return the `sink` and `state` of the list to open on, if the request names neither and any message waits."""
-    if visit.given.keys() & {"sink", "state"}:
+    if visit.params.keys() & {"sink", "state"}:
         return {}
-    found = visit.panel(lambda database: database.rows(statement("dashboard/dashboard/longest_wait")))
-    return found.value[0] if found.value else {}
+    panel = visit.panel(lambda database: database.rows(statement("dashboard/dashboard/longest_wait")))
+    return panel.value[0] if panel.value else {}
 
 
-def _only(given: Mapping[str, str], *names: str) -> dict[str, str]:
-    """Return the request parameters in `given` that are among `names`, so that a list's buttons send the filter that is
+def _select_params(query: Mapping[str, str], *names: str) -> dict[str, str]:
+    """Return the request parameters in `query` that are among `names`, so that a list's buttons send the filter that is
     shown, and nothing else from the URL."""
-    return {name: given[name] for name in names if name in given}
+    return {name: query[name] for name in names if name in query}
 
 
-def _page(visit: Visit, name: str, asked: Mapping[str, Any]) -> dict[str, Any]:
+def _page(visit: Visit, name: str, params: Mapping[str, Any]) -> dict[str, Any]:
     """Return the template values of one step through a list. A page whose search goes on is not refreshed, as that
     would begin the search again."""
-    before, looked = lists.found_before(visit.given, lists.ROWS), lists.number(visit.given.get("looked", "0"))
-    after, rows = visit.given.get("after"), lists.ROWS - before
-    page = visit.panel(lambda database: lists.search(database, name, asked, after, rows=rows))
-    return {"page": page, "before": before, "looked": looked, "live": not (page.value and page.value.looked)}
+    earlier_matches, examined_rows = (
+        lists.found_before(visit.params, lists.ROWS),
+        lists.number(visit.params.get("looked", "0")),
+    )
+    after, rows = visit.params.get("after"), lists.ROWS - earlier_matches
+    page = visit.panel(lambda database: lists.search(database, name, params, after, rows=rows))
+    return {
+        "page": page,
+        "before": earlier_matches,
+        "looked": examined_rows,
+        "live": not (page.value and page.value.looked),
+    }
 
 
 def _with_jobs(visit: Visit, values: dict[str, Any]) -> dict[str, Any]:
     """Add `jobs` to the values of `_page`, if the user may see payloads: the queues, and on request the arguments."""
     person, page = visit.person, values["page"].value
-    jobs: Panel[dict[int, JobFacts]] = Panel()
+    jobs: Panel[dict[int, JobSummary]] = Panel()
     if person.payloads == "none" or not (page and page.rows):
         return values | {"jobs": jobs}
-    arguments, paths = "arguments" in visit.given, visit.site.own.masks if person.payloads == "masked" else ()
-    jobs = visit.site.operator_reading().panel(
+    arguments, paths = "arguments" in visit.params, visit.site.config.masks if person.payloads == "masked" else ()
+    jobs = visit.site.operator_reader().panel(
         lambda database: read_jobs(database, page.rows, paths, arguments=arguments)
     )
     for id in (jobs.value or ()) if arguments else ():
@@ -110,4 +118,4 @@ def _with_jobs(visit: Visit, values: dict[str, Any]) -> dict[str, Any]:
 def _sink_names(visit: Visit) -> list[str]:
     """Return the sink names that a filter offers: those in `relay.sinks`, `unrouted`, and the one in the URL."""
     applied = [sink["name"] for sink in sinks_panel(visit).value or ()]
-    return list(dict.fromkeys(filter(None, [*applied, UNROUTED, visit.given.get("sink")])))
+    return list(dict.fromkeys(filter(None, [*applied, UNROUTED, visit.params.get("sink")])))

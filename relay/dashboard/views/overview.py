@@ -48,7 +48,7 @@ MAX_HELD = 10_000
 def overview(visit: Visit) -> Response:
     values = backlog(visit, None)
     rows = [values["counted"].get(name) or SinkStats(name=name) for name in values["applied"] | values["counted"]]
-    values |= plot_values(visit, visit.given.get("sink", ALL), values["stats"].value)
+    values |= plot_values(visit, visit.params.get("sink", ALL), values["stats"].value)
     values["schedules"] = visit.panel(read_schedules, name="schedules")
     return visit.render("overview", **values, rows=rows, cutovers=cutovers_panel(visit))
 
@@ -58,15 +58,15 @@ def backlog(visit: Visit, sink: str | None) -> dict[str, Any]:
     all sinks if it is None."""
     stats, sinks = stats_panel(visit), sinks_panel(visit)
     applied = {row["name"]: row for row in sinks.value or ()}
-    asked = {"sink": sink, "window": lists.WINDOW, "rows": lists.ROWS}
+    params = {"sink": sink, "window": lists.WINDOW, "rows": lists.ROWS}
     return {
         "stats": stats,
         "sinks": sinks,
         "applied": applied,
-        "counted": {one.name: one for one in stats.value.snapshot.sinks} if stats.value else {},
+        "counted": {sink_stats.name: sink_stats for sink_stats in stats.value.snapshot.sinks} if stats.value else {},
         "limits": visit.panel(lambda database: read_limit_states(database, list(applied)), name="limits"),
         "destinations": visit.panel(
-            lambda database: database.rows(statement("dashboard/dashboard/destinations"), **asked),
+            lambda database: database.rows(statement("dashboard/dashboard/destinations"), **params),
             name=None if sink else "destinations",
         ),
         **hold_values(visit, SHOWN_HOLDS),
@@ -84,25 +84,25 @@ def backlog(visit: Visit, sink: str | None) -> dict[str, Any]:
 def plot_values(visit: Visit, sink: str, stats: StoredStats | None) -> dict[str, Any]:
     """Return the template values of the plots of `sink`, or of all sinks if it is `ALL`. Raises `UsageError` if the
     parameter `hours` is wrong. The last point is from `stats`, so that the legends agree with the page's numbers."""
-    chosen = visit.given.get("hours")
-    if chosen is not None and chosen not in HOURS:
+    requested_hours = visit.params.get("hours")
+    if requested_hours is not None and requested_hours not in HOURS:
         raise UsageError(f"expected one of these for hours: {', '.join(HOURS)}")
 
     def read(database: BoundedDatabase) -> tuple[int, list[Point]]:
-        for hours in (int(chosen),) if chosen else DEFAULT_HOURS:
+        for hours in (int(requested_hours),) if requested_hours else DEFAULT_HOURS:
             if points := read_points(database, sink, hours):
                 return hours, points
         return DEFAULT_HOURS[0], []
 
     # Only the default plots are kept for an outage: a URL may name any number of sinks.
-    panel = visit.panel(read, name=f"points {chosen}" if sink == ALL else None)
+    panel = visit.panel(read, name=f"points {requested_hours}" if sink == ALL else None)
     (hours, points), end = panel.value or (DEFAULT_HOURS[0], []), time.time()
     if points and stats and not stats.is_stale:
-        for one in (stats.snapshot.total, *stats.snapshot.sinks):
-            if one.name == sink:
-                newest = Point(stats.at, *(getattr(one, name) for name in Point._fields[1:]))
+        for sink_stats in (stats.snapshot.total, *stats.snapshot.sinks):
+            if sink_stats.name == sink:
+                newest = Point(stats.at, *(getattr(sink_stats, name) for name in Point._fields[1:]))
                 points = [*(point for point in points if point.at < stats.at), newest]
-    start = end - hours * 3600 if chosen or not points else min(points[0].at, end - MIN_RANGE_S)
+    start = end - hours * 3600 if requested_hours or not points else min(points[0].at, end - MIN_RANGE_S)
     step = minutes_per_point(hours)
     return {"points": panel, "plots": plots(points, start, end, step) if points else [], "step": step, "hours": HOURS}
 
@@ -117,15 +117,17 @@ def sinks_panel(visit: Visit) -> Panel[list[Row]]:
     return visit.panel(lambda database: database.rows(statement("dashboard/dashboard/sinks")), name="sinks")
 
 
-def hold_values(visit: Visit, counted: int) -> dict[str, Any]:
-    """Return the template values of the holds in force, with the number of messages of the first `counted` ones."""
+def hold_values(visit: Visit, holds_to_count: int) -> dict[str, Any]:
+    """Return the template values of the holds in force, with the number of messages of the first `holds_to_count` ones."""
     holds = visit.panel(
         lambda database: database.rows(statement("dashboard/dashboard/holds"), rows=MAX_HOLDS), name="holds"
     )
-    asked = {"ids": [hold["id"] for hold in (holds.value or [])[:counted]], "most": MAX_HELD + 1}
+    params = {"ids": [hold["id"] for hold in (holds.value or [])[:holds_to_count]], "most": MAX_HELD + 1}
     held: Panel[dict[int, int]] = Panel()
-    if asked["ids"]:
-        held = visit.panel(lambda database: dict(database.query(statement("dashboard/dashboard/held_messages"), asked)))
+    if params["ids"]:
+        held = visit.panel(
+            lambda database: dict(database.query(statement("dashboard/dashboard/held_messages"), params))
+        )
     return {"holds": holds, "held": held, "most_held": MAX_HELD}
 
 

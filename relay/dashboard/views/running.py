@@ -11,5 +11,5 @@ ROWS = 200
 
 
 def jobs(visit: Visit) -> Response:
-    found = visit.panel(lambda database: running.listed(database, messages.Filters()), primary=True)
-    return visit.render("running", jobs=found, silent=visit.panel(running.silent_relays, primary=True), rows=ROWS)
+    panel = visit.panel(lambda database: running.listed(database, messages.Filters()), primary=True)
+    return visit.render("running", jobs=panel, silent=visit.panel(running.silent_relays, primary=True), rows=ROWS)

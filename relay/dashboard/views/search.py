@@ -18,20 +18,20 @@ ROWS = 20
 
 
 def results(visit: Visit) -> Response:
-    text, site = visit.given.get("q", ""), visit.site
-    terms, position = search.read_terms(text), search.read_position(visit.given.get("after"))
+    text, site = visit.params.get("q", ""), visit.site
+    terms, position = search.read_terms(text), search.read_position(visit.params.get("after"))
     refusal = _header_refusal(visit, terms.header) if terms.header else None
     if refusal:
         terms = terms._replace(header=None, header_values=None)
-    reading = site.operator_reading() if terms.header and site.operator else visit.reading
-    before = lists.found_before(visit.given, ROWS)
-    read = partial(search.step, terms=terms, position=position, rows=ROWS - before)
-    step: Panel[search.Step] = reading.panel(read) if text.strip() else Panel()
+    reader = site.operator_reader() if terms.header and site.operator else visit.reader
+    earlier_matches = lists.found_before(visit.params, ROWS)
+    read = partial(search.step, terms=terms, position=position, rows=ROWS - earlier_matches)
+    step: Panel[search.Step] = reader.panel(read) if text.strip() else Panel()
     return visit.render(
         "search",
         live=False,
         step=step,
-        before=before,
+        before=earlier_matches,
         most=ROWS,
         sources=search.SOURCES,
         matched_by=partial(search.matched_by, terms),
@@ -42,7 +42,7 @@ def results(visit: Visit) -> Response:
 
 
 def _header_refusal(visit: Visit, header: str) -> str | None:
-    if refusal := search.header_refusal(header, visit.person.payloads, visit.site.own.masks):
+    if refusal := search.header_refusal(header, visit.person.payloads, visit.site.config.masks):
         return refusal
     if visit.site.operator:
         return None

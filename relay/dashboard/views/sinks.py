@@ -26,10 +26,10 @@ def sink(visit: Visit) -> Response:
         lambda database: database.rows(statement("dashboard/dashboard/relays_of_sink"), sink=name), primary=True
     )
     routes = visit.panel(lambda database: database.rows(statement("dashboard/dashboard/routes")), name="routes")
-    brokers = {one["destination"] for one in relays.value or ()}
+    brokers = {relay["destination"] for relay in relays.value or ()}
     effective = [
-        one._replace(value=json.dumps(one.value, ensure_ascii=False, default=str))
-        for one in effective_of_sink(settings, name)
+        setting._replace(value=json.dumps(setting.value, ensure_ascii=False, default=str))
+        for setting in effective_of_sink(settings, name)
     ]
     return visit.render(
         "sink",

@@ -35,9 +35,9 @@ def relays_panel(visit: Visit) -> Panel[list[RelayStatus]]:
 
 
 def routes(visit: Visit) -> Response:
-    found = _rows(visit, "routes")
-    shares = [Route(kind=row["kind"], sink=row["sink"], share=(row["lo"], row["hi"])) for row in found.value or ()]
-    return visit.render("routes", routes=found, gaps=share_gaps(shares), handovers=_rows(visit, "handovers"))
+    panel = _rows(visit, "routes")
+    shares = [Route(kind=row["kind"], sink=row["sink"], share=(row["lo"], row["hi"])) for row in panel.value or ()]
+    return visit.render("routes", routes=panel, gaps=share_gaps(shares), handovers=_rows(visit, "handovers"))
 
 
 def database(visit: Visit) -> Response:
@@ -50,9 +50,9 @@ def database(visit: Visit) -> Response:
 
 
 def audit(visit: Visit) -> Response:
-    asked = {"after": visit.given.get("after"), "window": AUDIT_ROWS}
+    params = {"after": visit.params.get("after"), "window": AUDIT_ROWS}
     return visit.render(
-        "audit", runs=visit.panel(lambda database: database.rows(statement("dashboard/dashboard/list_audit"), **asked))
+        "audit", runs=visit.panel(lambda database: database.rows(statement("dashboard/dashboard/list_audit"), **params))
     )
 
 

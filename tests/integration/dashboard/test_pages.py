@@ -399,7 +399,7 @@ def test_a_connection_that_ended_while_idle_costs_no_page(stage: Stage) -> None:
 def test_a_panel_that_reaches_the_time_out_says_so_and_the_others_work(stage: Stage) -> None:
     stage.fill()
     with stage.serve(timeout=None) as served, psycopg.connect(stage.url) as locker:
-        assert served.server.site.own.timeout == 2
+        assert served.server.site.config.timeout == 2
         locker.execute("lock table relay.stuck_keys")
         vera = served.user("vera")
 

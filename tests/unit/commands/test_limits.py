@@ -161,7 +161,7 @@ def test_json_lines_in_each_encoding(
 def test_a_line_in_another_encoding_is_named(tmp_path: Path) -> None:
     with pytest.raises(lines.BadLine, match="line 1003: expected UTF-8") as caught:
         read_lines(tmp_path, b"1\n" * 1002 + '"é"\n'.encode("latin-1"))
-    assert caught.value.unwritten == 1001
+    assert caught.value.first_unwritten_line == 1001
 
 
 def test_a_batch_ends_at_four_mib(tmp_path: Path) -> None:
