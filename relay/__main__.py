@@ -32,7 +32,8 @@ COMMAND_EXTRAS: Final = ("dashboard", "demo")
 THREAD_EXIT_TIMEOUT_S: Final = 3.0
 """Seconds to wait at exit for threads that libraries or handlers left running."""
 STUCK_JOB_EXIT_TIMEOUT_S: Final = 0.2
-"""The same if a job is among them. Its message has been given back, so another relay is about to run it."""
+"""The shorter wait that applies if a job is still running. Its message has been released, so another relay is about to
+run the same job."""
 
 
 def main() -> None:
@@ -44,7 +45,8 @@ def main() -> None:
         command = next((word for word in sys.argv[1:] if not word.startswith("-")), None)
         extra = command if command in COMMAND_EXTRAS else "relay"
         sys.exit(f"{OWN_ENVIRONMENT}\nError: not installed: {', '.join(missing)}; run: {install_command(extra)}")
-    # Imports create many objects and no garbage. Scanning them, also at exit, slows a short command down.
+    # Imports create many objects but no garbage. Garbage collections, including the one at exit, would only slow a
+    # short command down.
     gc.set_threshold(100_000)
     atexit.register(gc.freeze)
     _import_own_sinks()
@@ -68,7 +70,7 @@ def _limit_wait_for_threads(code: int) -> None:
     timer = threading.Timer(STUCK_JOB_EXIT_TIMEOUT_S if WATCHER.runs else THREAD_EXIT_TIMEOUT_S, os._exit, [code])
     timer.daemon = True
     timer.start()
-    atexit.register(timer.cancel)  # Runs after that wait, and before other exit handlers.
+    atexit.register(timer.cancel)  # This runs after the wait for threads, and before other exit handlers.
 
 
 def _import_own_sinks() -> None:

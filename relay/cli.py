@@ -126,7 +126,7 @@ class LazyGroup(click.Group):
                 formatter.write_dl([(name.ljust(width), command.help) for name, command in commands.items()])
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
-        """Complete a command's name from the table. click's own way would import every command."""
+        """Complete a command's name from `COMMANDS`. The default implementation would import every command."""
         from click.shell_completion import CompletionItem
 
         names = [
@@ -136,7 +136,7 @@ class LazyGroup(click.Group):
 
 
 def _suggestion(word: str) -> str:
-    """Return a hint for a word that is no command: the sub-commands of that name, or else the most similar command."""
+    """Return a hint for an unknown command: the sub-commands of that name, or else the most similar command."""
     from relay.config.key_paths import nearest
 
     if word == "help":
@@ -171,7 +171,7 @@ def _global_options(hidden: bool) -> list[click.Option]:
 def _add_shared_parts(command: click.Command, words: str) -> None:
     """Give a command and its sub-commands their examples, the completion of names, and the global options.
 
-    So `relay run --config FILE` means `relay --config FILE run`. `words` is the command's name after `relay`.
+    As a result, `relay run --config FILE` means `relay --config FILE run`. `words` is the command's name after `relay`.
     """
     from relay.commands.completion import adoption_names, sink_names
 
@@ -193,8 +193,13 @@ def _add_shared_parts(command: click.Command, words: str) -> None:
     cls=LazyGroup,
     params=_global_options(hidden=False),
     context_settings={"help_option_names": ["-h", "--help"]},
-    help="Forward messages from a PostgreSQL table to Redis, Kafka, RabbitMQ, NATS, AWS or webhooks.",
-    epilog='"relay COMMAND --help" has the options and examples of a command.',
+    help="\b\n"
+    "Deliver jobs and events from PostgreSQL to a message broker. You can:\n"
+    "- Bridge a Postgres queue to Sidekiq or Kafka:  relay docs bridge\n"
+    "- Migrate gradually off a table queue:          relay docs migrating/tutorial\n"
+    "- Run the relay as a container beside any app:  relay docs docker\n\n"
+    "The relay also delivers to Redis Streams, SQS, SNS, RabbitMQ, NATS, Celery, BullMQ and webhooks.",
+    epilog='Run "relay COMMAND --help" for the options and examples of a command.',
 )
 @click.version_option(package_name="outbox-relay", message="%(prog)s %(version)s")
 def cli() -> None:
@@ -238,7 +243,7 @@ def main(args: Sequence[str] | None = None) -> NoReturn:
 
 
 def _run(words: Sequence[str], options: Globals) -> Failure | int:
-    """Run a command. Return its exit code, or the error that it ended with, which is on standard error by then.
+    """Run a command, and return its exit code. If the command fails, print the error and return it as a `Failure`.
 
     Raises `OSError` if the output cannot be written.
     """
@@ -253,7 +258,7 @@ def _run(words: Sequence[str], options: Globals) -> Failure | int:
         _escaped(error).show()
         is_help = isinstance(error, click.exceptions.NoArgsIsHelpError)
         return Failure(error.exit_code, ["Missing command." if is_help else error.format_message()])
-    except Exception as error:  # the last resort: whatever is left becomes one line
+    except Exception as error:  # Report any other error in one line, without a traceback.
         if isinstance(error, OSError) and error.errno in (errno.EPIPE, *DISK_ERRNOS):
             raise
         if isinstance(error, UnicodeEncodeError) and _has_invalid_bytes(words):
@@ -265,7 +270,7 @@ def _run(words: Sequence[str], options: Globals) -> Failure | int:
 
 
 def _print_document(options: Globals, failure: Failure | None) -> None:
-    """Print the command's JSON object, with the field `error` if it failed. A list has no place for an error."""
+    """Print the command's JSON object, with the field `error` after a failure. Nothing is added to a JSON list."""
     document = options.document
     if failure and not options.printed_list:
         document = {**(document or {}), "error": failure.document()}
@@ -308,7 +313,7 @@ def _report(error: Exception, *, debug: bool) -> Failure:
     text = mask_url("; ".join(lines))
     if not isinstance(error, RelayError):
         text = f"{type(error).__name__}: {text} (a bug in relay; --debug prints the traceback)"
-    # Each line of a failed check is a problem of its own.
+    # A failed check reports one problem per line.
     for line in map(mask_url, lines) if isinstance(error, CheckFailed) else [text]:
         _print_error(f"Error: {line}")
     return Failure(error.exit_code if isinstance(error, RelayError) else 1, [text])

@@ -45,7 +45,7 @@ class Globals:
         Raises:
             ConfigError: lists every problem in that part.
         """
-        # Imported here because pydantic and psycopg take longer than `--help` may.
+        # Imported here because loading pydantic and psycopg would slow `--help` down.
         from relay.config.load import load_base
 
         settings = load_base(self.config, os.environ)
@@ -84,7 +84,7 @@ class Globals:
     def usable(self) -> Settings:
         """Load the configuration without its routes, and without the sinks and adoptions that are invalid.
 
-        `Settings.broken` and `broken_adoptions` have their problems.
+        The problems of the invalid parts are in `Settings.broken` and `Settings.broken_adoptions`.
 
         Raises:
             ConfigError: there is a problem outside the sinks and adoptions.

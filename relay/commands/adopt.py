@@ -60,13 +60,13 @@ def list_libraries(as_json: bool) -> None:
 @adopt.command()
 @click.argument("name")
 @show_options
-@click.option("--database-url", metavar="URL", help="Read this database, such as a standby, instead.")
+@click.option("--database-url", metavar="URL", help="Read from another database, such as a standby.")
 @click.option("--sample", type=click.IntRange(1), default=10_000, show_default=True, help="Number of jobs to examine.")
 @click.pass_obj
 def inventory(options: Globals, name: str, payload: bool, as_json: bool, database_url: str | None, sample: int) -> None:
     """Count the jobs of NAME: a configured adoption or a library.
 
-    It shows one job of each kind as the sink would send it, with its values masked unless you pass --payload.
+    The command shows one job of each kind as the sink would send it. Values are masked unless you pass --payload.
 
     The command is read-only. It exits with code 3 if jobs cannot be moved as they are, the sink would refuse them, or
     the relay's role lacks a grant.
@@ -98,7 +98,10 @@ def inventory(options: Globals, name: str, payload: bool, as_json: bool, databas
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def forget(options: Globals, table: str, as_json: bool) -> None:
-    """Stop watching a TABLE whose trigger or adoption you have removed on purpose."""
+    """Stop monitoring a source table.
+
+    Use this command after you have deliberately removed the trigger or the adoption of TABLE.
+    """
     from relay.admin import source_tables
 
     with database_of(options, "relay adopt forget") as (database, _):

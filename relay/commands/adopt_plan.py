@@ -40,8 +40,10 @@ SINK_TYPES = ("sidekiq", "kafka", "celery", "bullmq", "redis-stream", "sqs", "lo
 def plan(
     options: Globals, library: str | None, sink_type: str | None, as_sql: bool, as_toml: bool, as_json: bool
 ) -> None:
-    """Find the queues of known libraries, and tables that look like a queue or an outbox. Print a cut-over plan for
-    each one, without changing anything.
+    """Find table queues, and print a cut-over plan for each.
+
+    The command looks for the queues of known libraries, and for tables that look like a queue or an outbox. It changes
+    nothing.
 
     The plan lists the missing settings, the grants, the jobs that will be skipped, what changes for the application,
     and the next commands. For a custom table, it drafts the whole section, and marks each guess with a question. Name a

@@ -1,4 +1,4 @@
-"""What `relay adopt`, `relay cutover` and `relay verify` share."""
+"""Helpers that `relay adopt`, `relay cutover` and `relay verify` share."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ STATEMENT_TIMEOUT_S = 3600.0
 
 @contextmanager
 def adoption_of(options: Globals, name: str) -> Iterator[tuple[Database, AdoptionSettings, str]]:
-    """Open the database for a cut-over command. Yields it, the settings of the adoption `name`, and its sink's name.
+    """Open the database for a cut-over command. Yield the database, the adoption's settings and its sink's name.
 
     Raises:
         UsageError: no such adoption is configured.
-        ConfigError: it is invalid, or has no `sink`.
+        ConfigError: the adoption is invalid, or has no `sink`.
     """
     from relay.adopt.libraries import table_checks
     from relay.config.adoptions import usable_adoption
@@ -42,7 +42,8 @@ def adoption_of(options: Globals, name: str) -> Iterator[tuple[Database, Adoptio
         if adoption.sink is None:
             raise ConfigError([f"adopt.{name}.sink: expected a configured sink, as a cut-over needs one, got nothing"])
         with database.transaction() as conn:
-            # This adapts the library to the installed version. Each step reports problems with the tables itself.
+            # Configure the adapter for the installed version of its library. Problems with the tables are ignored here,
+            # because each cut-over step reports them.
             table_checks.adapt(conn, adoption.adapter)
         yield database, adoption, adoption.sink
 

@@ -30,21 +30,23 @@ if TYPE_CHECKING:
 @reason()
 @click.option("--dry-run", is_flag=True, help="Show the difference and change nothing.")
 @click.option("--yes", is_flag=True, help="Do not ask before removing anything or shortening a history.")
-@click.option("--keep-history", is_flag=True, help="Skip changes that would delete delivered messages earlier.")
+@click.option("--keep-history", is_flag=True, help="Do not shorten or remove a history that contains messages.")
 @click.option(
     "--drain",
     type=duration,
     metavar="DURATION",
-    # The Helm chart uses the variable, because the image of an earlier release ignores it and would refuse the option.
+    # The Helm chart sets the variable, because older images ignore unknown variables but reject unknown options.
     envvar="OUTBOX_RELAY_APPLY_DRAIN",
     help="Remove a sink's routes first, and wait this long for it to drain. A sink that is not empty is kept.",
 )
 @click.option(
     "--unless-replaced",
     is_flag=True,
-    # Recipes use the variable, for the same reason.
+    # The deployment recipes set the variable, because older releases would reject the option.
     envvar="OUTBOX_RELAY_APPLY_UNLESS_REPLACED",
-    help="Change nothing if a later apply has replaced this file, unless it was modified since. For a host's start.",
+    help="Do nothing if this file was applied before and a newer configuration has replaced it. Use this in startup "
+    "scripts, so that restarting a host does not undo a deployment. A file that was modified after the newer "
+    "configuration was applied is not skipped.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
@@ -82,7 +84,7 @@ def apply(
         except apply_admin.FileReplaced as error:
             if unless_replaced:
                 raise
-            print_notice(f"Warning: {error}, so this is a rollback. At a host's start, use --unless-replaced")
+            print_notice(f"Warning: {error}, so this is a rollback. In startup scripts, use --unless-replaced")
         _check_expressions(database, settings)
         if (connection_warning := crowding(database, settings)) is not None:
             print_notice(f"Warning: {connection_warning}: lower database.pool_size, or run fewer relays")
@@ -108,7 +110,7 @@ def apply(
             return
         if not yes:
             _confirm_removals(changes, losses, database.connection().info.dbname)
-        # First: with a sequence that is behind, the audit row of the changes would be refused.
+        # Repair first, because a sequence that is behind after a restore would make the insert of the audit row fail.
         repaired = restore.repair(database, on_notice=print_notice)
         changes = apply_admin.apply(
             database,
@@ -154,7 +156,7 @@ def _skipping_replaced(as_json: bool, dry_run: bool) -> Iterator[None]:
 
 
 def _check_expressions(database: Database, settings: Settings) -> None:
-    """Raise `ConfigError` if an adoption has SQL among its keys, and does not fit its table."""
+    """Raise `ConfigError` if an adoption's settings contain SQL expressions and do not match its table."""
     from relay.adopt.libraries import table_checks
     from relay.adopt.libraries.custom_table.options import TableOptions
 
@@ -165,7 +167,7 @@ def _check_expressions(database: Database, settings: Settings) -> None:
 
 
 def _warn_of_missing_units(changes: Difference, settings: Settings) -> None:
-    """Name both readings of each changed `history` that is written like `7`. Every command warns of `"6M"`."""
+    """Warn about each changed `history` that lacks a unit, such as `7`. Loading already warns about `"6M"`."""
     from sinks.quantities import ambiguity
 
     for old, new in changes.sinks:
@@ -176,7 +178,7 @@ def _warn_of_missing_units(changes: Difference, settings: Settings) -> None:
 
 
 def _confirm_removals(changes: Difference, losses: Sequence[HistoryLoss], dbname: str) -> None:
-    """Ask for a confirmation if something is removed. An empty history may get shorter without one."""
+    """Ask for confirmation if something is removed. Shortening an empty history needs no confirmation."""
     shortened_histories = {(f"{loss.sink}: its history",) for loss in losses if loss.new_seconds}
     removed = sorted(changes.removed - shortened_histories)
     for names in removed:
@@ -191,7 +193,7 @@ def _confirm_removals(changes: Difference, losses: Sequence[HistoryLoss], dbname
         questions.append("delete delivered messages earlier from now on")
     if questions:
         question = ", and ".join(questions)
-        # A forgotten variable may have chosen another database than the user thinks.
+        # Name the database, because a forgotten environment variable may have selected the wrong one.
         confirm(f'{question[0].upper()}{question[1:]}? The database is "{dbname}".')
 
 
@@ -202,11 +204,13 @@ def _loss_line(loss: HistoryLoss) -> str:
     if loss.new_seconds:
         change = f'the history of sink "{loss.sink}" shrinks from {old} to {format_duration(loss.new_seconds)}'
     elif loss.sink_removed:
-        change = f'sink "{loss.sink}" is removed with its history of {old}, which no sink with a new name takes over'
+        change = (
+            f'sink "{loss.sink}" is removed with its history of {old}, which a sink with a new name does not inherit'
+        )
     else:
         change = f'the history of sink "{loss.sink}" ({old}) ends'
     if loss.kept is None or loss.messages is None:
-        return f"Warning: {change}; it has too many messages to count them in time"
+        return f"Warning: {change}; it has too many messages to count within the time limit"
     if not loss.kept:
         return f"Warning: {change}; it is empty"
     rest = f", and the other {loss.kept - loss.messages:,} earlier than before" if loss.kept > loss.messages else ""
@@ -311,7 +315,7 @@ def _json_fields(row: Any) -> dict[str, Any]:
 
 
 def _schedule_fields(old: ScheduleRow | None, new: ScheduleRow | None) -> dict[str, Any]:
-    """Return a schedule's fields for output. Of its message, which may hold secrets, it only names the changed keys."""
+    """Return a schedule's fields for output. The message may contain secrets, so its changed fields are only named."""
     row: Any = new or old
     fields = {name: getattr(row, name) for name in ("name", "cron", "timezone", "kind")}
     if old and new:
@@ -323,7 +327,7 @@ def _schedule_fields(old: ScheduleRow | None, new: ScheduleRow | None) -> dict[s
 
 
 def _fields_text(row: Any) -> str:
-    """Return a row's fields for a person, who need not read of the usual `schedule`."""
+    """Format a row's fields as text. The field `schedule` is omitted if it has its default value."""
     fields = {
         name: json.dumps(value) for name, value in _json_fields(row).items() if (name, value) != ("schedule", "relay")
     }

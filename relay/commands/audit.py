@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 TITLES = ("AT", "ROLE", "USER", "COMMAND", "FILTER", "CHANGED", "REASON")
 LONGEST_CELL = 200
-"""The most characters in a table cell. `--json` cuts nothing."""
+"""The maximum length of a table cell, in characters. `--json` prints values in full."""
 
 
 @click.command()

@@ -69,7 +69,7 @@ class BridgeSetup:
     force: bool
 
     def run(self) -> None:
-        # The findings about the broker repeat what its client library would log.
+        # Silence the logs of the broker's client library, because the findings report the same problems.
         logging.basicConfig(handlers=None if self.options.debug else [logging.NullHandler()])
         with _locked(self.file):
             self._original_contents = self._read_file()
@@ -96,7 +96,7 @@ class BridgeSetup:
     def _create(self, database: Database, existing: Settings, planner: Planner, table: Relation) -> None:
         name = self._choose_name(database, planner, table)
         sink = self._sink_keys(existing)
-        # A draft without the rows would miss their states and formats.
+        # The draft infers states and formats from the rows, so the role must be able to read them.
         if database.query(statement("adopt/bridge/may_read"), {"schema": table[0], "table": table[1]}) != [(True,)]:
             raise OwnerNeeded(table_steps(database, table))
         draft = draft_bridge(database, table, sink, self.answers, is_new_sink=not self.sink_name)
@@ -111,7 +111,7 @@ class BridgeSetup:
             settings = self._load(addition, load)
             review = self._review(database, settings, settings.adopt[name], draft.notes)
         except (ConfigError, ActionRequired) as error:
-            # An open question is the likely cause.
+            # An unanswered question is the likely cause of the error, so report the questions if there are any.
             if not unanswered:
                 raise
             print_notice(f"Warning: {error}")
@@ -251,7 +251,7 @@ class BridgeSetup:
         return review
 
     def _find_problems(self, sink: SinkSettings, review: Review) -> dict[str, str]:
-        """Check the broker. Returns all that keeps rows from arriving whole, by the code that --accept takes."""
+        """Check the broker and the review. Return the problems that affect delivery, keyed by their --accept code."""
         findings = examine_broker(sink, Backlog(messages=1, destinations=(*review.destinations,)), BROKER_TIMEOUT_S)
         texts = {finding: f"{finding.what}. {finding.kind.fix}" for finding in findings}
         self._report(broker=[{"code": finding.kind.code, "what": finding.what} for finding in findings])
@@ -284,7 +284,7 @@ class BridgeSetup:
 
     def _read_file(self) -> bytes:
         if self.file.exists() and not self.force:
-            load_base(self.file, os.environ)  # It explains why a file cannot be read.
+            load_base(self.file, os.environ)  # This raises a helpful error if the file is unreadable.
             return self.file.read_bytes()
         if not (self.database_url or os.environ.get("RELAY_DATABASE_URL")):
             raise UsageError("expected the database's URL in --url or RELAY_DATABASE_URL")
@@ -338,7 +338,7 @@ def parse_answer(setting: str, text: str) -> Any:
 
 @contextmanager
 def _locked(file: Path) -> Iterator[None]:
-    """Lock the file's folder, so that only the first of several containers with one volume drafts the bridge."""
+    """Lock the file's folder, so that only one of the containers that share a volume drafts the bridge."""
     try:
         folder = os.open(file.parent, os.O_RDONLY)
     except OSError as error:

@@ -33,12 +33,12 @@ RETRY_S = 1.0
 @click.argument("name", required=False, metavar="[ADOPTION|TABLE]")
 @click.option("--column", "columns", multiple=True, metavar="NAME=COLUMN", help="An argument of the table's trigger.")
 @click.option("--pending", is_flag=True, help="Compare the pending messages of --sink instead of table rows.")
-@single_option("--sink", metavar="NAME", help="The Kafka sink. Default: that of the adoption or the routes.")
+@single_option("--sink", metavar="NAME", help="The Kafka sink. Default: taken from the adoption or the routes.")
 @click.option("--topic", "topics", multiple=True, metavar="NAME", help="Another topic of the existing producer.")
 @click.option("--rows", type=click.IntRange(1, 100_000), default=1000, help="Number of recent rows to sample.")
 @click.option("--records", type=click.IntRange(1), default=200_000, help="Maximum records to search per topic.")
-@click.option("--wait", type=duration, default="10s", metavar="TIME", help="Time for the producer to send them.")
-@click.option("--accept", multiple=True, metavar="CODE", help="A difference that consumers tolerate.")
+@click.option("--wait", type=duration, default="10s", metavar="TIME", help="How long to wait for the producer.")
+@click.option("--accept", multiple=True, metavar="CODE", help="Allow a difference that your consumers tolerate.")
 @click.option("--payload", is_flag=True, help="Show the keys, headers and values of the examples.")
 @click.option("--switch-steps", is_flag=True, help="Only print the steps that replace Debezium in this database.")
 @single_option("--slot", metavar="NAME", help="With --switch-steps: the connector's slot.name.")
@@ -64,9 +64,11 @@ def compare(
 ) -> None:
     """Compare the records that the relay would send with those that the existing producer has written to Kafka.
 
-    It samples the newest rows and the rare event types of an adopted table, or of a table for the capture trigger,
-    which need not exist yet. It compares topics, partitions, keys, headers, values and each key's order, and names the
-    setting that removes a difference. The last lines say what was not checked. It sends nothing, and joins no group.
+    The command samples the newest rows and the rare event types of a table. Name an adoption, or a table that will use
+    the capture trigger. The trigger does not have to exist yet.
+
+    The command compares topics, partitions, keys, headers, values and each key's order, and suggests the setting that
+    removes each difference. The last lines say what was not checked. It sends nothing, and joins no consumer group.
 
     Exit code 3 if a record differs, is missing or would be sent again, or if there was nothing to compare.
     """
@@ -130,7 +132,7 @@ def _narrow_codes(difference: Difference) -> Iterator[str]:
 
 
 def _is_complete(comparison: Comparison) -> bool:
-    """Return whether the records are equal, and waiting could bring no further ones."""
+    """Return whether all differences are accepted, and no further records are expected."""
     return "expired" not in comparison.not_checked and all(
         difference.is_accepted and difference.code != "missing" for difference in comparison.differences
     )
@@ -202,7 +204,7 @@ def _read_sample(
 
 
 def _only_kafka_sink(options: Globals, names: Sequence[str]) -> str | None:
-    """Return the one of these sinks that can compare; None if there are no sinks."""
+    """Return the only sink in `names` that supports comparisons, or None if `names` is empty."""
     from sinks.contract.takeover import Comparable
 
     comparable_sinks = [name for name in names if issubclass(sink_settings(options, name).sink_class, Comparable)]

@@ -22,10 +22,10 @@ VARIABLE: Final = "_RELAY_COMPLETE"
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_context
 def completion(ctx: click.Context, shell: str, as_json: bool) -> None:
-    """Print the script that makes SHELL complete commands, options, and the names of sinks and adoptions.
+    """Print a script that makes SHELL complete commands, options, and the names of sinks and adoptions.
 
-    Names come from the configuration; the database is never asked. In ~/.zshrc, after compinit, use: eval "$(relay
-    completion zsh)"
+    The names come from the configuration, not from the database. For zsh, add this to ~/.zshrc after compinit: eval
+    "$(relay completion zsh)"
     """
     script = {"bash": BashComplete, "zsh": ZshComplete, "fish": FishComplete}[shell]
     print_text("script", script(ctx.find_root().command, {}, "relay", VARIABLE).source(), as_json=as_json)
@@ -42,12 +42,15 @@ def adoption_names(ctx: click.Context, prefix: str) -> list[CompletionItem]:
 
 
 def _configured_names(ctx: click.Context, section: str, prefix: str) -> list[CompletionItem]:
-    """Return the names of the tables `[section.NAME]` that start with `prefix`. Nothing is validated, no secret is read,
-    and a missing or broken file gives no names: an error would garble the prompt."""
+    """Return the names of the tables `[section.NAME]` that start with `prefix`.
+
+    Nothing is validated, and no secret is read. A missing or invalid file gives no names, because an error message
+    would garble the prompt.
+    """
     from relay.config.sources import read_sources
 
     try:
-        # No known keys: they only serve to find misspelled variables, and loading them imports every model.
+        # Pass no known keys. They are only needed to detect misspelled variables, and loading them is slow.
         tables = read_sources(ctx.ensure_object(Globals).config, os.environ, defaultdict(tuple)).at(section)
     except RelayError:
         return []

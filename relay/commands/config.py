@@ -26,14 +26,16 @@ def config() -> None:
 def check(options: Globals, as_json: bool) -> None:
     """Check the configuration, and print "ok" if it is valid.
 
-    Exit code 2: it is invalid; all problems are listed. Exit code 3: it is valid, but the shares of some routes leave
-    buckets out, so those messages would reach no sink. Jobs and schedules that would not run as written are warnings.
+    If the configuration is invalid, the command lists all problems and exits with code 2. It exits with code 3 if the
+    routes' shares do not cover all traffic, so that some messages would reach no sink. Jobs and schedules that would
+    not run as written cause only warnings.
     """
     from relay.admin.job_checks import describe, examine_jobs
     from relay.config.settings import share_gaps
 
     settings = options.settings()
-    # They fail only the doctor, because deployments run this command, and their files have passed it so far.
+    # Job problems are only warnings here, so that deployments that passed this check before still pass. They do make
+    # `relay doctor` fail.
     advice = [describe(finding) for finding in examine_jobs(settings)]
     for line in advice:
         print_notice(f"Warning: {line}")

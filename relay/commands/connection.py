@@ -38,7 +38,7 @@ def open_database(
         timeout: seconds that one statement may take; default: as configured.
         needs: the role whose privileges are needed; a permission error names it.
     """
-    # Imported here because psycopg takes longer than `--help` may.
+    # Imported here because loading psycopg would slow `--help` down.
     from relay.commands.slow_statements import TimedDatabase
     from relay.database.connection import Database
 
@@ -108,7 +108,7 @@ def check_sink(database: Database, sink: str | None) -> None:
 
 
 def warn_if_unknown_sink(database: Database, sink: str | None) -> None:
-    """Print a warning if `sink` is given and is not in the database. It is no error: writers may name any sink."""
+    """Print a warning if `sink` is given and is not in the database. Writers may name any sink, so this is allowed."""
     from relay.config.settings import UNROUTED
 
     if sink is not None and sink != UNROUTED and sink not in applied_sinks(database):

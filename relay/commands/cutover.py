@@ -1,4 +1,4 @@
-"""`relay cutover`: moves an adopted queue to its sink by share, and rolls it back."""
+"""`relay cutover`: moves a percentage of an adopted queue's jobs to its sink, or rolls the migration back."""
 
 from __future__ import annotations
 
@@ -38,7 +38,9 @@ cutover.add_command(resend)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def start(options: Globals, name: str, as_json: bool) -> None:
-    """Start the cut-over of adoption NAME at a rollout percentage of 0, so that relays take none of its jobs.
+    """Start a cut-over at a rollout percentage of 0.
+
+    NAME is the adoption. Relays take none of its jobs until you raise the percentage.
 
     As a test, the command first moves and returns a few jobs in a transaction that it rolls back. If the test fails, or
     a grant is missing, the cut-over does not start.
@@ -65,7 +67,9 @@ def start(options: Globals, name: str, as_json: bool) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def shadow(options: Globals, name: str, off: bool, as_json: bool) -> None:
-    """Send a marked copy of each new job to the sink, while your existing workers run the original.
+    """Send a test copy of each new job to the sink.
+
+    The copies are marked, and your existing workers still run the originals.
 
     Copies go to topics, queues or streams whose names end with -shadow. This creates a trigger on the jobs table.
     """
@@ -97,9 +101,10 @@ def shadow(options: Globals, name: str, off: bool, as_json: bool) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def set_share(options: Globals, name: str, share: int, as_json: bool) -> None:
-    """Set the rollout percentage (the share), so that relays take SHARE percent of the jobs.
+    """Set the percentage of jobs that relays take.
 
-    A percentage above 0 creates a trigger on the jobs table, which gives relays a head start on new jobs.
+    SHARE is the rollout percentage, from 0 to 100. A percentage above 0 creates a trigger on the jobs table, which
+    gives relays a head start on new jobs.
     """
     _change_share(options, name, share, "set", f'relays take {share} % of the jobs of "{name}"', as_json)
 
@@ -110,7 +115,10 @@ def set_share(options: Globals, name: str, share: int, as_json: bool) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def pause(options: Globals, name: str, as_json: bool) -> None:
-    """Stop moving jobs by setting the rollout percentage to 0. Jobs that have already moved are still sent."""
+    """Stop moving jobs by setting the rollout percentage to 0.
+
+    Jobs that have already moved are still sent.
+    """
     _change_share(
         options, name, 0, "pause", f'relays take no more jobs of "{name}"; moved jobs are still sent', as_json
     )
@@ -124,7 +132,9 @@ def pause(options: Globals, name: str, as_json: bool) -> None:
 @reason()
 @click.pass_obj
 def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool) -> None:
-    """Set the rollout percentage to 0, and return the jobs that are still in the outbox to the jobs table.
+    """Stop moving jobs, and return unsent jobs to the jobs table.
+
+    The command sets the rollout percentage to 0, and moves back the jobs that are still in the outbox.
 
     Nothing is delivered to the sink during the rollback. If the command is interrupted, run it again. Messages that may
     have been sent already are returned only with --force.
@@ -177,7 +187,10 @@ def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def finish(options: Globals, name: str, as_json: bool) -> None:
-    """Finish the cut-over if all gates pass. Relays keep taking every job, and a rollback is no longer possible."""
+    """Finish the cut-over if all gates pass.
+
+    Afterwards, relays keep taking every job, and you can no longer roll back.
+    """
     from relay.adopt.cutover import head_start, steps, stranded
     from relay.adopt.cutover.status import log_details, read_status
 
@@ -201,9 +214,11 @@ def finish(options: Globals, name: str, as_json: bool) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def status(options: Globals, name: str | None, as_json: bool) -> None:
-    """Show the rollout percentage, the job and message counts, the gates, and the most recent steps.
+    """Show the progress of a cut-over.
 
-    Without NAME, it shows every cut-over that is configured or was started. If a cut-over cannot be read, the command
+    The output has the rollout percentage, the job and message counts, the gates, and the most recent steps.
+
+    Without NAME, the command shows every cut-over that is configured or was started. If a cut-over cannot be read, it
     still shows the others, and exits with code 1.
     """
     if name is not None:
@@ -231,7 +246,7 @@ def status(options: Globals, name: str | None, as_json: bool) -> None:
 
 
 def _cutovers(options: Globals) -> dict[str, bool]:
-    """Return, by name, whether each cut-over has been started. Finished ones that left the configuration are absent."""
+    """Map each cut-over's name to whether it has started. Omit finished cut-overs that are no longer configured."""
     from relay.adopt.cutover.steps import started
 
     with database_of(options, "relay cutover") as (database, settings):
@@ -264,10 +279,11 @@ def _not_started(name: str, as_json: bool) -> dict[str, Any]:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def leaks(options: Globals, name: str, as_json: bool) -> None:
-    """Show the clients other than relays that have used the jobs table since the rollout percentage last changed.
+    """Show the clients that still use the jobs table.
 
-    Exit code 3 if there are any. Relays check every two seconds, so a client that connects only briefly may be missed.
-    The rows that it inserts are still noticed.
+    The command lists the clients other than relays that have used the table since the rollout percentage last changed,
+    and exits with code 3 if there are any. Relays check every two seconds, so they may miss a client that connects only
+    briefly. They still notice the rows that it inserts.
     """
     from relay.adopt.cutover.status import find_leaks
 

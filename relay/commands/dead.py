@@ -47,7 +47,7 @@ TITLES = ("ID", "SINK", "KIND", "KEY", "ATTEMPTS", "DIED AT", "ERROR")
 POLL_INTERVAL_S = 0.5
 """Seconds between checks of `requeue --wait`."""
 MAX_LISTED = 20
-"""The most ids or keys that an error or a summary lists."""
+"""The maximum number of ids or keys that an error or a summary lists."""
 
 DUPLICATE = "stayed dead: a pending message has the same dedupe_key, or an open transaction writes one"
 WOULD_STAY = "would stay dead: a pending message, or another of these, has the same dedupe_key"
@@ -84,7 +84,7 @@ def _filters_from_options(
 
 
 class GroupWithAliases(click.Group):
-    """A group in which a command may have a second name. Its help and the audit log use the first."""
+    """A group whose commands may have aliases. The help and the audit log use each command's primary name."""
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -153,7 +153,7 @@ def _table_row(message: DeadMessage) -> tuple[str, ...]:
 @dead.command()
 @filter_options
 @click.option("--again", is_flag=True, help="Use new message ids, even if the broker then gets a second copy.")
-@click.option("--wait", is_flag=True, help="Wait until they are delivered or dead again, and print the counts.")
+@click.option("--wait", is_flag=True, help="Wait until the messages are delivered or dead again; print the counts.")
 @change_options
 @click.pass_obj
 def requeue(
@@ -161,14 +161,14 @@ def requeue(
 ) -> None:
     """Put dead messages back into the outbox (requeue, or retry).
 
-    They keep their id (and so their place in the order), their message_id and their errors. Their attempts start at
-    zero. A message stays dead if a pending message has its dedupe_key.
+    The messages keep their id (and therefore their position in the order), their message_id and their errors. Their
+    attempt counts are reset to zero. A message stays dead if a pending message has the same dedupe_key.
 
     A message may have reached the broker although its last attempt did not finish. If the broker can confirm that, the
     message is not sent again. With --again it gets a new message_id and is sent in any case.
 
-    --wait is exact for a sink with a history. Without one it cannot see a message that was deleted by SQL, or that an
-    application cancelled while a relay served the sink, and counts it as delivered.
+    The counts of --wait are exact if the sink keeps a history. Otherwise, a message also counts as delivered if it was
+    deleted with SQL, or if an application cancelled it while a relay served the sink.
     """
     from relay.admin.dead import count_duplicates, pages, requeue, resolve_time
     from relay.admin.requeue_outcome import requeue_outcome
@@ -216,7 +216,7 @@ dead.add_command(requeue, "retry")
 
 
 def _warn_of_unconfigured(sinks: set[str]) -> None:
-    """Warn that `--wait` cannot tell `maybe_dropped` for these sinks, whose settings this machine lacks."""
+    """Warn that `--wait` cannot count `maybe_dropped` for these sinks, because they are not configured here."""
     for sink in sorted(sinks):
         print_notice(
             f'Warning: sink "{shown(sink)}" has no valid configuration here, so "delivered" may include messages that '
@@ -229,7 +229,7 @@ def _not_zero(counts: dict[str, int]) -> dict[str, int]:
 
 
 def _outcome_fields(outcome: RequeueOutcome) -> dict[str, int]:
-    """Return the JSON fields of `--wait`. Those of unusual outcomes are left out if they are 0."""
+    """Return the JSON fields of `--wait`. The count of an unusual outcome is omitted if it is 0."""
     usual_counts = {"delivered": outcome.delivered, "arrived_before": outcome.arrived_before, "dead": outcome.dead}
     return usual_counts | _not_zero(outcome._asdict())
 
@@ -249,7 +249,7 @@ def _print_outcome(outcome: RequeueOutcome) -> None:
     if outcome.maybe_dropped:
         click.echo(
             f"the broker may have dropped {counted(outcome.maybe_dropped, 'message')}: it silently drops a duplicate "
-            "of a message_id that it got lately; requeue with --again avoids that"
+            "of a message_id that it received recently; requeue with --again avoids that"
         )
 
 
@@ -258,9 +258,10 @@ def _print_outcome(outcome: RequeueOutcome) -> None:
 @change_options
 @click.pass_obj
 def discard(options: Globals, /, yes: bool, dry_run: bool, as_json: bool, **params: Any) -> None:
-    """Delete dead messages permanently. A key that one of them blocks stays blocked until "relay keys release".
+    """Delete dead messages permanently.
 
-    A MESSAGE_ID that is dead in several sinks needs --sink, or --all for every copy.
+    If a deleted message was blocking a key, the key stays blocked until you run "relay keys release". If a MESSAGE_ID
+    is dead in several sinks, choose one with --sink, or pass --all to delete every copy.
     """
     from relay.admin.dead import discard, pages
 
@@ -289,10 +290,10 @@ def discard(options: Globals, /, yes: bool, dry_run: bool, as_json: bool, **para
 def _select_messages(
     database: Database, verb: str, *, is_confirmed: bool, everything: bool, **params: Any
 ) -> tuple[Filters, int, list[int | UUID]]:
-    """Return the filters from the options `params`, the number of matches, and the given ids that match nothing.
+    """Return the filters that `params` describe, the number of matches, and the requested ids that match nothing.
 
-    Unless `is_confirmed`, it asks the user to confirm `verb` for the matches. Raises `UsageError` if there is neither a filter
-    nor `everything` (`--all`), or if a discard names a message_id that has several copies, without `everything`.
+    Unless `is_confirmed`, the user must confirm `verb` for the matches. Raises `UsageError` if `everything` (`--all`)
+    is false, and there is no filter or a discard names a message_id that has several copies.
     """
     from relay.admin.dead import Filters, count, named, resolve_time
 

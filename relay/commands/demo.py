@@ -35,11 +35,11 @@ def demo(messages: int, keep_running: bool, as_json: bool) -> None:
     write a message and look around. Only this machine can reach its servers.
     """
     if keep_running and click.get_current_context().get_parameter_source("messages") is not ParameterSource.DEFAULT:
-        raise UsageError("--messages does not go with --keep-running, which writes until you stop it")
+        raise UsageError("--messages cannot be combined with --keep-running, which writes until you stop it")
     from relay.demo.processes import interrupt_once
     from relay.demo.servers import check_installed
 
-    check_installed()  # Before the next import, which needs the packages of the extra.
+    check_installed()  # Check first, because the next import needs the packages of the `demo` extra.
     from relay.demo import playground, scenario
 
     interrupt_once()

@@ -98,7 +98,7 @@ def _ending_in(name: str, pages: Iterable[str]) -> list[str]:
 
 
 def _resolve_alias(page: str, anchor: str) -> tuple[str, str]:
-    """Return today's page and anchor for a page and an anchor that may have moved."""
+    """Return the current page and anchor for a page and an anchor that may have moved."""
     if new_location := ALIASES.get(f"{page}#{anchor}"):
         page, _, anchor = new_location.partition("#")
         return page, anchor

@@ -72,4 +72,4 @@ ALIASES: Final = {
     "writing/celery#3-configure-the-relay": "writing/celery#quick-start",
     "writing/fastapi-and-flask#flask": "writing/python#fastapi-and-flask",
 }
-"""Today's `PAGE` or `PAGE#ANCHOR`, by its alias. A section that moves with its heading needs no entry."""
+"""Maps each alias to the current `PAGE` or `PAGE#ANCHOR`. A section that keeps its heading needs no entry."""

@@ -40,16 +40,16 @@ COLOURS: Final = {"problem": "red", "advice": "yellow", "unchecked": "cyan"}
     multiple=True,
     envvar="OUTBOX_RELAY_DOCTOR_SINKS",
     metavar="NAME",
-    help="Check only this sink's broker and jobs, as for a relay that serves only it. May be repeated.",
+    help="Check only this sink's broker and jobs, as needed by relay run --sink NAME. May be repeated.",
 )
 @click.pass_obj
 def doctor(
     options: Globals, as_json: bool, strict: bool, max_age: float, max_xids: int, timeout: float, sinks: tuple[str, ...]
 ) -> None:
-    """Check the database, the configuration and the brokers. It changes nothing.
+    """Check the database, the configuration and the brokers, without changing anything.
 
-    Each finding says what is wrong, why it matters, what to do, and the command. The exit code is 3 if there is a
-    problem. For the backlog, dead messages and open circuits, use: relay status --check
+    Each finding says what is wrong, why it matters, and how to fix it. The exit code is 3 if there is a problem. To
+    check the backlog, dead messages and open circuits, use: relay status --check
     """
     from relay.doctor.report import examine
     from relay.doctor.vacuum import Limits
@@ -103,7 +103,7 @@ def _print(finding: Finding) -> None:
     lines = {"why": kind.why, "fix": kind.fix}
     if finding.command:
         lines[_language(finding.command)] = finding.command
-    # A plug-in's page is a URL; ours are in the manual that ships with the package.
+    # A plug-in's finding links to a URL. Built-in findings link to the manual that ships with the package.
     page = re.sub(r"^docs/", "relay docs ", kind.page)
     for label, text in {**lines, "page": page}.items():
         click.echo(f"  {label + ':':7}{shown(text)}")

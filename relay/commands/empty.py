@@ -20,9 +20,10 @@ from relay.runtime.terminal import shown
 def empty(options: Globals, dry_run: bool, yes: bool, as_json: bool) -> None:
     """Delete all messages from a copy of a database, such as a dump of production on staging.
 
-    Run it as the schema's owner, before you start a relay there. Sinks, routes, schedules, holds and the audit log
-    stay. So do large payloads in S3, which the original needs, and the rows of source tables, which the command names.
-    Cut-overs get a new ledger id, so that relay verify does not count the original's deliveries.
+    Run this command as the schema's owner, before you start a relay on the copy. It keeps the sinks, routes, schedules,
+    holds and audit log. It also keeps large payloads in S3, because the original database needs them. Source tables are
+    listed, but not emptied. Cut-overs get a new ledger id, so that relay verify does not count the deliveries of the
+    original database.
     """
     from relay.admin import empty as empty_admin
     from relay.admin.source_tables import tables_with_copies

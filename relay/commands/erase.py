@@ -45,8 +45,8 @@ def erase(
 ) -> None:
     """Permanently delete messages, whether they are pending, dead or in a history.
 
-    Choose them by MESSAGE (a message_id, a jid, or the id of one of its copies), --key or --header; all conditions must
-    match. The copies of all sinks are erased, unless you give --sink. The audit log records neither the key nor the
+    Select messages by MESSAGE (a message_id, a jid, or the id of one copy), --key or --header. All conditions must
+    match. The copies in all sinks are erased, unless you pass --sink. The audit log records neither the key nor the
     header's value. Source tables, brokers and backups are not affected.
     """
     from relay.admin import audit, erase_search
@@ -140,12 +140,12 @@ def _check_complete(result: Erasure) -> None:
     if result.remaining:
         raise RelayError(
             f"not erased, because a relay has claimed them or a transaction has locked them: {result.remaining:,}; "
-            "run this again when that has ended (only a running relay ends the claim of one that has died)"
+            "run this again when that has ended (only a running relay can release the claims of a crashed relay)"
         )
 
 
 def _refuse_values_in_reason(reason: str | None, values: dict[str, str | None]) -> None:
-    """Raise `UsageError` if `reason`, which the audit log keeps, has the value of one of these options as a word."""
+    """Raise `UsageError` if `reason` contains a value to be erased, because the audit log keeps the reason."""
     for option, value in values.items():
         if reason and value and re.search(rf"(?<!\w){re.escape(value)}(?!\w)", reason, re.IGNORECASE):
             raise UsageError(f"expected a --reason without the value of {option}: the audit log would keep it")

@@ -95,7 +95,7 @@ EXAMPLES: Final[dict[str, list[str]]] = {
     ],
     "demo": ["relay demo --messages 1000", "relay demo --keep-running"],
 }
-"""Command lines by the command's words after `relay`."""
+"""The example command lines, keyed by the command's name after `relay`."""
 
 
 def epilog(command: str) -> str:

@@ -94,7 +94,7 @@ def holds(options: Globals, as_json: bool) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def release_hold(options: Globals, ids: tuple[int, ...], everything: bool, as_json: bool) -> None:
-    """End holds. Their messages are sent in their order, unless another hold matches them."""
+    """End holds. The held messages are sent in order, unless another hold matches them."""
     from relay.admin.holds import end
 
     if everything == bool(ids):

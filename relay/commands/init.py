@@ -24,23 +24,23 @@ Wrote {file}. Next:
 
 @click.command()
 @click.option("--table", metavar="TABLE", help="Bridge this existing table to a broker.")
-@click.option("--sidekiq", metavar="URL", help="Send its rows to the Sidekiq that uses this Redis.")
-@click.option("--kafka", metavar="HOST:PORT", help="Send its rows to the Kafka with these bootstrap servers.")
-@single_option("--sink", metavar="NAME", help="Send its rows to a configured sink of any type.")
+@click.option("--sidekiq", metavar="URL", help="Send the table's rows to Sidekiq, through this Redis server.")
+@click.option("--kafka", metavar="HOST:PORT", help="Send the table's rows to Kafka, through these bootstrap servers.")
+@single_option("--sink", metavar="NAME", help="Send the table's rows to a configured sink of any type.")
 @click.option(
     "--set",
     "answers",
     multiple=True,
     metavar="NAME=VALUE",
-    help="Correct a setting of the bridge, or with sink.NAME, of its sink.",
+    help="Override a setting of the bridge. For a setting of its sink, use sink.NAME=VALUE.",
 )
 @click.option(
     "--accept", multiple=True, metavar="NAMES", help="Confirm these guesses or findings, separated by commas."
 )
-@click.option("--yes", is_flag=True, help="Install the bridge without asking. This confirms no guess.")
+@click.option("--yes", is_flag=True, help="Install the bridge without asking. Guesses still need --accept.")
 @click.option("--no-payload", is_flag=True, help="Mask the values of the example row.")
 @click.option("--jobs", multiple=True, metavar="MODULE", help="Run the Python jobs of this module; may be repeated.")
-@click.option("--url", metavar="URL", help="Write this URL of the database into the file.")
+@click.option("--url", metavar="URL", help="Write this database URL into the file.")
 @click.option("--apply", "applies", is_flag=True, help="Then run `relay migrate` and `relay apply`.")
 @click.option("--force", is_flag=True, help="Overwrite the file if there is one.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
@@ -62,7 +62,7 @@ def init(
     broker. If you agree, it adds the bridge to relay.toml, and prepares the database. It sends nothing, and is safe to
     repeat. See: relay docs bridge
 
-    Without --table or --jobs, the file delivers relay.outbox to Redis Streams.
+    Without --table or --jobs, the command writes a configuration that delivers relay.outbox to Redis Streams.
     """
     if table is not None:
         if jobs or applies:
@@ -118,7 +118,7 @@ def _bridge(
     elif kafka:
         new_sink = {"type": "kafka", "client": {"bootstrap.servers": kafka.strip().replace("kafka://", "")}}
     accepted = {name for names in accept for name in names.replace(",", " ").split()}
-    # A variable of a container holds several answers, one on each line.
+    # A container passes several answers in one environment variable, one per line.
     settings = dict(_answer(line) for text in answers for line in text.splitlines() if line.strip())
     BridgeSetup(options, table.strip(), url, new_sink, sink, settings, accepted, yes, not no_payload, force).run()
 
@@ -133,7 +133,7 @@ def _answer(text: str) -> tuple[str, Any]:
 
 
 def _starter(jobs: tuple[str, ...], url: str | None) -> str:
-    # A shell completes the module's file, and not its name.
+    # Accept file paths too, because shell completion produces a path instead of a module name.
     modules = [name.removeprefix("./").removesuffix(".py").rstrip("/").replace("/", ".") for name in jobs]
     for argument, module in zip(jobs, modules, strict=True):
         if not all(part.isidentifier() for part in module.split(".")):
@@ -141,6 +141,6 @@ def _starter(jobs: tuple[str, ...], url: str | None) -> str:
     text = resources.files("relay.config").joinpath("starter_jobs.toml" if jobs else "starter.toml").read_text("utf-8")
     text = text.replace('["shop.jobs"]', json.dumps(modules, ensure_ascii=False))
     if jobs and url is None and os.environ.get("RELAY_DATABASE_URL"):
-        # A made-up URL would hide the mistake wherever the variable is missing.
+        # Comment out the example URL, so that a host without the variable reports the missing URL.
         text = text.replace("\n[database]\n", "\n#[database]\n").replace("\nurl = ", "\n#url = ")
     return text if url is None else text.replace('"postgresql://localhost/app"', json.dumps(url, ensure_ascii=False))

@@ -27,12 +27,14 @@ def keys() -> None:
 
 @keys.command()
 @single_option("--sink", metavar="NAME", help="Only keys of this sink.")
-@click.option("--all", "everything", is_flag=True, help="Also keys that wait for a retry, or for a destination.")
+@click.option("--all", "everything", is_flag=True, help="Include keys that wait for a retry, or for a destination.")
 @click.option("--limit", type=click.IntRange(1), help=f"Row limit. Default: {DEFAULT_LIMIT}; no limit with --json.")
 @click.option("--json", "as_json", is_flag=True, help="Print a JSON list.")
 @click.pass_obj
 def blocked(options: Globals, sink: str | None, everything: bool, limit: int | None, as_json: bool) -> None:
-    """List the blocked keys, with when and why each was blocked and how many messages are waiting.
+    """List the keys that a dead message has blocked.
+
+    The list shows when and why each key was blocked, and how many messages are waiting.
 
     To unblock a key, use "relay dead requeue", which sends the blocking message again, or "relay keys release", which
     skips it.
@@ -75,7 +77,9 @@ def blocked(options: Globals, sink: str | None, everything: bool, limit: int | N
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def release(options: Globals, keys: tuple[str, ...], sink: str | None, everything: bool, as_json: bool) -> None:
-    """Unblock keys: retry a key's failed message now, or skip its dead one.
+    """Unblock keys, so that their waiting messages are sent.
+
+    If a key's first message has failed, it is retried now. If that message is dead, it is skipped.
 
     To send the dead message first, use "relay dead requeue", which also releases the key. A key that a hold has stopped
     waits until "relay release-hold".

@@ -16,7 +16,7 @@ BATCH_LINES: Final = 1000
 BATCH_CHARACTERS: Final = 4 * 2**20
 """A batch ends with the line that brings it to this length."""
 BATCH_WAIT_S: Final = 1.0
-"""Seconds after its first line from which a batch does not wait for more input."""
+"""The maximum time that a batch waits for more input, in seconds since its first line arrived."""
 MAX_LINE_MIB: Final = 64
 """The longest line, in MiB of UTF-8. It is the default of a sink's `message_bytes`."""
 
@@ -31,7 +31,7 @@ class Line(NamedTuple):
 
 
 class BadLine(ValueError):
-    """A line that is too long or is no text. `unwritten` is the number of the first line that no batch had."""
+    """A line that is too long or cannot be decoded. `first_unwritten_line` is the first line that was not yielded."""
 
     def __init__(self, number: int, problem: str) -> None:
         super().__init__(f"line {number}: expected {problem}")
@@ -82,7 +82,7 @@ class _Splitter:
         *complete, rest = self._decode(chunk).split("\n")
         for piece in [*complete, rest] if self.ended else complete:
             self._add(piece)
-            # Files that were joined by `cat` each bring their byte-order mark.
+            # When files are joined with `cat`, a byte-order mark can appear at the start of any line.
             line = Line(self._line_number, "".join(self._pieces).removeprefix(BOM).strip(" \t\v\f"))
             self._line_number, self._pieces, self._line_bytes = self._line_number + 1, [], 0
             if line.text:

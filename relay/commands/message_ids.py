@@ -13,7 +13,7 @@ from relay.errors import UsageError
 from relay.runtime.terminal import cut, shown
 
 MAX_COPIES = 20
-"""The most copies, and the most message_ids, that `describe_copies` lists."""
+"""The maximum number of message_ids that `describe_copies` lists, and of copies for each."""
 
 
 class Copy(Protocol):
@@ -42,14 +42,14 @@ def any_id(text: str) -> int | UUID:
 
 
 def split(identifiers: Sequence[int | UUID]) -> tuple[list[int] | None, list[UUID] | None]:
-    """Return the row ids, and the message_ids and jids, in `identifiers`; None in place of an empty list."""
+    """Split `identifiers` into row ids and UUIDs (message_ids or jids). An empty list is returned as None."""
     ids = [identifier for identifier in identifiers if isinstance(identifier, int)]
     message_ids = [identifier for identifier in identifiers if isinstance(identifier, UUID)]
     return ids or None, message_ids or None
 
 
 def describe_copies(messages: Iterable[Copy], message_ids: Iterable[UUID]) -> str | None:
-    """Describe the message_ids in `message_ids` that several of `messages` have. Returns None if there is none."""
+    """Describe each of `message_ids` that occurs more than once in `messages`. Return None if none does."""
     copies: dict[UUID, list[str]] = defaultdict(list)
     for message in messages:
         copies[message.message_id].append(f"id {message.id} in sink {shown(message.sink)}")

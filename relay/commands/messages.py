@@ -58,7 +58,7 @@ MOVE_SKIP_REASONS: dict[ChangeResult, str] = {
     "too_late": SKIP_REASONS["too_late"],
     "in_doubt": "the old broker may have them, as an earlier send was not confirmed; --force moves them too",
     "in_order": "their key is blocked, is already moving between sinks, or has another message that cannot move",
-    "fanned_out": "they were written to several sinks; if the new sink was none of them, add --copies",
+    "fanned_out": "they were written to several sinks; if the new sink was not one of them, add --copies",
     "duplicate": "a pending message of the new sink has their dedupe_key; cancel one of the two",
     "consumed": "they failed in a consumer of the new sink, whose other consumers would get them again",
 }
@@ -135,7 +135,7 @@ def messages() -> None:
 def list_(
     options: Globals, /, *, running: bool, limit: int | None, after: int, as_json: bool, everything: bool, **params: Any
 ) -> None:
-    """List pending messages in the order of their ids, without payloads."""
+    """List pending messages by id, without their payloads."""
     from relay.admin.messages import listed
 
     limit = page_limit(limit, everything=everything, as_json=as_json)
@@ -155,7 +155,10 @@ def list_(
 @show_options
 @click.pass_obj
 def show(options: Globals, /, id: int | UUID | None, payload: bool, as_json: bool, **params: Any) -> None:
-    """Show a pending message: its state, what it waits for, its headers and errors."""
+    """Show the details of a pending message.
+
+    The output has the message's state, what it is waiting for, its headers and its errors.
+    """
     from relay.admin.messages import find
 
     if id is None and params["dedupe_key"] is None:
@@ -182,7 +185,10 @@ def show(options: Globals, /, id: int | UUID | None, payload: bool, as_json: boo
 @change_options
 @click.pass_obj
 def cancel(options: Globals, /, force: bool, running: bool, **params: Any) -> None:
-    """Delete pending messages permanently. Messages in flight are kept, but --running stops a Python job."""
+    """Delete pending messages permanently.
+
+    Messages that are being sent are kept. To stop a Python job that is running, pass --running.
+    """
     from relay.admin.messages import CANCEL
 
     with database_of(options, "relay messages", SCAN_TIMEOUT_S) as (database, _):
@@ -199,11 +205,11 @@ def cancel(options: Globals, /, force: bool, running: bool, **params: Any) -> No
 @single_option(
     "--until", type=future_moment, required=True, metavar="TIME", help="2h (from now), or 2026-01-31T12:00:00Z."
 )
-@click.option("--force", is_flag=True, help="Also messages that the broker may have, or whose key's order would break.")
+@click.option("--force", is_flag=True, help="Include messages that the broker may have, and allow reordering a key.")
 @change_options
 @click.pass_obj
 def delay(options: Globals, /, until: timedelta | datetime, force: bool, **params: Any) -> None:
-    """Set the time before which messages are not sent."""
+    """Postpone pending messages until a given time."""
     from relay.admin.dead import resolve_time
     from relay.admin.messages import Operation, set_run_at
 
@@ -218,7 +224,7 @@ def delay(options: Globals, /, until: timedelta | datetime, force: bool, **param
 @change_options
 @click.pass_obj
 def now(options: Globals, /, **params: Any) -> None:
-    """Make messages due now if they wait for their scheduled time or their next attempt.
+    """Make scheduled or retrying messages due now.
 
     To unblock a key, use "relay keys release". To end a hold, use "relay release-hold".
     """
@@ -232,10 +238,10 @@ def now(options: Globals, /, **params: Any) -> None:
 
 @messages.command()
 @filter_options
-@single_option("--to-sink", required=True, metavar="NAME", help="The sink that gets the messages.")
-@click.option("--as-routed", is_flag=True, help="Only messages that are now routed to that sink instead of their own.")
+@single_option("--to-sink", required=True, metavar="NAME", help="The sink to move the messages to.")
+@click.option("--as-routed", is_flag=True, help="Only messages that the routes now send to --to-sink, not --sink.")
 @click.option("--copies", is_flag=True, help="Include messages that were written to several sinks.")
-@click.option("--force", is_flag=True, help="Also messages that the old broker may have, and those of blocked keys.")
+@click.option("--force", is_flag=True, help="Include messages that the old broker may have, and those of blocked keys.")
 @change_options
 @click.pass_obj
 def move(
@@ -250,10 +256,10 @@ def move(
     as_json: bool,
     **params: Any,
 ) -> None:
-    """Move pending messages from the sink that --sink names to another one. Change the routes first.
+    """Move pending messages to another sink.
 
-    Messages keep their ids, times and attempts. If both sinks are ordered, each key keeps its order, and the old sink
-    is paused meanwhile.
+    Change the routes first. The messages move from --sink to --to-sink, and keep their ids, times and attempts. If both
+    sinks are ordered, each key keeps its order, and the old sink is paused during the move.
     """
     from relay.admin.messages import written_by_now
     from relay.admin.move import Move
@@ -286,9 +292,10 @@ def move(
 @change_options
 @click.pass_obj
 def hand_over(options: Globals, /, **params: Any) -> None:
-    """Let relays send a sink's scheduled jobs now. Celery or Sidekiq then keeps each job until its time.
+    """Send scheduled jobs to Celery or Sidekiq early.
 
-    Use it, with --sink, before you remove the outbox. A job that expires before its time stays in the outbox.
+    Relays send the jobs of --sink now, and Celery or Sidekiq keeps each job until it is due. Use this command before
+    you remove the outbox. A job that expires before it is due stays in the outbox.
     """
     from relay.admin import messages as messages_admin
 
@@ -311,10 +318,10 @@ def _change(
     as_json: bool,
     **params: Any,
 ) -> None:
-    """Apply `operation` to the messages that the options `params` select, and print the result.
+    """Apply `operation` to the messages that `params` select, and print the result.
 
-    Unless `yes`, it first counts them and asks for confirmation. `dry_run` changes nothing. `verbs` is the action for
-    the output, such as `("cancel", "cancelled")`.
+    Unless `yes` is true, the messages are counted first and the user must confirm. `dry_run` changes nothing. `verbs`
+    names the action in the output, such as `("cancel", "cancelled")`.
 
     Raises:
         RelayError: messages were named by id or dedupe_key, and not all of them were changed.
@@ -346,7 +353,7 @@ def _collect(batches: Iterable[Counter[ChangeResult]], past_verb: str, total: in
         for batch in batches:
             results += batch
             advance(batch.total())
-    # Messages that a relay sent between the count and the change.
+    # Counted messages that have no result were sent by a relay between the count and the change.
     results["too_late"] += max((total or 0) - results.total(), 0)
     return results
 
@@ -360,7 +367,7 @@ def _report(
     dry_run: bool,
     as_json: bool,
 ) -> None:
-    """Print the number of changed messages, and of the others by their reason."""
+    """Print how many messages were changed, and how many were skipped for each reason."""
     verb, past_verb = verbs
     matched = max(total or 0, results.total())
     if as_json:
@@ -403,7 +410,7 @@ def _check_named(
 def _required_filters(
     database: Database, *, everything: bool, states_of: tuple[str, ...] = (), **params: Any
 ) -> Filters:
-    """Return the filters from the options `params`, narrowed to the states in `states_of` if there are any.
+    """Return the filters that `params` describe, restricted to `states_of` if that is not empty.
 
     Raises `UsageError` if there is neither a filter nor `everything` (`--all`).
     """
@@ -426,7 +433,7 @@ def _copies(database: Database, filters: Filters) -> str | None:
 
 
 def _missing_ids(database: Database, filters: Filters) -> list[str]:
-    """Return the ids, message ids and dedupe_key in `filters` for which no pending message passes all its filters."""
+    """Return the ids, message ids and dedupe_key in `filters` that select no pending message."""
     from relay.admin.messages import listed
 
     requested_ids = [*(filters.ids or ()), *(filters.message_ids or ()), *filter(None, [filters.dedupe_key])]

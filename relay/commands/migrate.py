@@ -52,7 +52,7 @@ def migrate(options: Globals, sql: bool, after: int | None, check: bool, beside_
     database = open_database(options.base(), name="relay migrate", timeout=MIGRATION_TIMEOUT_S, needs="owner")
     applied: list[str] = []
     with closing(database):
-        # Warn first, because Citus can make the migration fail with an error that does not name it.
+        # Warn first, because Citus can make the migration fail with an error that does not mention Citus.
         for (warning,) in database.query(statement("database/migrate/citus")):
             print_notice(f"Warning: {warning}; see: relay docs operations/scaling.md#citus")
         if check:

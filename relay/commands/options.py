@@ -53,14 +53,14 @@ def reason(*, required: bool = False) -> Decorator:
             raise UsageError("expected a reason, got an empty text")
         return line
 
-    shown_in = "relay status and relay audit show it" if required else "relay audit shows it"
+    shown_in = "relay status and relay audit" if required else "relay audit"
     return click.option(
         "--reason",
         required=required,
         expose_value=required,
         callback=remember,
         metavar="TEXT",
-        help=f"The reason; {shown_in}.",
+        help=f"The reason for this change. It appears in {shown_in}.",
     )
 
 
@@ -108,7 +108,7 @@ def _refuse_ambiguous(text: str) -> None:
     if name not in READING_COMMANDS and (
         ambiguity_text := ambiguity(text, max_days=365 if name in DELETING_COMMANDS else 0)
     ):
-        raise click.BadParameter(f"expected a value with one reading: {ambiguity_text}")
+        raise click.BadParameter(f"expected an unambiguous value: {ambiguity_text}")
 
 
 def _command_name() -> str | None:
@@ -137,7 +137,7 @@ class Percent(click.IntRange):
 
 
 class Word(click.Choice[str]):
-    """The click type of one of the words `choices`, in any case. `synonyms` maps other words to choices."""
+    """A case-insensitive choice of words. `synonyms` maps alternative words to `choices`."""
 
     def __init__(self, choices: Iterable[str], synonyms: Mapping[str, str] | None = None) -> None:
         super().__init__(list(choices))
@@ -149,7 +149,7 @@ class Word(click.Choice[str]):
 
 
 class ExactText(str):
-    """A string that was given as JSON, so that it does not stand for a number or a boolean too."""
+    """A header value that was given as a JSON string. Unlike plain text, it must not match a number or a boolean."""
 
 
 def header(text: str) -> tuple[str, Any]:
@@ -203,7 +203,7 @@ paging_options = stacked(
 
 
 def page_limit(limit: int | None, *, everything: bool, as_json: bool) -> int | None:
-    """Return the most rows to list, by `paging_options` and `--all`; None for no limit."""
+    """Return the row limit that `paging_options` and `--all` select, or None for no limit."""
     return limit or (None if everything or as_json else DEFAULT_LIMIT)
 
 
@@ -229,7 +229,7 @@ def _only_value(_: click.Context, param: click.Parameter, values: tuple[T, ...])
 
 
 def single_option(*names: str, **attributes: Any) -> Decorator:
-    """Return `click.option` for a filter or a target. It refuses two values, of which click would take the last."""
+    """Return a `click.option` that rejects conflicting values. By default, click silently uses the last value."""
     return click.option(*names, multiple=True, callback=_only_value, **attributes)
 
 

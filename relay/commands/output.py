@@ -26,10 +26,10 @@ CONFIRM_TIMEOUT_S = 10.0
 
 
 LONGEST_TEXT, LONGEST_ERROR = 100, 500
-"""The most characters of a kind or key, and of an error, in a table cell."""
+"""The maximum lengths of table cells, in characters: for a kind or key, and for an error."""
 
 LONGEST_FIELD = 2000
-"""The most characters of a value that `print_fields` prints. Payloads are printed whole."""
+"""The number of characters after which `print_fields` truncates a value. Payloads are printed in full."""
 
 
 def print_notice(text: str) -> None:
@@ -41,7 +41,7 @@ def confirm(question: str) -> None:
     """Ask a yes/no question on standard error, and abort the command unless the answer is yes.
 
     Raises:
-        RelayError: standard input is at its end, or is no terminal and stays silent.
+        RelayError: standard input has ended, or is not a terminal and provides no answer in time.
     """
     no_answer = RelayError(f"no answer on standard input: {question} Nothing was changed: pass --yes to confirm")
     if not sys.stdin.isatty() and not select.select([sys.stdin], [], [], CONFIRM_TIMEOUT_S)[0]:
@@ -101,7 +101,7 @@ def _globals() -> Globals:
 def stream_json(messages: Iterable[Mapping[str, Any]]) -> None:
     """Print a JSON list in ASCII one item at a time, so that it need not fit into memory.
 
-    After an error the list stays unclosed, so that no reader takes it for complete.
+    After an error the list is left unclosed, so that a reader cannot mistake it for a complete list.
     """
     options, separator = _globals(), "[\n"
     for message in messages:

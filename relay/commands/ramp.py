@@ -29,7 +29,7 @@ _COMMANDS = "relay.ramp.commands"
 
 
 def _keep_commands(context: click.Context, _: click.Parameter, commands: tuple[str, ...]) -> None:
-    """Keep the values of `--check` apart from the parameters, which go to the audit log."""
+    """Store the values of `--check` in the context, so that they do not reach the audit log with the parameters."""
     if not all(command.strip() for command in commands):
         raise click.BadParameter("expected a command, got an empty text")
     context.meta[_COMMANDS] = commands
@@ -55,7 +55,10 @@ def _percentage(text: str) -> float:
 )
 @single_option("--min-jobs", type=click.IntRange(1), metavar="N", help="Minimum finished jobs per step (20).")
 @single_option(
-    "--max-age", type=_positive_duration, metavar="TIME", help="Longest wait in the outbox, and for a result (1m)."
+    "--max-age",
+    type=_positive_duration,
+    metavar="TIME",
+    help="Maximum time that a job may wait in the outbox, or for its result (1m).",
 )
 @single_option(
     "--max-depth",
@@ -89,11 +92,11 @@ def ramp(
     as_json: bool,
     **limits: Any,
 ) -> None:
-    """Raise the rollout percentage in STEPS, and roll it back automatically if a check fails.
+    """Raise the rollout percentage in steps while checks pass.
 
     STEPS are percentages, each with an optional time: 1,10,50,100 (the default), or 1:10m,10:1h,100:2h. The ramp
-    advances as long as the moved jobs finish. Otherwise it returns to the last healthy percentage, or to 0. If the
-    command is killed, run it again to resume. The ramp never finishes the cut-over.
+    advances as long as the moved jobs finish. If a check fails, the ramp automatically returns to the last healthy
+    percentage, or to 0. If the command is killed, run it again to resume. The ramp never finishes the cut-over.
 
     Exit code 3 if a check fails, and 1 if an operator takes over with set, pause or rollback.
     """
@@ -125,7 +128,7 @@ def ramp(
 
 
 def make_plan(base_plan: Plan, steps: str, seconds: float | None, limits: dict[str, Any]) -> Plan:
-    """Return the plan `base_plan`, changed by the arguments that were given. Raises `UsageError` if `steps` is wrong."""
+    """Return `base_plan` with the given arguments applied. Raises `UsageError` if `steps` is invalid."""
     from relay.adopt.cutover.ramp.state import Plan
 
     overrides = {key: value for key, value in limits.items() if value not in (None, ())}
@@ -141,7 +144,7 @@ def _parse_steps(text: str, seconds: float | None) -> list[Step]:
     error_text = (
         f'expected rising percentages from 1 to 100, such as 1,10,50,100 or 1:10m,100:1h, got "{cut(text, 100)}"'
     )
-    # A space separates steps only before a share, as a time may have one: "10:1h 30m 50".
+    # A space separates steps only before a percentage, because a duration may contain spaces: "10:1h 30m 50".
     for part in re.split(r"\s*[,;]\s*|(?<![:=\s])\s+(?=\d+\s*(?:[%:=,;]|\s\d|$))", text.strip().rstrip(",; ")):
         share, *step_time = re.split("[:=]", part, maxsplit=1)
         try:
@@ -158,7 +161,7 @@ def _parse_steps(text: str, seconds: float | None) -> list[Step]:
 def _unfinished_jobs(
     options: Globals, database: Database, ended_ramp: Ramp, sink: str
 ) -> tuple[list[MovedJob] | None, str]:
-    """Return the ramp's jobs that are not known to have finished (None if nobody can tell), and the remedy."""
+    """Return the ramp's jobs that are not known to have finished (None if they cannot be listed), and the remedy."""
     from relay.adopt.cutover.ramp.local_jobs import runs_jobs
     from relay.history.resend import find_unfinished
 

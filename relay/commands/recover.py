@@ -14,7 +14,13 @@ from relay.runtime.terminal import counted, one_line
 
 @click.command()
 @click.argument("name")
-@click.option("--from", "sources", multiple=True, metavar="TABLE", help="Also this table's jobs. May be repeated.")
+@click.option(
+    "--from",
+    "sources",
+    multiple=True,
+    metavar="TABLE",
+    help="Also recover the jobs that were reserved from this table. May be repeated.",
+)
 @click.option(
     "--renamed", multiple=True, metavar="OLD=NEW", help="A column's new name; OLD= if it was dropped. May be repeated."
 )
@@ -22,10 +28,11 @@ from relay.runtime.terminal import counted, one_line
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def recover(options: Globals, name: str, sources: tuple[str, ...], renamed: tuple[str, ...], as_json: bool) -> None:
-    """Return the reserved jobs of NAME to the jobs table, without changing the rollout percentage.
+    """Return reserved jobs to the jobs table.
 
-    This also works after the cut-over has finished. If the table rejects a job, the relay delivers it instead. Exit
-    code 3 if a job stays reserved; the error says which option it needs.
+    The command does not change the rollout percentage, and also works after the cut-over NAME has finished. If the
+    table rejects a job, the relay delivers the job instead. If a job stays reserved, the exit code is 3, and the error
+    says which option you need.
     """
     from relay.adopt.cutover import recovery, stranded
 

@@ -38,9 +38,9 @@ def _rate(text: str) -> float:
     "--from", "since", type=moment, metavar="TIME", help="Delivered since: 2h (ago), or 2026-01-31T12:00:00Z."
 )
 @single_option("--to", "until", type=moment, metavar="TIME", help="Delivered before; same formats as --from.")
-@single_option("--to-sink", metavar="NAME", help="Send them to this sink. Without --to and --key: seed it.")
+@single_option("--to-sink", metavar="NAME", help="Replay into this sink. Without --to and --key, this seeds the sink.")
 @click.option("--rate", type=_rate, metavar="N/s", help="Rate limit, such as 500/s.")
-@click.option("--abandon", is_flag=True, help="End the unfinished replay instead; what it wrote is still delivered.")
+@click.option("--abandon", is_flag=True, help="Abandon an unfinished replay. Its queued messages are still sent.")
 @reason()
 @click.option("--dry-run", is_flag=True, help="Count the messages and change nothing.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
@@ -58,11 +58,11 @@ def replay(
 ) -> None:
     """Send messages of a sink's history again, in the order of their delivery.
 
-    They keep their message_id, and get the header relay.replay. If the command is interrupted, run it again: it
+    The messages keep their message_id, and get the header relay.replay. If the command is interrupted, run it again: it
     resumes without gaps or duplicates.
 
-    With --to-sink it seeds a sink that has no routes yet. It follows the history until it has caught up, and then gives
-    that sink the routes of the first one. From then on both get the live messages.
+    With --to-sink, the command seeds a new sink that has no routes yet. It replays the history until it has caught up,
+    and then copies the routes of --sink to the new sink. From then on, both sinks receive new messages.
     """
     with database_of(options, "relay replay") as (database, _):
         if abandon:
@@ -88,7 +88,10 @@ def _abandon(database: Database, target: str, dry_run: bool) -> tuple[dict[str, 
     )
     if id_and_count is None:
         raise UsageError(f'expected an unfinished replay into sink "{target}", got none')
-    text = f"{'would abandon' if dry_run else 'abandoned'} replay {id_and_count[0]} after {counted(id_and_count[1], 'message')}"
+    text = (
+        f"{'would abandon' if dry_run else 'abandoned'} replay {id_and_count[0]} "
+        f"after {counted(id_and_count[1], 'message')}"
+    )
     return {"replay": id_and_count[0], "replayed": id_and_count[1]}, text
 
 
@@ -114,7 +117,7 @@ def _replay(
             "whatever was "
             "delivered earlier cannot be replayed"
         )
-    # Seeding ends with the newest message of each key, so it undoes nothing.
+    # Seeding needs no warning: it ends with each key's newest message, so compaction cannot keep an outdated value.
     warning = (
         compaction_warning(database, replay_run, _settings_of(options, replay_run.target))
         if message_count and not replay_run.seeds
@@ -196,7 +199,7 @@ def _find_or_build_replay(
             raise ActionRequired(
                 f'replay {unfinished_replay.id} into sink "{target}" is not finished. Continue it: '
                 f"{unfinished_replay.command}; or end it "
-                "by that command with --abandon"
+                "by running that command with --abandon"
             )
         return unfinished_replay
     if not database.query(statement("history/replay/sink"), {"sink": sink})[0][0]:

@@ -19,9 +19,10 @@ def replication() -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def prepare(options: Globals, as_json: bool) -> None:
-    """Give the outbox the index that a subscriber needs, and keep relays from changing the schema.
+    """Prepare the outbox for logical replication.
 
-    Run it on the old server, as the schema's owner, before you make the copy. Writers and relays continue.
+    The command creates the index that a subscriber needs, and stops relays from changing the schema. Run it on the old
+    server, as the schema's owner, before you make the copy. Writers and relays can keep running.
     """
     from relay.admin import replication as replication_admin
 
@@ -37,7 +38,10 @@ def prepare(options: Globals, as_json: bool) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def finish(options: Globals, as_json: bool) -> None:
-    """Undo the preparation. Run it as the schema's owner, when the subscription has ended."""
+    """Undo the preparation after replication has ended.
+
+    Run this command as the schema's owner, once the subscription has ended.
+    """
     from relay.admin import replication as replication_admin
 
     with database_of(options, "relay replication", needs="owner") as (database, _):

@@ -38,10 +38,10 @@ def resend(
     yes: bool,
     as_json: bool,
 ) -> None:
-    """Re-enqueue moved jobs that have not finished and are no longer queued in the broker.
+    """Send moved jobs again if they failed or were lost.
 
-    The jobs are copied from the sink's history. Their originals are removed from Sidekiq's dead set, or BullMQ's failed
-    jobs.
+    The command re-enqueues the moved jobs that have not finished and are no longer queued in the broker. It copies them
+    from the sink's history, and removes the originals from Sidekiq's dead set or BullMQ's failed jobs.
     """
     from relay.adopt.cutover.ramp.jobs import database_now
     from relay.adopt.cutover.ramp.state import read_ramp

@@ -83,7 +83,7 @@ def _reshard(database: Database, sink: str, shards: int) -> tuple[int, int]:
     except BaseException as error:
         if old_shards is not None:
             print_notice(f'nothing is delivered to sink "{sink}" until this has finished: run it again')
-        elif isinstance(error, KeyboardInterrupt):  # It may have come while `begin` committed.
+        elif isinstance(error, KeyboardInterrupt):  # The interrupt may have arrived while `begin` was committing.
             print_notice(f'sink "{sink}" may be paused until this has finished: run it again')
         raise
     return old_shards, moved
@@ -93,7 +93,7 @@ def _plan(sink: str, sink_counts: tuple[int, int], shards: int) -> str:
     old_shards, messages = sink_counts
     return (
         f'Sink "{sink}" has {_shards_text(old_shards)} and {counted(messages, "message")}, and gets '
-        f"{_shards_text(shards)}; nothing of it is delivered meanwhile"
+        f"{_shards_text(shards)}; its deliveries pause meanwhile"
     )
 
 

@@ -26,8 +26,8 @@ from relay.runtime.terminal import counted
 def rewind(options: Globals, sink: str, to: timedelta | datetime, yes: bool, as_json: bool) -> None:
     """Reset a local sink's position in its broker to a given time.
 
-    Its handlers run the later messages again, and skip the earlier ones that they have not read. Other groups are not
-    affected. For Kafka, pause the sink first.
+    The sink's handlers process all messages after that time again, and skip any unread messages before it. Other
+    consumer groups are not affected. For Kafka, pause the sink first.
     """
     from relay.admin import audit
     from relay.config.consume import open_source
@@ -42,7 +42,7 @@ def rewind(options: Globals, sink: str, to: timedelta | datetime, yes: bool, as_
     }
     if sink not in consuming_sinks:
         raise UsageError(f'expected a sink with the key consume ({nearest(sink, consuming_sinks)}), got "{sink}"')
-    # The broker's clock dates its messages, so the database's would be no better than this machine's.
+    # The broker's clock timestamps its messages, so the database's clock would be no more accurate than the local one.
     target_time = datetime.now(UTC) - to if isinstance(to, timedelta) else to
     group, time_text = consuming_sinks[sink].subscription.group, target_time.isoformat(timespec="seconds")
     with database_of(options, "relay rewind") as (database, _), closing(open_source(consuming_sinks[sink])) as source:

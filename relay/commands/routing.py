@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 @click.option("--json", "as_json", is_flag=True, help="Print a JSON list.")
 @click.pass_obj
 def sinks(options: Globals, as_json: bool) -> None:
-    """List the sinks in the database: their order, history and pause, and how many relays serve each.
+    """List the sinks in the database, with their ordering, history, pause state and number of relays.
 
     The type comes from this configuration. For the backlog, use: relay status
     """
@@ -46,7 +46,7 @@ def sinks(options: Globals, as_json: bool) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print a JSON list.")
 @click.pass_obj
 def routes(options: Globals, kind: str | None, sink: str | None, as_json: bool) -> None:
-    """List the routes in the database, or those that a message of KIND takes. Every matching route applies.
+    """List the routes in the database, or only the routes that match KIND. Every matching route applies.
 
     To compare them with the configuration, use: relay apply --dry-run
     """

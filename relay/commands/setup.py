@@ -32,7 +32,7 @@ def set_up_all(options: Globals) -> None:
 
 @contextmanager
 def setup_database(options: Globals, settings: BaseSettings) -> Iterator[Database]:
-    """Open the database, whose schema need not exist. If the owner is needed, print what they must run."""
+    """Open the database, whose schema need not exist. If privileges are missing, print the SQL for the owner."""
     command = click.get_current_context().command_path
     database = open_database(settings, name="relay setup", timeout=MIGRATION_TIMEOUT_S)
     # The options stay out of the audit log, because a broker's URL may contain a password.

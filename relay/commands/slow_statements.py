@@ -1,4 +1,4 @@
-"""The progress of a command's long statements on a terminal. The server tells no share, so it is the time so far."""
+"""Shows the elapsed time of a command's slow statements on a terminal, because the server reports no progress."""
 
 from __future__ import annotations
 

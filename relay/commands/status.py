@@ -48,9 +48,9 @@ LAG_INTERVAL_S: Final = 10.0
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.option("--watch", is_flag=True, help="Refresh the status and show rates until Ctrl-C.")
 @click.option("--interval", type=duration, default="1s", help="With --watch: time between updates.")
-@click.option("--check", is_flag=True, help="Exit code 3 if one of the problems above is found.")
+@click.option("--check", is_flag=True, help="Exit with code 3 if one of the problems above is found.")
 @click.option("--max-age", type=duration, default="60s", help="With --check: longest wait of a due message.")
-@click.option("--max-dead", type=click.IntRange(0), default=0, help="With --check: dead messages a sink may have.")
+@click.option("--max-dead", type=click.IntRange(0), default=0, help="With --check: maximum dead messages per sink.")
 @click.pass_obj
 def status(
     options: Globals,
@@ -64,16 +64,27 @@ def status(
 ) -> None:
     """Show the backlog of each sink, each source table and each consumer group, and each schedule's next run.
 
-    --check finds: messages without a route or for a sink that is not configured; an open circuit; an unavailable
-    destination; more dead messages than --max-dead; a message due for longer than --max-age; messages due while no
-    relay runs; blocked keys; shares that leave buckets out; sinks that no relay serves; ticks that are not
-    written; a source table that has stopped feeding the relay, or has a row due for longer than --max-age;
-    cut-overs that a migration has broken, and stranded jobs; publications, row security or a restore that stop
-    or slow delivery; a configuration, here or in a running relay, that was not applied. The backlog of a paused sink is
-    not a problem. With --sink, neither are messages without a route and the problems of other sinks.
+    \b
+    With --check, the command reports these problems:
+    - messages without a route, or for a sink that is not configured
+    - an open circuit, or an unavailable destination
+    - more dead messages than --max-dead
+    - a message or source table row that is due for longer than --max-age
+    - due messages while no relay is running, or a sink that no relay serves
+    - blocked keys
+    - routes whose shares do not cover all traffic
+    - schedules that fail to write their messages
+    - a source table that has stopped feeding the relay
+    - cut-overs that a schema migration has broken, and stranded jobs
+    - publications, row security or a restore that stop or slow delivery
+    - a configuration, here or in a running relay, that was not applied
 
-    In a broker that a sink consumes, messages count as due. There --check also finds an unknown lag, messages that were
-    deleted before they ran, and a backlog or a pause that has used up half of the retention.
+    The backlog of a paused sink is not a problem. With --sink, the check ignores messages without a route and the
+    problems of other sinks.
+
+    If a sink consumes from a broker, the messages that wait in the broker count as due. For such a sink, --check also
+    reports an unknown lag, messages that were deleted before they ran, and a backlog or pause that has used up half of
+    the broker's retention period.
     """
     from relay.admin.drift import drift_problems
     from relay.admin.job_checks import describe, examine_jobs

@@ -12,7 +12,7 @@ from zoneinfo import ZoneInfo
 from sinks.quantities import parse_duration
 
 DAY_NAMES: Final = {"yesterday": -1, "today": 0, "tomorrow": 1}
-"""The days that have a name, each with its distance from today."""
+"""The named days, with their offsets from today in days."""
 
 _EXAMPLE: Final = "2026-01-31T12:00:00Z"
 _MAX_CHARACTERS: Final = 1_000
@@ -23,15 +23,15 @@ _TIME_OF_DAY: Final = re.compile(r"[0-9]{1,2}:[0-9]{2}(?::[0-9.]+)?")
 
 
 def parse_time(text: str, *, future: bool) -> timedelta | datetime:
-    """Parse a distance from now, or a time with its zone. A date alone means 00:00 UTC.
+    """Parse a duration relative to now, or a time with its zone. A date alone means 00:00 UTC.
 
-    A distance stays a `timedelta`, because it must be applied to the database's clock and not to this machine's.
+    A duration stays a `timedelta`, because it must be applied to the database's clock and not to this machine's.
 
     Args:
-        future: True if a distance counts forwards from now, False if backwards.
+        future: True if a duration counts forwards from now, False if backwards.
 
     Raises:
-        ValueError: `text` is neither, or has two readings; the message says what was expected.
+        ValueError: `text` is neither, or is ambiguous; the message says what was expected.
     """
     text = " ".join(text.split()) if len(text) <= _MAX_CHARACTERS else ""
     if text.lower() == "now":
@@ -56,7 +56,7 @@ def parse_time(text: str, *, future: bool) -> timedelta | datetime:
 
 
 def _parse_absolute(text: str, future: bool) -> datetime | None:
-    """Return the time that `text` names, without a zone if it names none. None if it is no time."""
+    """Parse an absolute time, or return None if `text` is not one. The result is naive if `text` has no zone."""
     if re.fullmatch(r"@[0-9]{1,10}(\.[0-9]+)?", text):
         return datetime.fromtimestamp(float(text[1:]), UTC)
     if re.fullmatch(r"[0-9]{4}/[0-9]{2}/[0-9]{2}.*", text):
@@ -65,7 +65,7 @@ def _parse_absolute(text: str, future: bool) -> datetime | None:
     local, zone = (zoned[1], _zone(zoned[2])) if zoned else (text, None)
     if zone and _TIME_OF_DAY.fullmatch(local):
         return _today_at(local, zone, future)
-    # Python would read the rest of a longer number as a time of day.
+    # A date without separators has eight digits. Python would read any further digits as a time of day.
     if local.isdecimal() and len(local) != 8:
         return None
     with suppress(ValueError):

@@ -45,8 +45,8 @@ def trace(
 ) -> None:
     """Show the path of a message in each sink: written, routed, attempted, sent, consumed. Payloads are not shown.
 
-    A MESSAGE_ID or Sidekiq's JID shows the copies in all sinks, and an ID one of them. A delivered message is found
-    only if its sink keeps a history.
+    A MESSAGE_ID or a Sidekiq JID shows the message's copies in all sinks. An ID shows a single copy. A delivered
+    message can be found only if its sink keeps a history.
     """
     from relay.admin.dead import resolve_time
     from relay.history import trace as tracing
@@ -58,7 +58,7 @@ def trace(
         since_time = resolve_time(database, since)
         ids, message_ids = split([] if message is None else [message])
         find = partial(tracing.find, database, id=ids[0] if ids else None, key=key, sink=sink, since=since_time)
-        # A caller who chooses jids may have given one to several messages.
+        # An application that sets its own jids may have given the same jid to several messages.
         resolved_ids: Sequence[UUID | None] = jids.to_message_ids(database, message_ids, "anywhere", since_time) or [
             None
         ]

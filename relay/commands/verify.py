@@ -43,8 +43,8 @@ def verify(
 ) -> None:
     """Compare the jobs that the cut-over NAME moved with what the broker holds.
 
-    Exit code 3 if a message is missing, duplicated, altered, out of order, or was never sent, or if a job is left
-    reserved. It consumes nothing.
+    The command exits with code 3 if a message is missing, duplicated, altered, out of order, or was never sent, or if a
+    job is still reserved. It does not consume any messages.
     """
     from relay.admin.dead import resolve_time
     from relay.adopt.cutover import faults, steps, stranded

@@ -23,7 +23,7 @@ STOP_SIGNALS = {signal.SIGTERM, signal.SIGINT}
 @click.command()
 @click.option("--once", is_flag=True, help="Check once, list the sessions that are over their limit, and exit.")
 @click.option("--dry-run", is_flag=True, help="Only report sessions, regardless of the configuration.")
-@click.option("--json", "as_json", is_flag=True, help="Log in JSON. With --once: one JSON document, a list.")
+@click.option("--json", "as_json", is_flag=True, help="Log in JSON. With --once, print the sessions as a JSON list.")
 @click.pass_obj
 def watchdog(options: Globals, once: bool, dry_run: bool, as_json: bool) -> None:
     """End sessions that block vacuum for longer than [[watchdog.rules]] allow.

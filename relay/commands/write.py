@@ -46,7 +46,10 @@ _message_options = stacked(
         "--run-at", type=future_moment, metavar="TIME", help="Not before: 5m (from now), or 2026-01-31T12:00:00Z."
     ),
     click.option(
-        "--max-attempts", type=click.IntRange(1), metavar="N", help="Attempts before it is dead. Default: the sink's."
+        "--max-attempts",
+        type=click.IntRange(1),
+        metavar="N",
+        help="Attempts before the message is dead. Default: the sink's max_attempts.",
     ),
     click.option(
         "--dedupe-key", metavar="TEXT", help="If a pending message has this key, write nothing and print: duplicate."
@@ -76,7 +79,9 @@ _message_options = stacked(
         metavar="NAME=TEXT",
         help="A header; NAME:=JSON for a value that is not text. May be repeated.",
     ),
-    single_option("--sink", metavar="NAME", help="Send to this sink and ignore the routes; several: NAME,NAME."),
+    single_option(
+        "--sink", metavar="NAME", help="Send to this sink and ignore the routes. For several, use NAME,NAME."
+    ),
     click.option("--json", "as_json", is_flag=True, help="Print JSON."),
 )
 
@@ -85,7 +90,7 @@ _message_options = stacked(
 @click.argument("kind")
 @click.argument("payload", default="{}", metavar="[PAYLOAD|-]")
 @_message_options
-@click.option("--message-id", type=click.UUID, metavar="UUID", help="Idempotency key. Default: a fresh one.")
+@click.option("--message-id", type=click.UUID, metavar="UUID", help="Idempotency key. Default: a new UUID.")
 @click.pass_obj
 def publish(options: Globals, /, payload: str, message_id: UUID | None, as_json: bool, **fields: Any) -> None:
     """Write a message and print its message id.
@@ -128,12 +133,12 @@ def _fields(argument: str, options: dict[str, Any]) -> dict[str, Any]:
 
 
 def _warn_of_unknown(database: Database, settings: BaseSettings, sinks: str | None) -> None:
-    """Warn about unknown names in the comma-separated `sinks`. It is no error: another relay may deliver them."""
+    """Warn about unknown names in the comma-separated `sinks`. They are allowed, as another relay may serve them."""
     if not sinks:
         return
     try:
         sink_names, origin = applied_sinks(database), "applied"
-    except ActionRequired:  # This role may not read them.
+    except ActionRequired:  # This role lacks the privilege to read the sinks.
         sink_names, origin = list(settings.shards), "configured here"
     for name in filter(None, sinks.split(",")):
         if name not in sink_names:
@@ -143,7 +148,7 @@ def _warn_of_unknown(database: Database, settings: BaseSettings, sinks: str | No
 
 
 def _unrouted_warning(database: Database, settings: BaseSettings, kind: str) -> str | None:
-    """Return a warning if no route matches `kind`. It is no error: the messages wait until `relay apply` adds one."""
+    """Return a warning if no route matches `kind`. Such messages wait until `relay apply` adds a route."""
     from relay.admin import routing
 
     if routing.may_read_routes(database):
@@ -174,7 +179,7 @@ def _write(options: Globals, fields: dict[str, Any], argument: str, as_json: boo
 
 
 def _insert(database: Database, rows: list[NewRow]) -> Ids:
-    """Write rows in one transaction. They are validated before it, which for a long line could outlast its time-out."""
+    """Write rows in one transaction. Callers validate them first, because a long line could make it time out."""
     with database.transaction() as conn:
         message_ids: Ids = write(conn, rows, list, require_transaction=True)
     return message_ids
@@ -246,7 +251,7 @@ def _problem_of_line(line: Line, error: RelayError) -> str:
         return f"line {line.number}: {POSITION.sub('', str(error))}"
     problem = f"line {line.number}: expected JSON with one value per line, got an error at column {syntax.colno}"
     remedy = {"[": "; jq -c '.[]' prints each item of an array as a line", "{": "; jq -c . prints an object as a line"}
-    # A value that goes on in the next line has its error at the end of this one.
+    # If a JSON value continues on the next line, the parser fails at the end of this line.
     is_multiline = syntax.pos >= len(line.text) - 1
     return f"{problem} ({syntax.msg}){remedy.get(line.text[0], '') if is_multiline else ''}"
 

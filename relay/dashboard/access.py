@@ -58,7 +58,8 @@ class Access:
         proxy, the user of a valid session cookie; None if there is no such user."""
         settings, session = self._settings, request.session
         if settings.proxy_header and self._is_from_proxy(request):
-            # A proxy that adds its header beside the client's would let the client choose.
+            # Require exactly one header. If a proxy appends its header to the client's, the client could otherwise
+            # choose the user.
             names = request.headers.getlist(settings.proxy_header)
             name = names[0] if len(names) == 1 else ""
             user = settings.users.get(name)
@@ -76,8 +77,11 @@ class Access:
         return Person(name, user.role == "operator" and settings.operator_url is not None, user.payloads)
 
     def address(self, request: Request) -> str:
-        """Return the client's address. Behind a trusted proxy it is the forwarded one, or one client could lock all
-        others out."""
+        """Return the client's address.
+
+        Behind a trusted proxy, this is the forwarded address. Otherwise all clients would share the proxy's address,
+        and one client's failed logins could lock out the others.
+        """
         if self._is_from_proxy(request) and (forwarded := request.headers.getlist("x-forwarded-for")):
             # The proxy adds the last entry. The client may have sent the others.
             return forwarded[-1].rpartition(",")[2].strip()[:100]
@@ -94,11 +98,11 @@ class Access:
         if not _equals_securely(password, user.password if user else None) or user is None:
             self._failed_logins[address, name[:200]] = [*self._recent_failures(address, name), time.monotonic()]
             self._failed_logins.move_to_end((address, name[:200]))
-            # By age, not by number: else guesses of other names would push a count out.
+            # Evict entries by age. With a size limit, an attacker could reset a count by trying other names.
             while self._failed_logins and not self._recent_failures(*next(iter(self._failed_logins))):
                 self._failed_logins.popitem(last=False)
             return False
-        # A new CSRF token: an attacker who planted the anonymous cookie knows the old one.
+        # Replace the CSRF token, because an attacker who planted the anonymous cookie knows the old token.
         request.session.clear()
         request.session.update(user=name, proof=self._password_digest(user), until=time.time() + SESSION_S)
         csrf_token(request)
@@ -134,7 +138,8 @@ def is_forged(request: Request, form: Mapping[str, str], hosts: tuple[str, ...])
 
 
 def _is_same_origin(headers: Headers, hosts: tuple[str, ...]) -> bool:
-    # Browsers send this over HTTPS and to localhost. No page can set it, and it holds whatever a proxy does to Host.
+    # Browsers send this header over HTTPS and to localhost. Pages cannot forge it, and it stays correct when a proxy
+    # rewrites Host.
     if "sec-fetch-site" in headers:
         return headers["sec-fetch-site"] == "same-origin"
     if "origin" not in headers:
@@ -174,9 +179,11 @@ class PathPrefix:
 
 
 class Guard:
-    """ASGI middleware that answers 400 unless the `Host` header is one of `hosts`, and adds the security `HEADERS` and
-    `Cache-Control` to every response. It answers the `HEALTH_PATHS` itself, for any host: a load balancer sends the
-    address of its target."""
+    """ASGI middleware that checks the `Host` header, and adds `HEADERS` and `Cache-Control` to every response.
+
+    A host that is not in `hosts` gets status 400. The `HEALTH_PATHS` are answered for any host, because a load balancer
+    sends its target's address as the host.
+    """
 
     def __init__(self, app: ASGIApp, hosts: tuple[str, ...]) -> None:
         self._app, self._hosts = app, hosts

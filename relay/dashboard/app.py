@@ -81,7 +81,7 @@ def application(site: Site) -> ASGIApp:
         SessionMiddleware,
         secret_key=site.access.secret,
         # With this prefix, a browser lets no other host of the domain set the cookie.
-        # It also demands the path "/", so dashboards under one host name need different names.
+        # The prefix requires the path "/", so dashboards that share a host need different cookie names.
         session_cookie=("__Host-relay" if site.config.https else "relay") + site.config.path_prefix.replace("/", "."),
         max_age=SESSION_S,
         https_only=site.config.https,
@@ -155,7 +155,8 @@ def _to_login(visit: Visit) -> Response:
 
 def _login(visit: Visit) -> Response:
     request, access = visit.request, visit.site.access
-    # Browsers read "//host" and "/\host" as another site, and skip tabs and line breaks.
+    # Redirect only to local paths. Browsers read "//host" and "/\host" as another site, and ignore tabs and line breaks
+    # in a URL.
     target = visit.params.get("next", "")
     target = target if re.fullmatch(r"/(?![/\\])[!-~]*", target) else "/"
     if request.method != "POST":
@@ -164,7 +165,7 @@ def _login(visit: Visit) -> Response:
     if access.must_wait(address, name):
         return visit.render("login", 429, next=target, problem="Too many wrong passwords. Wait a minute.")
     if not access.sign_in(request, address, name, visit.params.get("password", "")):
-        # An unknown name may be a password in the wrong field.
+        # Do not log an unknown name, because it may be a password that was typed into the wrong field.
         user = name if name in visit.site.config.users else None
         log.warning("wrong name or password", code="dashboard_login_failed", user=user, address=address)
         return visit.render("login", 403, next=target, problem="Wrong name or password.")

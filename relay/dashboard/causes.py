@@ -14,11 +14,11 @@ from relay.rate_limits.state import read_limit_states
 from relay.runtime.terminal import counted
 
 MAX_WAITING = 100
-"""The most waiting messages that a page counts for one key; beyond that it only shows that there are more."""
+"""The maximum number of waiting messages that are counted for one key. Beyond it, a page shows a lower bound."""
 
 
 class Cause(NamedTuple):
-    """What keeps the due messages of a sink waiting."""
+    """The reason why a sink's due messages are waiting."""
 
     text: str
     """The rest of a sentence that begins with the sink."""
@@ -36,8 +36,8 @@ def cause_values(visit: Visit) -> dict[str, Any]:
 def message_values(visit: Visit, rows: Sequence[Row]) -> dict[str, Any]:
     """Return the template values that explain these dead or pending messages: `causes`, and three dicts by message id.
 
-    `blocks` has the number of messages behind each dead one that blocks a key. `blockers` has the id of the dead
-    message that a parked one waits for. `runs` has the running job of a claimed one.
+    `blocks` maps a dead message that blocks a key to the number of messages behind it. `blockers` maps a parked message
+    to the id of the dead message that it waits for. `runs` maps a claimed message to its running job.
     """
     dead_ids = [row["id"] for row in rows if row.get("state", "dead") == "dead"]
     ctids = [row["place"] for row in rows if row.get("state") == "keys"]

@@ -25,7 +25,7 @@ class GateResult(NamedTuple):
 def costly_gates(
     viewer: PanelReader, operator: PanelReader, adoption: AdoptionSettings, sink: SinkSettings | None
 ) -> Panel[list[GateResult]]:
-    """Check the gates that scan the native table or the dead messages. `operator` reads the headers of the latter."""
+    """Check the gates that scan the native table or the dead messages. Reading message headers needs `operator`."""
 
     def native(database: BoundedDatabase) -> Iterable[Gate]:
         return gates.native_gates(adoption, count_jobs(database, adoption), read_skipped(database, adoption, sink))
@@ -39,7 +39,7 @@ def costly_gates(
 
 
 def quick_gates(viewer: PanelReader, adoption: AdoptionSettings, share: int) -> list[GateResult]:
-    """Check the other gates. Unlike the command, this does not record who uses the native table now: relays do."""
+    """Check the gates that need no scan. Unlike the command, this leaves recording the table's clients to relays."""
     return [
         GateResult(*gates.share_gate(share)),
         *_check(viewer, "shadow", lambda database: gates.shadow_gates(database, adoption)),

@@ -1,5 +1,8 @@
-"""Groups of dead messages with similar errors. Their sizes are exact if all matching messages can be read in a moment.
-Else the newest are read, and a sample stands for the others."""
+"""Groups dead messages with similar errors.
+
+The group sizes are exact if all matching messages can be read quickly. Otherwise the newest messages are counted, and
+the rest are estimated from a sample.
+"""
 
 from __future__ import annotations
 
@@ -15,14 +18,14 @@ from relay.dashboard.lists import list_statement
 from relay.dashboard.queries import BoundedDatabase, Row
 
 WINDOW: Final = 50_000
-"""The most dead messages that are examined one by one."""
+"""The maximum number of dead messages that are examined one by one."""
 MAX_MATCHES: Final = 10_000
-"""The most matching messages that are counted one by one."""
+"""The maximum number of matching messages that are counted one by one."""
 SAMPLE_PAGES: Final = 500
 MIN_SAMPLED: Final = 30
-"""With fewer of its messages in the sample, a group's size is not estimated. It gets a lower bound."""
+"""The number of sampled messages that a group needs for a size estimate. Smaller groups get a lower bound."""
 _VARYING: Final = re.compile(r"\b(?=[\w-]*\d)[\w-]{4,}|\b\d\d?\b")
-"""Ids, times and sizes in an error. Three digits stay: they are usually a status code."""
+"""Matches ids, times and sizes in an error. Three-digit numbers are excluded, as they are usually status codes."""
 
 
 class Group(NamedTuple):
@@ -33,7 +36,7 @@ class Group(NamedTuple):
     error: str
     """The error text, with `…` for the parts that differ."""
     common: str
-    """A text that all errors of the group contain, as long as could be found. The group's link filters by it."""
+    """The longest text that was found in all errors of the group. The group's link filters by this text."""
     messages: int
     accuracy: str
     """What `messages` is: `exact`, an `estimate`, or a `minimum`."""
@@ -62,7 +65,7 @@ def dead_groups(database: BoundedDatabase, params: Mapping[str, Any]) -> list[Gr
 def _group(sink: str, kind: str, pattern: str, rows: list[Row], is_complete: bool) -> Group:
     errors = list({row["error"] for row in rows})
     constant_parts = [part for part in pattern.split("…") if all(part in error for error in errors)]
-    # The errors that were not read may differ anywhere but in the constant parts.
+    # Use the common prefix only if all errors were read. Unread errors may share only the pattern's constant parts.
     prefix = os.path.commonprefix(errors) if is_complete else ""  # noqa: RUF071  (texts, not paths)
     common = max([prefix, *constant_parts], key=len)
     messages, accuracy = sum(row["messages"] for row in rows), "exact" if is_complete else "minimum"

@@ -11,7 +11,7 @@ from relay.dashboard import masks
 from relay.dashboard.queries import BoundedDatabase, Row
 
 PAYLOAD_BYTES: Final = 4096
-"""The most bytes of a payload that are read. An ActiveJob's arguments can be found only if all of it fits."""
+"""The maximum number of payload bytes to read. An ActiveJob's arguments are extracted only from a complete payload."""
 
 
 class JobSummary(NamedTuple):
@@ -23,7 +23,7 @@ class JobSummary(NamedTuple):
 def read_jobs(
     database: BoundedDatabase, rows: Sequence[Row], paths: Sequence[str], *, arguments: bool
 ) -> dict[int, JobSummary]:
-    """Return the facts of the listed `rows` by id, without the values that the mask `paths` match."""
+    """Return a summary of each of `rows` by message id. Values that match the mask `paths` are hidden."""
     ctids = [row["place"] for row in rows if "place" in row] or None
     params = {"ids": [row["id"] for row in rows], "places": ctids, "payloads": arguments, "bytes": PAYLOAD_BYTES}
 

@@ -30,7 +30,8 @@ INDEXES: Final = {
     "held": "outbox_waiting",
     "keys": "outbox_waiting",
 }
-"""The index of each state's pending messages. The due ones of a slow destination follow, from the index of `held`."""
+"""The index that contains each state's messages. Due messages that are parked for a slow destination are listed last,
+from the index of `held`."""
 
 
 class Page(NamedTuple):
@@ -57,7 +58,7 @@ def search(database: BoundedDatabase, name: str, params: Mapping[str, Any], afte
     matches: list[Row] = []
     examined_rows, deadline = 0, time.monotonic() + SEARCH_S
     while True:
-        # The state of each parked message costs a look-up of its key.
+        # Use a smaller window for parked messages, because each needs a look-up of its key to determine its state.
         window = WINDOW // 2 if index == INDEXES["held"] else WINDOW
         # One extra row shows whether there is a next page.
         limit = rows + 1 - len(matches)

@@ -1,7 +1,7 @@
 """Masks values in JSON text by their path.
 
-The text is never parsed into values and written again. So all that is not masked keeps its exact bytes, a name that
-occurs twice is masked twice, and neither depth nor a text that was cut off is a problem.
+The text is scanned as tokens instead of being parsed and serialized again. Unmasked values therefore keep their exact
+bytes, duplicate names are all masked, and deeply nested or truncated text needs no special handling.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class _Level:
 def paths_under(root: str, paths: Iterable[str]) -> Suffixes:
     """Return the rest of each dotted mask path that applies inside `root` (`payload` or `headers`), for `masked`. Empty
     if nothing there is masked."""
-    # The headers of a Celery task quote its arguments in a text, where no path reaches.
+    # A Celery task's headers repeat its arguments inside a string, which no path can match. Mask them entirely.
     paths = [*configured_paths, "headers.celery.headers"] if (configured_paths := list(paths)) else []
     # "card.**" also stands for "card" itself, which may be a string.
     return _step(frozenset(tuple(re.sub(r"(\.\*\*)+$", "", path).casefold().split(".")) for path in paths), root)

@@ -55,7 +55,7 @@ class Line(NamedTuple):
     path: str
     """The attribute `d` of an SVG path."""
     dot: str
-    """The same for a dot on the last point, which shows even a line of one point."""
+    """The SVG path of a dot on the last point, which makes even a line with a single point visible."""
     last: str
     most: str
 
@@ -65,12 +65,12 @@ class Plot(NamedTuple):
     levels: list[str]
     """The labels of the vertical axis at equal distances, from the upper edge down to zero."""
     times: list[tuple[float, str]]
-    """The labels of the horizontal axis in UTC, each after its distance from the left edge in percent."""
+    """The labels of the horizontal axis, as pairs of the distance from the left edge in percent and the UTC time."""
     grid: str
     """The attribute `d` of the SVG path with a line for each label."""
     lines: list[Line]
     readings: str
-    """For the values under the pointer, a JSON list for each point: its place in percent, its time, and its values."""
+    """The hover data as JSON. Each point is a list of its horizontal position in percent, its time and its values."""
 
 
 def plots(

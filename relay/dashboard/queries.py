@@ -26,7 +26,7 @@ T = TypeVar("T")
 Row = dict[str, Any]
 
 CONNECTIONS: Final = 4
-"""The most connections that one `Pool` opens, however many users there are."""
+"""The maximum number of connections that one `Pool` opens, however many users there are."""
 GRACE_S: Final = 1.0
 """Seconds that the client waits beyond the statement time-out before it gives up on a server that does not answer."""
 STANDBY_LAG_WARNING_S: Final = 60.0
@@ -73,7 +73,8 @@ class BoundedDatabase(Database):
 def _execute(
     conn: psycopg.Connection[Any], sql: LiteralString | Composed, params: dict[str, Any] | None
 ) -> psycopg.Cursor[Any]:
-    # Only a plan for the values at hand leaves out the filters that are not given. Behind a pooler nothing is prepared.
+    # Statements with parameters are not prepared, because only a custom plan can drop the unused filters. Behind a
+    # pooler, no statement is prepared.
     return conn.execute(sql, params, binary=True, prepare=not params)
 
 
@@ -116,7 +117,7 @@ class Pool:
 def _was_closed_by_server(conn: psycopg.Connection[Any]) -> bool:
     """Return whether the server closed an idle connection, as it does when it restarts. Sends nothing."""
     try:
-        # The first read takes the server's final error message, the second one finds the end.
+        # The first read consumes the server's final error message. The second read detects the closed socket.
         conn.pgconn.consume_input()
         conn.pgconn.consume_input()
     except psycopg.Error:
@@ -158,7 +159,7 @@ class PanelReader:
 
     @property
     def standby_problem(self) -> str | None:
-        """The error for which the primary was read instead of the standby; None if there was none."""
+        """The standby's error that made this request fall back to the primary, or None."""
         return describe_problem(self._unavailable[self._standby]) if self._standby in self._unavailable else None
 
     def standby_lag(self) -> float | None:

@@ -33,13 +33,13 @@ QUICK_S: Final = 0.1
 MESSAGES_PER_PAGE: Final = 25
 """The number of dead or delivered messages that count as one page."""
 MAX_SEEN: Final = 100
-"""The number of matches from which the second passes are left out. Their ids travel in the URL."""
+"""The number of matches at which the second passes are skipped, because the URL has to carry the id of each match."""
 REPEAT_SUFFIX: Final = "_again"
 _ESCAPE: Final = re.compile(r"\\(?:[nrt]|x(?!00)[0-9a-f]{2}|u(?!0000|d[89a-f])[0-9a-f]{4})")
 
 
 class Terms(NamedTuple):
-    """The readings of a search text. A message matches if any of them fits it."""
+    """The possible interpretations of a search text. A message matches if it satisfies any of them."""
 
     texts: list[str]
     """The accepted values of `key`, `dedupe_key` and `kind`."""
@@ -55,7 +55,7 @@ class Terms(NamedTuple):
 
 
 class Position(NamedTuple):
-    """The place behind which a search goes on. In a URL it is written as `pending.12.3`, followed by `seen`."""
+    """The position after which a search continues. In a URL it is written as `pending.12.3`, followed by `seen`."""
 
     source: str
     """The pass: one of `STARTS`."""
@@ -101,7 +101,7 @@ SOURCES: Final = [start.source for start in STARTS]
 
 
 def read_terms(text: str) -> Terms:
-    """Return the readings of the text in the search box."""
+    """Return the possible interpretations of the text in the search box."""
     stripped_text = text.strip()
     unquoted = (
         stripped_text[1:-1]
@@ -125,8 +125,10 @@ def read_terms(text: str) -> Terms:
 
 
 def header_refusal(header: str, payloads: str, mask_paths: Iterable[str]) -> str | None:
-    """Return the reason why a user with this `payloads` setting may not select messages by `header`, or None if the
-    user may. Else a match would confirm a guess of a value that the user cannot see."""
+    """Return why a user with this `payloads` setting may not select messages by `header`, or None if it is allowed.
+
+    Without this check, a user could confirm a guess at a hidden value by searching for it.
+    """
     if payloads == "none":
         return "your user may not see headers"
     text = json.dumps({header: 0}).encode()
@@ -216,7 +218,7 @@ def _newest_first(database: BoundedDatabase, terms: Terms, position: Position, p
 
 
 def _matches(database: BoundedDatabase, source: str, terms: Terms, rows: int, **bounds: Any) -> list[Row]:
-    # A statement that names the column needs the privilege for it, whatever its parameters are.
+    # Leave out `headers` unless it is searched, because merely naming a column requires the privilege to read it.
     sql = SQL(statement(f"dashboard/dashboard/search_{source}")).format(
         headers=Identifier("headers") if terms.header else NULL
     )

@@ -46,9 +46,9 @@ class Server:
         config = uvicorn.Config(
             application(self.site),
             http="h11",
-            backlog=MAX_CONNECTIONS,  # Also how many are accepted at once.
+            backlog=MAX_CONNECTIONS,  # This also limits how many connections are accepted at once.
             log_config=None,
-            access_log=False,  # A URL may hold a key.
+            access_log=False,  # A URL may contain a message's key.
             proxy_headers=False,
             server_header=False,
             lifespan="off",
@@ -61,8 +61,8 @@ class Server:
 
     def run(self) -> None:
         """Serve until SIGTERM or Ctrl-C."""
-        # uvicorn raises the signal again when it has stopped. That must not end the process before the actions have
-        # stopped.
+        # uvicorn raises the signal again after it has stopped. These handlers keep that signal from ending the process
+        # before the actions have stopped.
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, self._server.handle_exit)
         self._serve()
@@ -112,6 +112,6 @@ def _listen(address: str) -> socket.socket:
         listener = socket.create_server((host, port), family=family)
     except OSError as error:
         raise UsageError(f"dashboard.address: cannot listen on {address}: {error.strerror}") from error
-    # Accepted connections inherit it. Without it, a page waits 40 ms for the acknowledgement of its headers.
+    # Accepted connections inherit TCP_NODELAY. Without it, a page waits 40 ms for the acknowledgement of its headers.
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return listener

@@ -22,12 +22,14 @@ from relay.dashboard.queries import BackgroundValue, Panel, PanelReader, Pool
 from relay.errors import UsageError
 
 NATIVE_COUNT_S = 60.0
-"""The least seconds between two counts of a native table's jobs. A count is costly: the relay has no index there."""
+"""The minimum interval between counts of a native table's jobs, in seconds. The relay has no index for these counts."""
 
 
 class Site:
-    """The settings, connection pools and caches that all dashboard requests share. `config` is the `[dashboard]` section.
-    Connects only when a request needs it."""
+    """The settings, connection pools and caches that all dashboard requests share.
+
+    `config` is the `[dashboard]` section. Connections are opened only when a request needs them.
+    """
 
     def __init__(self, settings: Settings, config: DashboardSettings) -> None:
         self.settings, self.config = settings, config
@@ -55,7 +57,7 @@ class Site:
         return PanelReader(self.primary, self.standby, self._panel_cache)
 
     def operator_reader(self) -> PanelReader:
-        """Return a reader for what `relay_viewer` may not see. Without `operator_url` it tries `url`."""
+        """Return a reader for data that `relay_viewer` may not read. Without `operator_url`, it connects to `url`."""
         return PanelReader(self.operator or self.primary, None, {})
 
     def close(self) -> None:

@@ -96,8 +96,7 @@ def _sqs(url: str) -> Broker:
 
 @contextmanager
 def connected(servers: Servers, client: redis.Redis) -> Iterator[dict[str, Broker]]:
-    """Yield a `Broker` for each of the demo's four brokers, by the name of its sink. `client` is used for the two in
-    Redis."""
+    """Yield a `Broker` for each of the demo's four sinks, by name. `client` reads the two Redis sinks."""
     with closing(Consumer({"bootstrap.servers": servers.kafka, "group.id": "demo", "log_level": 0})) as consumer:
         yield {"stream": _stream(client), "jobs": _sidekiq(client), "kafka": _kafka(consumer), "sqs": _sqs(servers.sqs)}
 
@@ -134,8 +133,11 @@ def messages_for(sink: str, transactions: Sequence[Transaction], routes: Sequenc
 
 
 def add_up(broker_ids: Iterable[str], written: Sequence[str], rolled_back: Sequence[str]) -> Totals:
-    """Return one broker's `Totals`. The arguments are short message ids: of every copy in the broker (`broker_ids`), and of
-    the messages for it in committed (`written`) and in `rolled_back` transactions."""
+    """Return one broker's `Totals`.
+
+    All arguments are short message ids. `broker_ids` has an id for every copy in the broker. `written` and
+    `rolled_back` have the ids that committed and rolled-back transactions wrote for this broker.
+    """
     copies = Counter(broker_ids)
     return Totals(
         written=len(written),
@@ -148,8 +150,7 @@ def add_up(broker_ids: Iterable[str], written: Sequence[str], rolled_back: Seque
 
 
 def report(broker_totals: Mapping[str, Totals]) -> None:
-    """Print `broker_totals`, the totals by broker title, as a table. Then raise `RelayError` if any broker has lost, duplicate
-    or unexpected messages."""
+    """Print the totals as a table. Raise `RelayError` if a broker has lost, duplicate or unexpected messages."""
     # Unexpected messages have no column: they show as more delivered than written.
     print_table(
         TITLES, [(title, *(f"{number:,}" for number in totals[:-1])) for title, totals in broker_totals.items()]

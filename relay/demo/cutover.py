@@ -1,5 +1,7 @@
-"""The demo's cut-over: jobs move by share from an application's table, whose workers keep running, to a stream and
-back. Then a ramp does the same by itself."""
+"""The demo's cut-over from an application's job table to a Redis stream, while the existing workers keep running.
+
+The demo first sets the rollout percentage by hand and rolls back. A ramp then changes the percentage automatically.
+"""
 
 from __future__ import annotations
 
@@ -68,16 +70,16 @@ def play(database: Database, url: str, settings: Settings, stream: Any) -> None:
     with threads("an existing worker", WORKERS, work):
         steps.start(database, adoption)
         database.run(statement("demo/demo/add_jobs"), {"first": 1, "last": JOBS})
-        click.echo(f"{JOBS:,} jobs in a table, {WORKERS} existing workers; relays may take half of them")
+        click.echo(f"{JOBS:,} jobs are in a table with {WORKERS} existing workers; the rollout starts at 50 %")
         steps.set_share(database, adoption.name, 50, step="set")
         wait_for(lambda: len(native_jobs) + stream.xlen(SINK) == JOBS, "running the first jobs")
-        click.echo(f"existing workers ran {len(native_jobs):,}, the stream has {stream.xlen(SINK):,}")
+        click.echo(f"existing workers ran {len(native_jobs):,} jobs, and the stream received {stream.xlen(SINK):,}")
         paused.set()
         stream.client_pause(REDIS_PAUSE_MS, all=False)
         steps.set_share(database, adoption.name, 100, step="set")
         database.run(statement("demo/demo/add_jobs"), {"first": JOBS + 1, "last": 2 * JOBS})
         wait_for(lambda: waiting() >= JOBS // 2, "moving the other jobs")
-        click.echo(f"{JOBS:,} more jobs; Redis takes nothing now, so {waiting():,} wait in the relay")
+        click.echo(f"{JOBS:,} more jobs arrive while Redis is paused, so {waiting():,} wait in the outbox")
         returned_jobs = roll_back(database, adoption, SINK, on_notice=click.echo, advance=lambda _: None).back
         stream.client_unpause()
         click.echo(f"rolled back: {counted(returned_jobs, 'job')} went back into the table, for the existing workers")
@@ -95,12 +97,12 @@ def play(database: Database, url: str, settings: Settings, stream: Any) -> None:
 
 
 def _ramp(database: Database, settings: Settings, stream: Any, count_handled: Callable[[], int]) -> int:
-    """Play a ramp that steps back because the consumer stops, and one that ends. Returns the number of all jobs.
+    """Run a ramp that steps back when the consumer stops, then a ramp that succeeds. Return the total job count.
 
-    `count_handled` returns how many jobs native workers have run or the stream has got.
+    `count_handled` returns the number of jobs that native workers have run or the stream has received.
     """
     jobs, state = 2 * JOBS, ""
-    structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # The demo tells the steps in its own words.
+    structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # The narration replaces the ramp's log.
     stream.xgroup_create(SINK, "consumer", id="$")
 
     def consume() -> None:
@@ -109,7 +111,7 @@ def _ramp(database: Database, settings: Settings, stream: Any, count_handled: Ca
 
     def run_round(driver: Driver, stop_at: int | None) -> bool:
         nonlocal jobs, state
-        # So few jobs are under way that only a stopped consumer lets the stream reach its limit, on any machine.
+        # Keep few jobs in flight, so that even on a slow machine only a stopped consumer can exceed `max_depth`.
         if jobs - count_handled() <= RAMP_JOBS:
             database.run(statement("demo/demo/add_jobs"), {"first": jobs + 1, "last": jobs + RAMP_JOBS})
             jobs += RAMP_JOBS
@@ -122,11 +124,13 @@ def _ramp(database: Database, settings: Settings, stream: Any, count_handled: Ca
             rows = [[f"{number:,}" for number in tally.document().values()] for tally in ramp.progress.tallies]
             print_table(("ROLLOUT", "MOVED", "FINISHED", "FAILED", "UNKNOWN"), rows)
         elif (new_share := ramp.progress.share) < share:
-            click.echo(f"the jobs of {share} % do not finish, so back to {new_share} %; now the consumer runs again")
+            click.echo(
+                f"jobs stopped finishing at {share} %, so the ramp returns to {new_share} %; the consumer restarts"
+            )
         elif new_share > share:
             click.echo(
-                f"{share} % was healthy, so on to {new_share} %"
-                + "; now the consumer is stopped" * (new_share == stop_at)
+                f"{share} % was healthy, so the ramp advances to {new_share} %"
+                + "; the demo now stops the consumer" * (new_share == stop_at)
             )
         return not ramp.is_active
 
@@ -134,7 +138,10 @@ def _ramp(database: Database, settings: Settings, stream: Any, count_handled: Ca
         ramp_steps = [Step(share=share, seconds=0.5) for share in shares]
         plan = Plan(steps=ramp_steps, min_jobs=10, max_depth=3 * RAMP_JOBS, max_age=600)
         consume()
-        click.echo(f"the consumer runs: relay cutover ramp {SINK} {plan.text()}" + " --restart" * (stop_at is None))
+        click.echo(
+            f"starting a ramp with a healthy consumer: relay cutover ramp {SINK} {plan.text()}"
+            + " --restart" * (stop_at is None)
+        )
         with closing(Driver(database, settings.adopt[SINK], settings.sinks[SINK], plan, click.echo)) as driver:
             driver.begin()
             wait_for(partial(run_round, driver, stop_at), "the ramp")

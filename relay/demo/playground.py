@@ -34,7 +34,7 @@ from relay.write.outbox import enqueue, publish
 
 ORDER_INTERVAL_S: Final = 0.5
 MAX_PENDING: Final = 1000
-"""The number of pending messages at which the traffic waits, so that a paused sink does not fill the disk."""
+"""The number of pending messages at which the demo stops writing, so that a paused sink does not fill the disk."""
 MAX_LOG_BYTES: Final = 2**20
 WELCOME: Final = """
 The demo places two orders per second. Their events go to a Redis stream, and their jobs to a Sidekiq queue.

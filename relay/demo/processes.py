@@ -42,7 +42,7 @@ def child(
 
     Args:
         log: the file for its standard output and error.
-        ended_by: the signal that ends it. SIGKILL suits most, as the demo keeps no data.
+        ended_by: the signal that stops the child. SIGKILL is the default, because the demo keeps no data.
         identity: `user`, `group` and `extra_groups`, to run it as another user.
     """
     with log.open("ab") as output:  # Appending lets the demo empty the log of a running child.
@@ -77,8 +77,10 @@ def end(process: subprocess.Popen[bytes], ended_by: signal.Signals = signal.SIGT
 def threads(
     description: str, thread_count: int, work: Callable[[threading.Event], None]
 ) -> Iterator[Callable[[], bool]]:
-    """Run `work` in `thread_count` threads during a `with` block. At its end, set the event that `work` was given, and wait
-    for the threads. Yields a function that returns whether any still runs. `description` names the work in errors.
+    """Run `work` in `thread_count` threads during a `with` block. `description` names the work in errors.
+
+    Yields a function that returns whether any thread is still running. Leaving the block sets the event that `work`
+    receives, and waits for the threads.
 
     Raises:
         RelayError: a thread failed. Raised by that function, and at the end of the block.

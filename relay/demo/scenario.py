@@ -39,7 +39,7 @@ WRITTEN: Final = "written"
 KILL_ON_CLAIM_SINKS: Final = {"stream", "jobs"}
 """The demo kills a relay at a moment when it holds a claim for one of these sinks."""
 VICTIM_SINKS: Final = ("stream", "jobs", "sqs")
-"""The sinks served by the relay that the demo kills. Not kafka: what a killed relay has produced there may be produced
+"""The sinks of the relay that the demo kills. Kafka is excluded, because a killed relay's records may be produced
 again, and the mock cluster has no transactions that could hide the first copy."""
 DELIVERY_TIMEOUT_S: Final = 90.0
 """Seconds after the last planned write until the demo stops waiting for the outbox to empty."""
@@ -112,7 +112,7 @@ def run(messages: int) -> dict[str, Totals]:
 
 
 def _add_up(scene: Scene) -> dict[str, Totals]:
-    click.echo("asking the brokers what they hold")
+    click.echo("counting the messages in each broker")
     totals_by_sink = {
         sink: add_up(broker.ids(), scene.messages(sink), scene.messages(sink, rolled_back=True))
         for sink, broker in scene.brokers.items()
@@ -121,7 +121,7 @@ def _add_up(scene: Scene) -> dict[str, Totals]:
     ids_in_all_brokers = set.intersection(*(set(scene.messages(sink)) for sink in totals_by_sink))
     click.echo(
         f"It adds up: {len(ids_in_all_brokers):,} messages, each inserted once, "
-        f"are in all {len(totals_by_sink)} of them."
+        f"are in all {len(totals_by_sink)} brokers."
     )
     return totals_by_sink
 
@@ -166,7 +166,8 @@ def _force_victim_to_claim(scene: Scene) -> Iterator[None]:
     """Suspend the surviving relay and Redis' writes during a `with` block, so that the relay to be killed claims the
     next batch for Redis and cannot finish it.
 
-    A batch takes milliseconds, and a short demo has few: chance alone would often find the victim without a claim.
+    A batch takes milliseconds, and a short demo has few batches. Without this pause, the relay would often be killed
+    while it has no claim.
     """
     scene.victim.check()
     with scene.survivor.stopped():
@@ -179,17 +180,17 @@ def _force_victim_to_claim(scene: Scene) -> Iterator[None]:
 
 def _report_kill(scene: Scene, claimed_counts: Mapping[str, int]) -> None:
     claims_text = ", ".join(
-        f"{number:,} for {scene.brokers[sink].title}" for sink, number in sorted(claimed_counts.items())
+        f"{number:,} messages for {scene.brokers[sink].title}" for sink, number in sorted(claimed_counts.items())
     )
     if claims_text:
         _print(f"{scene.victim.name} killed with SIGKILL while it held {claims_text}")
-        _print(f"{scene.survivor.name} takes that over once the leases have run out")
+        _print(f"{scene.survivor.name} takes over those messages when their leases expire")
     else:
         _print(f"{scene.victim.name} killed with SIGKILL between two batches: this run shows no take-over")
 
 
 def _print(text: str) -> None:
-    """Print a line above the progress bars. They replace `sys.stdout` for that, which click would bypass."""
+    """Print a line above the progress bars. rich replaces `sys.stdout` to do that, and click would bypass it."""
     click.echo(text, file=sys.stdout)
 
 

@@ -101,7 +101,7 @@ def running(folder: Path) -> Iterator[Servers]:
     sqs = free_port()
     moto = [sys.executable, "-m", "moto.server", "-H", LOCALHOST, "-p", str(sqs)]
     with (
-        child(moto, folder / "sqs.log"),  # Started first, waited for last: it takes longest.
+        child(moto, folder / "sqs.log"),  # moto is the slowest server, so it starts first.
         postgres_and_redis(folder) as (database, redis),
     ):
         # The mock cluster is a part of this producer, and lives as long as it does.
@@ -126,7 +126,7 @@ def postgres_and_redis(folder: Path) -> Iterator[tuple[str, str]]:
 @contextmanager
 def _postgres(log: Path) -> Iterator[str]:
     """Run a fresh PostgreSQL for the length of a `with` block, and yield its URL. It may not listen yet."""
-    # The path of a socket has room for about a hundred characters.
+    # Use a separate folder with a short path, because a socket's path is limited to about a hundred characters.
     with tempfile.TemporaryDirectory(prefix="relay-demo-pg-", ignore_cleanup_errors=True) as name:
         folder = Path(name)
         programs = Path(str(distribution(WHEEL).locate_file(WHEEL))) / VERSION_FOLDER / "bin"
@@ -141,7 +141,7 @@ def _postgres(log: Path) -> Iterator[str]:
         if result.returncode:
             raise RelayError(f"{init[0]} ended with {result.returncode}: {result.stderr.strip()}")
         argv = [programs / "postgres", "-D", data, "-k", folder, "-c", "listen_addresses=", "-c", "fsync=off"]
-        # Killed outright it would leave shared memory behind.
+        # Stop PostgreSQL with SIGINT, because SIGKILL would leave its shared memory behind.
         with child([*map(str, argv)], log, ended_by=signal.SIGINT, **identity):
             yield f"postgresql://postgres@/postgres?host={folder}"
 

@@ -30,7 +30,7 @@ from tests.servers.redis import DEFAULT_VERSION, find_redis
 pytestmark = pytest.mark.timeout(900)
 
 DEMO = [sys.executable, "-m", "relay", "demo", "--messages", "1500"]
-HELD = re.compile(r"killed with SIGKILL while it held .*[1-9]\d* for (Redis stream|Sidekiq queues)")
+HELD = re.compile(r"killed with SIGKILL while it held .*[1-9]\d* messages for (Redis stream|Sidekiq queues)")
 TOLD = re.compile(r"^  (\w+): +(.*)", re.MULTILINE)
 ROW = re.compile(r"(\w+ \w+) +([\d,]+) +([\d,]+) +([\d,]+) +([\d,]+) +([\d,]+)")
 

@@ -27,15 +27,15 @@ from relay.errors import UsageError
 from sinks.quantities import ambiguity, parse_duration
 
 MAX_COUNT: Final = 10_000
-"""The most targets of an action that are counted exactly. With more, an action on messages selects by filter instead of
-by id, and one on keys takes only this many."""
+"""The maximum number of targets that are counted exactly. Beyond it, an action on messages selects by filter instead of
+by id, and an action on keys is limited to this many keys."""
 KEYS_AT_ONCE: Final = 1000
 
 Selection = dict[str, Any]
 """The targets of an operator action, as ids or as a filter. Fixed when they are counted, and stored as JSON."""
 Batches = Iterator[Mapping[str, Any]]
-"""Yields, for each committed batch, the number of targets with each outcome; under `followed`, the requeued
-messages, whose further fate the action's page reports."""
+"""Yields the number of targets with each outcome, for each committed batch. The key `followed` lists requeued messages,
+whose delivery the action's page tracks."""
 
 
 class Count(NamedTuple):
@@ -69,7 +69,7 @@ class ActionKind:
     count: Callable[[BoundedDatabase, Mapping[str, str]], Count]
     run: Callable[[Database, Selection, Request], Batches]
     destroys: bool = False
-    """True if it cannot be undone. It then always needs a confirmation."""
+    """True if the action cannot be undone, and therefore always needs a confirmation."""
     needs_reason: bool = False
 
 
@@ -90,7 +90,8 @@ def _count_dead(database: BoundedDatabase, form: Mapping[str, str]) -> Count:
         target_count, is_exact, ids = _parse_selected_ids(form["id"])
     else:
         target_count, is_exact, ids = _count(database, "dead", params, "id")
-    # By time, not by id: an old message can die later, and a requeued one can die again.
+    # Limit the selection by time instead of by id, because an old message can die later, and a requeued message can die
+    # again.
     until = dead.resolve_time(database, timedelta())
     return Count(target_count, is_exact, {**params, "ids": ids if is_exact else None, "until": until})
 
@@ -256,7 +257,7 @@ def _run_schedule(database: Database, selection: Selection, _: Request) -> Batch
 
 
 def _hold(database: Database, selection: Selection, request: Request) -> Batches:
-    # An action that is resumed has made its hold already.
+    # A resumed action may already have created its hold.
     existing_holds = database.query(
         statement("dashboard/dashboard/same_hold"),
         selection["filters"] | {"since": selection["since"], "reason": request.reason},

@@ -104,7 +104,7 @@ class ActionRunner:
         kind = KINDS[row["name"]]
         params = {**json.loads(row["filter"]), "dashboard_action": identity["id"]}
         if "id" in params:
-            # As the commands record them.
+            # Record the ids as a list, as the command line does in the audit log.
             params["ids"] = json.loads(row["chosen"])["ids"]
             del params["id"]
 

@@ -66,7 +66,7 @@ def count(visit: Visit) -> Response:
         raise UsageError(f"expected one of these actions: {', '.join(KINDS)}")
     params = {key: form[key] for key in KINDS[name].filters if key in form}
     if "now" in form and "id" not in params:
-        # Without an id, the action would take all that match.
+        # Without an id, the action would apply to every message that matches the filter.
         raise UsageError("Nothing was changed. Select at least one message.")
     header = search.read_terms(params.get("header", "")).header
     if header and (refusal := search.header_refusal(header, visit.person.payloads, visit.site.config.masks)):

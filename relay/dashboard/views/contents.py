@@ -21,7 +21,7 @@ from relay.runtime.log import log
 from relay.runtime.terminal import shown
 
 MAX_PAYLOAD_BYTES: Final = {"text": 64 * 1024, "raw": 16 * 1024, "download": 2**20}
-"""The most bytes of a payload that are read, for each value of the parameter `show`."""
+"""The maximum number of payload bytes to read, for each value of the parameter `show`."""
 FOLD_LINES, FOLD_CHARACTERS = 25, 2500
 """A text of more than twice as many lines or characters is folded after this many."""
 WITHHELD: Final = "The body is binary, so masks cannot be applied to it. It is not shown."
@@ -43,7 +43,7 @@ class Failures(NamedTuple):
     """A message's failed attempts, for the current user."""
 
     groups: list[list[Attempt]]
-    """The attempts, newest first. Neighbours that have failed alike are in one list."""
+    """The attempts, newest first. Consecutive attempts with the same error and traceback are grouped."""
     has_tracebacks: bool
     may_see_text: bool
     has_text: bool
@@ -61,7 +61,7 @@ def live_message(visit: Visit) -> Response:
 
 
 def _message(visit: Visit, page: int | None) -> Response:
-    """Show the dead message of the URL's id, or else the pending one in this page of `relay.outbox`."""
+    """Show the message with the URL's id: a dead message if `page` is None, else a pending one in that heap page."""
     id, display_mode = lists.number(visit.request.path_params["id"]), visit.params.get("show")
     if display_mode is not None and display_mode not in MAX_PAYLOAD_BYTES:
         raise UsageError(f"expected one of these for show: {', '.join(MAX_PAYLOAD_BYTES)}")
@@ -86,13 +86,13 @@ def _message(visit: Visit, page: int | None) -> Response:
     causes = message_values(visit, panel.value or [])
     failures = _failures(visit, id, panel.value[0]["place"], contents) if panel.value else Panel[Failures]()
     values: dict[str, Any] = {"found": panel, "contents": contents, "texts": texts, "failures": failures}
-    # Not live: each view of a payload is logged.
+    # A page that shows a payload does not refresh itself, because every view of a payload is logged.
     return visit.render("message", live=not display_mode, id=id, is_dead=page is None, **values, **causes)
 
 
 def _failures(visit: Visit, id: int, ctid: str | None, contents: Panel[Contents]) -> Panel[Failures]:
     """Return a message's failed attempts. The texts of exceptions are shown together with the `contents`."""
-    # A mask names a place in the payload, and cannot find that value in the text of an exception.
+    # Users with masks may not see exception texts, because a mask's path cannot locate a value in such a text.
     may_see_text = visit.person.payloads != "none" and not _masks(visit)
     with_text = may_see_text and contents.value is not None
 
@@ -156,7 +156,7 @@ def _download(visit: Visit, id: int, contents: Contents) -> Response:
     if contents.is_cut:
         return visit.refuse(400, "Too large", "The payload is larger than 1 MiB. Use the command line with --payload.")
     name = f"message-{id}{'-masked' * contents.is_masked}.{'json' if contents.is_json else 'bin'}"
-    # Never a type that a browser would run.
+    # Send the payload as a binary attachment, so that a browser never executes it.
     headers = {"Content-Disposition": f'attachment; filename="{name}"'}
     return Response(contents.payload, media_type="application/octet-stream", headers=headers)
 

@@ -38,7 +38,7 @@ def cutovers(visit: Visit) -> Response:
         counts = visit.site.native_counts[name].latest() if name in configured else None
         state, gates = by_name.get(name), None
         share = state["share"] if state and not state["finished_at"] else 0
-        # A standby has no statistics of the primary's tables, and sees no relay.
+        # Read from the primary, because a standby has neither its table statistics nor the relays' sessions.
         details: Panel[Any] = visit.panel(
             partial(_details, name, metadata, adoption, share), name=f"cutover {name}", primary=True
         )
@@ -59,7 +59,7 @@ def _plots(points: list[Sides], share: int) -> list[Plot]:
     minutes = max(median([later.at - point.at for point, later in pairwise(points)] or [0]), 60) / 60
     end = max(time.time(), points[-1].at)
     axis = (min(points[0].at, end - MIN_RANGE_S), end, minutes)
-    # A share that is newer than the last sample shows at once, or the legend would contradict the heading.
+    # Plot a percentage that changed after the last sample at once, so that the legend agrees with the heading.
     extra_points = [] if share == points[-1].share else [points[-1]._replace(at=end, share=share, measured_share=None)]
     return plots([*points, *extra_points], *axis, SHARE_PLOT) + plots(points, *axis, SIDES_PLOTS)
 

@@ -24,7 +24,7 @@ GROUPS = 20
 
 def waiting(visit: Visit) -> Response:
     stats, names = stats_panel(visit), _sink_names(visit)
-    # The page's links and refreshes keep the list that it has opened on.
+    # Store the defaults as parameters, so that the page's links and refreshes keep the same sink and state.
     visit.params = query = {"sink": names[0], "state": "due", **_longest_wait(visit), **visit.params}
     params = lists.live_filter(query)
     return visit.render(
@@ -69,7 +69,7 @@ def keys(visit: Visit) -> Response:
 
 
 def _longest_wait(visit: Visit) -> dict[str, str]:
-    """Return the `sink` and `state` of the list to open on, if the request names neither and any message waits."""
+    """Return the `sink` and `state` with the longest wait, as defaults for a request that names neither."""
     if visit.params.keys() & {"sink", "state"}:
         return {}
     panel = visit.panel(lambda database: database.rows(statement("dashboard/dashboard/longest_wait")))
@@ -83,8 +83,10 @@ def _select_params(query: Mapping[str, str], *names: str) -> dict[str, str]:
 
 
 def _page(visit: Visit, name: str, params: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the template values of one step through a list. A page whose search goes on is not refreshed, as that
-    would begin the search again."""
+    """Return the template values for one page of a list.
+
+    A page with an unfinished search does not refresh itself, because that would restart the search.
+    """
     earlier_matches, examined_rows = (
         lists.found_before(visit.params, lists.ROWS),
         lists.number(visit.params.get("looked", "0")),
@@ -111,7 +113,7 @@ def _with_jobs(visit: Visit, values: dict[str, Any]) -> dict[str, Any]:
     )
     for id in (jobs.value or ()) if arguments else ():
         log.info("payload was shown", code="dashboard_payload_shown", user=person.name, id=id, payloads=person.payloads)
-    # Not live with arguments: each view of a payload is logged.
+    # A page that shows arguments does not refresh itself, because every view of a payload is logged.
     return values | {"jobs": jobs, "live": values["live"] and not arguments}
 
 

@@ -1,5 +1,7 @@
-"""The dashboard's first page: what needs attention, each sink's backlog, and plots of the last hours. Message counts
-come from the stored stats; the page counts only those of a few holds itself."""
+"""The dashboard's first page: current problems, each sink's backlog, and plots of the last hours.
+
+Message counts come from the stored stats. The page itself counts only the messages of the first few holds.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +34,7 @@ from relay.telemetry.stats import (
 
 HOURS = ("1", "6", "24")
 DEFAULT_HOURS = (6, 24)
-"""Without a choice, the plots cover the first of these ranges that has data, from its first point on."""
+"""The ranges to try if the user has chosen none. The plots start at the earliest point of the first range with data."""
 MIN_RANGE_S = 600.0
 LATE_S = 60.0
 """Seconds of waiting after which a due message needs attention, as for `relay status --check`."""
@@ -42,7 +44,7 @@ MAX_HOLDS = 1000
 SHOWN_HOLDS = 3
 """The number of holds that the overview names."""
 MAX_HELD = 10_000
-"""The most messages that are counted for one hold."""
+"""The maximum number of messages that are counted for one hold."""
 
 
 def overview(visit: Visit) -> Response:
@@ -94,7 +96,7 @@ def plot_values(visit: Visit, sink: str, stats: StoredStats | None) -> dict[str,
                 return hours, points
         return DEFAULT_HOURS[0], []
 
-    # Only the default plots are kept for an outage: a URL may name any number of sinks.
+    # Cache only the plots of all sinks for use in an outage. A URL can name any sink, so the cache would be unbounded.
     panel = visit.panel(read, name=f"points {requested_hours}" if sink == ALL else None)
     (hours, points), end = panel.value or (DEFAULT_HOURS[0], []), time.time()
     if points and stats and not stats.is_stale:
@@ -118,7 +120,7 @@ def sinks_panel(visit: Visit) -> Panel[list[Row]]:
 
 
 def hold_values(visit: Visit, holds_to_count: int) -> dict[str, Any]:
-    """Return the template values of the holds in force, with the number of messages of the first `holds_to_count` ones."""
+    """Return the template values of the active holds. Messages are counted for the first `holds_to_count` holds."""
     holds = visit.panel(
         lambda database: database.rows(statement("dashboard/dashboard/holds"), rows=MAX_HOLDS), name="holds"
     )

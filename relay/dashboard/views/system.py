@@ -30,7 +30,7 @@ def relays(visit: Visit) -> Response:
 
 
 def relays_panel(visit: Visit) -> Panel[list[RelayStatus]]:
-    """Read the running relays, from the primary: only it knows whose session is alive."""
+    """Read the running relays from the primary, because a standby cannot see which sessions are alive."""
     return visit.panel(read_relays, name="relays", primary=True)
 
 

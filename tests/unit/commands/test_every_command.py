@@ -63,6 +63,23 @@ def test_help_has_its_commands_under_headings(capsys):
         assert [line.split()[0] for line in blocks[title].splitlines()[1:]] == list(commands)
 
 
+def test_help_leads_with_the_three_uses(capsys):
+    assert call("--help") == 0
+    uses = capsys.readouterr().out.split("\n\n")[1].splitlines()[1:]
+    assert [line.split()[1] for line in uses] == ["Bridge", "Migrate", "Run"]
+    for line in uses:
+        assert len(line) <= 80
+        assert call("docs", line.split()[-1]) == 0
+
+
+@pytest.mark.parametrize("group", sorted(ALL.keys() - LEAVES.keys()))
+def test_no_command_summary_is_truncated_at_80_columns(group, capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    assert call(*group.split(), "--help") == 0
+    _usage, *lines = capsys.readouterr().out.splitlines()
+    assert [line for line in lines if line.endswith("...")] == []
+
+
 def test_every_command_has_examples_and_no_other():
     assert sorted(EXAMPLES) == sorted(LEAVES)
 
