@@ -56,17 +56,17 @@ def _installer() -> list[str]:
 
 def _source(origin: dict[str, Any], extra: str) -> list[str] | None:
     """Return the installer's arguments for the content of `direct_url.json`, or None if that source is unusable."""
-    url, inner = urlsplit(origin["url"]), origin.get("subdirectory", "")
-    if url.scheme == "file" and not Path(unquote(url.path), "" if "vcs_info" in origin else inner).exists():
+    url, subdirectory = urlsplit(origin["url"]), origin.get("subdirectory", "")
+    if url.scheme == "file" and not Path(unquote(url.path), "" if "vcs_info" in origin else subdirectory).exists():
         return None
     if "vcs_info" in origin:
         # The same commit: adding an extra must not upgrade the package.
-        place = f"{origin['vcs_info']['vcs']}+{_without_secrets(origin['url'])}@{origin['vcs_info']['commit_id']}"
-        return [f"{NAME}[{extra}] @ {place}" + (f"#subdirectory={quote(inner)}" if inner else "")]
+        location = f"{origin['vcs_info']['vcs']}+{_without_secrets(origin['url'])}@{origin['vcs_info']['commit_id']}"
+        return [f"{NAME}[{extra}] @ {location}" + (f"#subdirectory={quote(subdirectory)}" if subdirectory else "")]
     if url.scheme != "file":
         return None  # A download's address may be signed, or have a token in its path.
     editable = ["--editable"] if origin.get("dir_info", {}).get("editable") else []
-    return [*editable, f"{Path(unquote(url.path), inner)}[{extra}]"]
+    return [*editable, f"{Path(unquote(url.path), subdirectory)}[{extra}]"]
 
 
 def _without_secrets(url: str) -> str:

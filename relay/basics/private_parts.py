@@ -34,7 +34,7 @@ def private_parts(library: str) -> Iterator[None]:
 def unsupported(library: str, problem: object) -> UnsupportedLibrary:
     from importlib.metadata import distributions
 
-    versions = sys.version.split() if library == "Python" else [one.version for one in distributions(name=library)]
+    versions = sys.version.split() if library == "Python" else [dist.version for dist in distributions(name=library)]
     return UnsupportedLibrary(
         f"{library} {next(iter(versions), '(of unknown version)')} has changed a private part that outbox-relay "
         f"uses ({problem}): upgrade outbox-relay, or go back to the version of {library} that worked"

@@ -54,8 +54,8 @@ def statement(name: str) -> LiteralString:
     Raises:
         KeyError: the topic has no such statement.
     """
-    topic, _, own_name = name.rpartition("/")
-    text: Any = _INCLUDE.sub(lambda found: statement(found[1]), read_statements(folder() / f"{topic}.sql")[own_name])
+    topic, _, short_name = name.rpartition("/")
+    text: Any = _INCLUDE.sub(lambda match: statement(match[1]), read_statements(folder() / f"{topic}.sql")[short_name])
     return cast(LiteralString, text)
 
 

@@ -18,36 +18,43 @@ Address = tuple[str, dict[str, Any]]
 
 
 def addresses(
-    app: Any, connection: Any, declared: list[Any], exchange: str, routing_key: str, priority: Any
+    app: Any, connection: Any, declared_queues: list[Any], exchange: str, routing_key: str, priority: Any
 ) -> list[Address]:
-    """Return the address of each copy of a task. `declared` has the queues that Celery would declare for the task.
+    """Return the address of each copy of a task. `declared_queues` has the queues that Celery would declare for the task.
 
     Raises:
         InvalidMessage: the task has no queue, or the relay cannot reach it.
     """
     broker = connection.transport.driver_type
     if broker == "amqp":
-        return [_on_rabbitmq(exchange, routing_key, declared)]
+        return [_rabbitmq_address(exchange, routing_key, declared_queues)]
     # Redis and SQS have no exchanges, so the client routes.
     route = {"exchange": exchange, "routing_key": routing_key} if exchange else {}
-    queues = _bound([*declared, *app.amqp.queues.values()], exchange, routing_key) if exchange else [routing_key]
+    queues = (
+        _bound_queues([*declared_queues, *app.amqp.queues.values()], exchange, routing_key)
+        if exchange
+        else [routing_key]
+    )
     if queues is None:
-        topic, fields = _broadcast(connection, exchange, routing_key)
-        return [(topic, _on_redis(connection, priority) | route | fields)]
+        topic, fields = _broadcast_address(connection, exchange, routing_key)
+        return [(topic, _redis_fields(connection, priority) | route | fields)]
     if broker == "sqs":
-        return [(queue, _on_sqs(connection, queue) | route) for queue in queues]
-    return [(queue, _on_redis(connection, priority) | route) for queue in queues]
+        return [(queue, _sqs_fields(connection, queue) | route) for queue in queues]
+    return [(queue, _redis_fields(connection, priority) | route) for queue in queues]
 
 
-def _on_rabbitmq(exchange: str, routing_key: str, declared: list[Any]) -> Address:
+def _rabbitmq_address(exchange: str, routing_key: str, declared_queues: list[Any]) -> Address:
     if not exchange:
         return routing_key, {}
     # The task waits in the outbox, so it skips the delay queues of quorum queues, and goes to the exchange behind them.
     exchange = "celery_delayed_delivery" if exchange == "celery_delayed_27" else exchange
-    return declared[0].name if declared else routing_key, {"exchange": exchange, "routing_key": routing_key}
+    return declared_queues[0].name if declared_queues else routing_key, {
+        "exchange": exchange,
+        "routing_key": routing_key,
+    }
 
 
-def _on_redis(connection: Any, priority: Any) -> dict[str, Any]:
+def _redis_fields(connection: Any, priority: Any) -> dict[str, Any]:
     options = connection.transport_options
     fields = {"prefix": options.get("global_keyprefix") or ""}
     steps = options.get("priority_steps") or (0, 3, 6, 9)
@@ -56,7 +63,7 @@ def _on_redis(connection: Any, priority: Any) -> dict[str, Any]:
     return fields
 
 
-def _on_sqs(connection: Any, queue: str) -> dict[str, Any]:
+def _sqs_fields(connection: Any, queue: str) -> dict[str, Any]:
     options = connection.transport_options
     fields: dict[str, Any] = {"prefix": options.get("queue_name_prefix", "")}
     if not options.get("sqs_base64_encoding", True):
@@ -70,7 +77,7 @@ def _on_sqs(connection: Any, queue: str) -> dict[str, Any]:
     return fields
 
 
-def _broadcast(connection: Any, exchange: str, routing_key: str) -> Address:
+def _broadcast_address(connection: Any, exchange: str, routing_key: str) -> Address:
     transport, options = connection.transport, connection.transport_options
     if transport.driver_type == "sqs" or options.get("fanout_prefix", True) is not True:
         raise InvalidMessage(
@@ -83,15 +90,20 @@ def _broadcast(connection: Any, exchange: str, routing_key: str) -> Address:
     return f"{exchange}/{routing_key}" if patterns else exchange, fields
 
 
-def _bound(queues: list[Any], exchange: str, routing_key: str) -> list[str] | None:
+def _bound_queues(queues: list[Any], exchange: str, routing_key: str) -> list[str] | None:
     """Return the names of the `queues` that the exchange routes to, or None if it broadcasts."""
-    bound = [(queue, one) for queue in queues for one in (queue, *queue.bindings) if _name(one.exchange) == exchange]
-    kind = bound[0][1].exchange.type if bound else "direct"
+    bindings = [
+        (queue, binding)
+        for queue in queues
+        for binding in (queue, *queue.bindings)
+        if _exchange_name(binding.exchange) == exchange
+    ]
+    kind = bindings[0][1].exchange.type if bindings else "direct"
     if kind == "fanout":
         return None
     exchange_class: Any = STANDARD_EXCHANGE_TYPES[kind]
     router = exchange_class(None)
-    table = [router.prepare_bind(queue.name, exchange, one.routing_key or "", None) for queue, one in bound]
+    table = [router.prepare_bind(queue.name, exchange, binding.routing_key or "", None) for queue, binding in bindings]
     if not (names := router.lookup(table, exchange, routing_key, None)):
         raise InvalidMessage(
             f'routing_key: no queue is bound to exchange "{exchange}" for "{routing_key}": add one to task_queues'
@@ -99,5 +111,5 @@ def _bound(queues: list[Any], exchange: str, routing_key: str) -> list[str] | No
     return sorted(names)
 
 
-def _name(exchange: Any) -> str | None:
+def _exchange_name(exchange: Any) -> str | None:
     return None if exchange is None else str(exchange.name)

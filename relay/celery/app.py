@@ -79,19 +79,19 @@ class Celery(celery.Celery):
         fields = self.outbox_options(options.get("task_type") or self._tasks.get(name), outbox)
         if fields is not None and not connection and not (producer and self._is_another_broker(producer.connection)):
             task_id = options["task_id"] = str(options.get("task_id") or uuid())
-            continues = self._continues_running_task(task_id, options)
-            if continues:
+            is_continuation = self._continues_running_task(task_id, options)
+            if is_continuation:
                 # The task's first message, or a later duplicate, may hold the key.
                 fields = {field: value for field, value in fields.items() if field not in _DEDUPLICATION}
-            fields = {field: _value(option, args or (), kwargs or {}) for field, option in fields.items()}
+            fields = {field: _resolve_option(option, args or (), kwargs or {}) for field, option in fields.items()}
             options["producer"] = OutboxProducer(
                 self,
                 producer,
                 fields,
-                alone=continues or self._follows_running_task(options),
+                standalone=is_continuation or self._follows_running_task(options),
                 in_canvas=bool(options.get("group_id") or options.get("chain")),
                 from_worker=self._is_worker or self.current_worker_task is not None,
-                on_end=None if continues else locks.release_if_dropped(options.get("task_type"), args, kwargs),
+                on_end=None if is_continuation else locks.release_if_dropped(options.get("task_type"), args, kwargs),
             )
             self._has_written = True
             backends.adapt(self.backend)
@@ -116,8 +116,8 @@ class Celery(celery.Celery):
             elif isinstance(choice, bool):
                 enabled = choice
             elif choice is not None:
-                got = ", ".join(map(str, choice)) if isinstance(choice, Mapping) else type(choice).__name__
-                raise InvalidMessage(f"outbox: expected True, False or a dict with {', '.join(_OPTIONS)}, got {got}")
+                actual = ", ".join(map(str, choice)) if isinstance(choice, Mapping) else type(choice).__name__
+                raise InvalidMessage(f"outbox: expected True, False or a dict with {', '.join(_OPTIONS)}, got {actual}")
         return {name: value for name, value in options.items() if value is not None} if enabled else None
 
     def outbox_problems(self) -> list[str]:
@@ -142,7 +142,7 @@ class Celery(celery.Celery):
             write = partial(insert, rows=[row_of(task)], require_transaction=False)
             if (database := database_for(database_of(self))) is None:
                 return ["outbox_database: expected an Engine, got a session or connection, which we never commit"]
-            pool_of(database).run(database, [write], timeout_of(self), insist=True, commit=False)
+            pool_of(database).run(database, [write], timeout_of(self), force=True, commit=False)
         except ConfigError as error:
             return error.problems
         except Unreachable as error:
@@ -151,10 +151,10 @@ class Celery(celery.Celery):
 
     def _setting_problems(self) -> list[str]:
         conf, problems = self.conf, []
-        used = self.outbox_options(None) is not None
+        uses_outbox = self.outbox_options(None) is not None
         if conf.task_always_eager:
             return []
-        if used and (problem := self._serializer_problem(conf.task_serializer)):
+        if uses_outbox and (problem := self._serializer_problem(conf.task_serializer)):
             return [f"task_serializer: {problem}"]
         for name, task in self._tasks.items():
             try:
@@ -162,11 +162,11 @@ class Celery(celery.Celery):
                     continue
             except InvalidMessage as error:
                 problems.append(f"task {name}: {error}")
-            used = True
+            uses_outbox = True
             # A task that has not asked for the outbox may be a dependency's. If it is ever sent, it does without.
             if getattr(task, "outbox", None) and (problem := self._serializer_problem(task.serializer)):
                 problems.append(f"task {name}: {problem}")
-        if not used:
+        if not uses_outbox:
             return problems
         if conf.task_protocol != 2:
             problems.append(f"task_protocol: expected 2, got {conf.task_protocol}: the relay sends no other")
@@ -182,10 +182,10 @@ class Celery(celery.Celery):
 
     def finalize(self, auto: bool = False) -> None:
         """Finalize the application, as a worker does when it starts. Raises `ConfigError` for `outbox_problems`."""
-        first = not self.finalized
+        is_first_call = not self.finalized
         super().finalize(auto)
         # Any use of a task finalizes automatically, also in a build step that has only a dummy database.
-        if (first or not auto) and (problems := self._setting_problems() if auto else self.outbox_problems()):
+        if (is_first_call or not auto) and (problems := self._setting_problems() if auto else self.outbox_problems()):
             raise ConfigError(problems)
         if not auto:
             locks.warn_of_locks(self)
@@ -196,7 +196,7 @@ class Celery(celery.Celery):
             on_commit = getattr(base, f"{method}_on_commit", None)
             # An application's own method of this name may do more than Celery's.
             if getattr(on_commit, "__module__", None) == "celery.contrib.django.task":
-                setattr(base, f"{method}_on_commit", _in_transaction(on_commit, method))
+                setattr(base, f"{method}_on_commit", _wrap_on_commit(on_commit, method))
         return base
 
     def _serializer_problem(self, serializer: str | None) -> str | None:
@@ -215,33 +215,33 @@ class Celery(celery.Celery):
 
     def _is_another_broker(self, connection: Any) -> bool:
         """Return whether a connection of the caller leads to another broker. Groups and beat pass one to ours."""
-        ours = self.producer_pool.connections.connection
+        app_connection = self.producer_pool.connections.connection
         # kombu renames this host when it connects to RabbitMQ.
-        uris = {one.as_uri().replace("localhost", "127.0.0.1") for one in (ours, connection)}
-        return not ours.alt and len(uris) > 1
+        uris = {conn.as_uri().replace("localhost", "127.0.0.1") for conn in (app_connection, connection)}
+        return not app_connection.alt and len(uris) > 1
 
     def _continues_running_task(self, task_id: str, options: Mapping[str, Any]) -> bool:
         """Return whether this call is the `retry` or `replace` of the task that this worker runs.
 
         Both then raise an exception, which rolls back an open transaction. So they must not be part of one.
         """
-        if (running := self.current_worker_task) is None:
+        if (running_task := self.current_worker_task) is None:
             return False
-        depth = running.request.get("replaced_task_nesting") or 0
-        return bool(task_id == running.request.id or (options.get("replaced_task_nesting") or 0) > depth)
+        depth = running_task.request.get("replaced_task_nesting") or 0
+        return bool(task_id == running_task.request.id or (options.get("replaced_task_nesting") or 0) > depth)
 
     def _follows_running_task(self, options: Mapping[str, Any]) -> bool:
         """Return whether the worker sends the next step of a workflow. Nobody commits what a task has left open."""
-        if (running := self.current_worker_task) is None or running.request.is_eager:
+        if (running_task := self.current_worker_task) is None or running_task.request.is_eager:
             return False
-        return backends.ends_chord.get() or options.get("parent_id", "") == running.request.id
+        return backends.ends_chord.get() or options.get("parent_id", "") == running_task.request.id
 
 
-def _value(option: Any, args: Any, kwargs: Any) -> Any:
+def _resolve_option(option: Any, args: Any, kwargs: Any) -> Any:
     return option(*args, **kwargs) if callable(option) else option
 
 
-def _in_transaction(on_commit: Any, method: str) -> Any:
+def _wrap_on_commit(on_commit: Any, method: str) -> Any:
     """Return a method like `on_commit`, one of Django's tasks, that calls `method` at once if that joins the commit."""
 
     def call(task: Any, *args: Any, **kwargs: Any) -> None:
@@ -256,14 +256,14 @@ def _in_transaction(on_commit: Any, method: str) -> Any:
     return call
 
 
-def _note_worker(sender: Any, **_: Any) -> None:
+def _mark_as_worker(sender: Any, **_: Any) -> None:
     if isinstance(sender.app, Celery):
         sender.app._is_worker = True
 
 
 celery.group.apply_async = in_one_write(celery.group.apply_async)  # Celery has no hook around a group.
 signals.task_prerun.connect(backends.watch_chords)
-signals.worker_init.connect(_note_worker)
-signals.beat_init.connect(_note_worker)
+signals.worker_init.connect(_mark_as_worker)
+signals.beat_init.connect(_mark_as_worker)
 plain_apps.watch()
 control.extend_purge_command()

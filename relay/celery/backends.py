@@ -67,7 +67,7 @@ def _on_task_call(backend: Any, original: Any, producer: Any, task_id: str) -> A
         return original(producer, task_id)
     if isinstance(backend, RPCBackend) and not task_join_will_block():
         queue, background = backend.binding, background_of(backend.app)
-        background.add(lambda real: maybe_declare(queue(real.channel)))
+        background.add(lambda kombu_producer: maybe_declare(queue(kombu_producer.channel)))
         background.wait()
     return None
 

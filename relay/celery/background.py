@@ -12,8 +12,8 @@ from typing import Any, Final
 
 from relay.celery.bypasses import log
 
-_MOST_WAITING: Final = 10_000
-_PATIENCE_S: Final = 1.0
+_MAX_QUEUED: Final = 10_000
+_WAIT_TIMEOUT_S: Final = 1.0
 
 
 def background_of(app: Any) -> Background:
@@ -27,17 +27,17 @@ class Background:
     def __init__(self, app: Any) -> None:
         self._app, self._pid = app, os.getpid()
         self._changed = threading.Condition()
-        self._waiting: deque[Callable[[Any], object]] = deque()
-        self._running = self._late = False
+        self._queue: deque[Callable[[Any], object]] = deque()
+        self._running = self._has_timed_out = False
         atexit.register(self.wait)
 
     def add(self, work: Callable[[Any], object]) -> None:
         """Have `work` called with one of kombu's producers. It is skipped if the broker is unavailable."""
         with self._changed:
-            if len(self._waiting) >= _MOST_WAITING:
-                _skipped("too many wait")
+            if len(self._queue) >= _MAX_QUEUED:
+                _log_skipped("too many wait")
                 return
-            self._waiting.append(work)
+            self._queue.append(work)
             self._changed.notify_all()
             if not self._running:
                 with suppress(RuntimeError):  # Python starts no thread while it exits.
@@ -48,30 +48,32 @@ class Background:
         """Wait a moment for the work to finish, unless the last wait was in vain and nothing has finished since."""
         if os.getpid() == self._pid:
             with self._changed:
-                self._late = self._late or not self._changed.wait_for(lambda: not self._waiting, _PATIENCE_S)
+                self._has_timed_out = self._has_timed_out or not self._changed.wait_for(
+                    lambda: not self._queue, _WAIT_TIMEOUT_S
+                )
 
     def _serve(self) -> None:
         producer = None
-        while work := self._next():
+        while work := self._next_work():
             try:
                 producer = producer or self._app.amqp.Producer(self._app.connection_for_write(), auto_declare=False)
                 producer.connection.ensure_connection(max_retries=0)
                 work(producer)
             except Exception as error:  # noqa: BLE001 - each transport has errors of its own
-                _skipped(type(error).__name__)
+                _log_skipped(type(error).__name__)
                 self._close(producer)
                 producer = None
             with self._changed:
-                self._waiting.popleft()
-                self._late &= producer is None
+                self._queue.popleft()
+                self._has_timed_out &= producer is None
                 self._changed.notify_all()
         self._close(producer)
 
-    def _next(self) -> Callable[[Any], object] | None:
+    def _next_work(self) -> Callable[[Any], object] | None:
         with self._changed:
-            self._changed.wait_for(lambda: self._waiting, 2)
-            self._running = bool(self._waiting) and os.getpid() == self._pid
-            return self._waiting[0] if self._running else None
+            self._changed.wait_for(lambda: self._queue, 2)
+            self._running = bool(self._queue) and os.getpid() == self._pid
+            return self._queue[0] if self._running else None
 
     def _close(self, producer: Any) -> None:
         if producer and os.getpid() == self._pid:
@@ -79,6 +81,6 @@ class Background:
                 producer.connection.release()
 
 
-def _skipped(reason: str) -> None:
+def _log_skipped(reason: str) -> None:
     text = "skipped a task's event or reply queue: the broker is unavailable (%s)"
     log.warning(text, reason, extra={"code": "task_event_skipped"})

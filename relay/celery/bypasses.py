@@ -11,28 +11,28 @@ from relay.celery.failures import Unreachable, traceback_of
 log: Final = logging.getLogger("relay.celery")
 
 
-def first_of(names: list[str]) -> str:
+def summarize_names(names: list[str]) -> str:
     return names[0] + (f" (with {len(names) - 1} more)" if names[1:] else "")
 
 
-def note(app: Any, names: list[str], cause: str, reason: str) -> None:
+def record(app: Any, names: list[str], cause: str, reason: str) -> None:
     app.outbox_bypasses[cause] += len(names)
     log.warning(
         "task %s goes straight to the broker: %s. Such tasks in this process: %d",
-        first_of(names),
+        summarize_names(names),
         reason,
         app.outbox_bypasses[cause],
         extra={"code": "task_sent_directly"},
     )
 
 
-def explain(app: Any, failure: Unreachable) -> None:
+def log_traceback(app: Any, failure: Unreachable) -> None:
     """Log the traceback of a failure that is no outage, once for each error and place."""
     if failure.cause == "unavailable" or failure.__cause__ is None:
         return
-    places = [(frame.f_code, line) for frame, line in walk_tb(failure.__cause__.__traceback__)]
-    known, key = vars(app).setdefault("_outbox_explained", set()), (str(failure), *places[-1:])
-    if key not in known:
-        known.add(key)
+    locations = [(frame.f_code, line) for frame, line in walk_tb(failure.__cause__.__traceback__)]
+    logged_errors, key = vars(app).setdefault("_outbox_explained", set()), (str(failure), *locations[-1:])
+    if key not in logged_errors:
+        logged_errors.add(key)
         text = "tasks bypass the outbox until this is mended: %s\n%s"
         log.error(text, failure, traceback_of(failure), extra={"code": "outbox_bypassed"})

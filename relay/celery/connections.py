@@ -18,11 +18,11 @@ from relay.basics.statements import statement
 _IDLE: Final = 0
 _connect_timeout_s: Final[ContextVar[int | None]] = ContextVar("outbox_connect_timeout_s", default=None)
 """The time limit for connecting. It is set only in the pool's threads."""
-_is_own: Final = ContextVar("outbox_connection_is_own", default=False)
+_opened_by_sqlalchemy: Final = ContextVar("outbox_connection_is_own", default=False)
 """True if SQLAlchemy has opened the connection itself, and not got it from a function of the application."""
 
 
-class OwnConnection(ABC):
+class PrivateConnection(ABC):
     """The connection of one thread. A transaction calls `acquire`, `begin`, maybe `commit`, and `release`."""
 
     conn: Any = None
@@ -49,18 +49,18 @@ class OwnConnection(ABC):
     def close(self) -> None: ...
 
 
-class DjangoConnection(OwnConnection):
-    def __init__(self, model: Any) -> None:
-        self._model = model
+class DjangoConnection(PrivateConnection):
+    def __init__(self, template: Any) -> None:
+        self._template = template
 
     def acquire(self, timeout_s: float) -> int:
         from django.db import connections
 
         if self.conn is None:
-            settings, alias = self._model.settings_dict, self._model.alias
-            options = {**settings["OPTIONS"], "connect_timeout": _for_libpq(timeout_s)}
+            settings, alias = self._template.settings_dict, self._template.alias
+            options = {**settings["OPTIONS"], "connect_timeout": _libpq_timeout(timeout_s)}
             options.pop("pool", None)
-            self.conn = type(self._model)({**settings, "OPTIONS": options, "AUTOCOMMIT": True}, alias)
+            self.conn = type(self._template)({**settings, "OPTIONS": options, "AUTOCOMMIT": True}, alias)
             # Receivers of `connection_created` look the connection up by its alias. The entry is this thread's alone.
             connections[alias] = self.conn
             self.conn.ensure_connection()
@@ -84,7 +84,7 @@ class DjangoConnection(OwnConnection):
             _run(self.conn.connection, name)
 
 
-class SqlAlchemyConnection(OwnConnection):
+class SqlAlchemyConnection(PrivateConnection):
     """A connection from a private copy of the engine's pool. Each transaction checks it out, so all events fire."""
 
     def __init__(self, engine: Any) -> None:
@@ -96,15 +96,15 @@ class SqlAlchemyConnection(OwnConnection):
     def acquire(self, timeout_s: float) -> int:
         from sqlalchemy.pool import NullPool
 
-        model = self._engine.pool
-        pools_nothing = isinstance(model, NullPool)
-        origin = [model, *model.dispatch.connect, *model.dispatch.checkout]
-        if pools_nothing:  # The hooks may take each connection for that of one request. A loop in it connects once.
+        template = self._engine.pool
+        is_null_pool = isinstance(template, NullPool)
+        origin = [template, *template.dispatch.connect, *template.dispatch.checkout]
+        if is_null_pool:  # The hooks may take each connection for that of one request. A loop in it connects once.
             origin += copy_context().values()
         if [*map(id, origin)] != [*map(id, self._origin)]:
             self.close()
-            self._pool, self._origin = self._copy(model, pools_nothing=pools_nothing), origin
-        _connect_timeout_s.set(_for_libpq(timeout_s))
+            self._pool, self._origin = self._copy_pool(template, is_null_pool=is_null_pool), origin
+        _connect_timeout_s.set(_libpq_timeout(timeout_s))
         self.conn = _with_pool(self._engine, self._pool).connect()
         self._dbapi, self._driver = self.conn.connection.dbapi_connection, self.conn.connection.driver_connection
         if self.conn.dialect.driver != "asyncpg":
@@ -114,12 +114,14 @@ class SqlAlchemyConnection(OwnConnection):
 
     def begin(self) -> None:
         conn, dbapi = self.conn, self._dbapi
-        chosen = getattr(dbapi, "isolation_level", None) or getattr(self._driver, "isolation_level", None)
-        is_usual = not chosen and getattr(conn.dialect, "default_isolation_level", None) == "READ COMMITTED"
+        isolation_level = getattr(dbapi, "isolation_level", None) or getattr(self._driver, "isolation_level", None)
+        is_read_committed = (
+            not isolation_level and getattr(conn.dialect, "default_isolation_level", None) == "READ COMMITTED"
+        )
         # These go past SQLAlchemy, because they must precede the statements of the event `begin`.
         if dbapi.autocommit:
             _run(dbapi, "begin")
-        elif not is_usual and _is_idle(self._driver):
+        elif not is_read_committed and _is_idle(self._driver):
             _run(dbapi, "read_committed")
         if not conn.in_transaction():
             conn.begin()
@@ -139,33 +141,33 @@ class SqlAlchemyConnection(OwnConnection):
         if self._pool is not None:
             self._pool.dispose()
 
-    def _end(self, ending: Literal["commit", "rollback"]) -> None:
+    def _end(self, action: Literal["commit", "rollback"]) -> None:
         if transaction := self.conn.get_transaction():
-            getattr(transaction, ending)()
+            getattr(transaction, action)()
         # SQLAlchemy ends no transaction in autocommit mode, and none whose commit a listener has prevented.
         if not (self.conn.invalidated or _is_idle(self._driver)):
-            _run(self._dbapi, ending) if self._dbapi.autocommit else getattr(self._dbapi, ending)()
+            _run(self._dbapi, action) if self._dbapi.autocommit else getattr(self._dbapi, action)()
 
-    def _copy(self, model: Any, *, pools_nothing: bool) -> Any:
-        """Return an empty pool with the `connect_args`, the `creator` and the listeners of `model`."""
+    def _copy_pool(self, template: Any, *, is_null_pool: bool) -> Any:
+        """Return an empty pool with the `connect_args`, the `creator` and the listeners of `template`."""
         from sqlalchemy import event
         from sqlalchemy.pool import AsyncAdaptedQueuePool, QueuePool
 
         def on_connect(dbapi: Any, _: object) -> None:
-            self.is_borrowed = pools_nothing and not _is_own.get()
+            self.is_borrowed = is_null_pool and not _opened_by_sqlalchemy.get()
             dbapi.commit()  # A listener may have set a role, and left its transaction open.
 
-        if pools_nothing:
+        if is_null_pool:
             pool_class = AsyncAdaptedQueuePool if self._engine.dialect.is_async else QueuePool
             with private_parts("sqlalchemy"):
-                pool = pool_class(model._creator, dialect=self._engine.dialect, _dispatch=model.dispatch)
+                pool = pool_class(template._creator, dialect=self._engine.dialect, _dispatch=template.dispatch)
         else:
-            pool = model.recreate()
+            pool = template.recreate()
         event.listen(pool, "connect", on_connect)
         return pool
 
 
-def limit_connecting(dialect: Any) -> None:
+def add_connect_timeout(dialect: Any) -> None:
     """Give our connections a time limit for connecting. A listener of `do_connect` would skip those that follow it."""
     if getattr(dialect.connect, "func", None) is not _connect:
         dialect.connect = partial(_connect, dialect.connect, dialect.driver)
@@ -173,7 +175,7 @@ def limit_connecting(dialect: Any) -> None:
 
 def _connect(connect: Any, driver: str, /, *args: Any, **params: Any) -> Any:
     if (seconds := _connect_timeout_s.get()) is not None:
-        _is_own.set(True)
+        _opened_by_sqlalchemy.set(True)
         params["timeout" if driver == "asyncpg" else "connect_timeout"] = seconds
     return connect(*args, **params)
 
@@ -182,13 +184,13 @@ def _with_pool(engine: Any, pool: Any) -> Any:
     """Return a copy of an engine that shares its listeners and options, but has another pool."""
     from sqlalchemy.engine.base import OptionEngineMixin
 
-    twin = copy(engine)
+    engine_copy = copy(engine)
     if isinstance(engine, OptionEngineMixin):  # `execution_options` makes one, whose pool is that of its parent.
         with private_parts("sqlalchemy"):
-            twin._proxied = _with_pool(engine._proxied, pool)
+            engine_copy._proxied = _with_pool(engine._proxied, pool)
     else:
-        twin.pool = pool
-    return twin
+        engine_copy.pool = pool
+    return engine_copy
 
 
 def _is_idle(driver: Any) -> bool:
@@ -200,5 +202,5 @@ def _run(dbapi: Any, name: str) -> None:
         cursor.execute(statement(f"celery/celery/{name}"))
 
 
-def _for_libpq(timeout_s: float) -> int:
+def _libpq_timeout(timeout_s: float) -> int:
     return max(2, int(timeout_s))

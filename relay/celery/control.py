@@ -20,7 +20,7 @@ from relay.celery.bypasses import log
 from relay.celery.failures import Unreachable
 from relay.celery.joined import cancel_on
 from relay.celery.rows import message_id_of
-from relay.celery.sends import at_once
+from relay.celery.sends import run_standalone
 from relay.errors import ConfigError
 from relay.write.connections import SqlCall, run_sync
 
@@ -30,7 +30,7 @@ _CANCELS_PER_COMMIT: Final = 50
 """Each cancellation is a subtransaction, and more than 64 in one transaction slow the whole server."""
 
 
-class _Waiting(NamedTuple):
+class _PendingTask(NamedTuple):
     """A task in the outbox."""
 
     sink: str
@@ -46,30 +46,30 @@ class Control(control.Control):
     def broadcast(self, command: str, arguments: Any = None, *more: Any, **options: Any) -> Any:
         """Send a command to the workers. The outbox takes part in those that revoke tasks or list scheduled ones."""
         if command == "revoke" and arguments and self.app._uses_outbox():
-            ids = [str(one) for one in maybe_list(arguments.get("task_id")) or []]
+            ids = [str(task_id) for task_id in maybe_list(arguments.get("task_id")) or []]
             if 0 < len(ids) == self._revoke(ids) and not (arguments.get("terminate") or options.get("reply")):
                 return None
         elif command == "revoke_by_stamped_headers" and arguments:
             stamps = arguments["headers"]
-            stamps = stamps if isinstance(stamps, Mapping) else dict(one.split("=", 1) for one in stamps)
-            self._revoke([task.headers["id"] for task in _waiting(self.app) if _has_stamp(task, stamps)])
+            stamps = stamps if isinstance(stamps, Mapping) else dict(stamp.split("=", 1) for stamp in stamps)
+            self._revoke([task.headers["id"] for task in _pending_tasks(self.app) if _has_stamp(task, stamps)])
         replies = super().broadcast(command, arguments, *more, **options)
         is_for_all = not (any(more) or options.get("destination") or options.get("pattern"))
         if command == "scheduled" and options.get("reply") and is_for_all:
-            return [*(replies or ()), *self._scheduled(options.get("callback"))]
+            return [*(replies or ()), *self._scheduled_replies(options.get("callback"))]
         return replies
 
     def purge(self, connection: Any = None) -> int:
         """Discard the waiting tasks, in the outbox and in the broker, and return their number."""
-        is_ours = connection is None or not self.app._is_another_broker(connection)
-        discarded = self._purge_outbox(self.app.amqp.queues.consume_from) if is_ours else 0
+        is_app_broker = connection is None or not self.app._is_another_broker(connection)
+        discarded = self._purge_outbox(self.app.amqp.queues.consume_from) if is_app_broker else 0
         return discarded + int(super().purge(connection) or 0)
 
     discard_all = purge
 
-    def _scheduled(self, callback: Any) -> list[dict[str, Any]]:
+    def _scheduled_replies(self, callback: Any) -> list[dict[str, Any]]:
         """Return the outbox's reply to the command `scheduled`, if it has such tasks."""
-        if not (tasks := [_as_scheduled(task) for task in _waiting(self.app, only_scheduled=True)]):
+        if not (tasks := [_as_scheduled(task) for task in _pending_tasks(self.app, only_scheduled=True)]):
             return []
         if callback:
             callback({NODE: tasks})
@@ -77,20 +77,20 @@ class Control(control.Control):
 
     def _purge_outbox(self, queues: Collection[str]) -> int:
         app = self.app
-        if not (tasks := [task for task in _waiting(app) if task.queue in queues]):
+        if not (tasks := [task for task in _pending_tasks(app) if task.queue in queues]):
             return 0
         if any(task.is_scheduled for task in tasks):
             # With plain Celery, a running worker has taken the scheduled tasks of its queues, so a purge spares them.
-            served = self._served_queues(queues)
-            tasks = [task for task in tasks if not (task.is_scheduled and task.queue in served)]
+            served_queues = self._served_queues(queues)
+            tasks = [task for task in tasks if not (task.is_scheduled and task.queue in served_queues)]
         # Another application may have a queue of the same name on another broker.
         app.loader.import_default_modules()
         sinks = {task.sink for task in tasks if task.headers["task"] in app.tasks}
-        sinks = {own} if (own := app.conf.get("outbox_sink")) else sinks
-        cancelled = list(self._cancel_at_once([task.headers["id"] for task in tasks if task.sink in sinks]))
-        if left := len({task.headers["id"] for task in tasks}) - len(cancelled):
+        sinks = {app_sink} if (app_sink := app.conf.get("outbox_sink")) else sinks
+        cancelled = list(self._cancel_standalone([task.headers["id"] for task in tasks if task.sink in sinks]))
+        if remaining_count := len({task.headers["id"] for task in tasks}) - len(cancelled):
             text = "a purge has left %d tasks in the outbox: see `relay messages list`"
-            log.warning(text, left, extra={"code": "task_not_cancelled"})
+            log.warning(text, remaining_count, extra={"code": "task_not_cancelled"})
         return len(cancelled)
 
     def _served_queues(self, queues: Collection[str]) -> Collection[str]:
@@ -98,7 +98,11 @@ class Control(control.Control):
         broker = self.app.producer_pool.connections.connection
         if not self.app.conf.worker_enable_remote_control or broker.transport.driver_type == "sqs":
             return queues
-        return {queue["name"] for served in (self.inspect().active_queues() or {}).values() for queue in served}
+        return {
+            queue["name"]
+            for served_queues in (self.inspect().active_queues() or {}).values()
+            for queue in served_queues
+        }
 
     def _revoke(self, task_ids: list[str]) -> int:
         """Cancel tasks, in the current transaction if it can. Return the number that will now never be sent."""
@@ -106,32 +110,32 @@ class Control(control.Control):
             tasks = transactions.in_transaction(self.app)
         except ConfigError:
             tasks = None
-        count, undecided = 0, []
+        count, undecided_ids = 0, []
         for task_id in task_ids:
             if tasks is None or (cancelled := tasks.cancel(str(message_id_of(task_id)))) is None:
-                undecided.append(task_id)
+                undecided_ids.append(task_id)
             elif cancelled:
                 count += 1
-                getattr(tasks.conn, "on_commit", lambda mark: mark())(partial(self._mark, task_id))
-        for task_id in self._cancel_at_once(undecided):
+                getattr(tasks.conn, "on_commit", lambda mark: mark())(partial(self._mark_revoked, task_id))
+        for task_id in self._cancel_standalone(undecided_ids):
             count += 1
-            self._mark(task_id)
+            self._mark_revoked(task_id)
         return count
 
-    def _cancel_at_once(self, task_ids: list[str]) -> Iterator[str]:
+    def _cancel_standalone(self, task_ids: list[str]) -> Iterator[str]:
         """Cancel tasks, and yield the ids of those that were waiting."""
         for start in range(0, len(task_ids), _CANCELS_PER_COMMIT):
-            part = task_ids[start : start + _CANCELS_PER_COMMIT]
-            steps: list[Any] = [partial(cancel_on, message_id=str(message_id_of(one))) for one in part]
+            chunk = task_ids[start : start + _CANCELS_PER_COMMIT]
+            steps: list[Any] = [partial(cancel_on, message_id=str(message_id_of(task_id))) for task_id in chunk]
             try:
-                answers = at_once(self.app, transactions.own_database(self.app), steps)
+                results = run_standalone(self.app, transactions.standalone_database(self.app), steps)
             except (ConfigError, Unreachable) as error:
                 text = "task %s and %d more are not cancelled in the outbox: %s"
-                log.warning(text, part[0], len(task_ids) - start - 1, error, extra={"code": "task_not_cancelled"})
+                log.warning(text, chunk[0], len(task_ids) - start - 1, error, extra={"code": "task_not_cancelled"})
                 return
-            yield from (one for one, cancelled in zip(part, answers, strict=True) if cancelled)
+            yield from (task_id for task_id, cancelled in zip(chunk, results, strict=True) if cancelled)
 
-    def _mark(self, task_id: str) -> None:
+    def _mark_revoked(self, task_id: str) -> None:
         """Store the state REVOKED, as a worker would."""
         try:
             self.app.backend.mark_as_revoked(task_id, reason="revoked")
@@ -157,7 +161,7 @@ def extend_purge_command() -> None:
     module.purge.callback = purge
 
 
-def _waiting(app: Any, *, only_scheduled: bool = False) -> Iterator[_Waiting]:
+def _pending_tasks(app: Any, *, only_scheduled: bool = False) -> Iterator[_PendingTask]:
     """Yield the committed tasks in the outbox. They have a payload only with `only_scheduled`."""
     if not app._uses_outbox():
         return
@@ -167,21 +171,23 @@ def _waiting(app: Any, *, only_scheduled: bool = False) -> Iterator[_Waiting]:
     )
     try:
         read = partial(run_sync, calls=[call], require_transaction=False)
-        ((rows,),) = at_once(app, transactions.own_database(app), [read])
+        ((rows,),) = run_standalone(app, transactions.standalone_database(app), [read])
     except (ConfigError, Unreachable) as error:
         text = "the tasks in the outbox are left out: %s. Reading them needs SELECT on relay.outbox"
         log.warning(text, error, extra={"code": "tasks_not_listed"})
         return
     for sink, queue, is_scheduled, headers, payload in rows:
-        yield _Waiting(sink, queue, is_scheduled, loads(headers), payload)
+        yield _PendingTask(sink, queue, is_scheduled, loads(headers), payload)
 
 
-def _has_stamp(task: _Waiting, wanted: Mapping[str, Any]) -> bool:
+def _has_stamp(task: _PendingTask, filters: Mapping[str, Any]) -> bool:
     stamps = task.headers.get("stamps") or {}
-    return any(one in (maybe_list(stamps.get(name)) or ()) for name in wanted for one in maybe_list(wanted[name]) or ())
+    return any(
+        value in (maybe_list(stamps.get(name)) or ()) for name in filters for value in maybe_list(filters[name]) or ()
+    )
 
 
-def _as_scheduled(task: _Waiting) -> dict[str, Any]:
+def _as_scheduled(task: _PendingTask) -> dict[str, Any]:
     """Return a task in the form of a worker's answer. Arguments that are not JSON are shown as text."""
     headers = task.headers
     args, kwargs = loads(task.payload)[:2] if task.payload else (headers.get("argsrepr"), headers.get("kwargsrepr"))

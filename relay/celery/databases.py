@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import cache
 from typing import Any, Final
 
-from relay.celery.connections import DjangoConnection, OwnConnection, SqlAlchemyConnection, limit_connecting
+from relay.celery.connections import DjangoConnection, PrivateConnection, SqlAlchemyConnection, add_connect_timeout
 from relay.errors import ConfigError
 
 
@@ -60,7 +60,7 @@ class Database(ABC):
     """The number of hosts that the driver may try."""
 
     @abstractmethod
-    def connection(self) -> OwnConnection:
+    def connection(self) -> PrivateConnection:
         """Return a connection for this thread. It is not open yet."""
 
     def host(self, serve: Callable[[], None]) -> None:
@@ -74,15 +74,15 @@ class _DjangoDatabase(Database):
 
         if alias not in connections:
             raise ConfigError([f'outbox_database: expected an alias in DATABASES, got "{alias}"'])
-        self._model = model = connections[alias]
-        if model.vendor != "postgresql":
-            raise _unsupported(model.vendor)
+        self._template = template = connections[alias]
+        if template.vendor != "postgresql":
+            raise _unsupported(template.vendor)
         # A test runner changes these settings.
-        self.identity = alias, *(str(model.settings_dict[name]) for name in ("NAME", "HOST", "PORT", "USER"))
-        self.hosts = str(model.settings_dict["HOST"]).count(",") + 1
+        self.identity = alias, *(str(template.settings_dict[name]) for name in ("NAME", "HOST", "PORT", "USER"))
+        self.hosts = str(template.settings_dict["HOST"]).count(",") + 1
 
-    def connection(self) -> OwnConnection:
-        return DjangoConnection(self._model)
+    def connection(self) -> PrivateConnection:
+        return DjangoConnection(self._template)
 
 
 class _SqlAlchemyDatabase(Database):
@@ -99,11 +99,11 @@ class _SqlAlchemyDatabase(Database):
         self._url = url.set(drivername=f"postgresql+{dialect.driver}")
         self._is_async = dialect.driver == "asyncpg" or (engine is not None and engine.dialect.is_async)
 
-    def connection(self) -> OwnConnection:
+    def connection(self) -> PrivateConnection:
         from sqlalchemy import create_engine
 
         engine = self._engine or create_engine(self._url)
-        limit_connecting(engine.dialect)
+        add_connect_timeout(engine.dialect)
         return SqlAlchemyConnection(engine)
 
     def host(self, serve: Callable[[], None]) -> None:
@@ -117,6 +117,8 @@ class _SqlAlchemyDatabase(Database):
 _sqlalchemy_database: Final = cache(_SqlAlchemyDatabase)
 
 
-def _unsupported(got: str) -> ConfigError:
+def _unsupported(actual: str) -> ConfigError:
     expected = "PostgreSQL with psycopg, psycopg2 or asyncpg"
-    return ConfigError([f"outbox_database: expected {expected}, got {got}. To do without, set outbox_enabled = False"])
+    return ConfigError(
+        [f"outbox_database: expected {expected}, got {actual}. To do without, set outbox_enabled = False"]
+    )

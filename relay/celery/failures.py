@@ -10,9 +10,9 @@ from relay.errors import DatabaseUnavailable
 Cause = Literal["unavailable", "refused", "error"]
 
 _DRIVERS: Final = ("psycopg", "asyncpg")
-_ABOUT_VALUES: Final = ("22", "23", "54", "P0")
+_VALUE_ERROR_CLASSES: Final = ("22", "23", "54", "P0")
 """The classes of SQLSTATE that blame the values in one statement."""
-_ABOUT_OBJECTS: Final = ("3F000", "42501", "42703", "42704", "42883", "42P01")
+_OBJECT_ERROR_STATES: Final = ("3F000", "42501", "42703", "42704", "42883", "42P01")
 """The SQLSTATEs of a missing privilege or object. Their messages quote only names."""
 _TEXTS: Final = {
     "unavailable": "the database is unavailable",
@@ -54,7 +54,7 @@ def cause_of(error: BaseException) -> Cause:
     if not is_database_error(error):
         return "error"
     if state := sqlstate_of(error):
-        return "refused" if state.startswith(_ABOUT_VALUES + _ABOUT_OBJECTS) else "unavailable"
+        return "refused" if state.startswith(_VALUE_ERROR_CLASSES + _OBJECT_ERROR_STATES) else "unavailable"
     is_mistake = "ProgrammingError" in classes or ("SQLAlchemyError" in classes and "DBAPIError" not in classes)
     return "error" if is_mistake else "unavailable"
 
@@ -81,6 +81,6 @@ def summary_of(error: BaseException) -> str:
 def traceback_of(failure: Unreachable) -> str:
     """Return the traceback of the original error, with its text only if that cannot quote a task."""
     error = failure.__cause__ or failure
-    is_safe = not failure.may_quote_task or (failure.cause == "refused" and sqlstate_of(error) in _ABOUT_OBJECTS)
+    is_safe = not failure.may_quote_task or (failure.cause == "refused" and sqlstate_of(error) in _OBJECT_ERROR_STATES)
     last_line = summary_of(error) if is_safe else type(error).__name__
     return "".join(["Traceback (most recent call last):\n", *format_tb(error.__traceback__), last_line])

@@ -10,10 +10,10 @@ from typing import Any, Final, NamedTuple
 
 from relay.basics.private_parts import private_parts, unsupported
 from relay.basics.statements import statement
-from relay.celery.bypasses import first_of, log
+from relay.celery.bypasses import log, summarize_names
 from relay.celery.failures import is_database_error, sqlstate_of
 from relay.celery.rows import insert
-from relay.celery.sends import Ending, Send, end, names_in, rows_in, send_alone
+from relay.celery.sends import Outcome, Send, names_in, report_outcome, rows_in, send_standalone
 from relay.write.connections import SqlCall, run_sync
 
 _IDLE: Final = 0
@@ -25,14 +25,14 @@ ROLLED_BACK: Final = "its transaction was rolled back"
 WILL_ROLL_BACK: Final = "its transaction can only roll back"
 
 
-class _Joined(NamedTuple):
+class _JoinedTask(NamedTuple):
     """A task in a transaction. A send of the report has no message id and no name."""
 
     savepoint: int
     """The number of the last savepoint before it."""
     message_id: str | None
     name: str | None
-    on_end: Callable[[Ending], object] | None
+    on_end: Callable[[Outcome], object] | None
 
 
 class Tasks:
@@ -43,7 +43,7 @@ class Tasks:
 
     def __init__(self, conn: Any) -> None:
         self.conn = conn
-        self._joined: list[_Joined] = []
+        self._joined: list[_JoinedTask] = []
         self._savepoints: list[int] = []
         """The numbers of the open savepoints, unless the library has numbers of its own."""
         self._last_savepoint = 0
@@ -64,11 +64,11 @@ class Tasks:
             drop(sends, WILL_ROLL_BACK)
         else:
             insert(self.conn, rows_in(sends))
-            self._note(sends, self._last_savepoint)
+            self._track(sends, self._last_savepoint)
 
-    def follow(self, sends: Sequence[Send]) -> None:
+    def send_after_commit(self, sends: Sequence[Send]) -> None:
         """Send tasks after the commit. If the library has no hook there, send them now, as plain Celery does."""
-        send_alone(sends)
+        send_standalone(sends)
 
     def before_wait(self) -> None:
         """Send the tasks that need no commit, because the caller is about to wait for a result."""
@@ -81,20 +81,22 @@ class Tasks:
         """Cancel a task as a part of the transaction. Return whether it was waiting; None if this cannot tell."""
         return cancel_on(self.conn, message_id)
 
-    def _note(self, sends: Sequence[Send], savepoint: int) -> None:
+    def _track(self, sends: Sequence[Send], savepoint: int) -> None:
         for send in sends:
-            self._joined.append(_Joined(savepoint, send.message_id, next(iter(names_in([send])), None), send.on_end))
+            self._joined.append(
+                _JoinedTask(savepoint, send.message_id, next(iter(names_in([send])), None), send.on_end)
+            )
 
-    def _end(self, ending: Ending, since_savepoint: int = 0) -> None:
-        ended = []
+    def _end(self, outcome: Outcome, since_savepoint: int = 0) -> None:
+        ended_tasks = []
         while self._joined and self._joined[-1].savepoint >= since_savepoint:
-            ended.append(self._joined.pop())
-        ended.reverse()
-        if ending == "dropped":
-            _log_drop([task.name for task in ended if task.name], ROLLED_BACK, in_test=self._in_test)
-        for task in ended:
+            ended_tasks.append(self._joined.pop())
+        ended_tasks.reverse()
+        if outcome == "dropped":
+            _log_drop([task.name for task in ended_tasks if task.name], ROLLED_BACK, in_test=self._in_test)
+        for task in ended_tasks:
             if task.on_end:
-                task.on_end(ending)
+                task.on_end(outcome)
 
     def _begin_savepoint(self) -> None:
         self._last_savepoint += 1
@@ -137,17 +139,17 @@ class PsycopgTasks(Tasks):
         text = command if isinstance(command, bytes) else b""
         if text.startswith(b"BEGIN"):
             self._notice_missed_end()
-        ending: Ending = "dropped" if text == b"ROLLBACK" or has_failed(self.conn) else "committed"
+        outcome: Outcome = "dropped" if text == b"ROLLBACK" or has_failed(self.conn) else "committed"
         try:
             return (yield from execute(command, *args, **kwargs))
         except BaseException:
-            ending = "dropped"
+            outcome = "dropped"
             raise
         finally:
             if text in (b"COMMIT", b"ROLLBACK"):
-                self.committed |= ending == "committed"
+                self.committed |= outcome == "committed"
                 self._savepoints, self._has_begun = [], False
-                self._end(ending)
+                self._end(outcome)
             elif text.startswith(b"BEGIN"):
                 self._has_begun = True
             elif text.startswith(b"SAVEPOINT"):
@@ -178,39 +180,39 @@ class DjangoTasks(Tasks):
             return False
         with private_parts("django"):
             has_committed = conn.run_commit_hooks_on_set_autocommit_on  # Each commit sets it, until autocommit is on.
-        return bool(has_committed) and not self._is_doomed() and not has_written(conn.connection, if_unknown=True)
+        return bool(has_committed) and not self._must_roll_back() and not has_written(conn.connection, if_unknown=True)
 
     def add(self, sends: Sequence[Send]) -> None:
         conn = self.conn
-        if self._is_doomed():
+        if self._must_roll_back():
             return drop(sends, WILL_ROLL_BACK)
         # One task shows whether this transaction can write, and many savepoints would slow the server.
         if self._can_write or not conn.in_atomic_block:
             insert(conn, rows_in(sends))
         elif not try_insert(conn, sends, conn.connection):
-            return self.follow(sends)
+            return self.send_after_commit(sends)
         self._can_write |= bool(rows_in(sends))
-        return self._note(sends, conn.savepoint_state)
+        return self._track(sends, conn.savepoint_state)
 
-    def follow(self, sends: Sequence[Send]) -> None:
+    def send_after_commit(self, sends: Sequence[Send]) -> None:
         if not self.conn.in_atomic_block:
-            return super().follow(sends)
-        self.conn.on_commit(lambda: send_alone(sends))
-        return self._note(sends, self.conn.savepoint_state)
+            return super().send_after_commit(sends)
+        self.conn.on_commit(lambda: send_standalone(sends))
+        return self._track(sends, self.conn.savepoint_state)
 
     def cancel(self, message_id: str) -> bool | None:
-        return None if self._is_doomed() or _seems_read_only(self.conn.connection) else super().cancel(message_id)
+        return None if self._must_roll_back() or _seems_read_only(self.conn.connection) else super().cancel(message_id)
 
-    def _note(self, sends: Sequence[Send], savepoint: int) -> None:
+    def _track(self, sends: Sequence[Send], savepoint: int) -> None:
         self._in_test = any(getattr(block, "_from_testcase", False) for block in self.conn.atomic_blocks)
-        super()._note(sends, savepoint)
+        super()._track(sends, savepoint)
 
-    def _is_doomed(self) -> bool:
+    def _must_roll_back(self) -> bool:
         return self.conn.needs_rollback or has_failed(self.conn.connection)
 
-    def _observe(self, name: str, own: Any, *args: Any, **kwargs: Any) -> None:
-        method = own or partial(getattr(type(self.conn), name), self.conn)
-        commits = name == "commit" and bool(self._joined) and not self._is_doomed()
+    def _observe(self, name: str, override: Any, *args: Any, **kwargs: Any) -> None:
+        method = override or partial(getattr(type(self.conn), name), self.conn)
+        commits = name == "commit" and bool(self._joined) and not self._must_roll_back()
         method(*args, **kwargs)
         # A savepoint's name ends in its number: "s140_x3".
         number = str(next(iter([*args, *kwargs.values()]), 0)).rpartition("x")[2]
@@ -262,15 +264,15 @@ def has_written(driver: Any, *, if_unknown: bool, locks_count: bool = True) -> b
 
 def drop(sends: Sequence[Send], reason: str) -> None:
     _log_drop(names_in(sends), reason)
-    end(sends, "dropped")
+    report_outcome(sends, "dropped")
 
 
 def _log_drop(names: list[str], reason: str, *, in_test: bool = False) -> None:
     text = "task %s is dropped, because %s. To send it anyway, give it outbox=False"
     if names and in_test:  # Each of Django's tests ends with a rollback.
-        log.info(text, first_of(names), reason, extra={"code": "tasks_dropped"})
+        log.info(text, summarize_names(names), reason, extra={"code": "tasks_dropped"})
     elif names:
-        log.warning(text, first_of(names), reason, extra={"code": "tasks_dropped"})
+        log.warning(text, summarize_names(names), reason, extra={"code": "tasks_dropped"})
 
 
 def try_insert(conn: Any, sends: Sequence[Send], driver: Any) -> bool:

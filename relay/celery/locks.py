@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from relay.celery.bypasses import log
-from relay.celery.sends import Ending
+from relay.celery.sends import Outcome
 
 
 def locking_library(task: Any) -> str | None:
@@ -15,7 +15,7 @@ def locking_library(task: Any) -> str | None:
     return next((name for name in packages if name in ("celery_singleton", "celery_once")), None)
 
 
-def release_if_dropped(task: Any, args: Any, kwargs: Any) -> Callable[[Ending], None] | None:
+def release_if_dropped(task: Any, args: Any, kwargs: Any) -> Callable[[Outcome], None] | None:
     """Return the `on_end` of a call that has taken a lock, or None for any other call."""
     match locking_library(task):
         case "celery_singleton":
@@ -25,9 +25,9 @@ def release_if_dropped(task: Any, args: Any, kwargs: Any) -> Callable[[Ending], 
         case _:
             return None
 
-    def on_end(ending: Ending) -> None:
+    def on_end(outcome: Outcome) -> None:
         try:
-            if ending == "dropped":
+            if outcome == "dropped":
                 release()
         except Exception as error:  # noqa: BLE001 - it must not replace the error that caused the rollback
             text = "task %s was rolled back, but its lock stays (%s)"

@@ -59,6 +59,6 @@ def _is_djangos_only_use() -> bool:
         return False
     from django.conf import settings
 
-    backends = (str(one.get("BACKEND")) for one in getattr(settings, "TASKS", {}).values())
+    backends = (str(config.get("BACKEND")) for config in getattr(settings, "TASKS", {}).values())
     is_on = getattr(settings, "CELERY_OUTBOX_ENABLED", True)
     return is_on and not any(backend.startswith("relay.") for backend in backends)

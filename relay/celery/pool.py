@@ -18,7 +18,7 @@ from time import monotonic
 from typing import Any, Final
 
 from relay.basics.statements import statement
-from relay.celery.connections import OwnConnection
+from relay.celery.connections import PrivateConnection
 from relay.celery.databases import Database
 from relay.celery.failures import NoAnswer, Skipped, cause_of, unreachable
 from relay.errors import UsageError
@@ -51,21 +51,21 @@ class _Job:
         self.done = threading.Event()
         self.results: list[Any] = []
         self.error: BaseException | None = None
-        self.link: _Link | None = None
+        self.thread_conn: _ThreadConnection | None = None
         self.abandoned = self.began_steps = self.committing = False
 
-    def allow(self, seconds: float) -> None:
+    def extend_deadline(self, seconds: float) -> None:
         """Give the next step this much time, unless the caller has given up."""
         self.deadline = monotonic() + seconds
         if self.abandoned:
             raise NoAnswer
 
 
-class _Link:
+class _ThreadConnection:
     """The connection of one thread."""
 
     def __init__(self) -> None:
-        self._own: OwnConnection | None = None
+        self._connection: PrivateConnection | None = None
         self._socket: socket.socket | None = None
         self._context = Context()
         """The context of the last job, for the hooks that closing runs."""
@@ -79,13 +79,13 @@ class _Link:
 
     def interrupt(self) -> None:
         """Wake the thread if it waits for the server."""
-        if (own := self._socket) is not None:
+        if (sock := self._socket) is not None:
             with suppress(OSError):
-                own.shutdown(socket.SHUT_RDWR)
+                sock.shutdown(socket.SHUT_RDWR)
 
     def _run(self, job: _Job) -> None:
         in_pool.set(True)
-        was_open, job.error = self._own is not None, None
+        was_open, job.error = self._connection is not None, None
         try:
             self._transact(job)
         except BaseException as error:  # noqa: BLE001 - the caller gets it, and a hook may raise anything
@@ -100,45 +100,48 @@ class _Link:
 
     def _transact(self, job: _Job) -> None:
         # The time limit of libpq applies to each host in a list.
-        job.allow(job.timeout_s * job.database.hosts)
-        own = self._own = self._own or job.database.connection()
-        descriptor = own.acquire(job.timeout_s)
+        job.extend_deadline(job.timeout_s * job.database.hosts)
+        connection = self._connection = self._connection or job.database.connection()
+        descriptor = connection.acquire(job.timeout_s)
         # A pool may never get a broken connection back. The server's own time limit ends the wait for a borrowed one.
-        self._watch(None if own.is_borrowed else descriptor)
-        job.allow(job.timeout_s)
+        self._duplicate_socket(None if connection.is_borrowed else descriptor)
+        job.extend_deadline(job.timeout_s)
         # In a transaction, a statement that the caller has given up on cannot take effect later.
-        own.begin()
+        connection.begin()
         limits = SqlCall(statement("celery/celery/limits"), {"ms": str(round(job.timeout_s * 3000))}, returns_rows=True)
-        run_sync(own.conn, [limits], require_transaction=False)
+        run_sync(connection.conn, [limits], require_transaction=False)
         job.results, job.began_steps = [], True
         for step in job.steps:
-            job.allow(job.timeout_s)
-            job.results.append(step(own.conn))
+            job.extend_deadline(job.timeout_s)
+            job.results.append(step(connection.conn))
         if job.commits:
-            job.allow(job.timeout_s * 3)  # Giving up on a slow commit would send its tasks twice.
+            job.extend_deadline(job.timeout_s * 3)  # Giving up on a slow commit would send its tasks twice.
             job.committing = True
-            own.commit()
+            connection.commit()
 
-    def _watch(self, descriptor: int | None) -> None:
+    def _duplicate_socket(self, descriptor: int | None) -> None:
         """Keep a copy of the connection's socket for `interrupt`."""
-        old, self._socket = self._socket, None if descriptor is None else socket.socket(fileno=socket.dup(descriptor))
-        if old is not None:
-            old.close()
+        old_socket, self._socket = (
+            self._socket,
+            None if descriptor is None else socket.socket(fileno=socket.dup(descriptor)),
+        )
+        if old_socket is not None:
+            old_socket.close()
 
     def _release(self) -> bool:
         """End the transaction, and return whether the connection can be used again."""
         with suppress(Exception):
-            if self._own:
-                self._own.release()
+            if self._connection:
+                self._connection.release()
             return True
         return False
 
     def _close(self) -> None:
-        own, self._own = self._own, None
-        self._watch(None)
+        connection, self._connection = self._connection, None
+        self._duplicate_socket(None)
         with suppress(Exception):
-            if own:
-                own.close()
+            if connection:
+                connection.close()
 
 
 class Pool:
@@ -148,7 +151,7 @@ class Pool:
         self._pid = os.getpid()
         self._changed = threading.Condition()
         self._jobs: deque[_Job] = deque()
-        self._links: set[_Link] = set()
+        self._thread_conns: set[_ThreadConnection] = set()
         self._busy = 0
         self._failure = ""
         self._retry_at = self._committed_at = 0.0
@@ -159,7 +162,7 @@ class Pool:
         steps: list[Callable[[Any], Any]],
         timeout_s: float,
         *,
-        insist: bool,
+        force: bool,
         commit: bool = True,
     ) -> list[Any]:
         """Call each step with a connection, all in one transaction, and return their results.
@@ -174,22 +177,22 @@ class Pool:
         """
         if in_pool.get():  # Each write would run the hook again.
             raise unreachable(UsageError("a hook of the database connection sends a task"), may_quote_task=False)
-        began = monotonic()
+        started_at = monotonic()
         with self._changed:
-            if self._failure and not insist:
-                if began < self._retry_at:
+            if self._failure and not force:
+                if started_at < self._retry_at:
                     raise Skipped(self._failure)
-                self._retry_at = began + timeout_s  # One caller finds out for all.
+                self._retry_at = started_at + timeout_s  # One caller finds out for all.
         job = _Job(database, steps, timeout_s, commit)
         if (error := self._wait_for(job)) is None:
             self._failure, self._committed_at = "", monotonic()
             return job.results
         failure = unreachable(error, may_quote_task=job.began_steps)
-        if not insist and failure.cause == "unavailable":
+        if not force and failure.cause == "unavailable":
             now = monotonic()
-            self._failure, self._retry_at = str(failure), now + min(max(1, 10 * (now - began)), 30)
-        elif not insist:
-            self._retry_at = began
+            self._failure, self._retry_at = str(failure), now + min(max(1, 10 * (now - started_at)), 30)
+        elif not force:
+            self._retry_at = started_at
         raise failure
 
     def _wait_for(self, job: _Job) -> BaseException | None:
@@ -197,12 +200,12 @@ class Pool:
             with self._changed:
                 self._jobs.append(job)
                 self._changed.notify()
-                if len(self._links) < min(SIZE, self._busy + len(self._jobs)):
+                if len(self._thread_conns) < min(SIZE, self._busy + len(self._jobs)):
                     self._start_thread(job.database)
-                if not self._links:
+                if not self._thread_conns:
                     return RuntimeError("no thread can be started")
             while not job.done.wait(max(0, job.deadline - monotonic())):
-                if job.link is None:  # A queue that moves is no outage.
+                if job.thread_conn is None:  # A queue that moves is no outage.
                     job.deadline = max(job.deadline, self._committed_at + job.timeout_s)
                 if monotonic() >= job.deadline:
                     return NoAnswer()
@@ -210,33 +213,35 @@ class Pool:
         finally:  # A signal can end the wait too, as that of a task's soft time limit does.
             with self._changed:
                 job.abandoned = True
-                if job.link:
-                    job.link.interrupt()
+                if job.thread_conn:
+                    job.thread_conn.interrupt()
                 elif job in self._jobs:
                     self._jobs.remove(job)
 
     def _start_thread(self, database: Database) -> None:
-        link = _Link()
-        thread = threading.Thread(target=database.host, args=[lambda: self._serve(link)], name="outbox", daemon=True)
+        thread_conn = _ThreadConnection()
+        thread = threading.Thread(
+            target=database.host, args=[lambda: self._serve(thread_conn)], name="outbox", daemon=True
+        )
         with suppress(RuntimeError):  # Python starts no thread while it exits.
             thread.start()
-            self._links.add(link)
+            self._thread_conns.add(thread_conn)
 
-    def _serve(self, link: _Link) -> None:
+    def _serve(self, thread_conn: _ThreadConnection) -> None:
         while True:
             with self._changed:
                 self._changed.wait_for(lambda: self._jobs, IDLE_S)
                 if os.getpid() != self._pid:  # With gevent, a thread lives on in a forked child.
                     return
                 if not self._jobs:
-                    self._links.discard(link)
+                    self._thread_conns.discard(thread_conn)
                     break
                 job = self._jobs.popleft()
-                job.link = link
+                job.thread_conn = thread_conn
                 self._busy += 1
-            link.run(job)
+            thread_conn.run(job)
             with self._changed:
-                job.link = None
+                job.thread_conn = None
                 self._busy -= 1
             job.done.set()
-        link.close()
+        thread_conn.close()

@@ -13,12 +13,12 @@ from kombu.exceptions import OperationalError
 
 from relay.celery import transactions
 from relay.celery.background import background_of
-from relay.celery.rows import rows_of, unfit
-from relay.celery.sends import Ending, Send, end
+from relay.celery.rows import bypass_reason, rows_of
+from relay.celery.sends import Outcome, Send, report_outcome
 from relay.errors import InvalidMessage
 
 _group: Final[ContextVar[list[tuple[Send, bool]] | None]] = ContextVar("outbox_group", default=None)
-"""The tasks of the group that is being sent, each with its flag `alone`."""
+"""The tasks of the group that is being sent, each with its flag `standalone`."""
 
 
 def is_sending_group() -> bool:
@@ -32,19 +32,19 @@ def in_one_write(apply: Callable[..., Any]) -> Callable[..., Any]:
     def apply_async(group: Any, *args: Any, **options: Any) -> Any:
         if is_sending_group() or not hasattr(group.app, "outbox_options") or group.app.conf.task_always_eager:
             return apply(group, *args, **options)
-        collected: list[tuple[Send, bool]] = []
+        group_sends: list[tuple[Send, bool]] = []
         children = parent.request.children if (parent := group.app.current_worker_task) else []
-        earlier_children, token = len(children), _group.set(collected)
+        earlier_children, token = len(children), _group.set(group_sends)
         try:
             try:
                 result = apply(group, *args, **options)
             finally:
                 _group.reset(token)
-            for (app, alone), alike in groupby(collected, lambda one: (one[0].app, one[1])):
-                transactions.write(app, [send for send, _ in alike], alone=alone)
+            for (app, standalone), entries in groupby(group_sends, lambda entry: (entry[0].app, entry[1])):
+                transactions.write(app, [send for send, _ in entries], standalone=standalone)
         except BaseException:
             del children[earlier_children:]  # Otherwise `collect()` would wait for tasks that were never sent.
-            end([send for send, _ in collected], "dropped")
+            report_outcome([send for send, _ in group_sends], "dropped")
             raise
         return result
 
@@ -56,15 +56,15 @@ class OutboxProducer:
     """The producer of one task."""
 
     app: Any
-    given: Any
+    caller_producer: Any
     """The caller's own producer, or None. It may be the only one of Celery's pool."""
     fields: Mapping[str, Any]
     """The task's outbox options."""
-    alone: bool
+    standalone: bool
     """True if the task joins no transaction."""
     in_canvas: bool
     from_worker: bool
-    on_end: Callable[[Ending], object] | None
+    on_end: Callable[[Outcome], object] | None
     _written: bool = field(default=False, init=False)
 
     @property
@@ -76,31 +76,34 @@ class OutboxProducer:
         """Take the arguments of `kombu.Producer.publish`: first those of the task, then those of its event."""
         app = self.app
         if self._written:
-            background_of(app).add(lambda real: real.publish(body, **{**options, "retry": False}))
+            background_of(app).add(lambda kombu_producer: kombu_producer.publish(body, **{**options, "retry": False}))
             return
         rows, encoded = rows_of(app, self.connection, body, options, self.fields)
         # Only the outbox keeps an order or drops duplicates. But a worker has no caller who could try again.
         needs_outbox = self.fields.keys() - {"sink", "priority", "max_attempts"} and not self.from_worker
-        to_broker = None if needs_outbox else partial(self._to_broker, {**options, **encoded})
-        problem = unfit(app, rows[0], encoded["content_type"])
+        to_broker = None if needs_outbox else partial(self._send_to_broker, {**options, **encoded})
+        problem = bypass_reason(app, rows[0], encoded["content_type"])
         if problem and needs_outbox:
             raise InvalidMessage(f"task {rows[0].kind} needs the outbox for its options, but {problem}")
-        send = Send(self.on_end, rows, app, transactions.own_database(app), to_broker, self.from_worker, problem)
-        if self.in_canvas and (collected := _group.get()) is not None:
-            collected.append((send, self.alone))
+        send = Send(self.on_end, rows, app, transactions.standalone_database(app), to_broker, self.from_worker, problem)
+        if self.in_canvas and (group_sends := _group.get()) is not None:
+            group_sends.append((send, self.standalone))
         else:
-            transactions.write(app, [send], alone=self.alone)
+            transactions.write(app, [send], standalone=self.standalone)
         self._written = True
 
     def revive(self, connection: object) -> None:
         """Do nothing. Celery calls this before it publishes a callback again."""
 
-    def _to_broker(self, options: dict[str, Any]) -> None:
+    def _send_to_broker(self, options: dict[str, Any]) -> None:
         if self._written:
             # The call has returned. The caller's producer may be back in the pool, and Celery no longer retries.
-            self.given, options["retry"] = None, options.get("retry") or self.from_worker
-        with self.app.producer_or_acquire(self.given) as real:
+            self.caller_producer, options["retry"] = None, options.get("retry") or self.from_worker
+        with self.app.producer_or_acquire(self.caller_producer) as kombu_producer:
             try:
-                real.publish(**options)
-            except real.connection.recoverable_connection_errors + real.connection.recoverable_channel_errors as error:
+                kombu_producer.publish(**options)
+            except (
+                kombu_producer.connection.recoverable_connection_errors
+                + kombu_producer.connection.recoverable_channel_errors
+            ) as error:
                 raise OperationalError(str(error)) from error  # As with plain Celery, whatever the broker is.

@@ -71,13 +71,13 @@ def content_type_problem(app: Any, content_type: str) -> str | None:
 
 def message_bytes_of(app: Any) -> int:
     """Return the setting `outbox_message_bytes`. Raises `ConfigError` if it is invalid."""
-    given = app.conf.get("outbox_message_bytes", 64 * 2**20)
-    if not (str(given).isdecimal() and int(given)):
-        raise ConfigError([f"outbox_message_bytes: expected a number of bytes above 0, got {given!r}"])
-    return int(given)
+    setting = app.conf.get("outbox_message_bytes", 64 * 2**20)
+    if not (str(setting).isdecimal() and int(setting)):
+        raise ConfigError([f"outbox_message_bytes: expected a number of bytes above 0, got {setting!r}"])
+    return int(setting)
 
 
-def unfit(app: Any, row: NewRow, content_type: str) -> str | None:
+def bypass_reason(app: Any, row: NewRow, content_type: str) -> str | None:
     """Return the reason why the relay would refuse this task, or None."""
     if problem := content_type_problem(app, content_type):
         return f"its serializer is not listed: {problem}"
@@ -104,42 +104,42 @@ def rows_of(
     Raises:
         InvalidMessage: the relay could not send this task.
     """
-    unsent = {**options, "retry": False, "declare": None, "compression": None}
-    parts = _RECORDING.publish(body, **unsent)
+    recording_options = {**options, "retry": False, "declare": None, "compression": None}
+    parts = _RECORDING.publish(body, **recording_options)
     text, priority, content_type, encoding, headers, properties, exchange, routing_key = parts
     broker = connection.transport.driver_type
     if "task" not in headers or broker not in BROKERS:
         raise InvalidMessage(f"expected task_protocol 2, and Redis, RabbitMQ or SQS as the broker; got {broker}")
-    declared = options.get("declare") or []
+    declared_queues = options.get("declare") or []
     if broker == "amqp":
         properties = {name: value for name, value in properties.items() if name in _AMQP_PROPERTIES}
         properties["priority"], headers = priority, _as_amqp_delivers(headers)
     else:
         properties.setdefault("delivery_info", {})
         properties.setdefault("priority", priority or 0)
-    shared: dict[str, Any] = {"client": 1, "headers": dumps(headers), "properties": dumps(properties)}
+    celery_header: dict[str, Any] = {"client": 1, "headers": dumps(headers), "properties": dumps(properties)}
     encoded = {"content_type": content_type, "content_encoding": encoding}
     if (content_type, encoding) == (JSON, "utf-8"):
         content = _content(text)
     else:
-        shared |= encoded
+        celery_header |= encoded
         content = {"payload": None, "body": text.encode() if isinstance(text, str) else bytes(text)}
     if body[2].get("chord"):
-        shared["in_chord"] = True
+        celery_header["in_chord"] = True
     if options.get("compression"):
-        shared["compression"] = get_encoder(options["compression"])[1]
+        celery_header["compression"] = get_encoder(options["compression"])[1]
     if isinstance(wait := fields.get("max_wait"), int | float):  # A signature in a chain cannot carry a timedelta.
         fields = {**fields, "max_wait": timedelta(seconds=wait)}
     message_id, rows = message_id_of(headers["id"]), list[NewRow]()
-    for queue, address in addresses(app, connection, declared, exchange, routing_key, priority):
-        ours = {"queue": queue, "celery": shared | address}
+    for queue, address in addresses(app, connection, declared_queues, exchange, routing_key, priority):
+        row_headers = {"queue": queue, "celery": celery_header | address}
         if str(message_id) != headers["id"]:
-            ours["task_id"] = headers["id"]
-        row = row_of(Event(kind=headers["task"], payload=None, headers=ours, run_at=_eta(headers), **fields))
+            row_headers["task_id"] = headers["id"]
+        row = row_of(Event(kind=headers["task"], payload=None, headers=row_headers, run_at=_eta(headers), **fields))
         # The copy for a further queue is no duplicate of the first.
         dedupe_key = f"{row.dedupe_key} {queue}" if rows and row.dedupe_key else row.dedupe_key
         rows.append(row._replace(message_id=str(message_id), has_own_id=True, dedupe_key=dedupe_key, **content))
-    return rows, {**encoded, "body": content["body"] if "content_type" in shared else text}
+    return rows, {**encoded, "body": content["body"] if "content_type" in celery_header else text}
 
 
 def insert(conn: Any, rows: Sequence[NewRow], *, require_transaction: bool = True) -> None:

@@ -16,7 +16,7 @@ from relay.errors import ConfigError
 from relay.write.calls import BATCH_ROWS
 from relay.write.messages import NewRow, batches
 
-Ending = Literal["committed", "dropped", "alone"]
+Outcome = Literal["committed", "dropped", "alone"]
 """The fate of a task that was sent in a transaction. "alone": it leaves without that transaction."""
 
 
@@ -24,7 +24,7 @@ Ending = Literal["committed", "dropped", "alone"]
 class Send:
     """One call of a task. The send report makes some without rows, to learn only their ending."""
 
-    on_end: Callable[[Ending], object] | None = None
+    on_end: Callable[[Outcome], object] | None = None
     rows: Sequence[NewRow] = ()
     app: Any = None
     database: Any = None
@@ -32,7 +32,7 @@ class Send:
     to_broker: Callable[[], object] | None = None
     """The function that sends the task as plain Celery does. None if only the outbox can honor its options."""
     from_worker: bool = False
-    unfit: str | None = None
+    bypass_reason: str | None = None
     """The reason why the relay could not send the task. Its rows are then never written."""
 
     @property
@@ -41,13 +41,13 @@ class Send:
 
 
 def rows_in(sends: Sequence[Send]) -> list[NewRow]:
-    return [row for send in sends if not send.unfit for row in send.rows]
+    return [row for send in sends if not send.bypass_reason for row in send.rows]
 
 
-def end(sends: Sequence[Send], ending: Ending) -> None:
+def report_outcome(sends: Sequence[Send], outcome: Outcome) -> None:
     for send in sends:
         if send.on_end:
-            send.on_end(ending)
+            send.on_end(outcome)
 
 
 def names_in(sends: Sequence[Send]) -> list[str]:
@@ -56,57 +56,57 @@ def names_in(sends: Sequence[Send]) -> list[str]:
 
 def timeout_of(app: Any) -> float:
     """Return the setting `outbox_timeout` in seconds. Raises `ConfigError` if it is invalid."""
-    given = app.conf.get("outbox_timeout", 3)
+    setting = app.conf.get("outbox_timeout", 3)
     try:
-        if 0 < (seconds := float(given)) <= 3600:
+        if 0 < (seconds := float(setting)) <= 3600:
             return seconds
     except (TypeError, ValueError):
         pass
-    raise ConfigError([f"outbox_timeout: expected a number of seconds above 0 and up to 3600, got {given!r}"])
+    raise ConfigError([f"outbox_timeout: expected a number of seconds above 0 and up to 3600, got {setting!r}"])
 
 
-def at_once(app: Any, setting: Any, steps: list[Callable[[Any], Any]], *, insist: bool = True) -> list[Any]:
+def run_standalone(app: Any, setting: Any, steps: list[Callable[[Any], Any]], *, force: bool = True) -> list[Any]:
     """Run the steps in a transaction of their own, as `Pool.run` does, on the database that `setting` names."""
     if (database := database_for(setting)) is None:
         return [step(setting) for step in steps]
-    return pool_of(database).run(database, steps, timeout_of(app), insist=insist)
+    return pool_of(database).run(database, steps, timeout_of(app), force=force)
 
 
-def send_alone(sends: Sequence[Send]) -> None:
+def send_standalone(sends: Sequence[Send]) -> None:
     """Write tasks in a transaction of their own. If that fails, send them straight to the broker.
 
     Raises:
         Unreachable: the write failed, and one of the tasks needs the outbox.
     """
     for send in sends:
-        if send.unfit and send.to_broker:
-            bypasses.note(send.app, names_in([send]), "unfit", send.unfit)
+        if send.bypass_reason and send.to_broker:
+            bypasses.record(send.app, names_in([send]), "unfit", send.bypass_reason)
             send.to_broker()
     if not (sends := [send for send in sends if rows_in([send])]):
         return
-    direct = [send.to_broker for send in sends if send.to_broker]
-    needs_outbox = len(direct) < len(sends)
+    broker_sends = [send.to_broker for send in sends if send.to_broker]
+    needs_outbox = len(broker_sends) < len(sends)
     try:
-        return _write(sends, insist=needs_outbox)
+        return _write(sends, force=needs_outbox)
     except Unreachable as error:
         if needs_outbox:
             raise
-        bypasses.explain(sends[0].app, error)
-        bypasses.note(sends[0].app, names_in(sends), error.cause, str(error))
+        bypasses.log_traceback(sends[0].app, error)
+        bypasses.record(sends[0].app, names_in(sends), error.cause, str(error))
         was_skipped = isinstance(error, Skipped)
-    for done, to_broker in enumerate(direct):
+    for sent_count, to_broker in enumerate(broker_sends):
         try:
             to_broker()
         except Exception as error:
             if not was_skipped:
                 raise
             try:
-                return _write(sends[done:], insist=True)  # The database may be back.
+                return _write(sends[sent_count:], force=True)  # The database may be back.
             except Unreachable:
                 raise error from None
 
 
-def _write(sends: Sequence[Send], *, insist: bool) -> None:
+def _write(sends: Sequence[Send], *, force: bool) -> None:
     parts = batches(rows_in(sends), BATCH_ROWS)
     steps: list[Any] = [partial(insert, rows=part, require_transaction=False) for part in parts]
-    at_once(sends[0].app, sends[0].database, steps, insist=insist)
+    run_standalone(sends[0].app, sends[0].database, steps, force=force)

@@ -17,7 +17,7 @@ from relay.celery.databases import database_of, is_alias, uses_django
 from relay.celery.failures import Unreachable as Unreachable  # noqa: PLC0414 - applications may catch it by this name
 from relay.celery.joined import DjangoTasks, PsycopgTasks, Tasks, is_in_transaction, watch_for_end
 from relay.celery.pool import in_pool
-from relay.celery.sends import Send, send_alone, timeout_of
+from relay.celery.sends import Send, send_standalone, timeout_of
 from relay.errors import UsageError
 from relay.write.connections import resolve
 from relay.write.django_threads import orm_thread
@@ -47,7 +47,7 @@ class bind:
     _token: Token[bind | None]
 
     def __init__(self, conn: Any) -> None:
-        self._given = conn
+        self._target = conn
         self.conn: Any = None
         """None outside the block: an asyncio task that began inside it can outlive it."""
         self._outer: bind | None = None
@@ -57,21 +57,21 @@ class bind:
         """For psycopg2, returns whether a transaction has ended in the block."""
 
     def __enter__(self) -> Any:
-        if iscoroutinefunction(getattr(_owner(self._given), "execute", None)):
+        if iscoroutinefunction(getattr(_unwrap(self._target), "execute", None)):
             raise UsageError("bind: `delay` cannot await this connection; with asyncio, bind one of SQLAlchemy")
-        tasks, outer = tasks_of(self._given), _binding.get()
+        tasks, outer = tasks_of(self._target), _binding.get()
         self._outer = outer if outer and outer.conn is not None else None
         self._has_committed = False
-        if self._outer is None or self._outer.conn is not self._given:
+        if self._outer is None or self._outer.conn is not self._target:
             tasks.enter()
             self._has_ended = watch_for_end(tasks.conn) if type(tasks) is Tasks else None
         else:
             self._has_ended = self._outer._has_ended
-        self.conn, self._token = self._given, _binding.set(self)
-        return self._given
+        self.conn, self._token = self._target, _binding.set(self)
+        return self._target
 
     def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
-        if error_type and isinstance(tasks := tasks_of(self._given), waiting.SessionTasks):
+        if error_type and isinstance(tasks := tasks_of(self._target), waiting.SessionTasks):
             tasks.fail()
         self.conn = None
         try:
@@ -103,8 +103,8 @@ async def asend(signature: Any, **options: Any) -> Any:
     if tasks and not with_django and tasks.is_open():
         return send()
     # In another thread, a scoped session would be another one.
-    binding, caller = _binding.set(_binding.get() if with_django else None), sys._getframe(1)
-    line = awaiting_line.set((caller.f_code.co_filename, caller.f_lineno))
+    binding_token, caller = _binding.set(_binding.get() if with_django else None), sys._getframe(1)
+    line_token = awaiting_line.set((caller.f_code.co_filename, caller.f_lineno))
     try:
         if not with_django:
             return await asyncio.to_thread(send)
@@ -112,8 +112,8 @@ async def asend(signature: Any, **options: Any) -> Any:
 
         return await sync_to_async(send)()
     finally:
-        _binding.reset(binding)
-        awaiting_line.reset(line)
+        _binding.reset(binding_token)
+        awaiting_line.reset(line_token)
 
 
 def bound() -> Any:
@@ -127,24 +127,24 @@ def current(app: Any) -> Any:
     return database_of(app) if (conn := bound()) is None else conn
 
 
-def own_database(app: Any) -> Any:
+def standalone_database(app: Any) -> Any:
     """Return the alias, URL or engine for a write outside a transaction."""
     return conn if is_alias(conn := bound()) else database_of(app)
 
 
-def write(app: Any, sends: Sequence[Send], *, alone: bool) -> None:
-    """Write tasks in the current transaction; or at once, if there is none or they must be `alone`.
+def write(app: Any, sends: Sequence[Send], *, standalone: bool) -> None:
+    """Write tasks in the current transaction; or at once, if there is none or they must be `standalone`.
 
     Raises:
-        Unreachable: see `send_alone`.
+        Unreachable: see `send_standalone`.
     """
-    if not alone and (tasks := in_transaction(app)):
-        if fit := [send for send in sends if not send.unfit]:
-            tasks.add(fit)
-        if unfit := [send for send in sends if send.unfit]:
-            tasks.follow(unfit)
-    elif alone or not _write_in_orm_thread(app, sends):
-        send_alone(sends)
+    if not standalone and (tasks := in_transaction(app)):
+        if outbox_sends := [send for send in sends if not send.bypass_reason]:
+            tasks.add(outbox_sends)
+        if broker_sends := [send for send in sends if send.bypass_reason]:
+            tasks.send_after_commit(broker_sends)
+    elif standalone or not _write_in_orm_thread(app, sends):
+        send_standalone(sends)
 
 
 def in_transaction(app: Any) -> Tasks | None:
@@ -158,7 +158,7 @@ def in_transaction(app: Any) -> Tasks | None:
 
 def tasks_of(conn: Any) -> Tasks:
     """Return the tasks of anything that `bind` accepts."""
-    owner = _owner(conn)
+    owner = _unwrap(conn)
     tasks: Tasks = getattr(owner, _ATTRIBUTE, None) or _new_tasks(owner)
     # The block remembers the commit, because a scoped session may have been replaced since.
     if (binding := _binding.get()) and binding.conn is conn and binding._has_committed:
@@ -168,7 +168,7 @@ def tasks_of(conn: Any) -> Tasks:
     return tasks
 
 
-def _owner(conn: Any) -> Any:
+def _unwrap(conn: Any) -> Any:
     """Return the synchronous session or connection behind a wrapper."""
     if is_alias(conn) and uses_django():
         import django.db  # noqa: F401 - `resolve` looks for it
@@ -208,16 +208,16 @@ def _write_in_orm_thread(app: Any, sends: Sequence[Send]) -> bool:
     executor, conn = orm_thread(alias) if is_alias(alias := current(app)) else (None, None)
     if executor is None or conn is None or not is_in_transaction(conn):
         return False
-    written = executor.submit(copy_context().run, partial(write, app, sends, alone=False))
-    if wait([written], timeout_of(app)).done:
-        written.result()
+    future = executor.submit(copy_context().run, partial(write, app, sends, standalone=False))
+    if wait([future], timeout_of(app)).done:
+        future.result()
     else:
         # That thread may be waiting for this event loop. It writes the tasks before it leaves the transaction.
-        written.add_done_callback(_log_failure)
+        future.add_done_callback(_log_failure)
     return True
 
 
-def _log_failure(written: Future[None]) -> None:
-    if error := written.exception():
+def _log_failure(future: Future[None]) -> None:
+    if error := future.exception():
         text = "a coroutine's task was not written (%s). Send it with `await asend(…)` to get this error"
         log.error(text, type(error).__name__, extra={"code": "tasks_dropped"})

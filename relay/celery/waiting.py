@@ -19,7 +19,7 @@ from typing import Any, Final
 from relay.basics.private_parts import private_parts
 from relay.celery.joined import ROLLED_BACK, WILL_ROLL_BACK, Tasks, drop, has_failed, has_written, try_insert
 from relay.celery.rows import insert
-from relay.celery.sends import Send, end, rows_in, send_alone
+from relay.celery.sends import Send, report_outcome, rows_in, send_standalone
 from relay.write.sessions import _connections, write_connection
 
 CHANGE: Final = re.compile(
@@ -111,12 +111,12 @@ class SessionTasks(Tasks):
         self._changed = self._has_changes() or self._server_has_changes()
         self._tasks += [(send, transaction) for send in sends]
 
-    def follow(self, sends: Sequence[Send]) -> None:
+    def send_after_commit(self, sends: Sequence[Send]) -> None:
         self.add(sends)
 
     def before_wait(self) -> None:
         if self.committed and not self._changed:
-            self._release(dropped=False)
+            self._drop_or_send(dropped=False)
 
     def uncommitted(self) -> set[str | None]:
         return {send.message_id for send, _ in self._tasks}
@@ -125,8 +125,8 @@ class SessionTasks(Tasks):
         return bool(self._take(lambda send, _: send.message_id == message_id)) or None
 
     def _take(self, matches: Callable[[Send, Any], bool] = lambda *_: True) -> list[Send]:
-        before, self._tasks = self._tasks, [task for task in self._tasks if not matches(*task)]
-        return [task[0] for task in before if matches(*task)]
+        all_tasks, self._tasks = self._tasks, [task for task in self._tasks if not matches(*task)]
+        return [task[0] for task in all_tasks if matches(*task)]
 
     def _begin(self) -> Any:
         """Begin a transaction for a task, and return the transaction.
@@ -136,15 +136,15 @@ class SessionTasks(Tasks):
         """
         session = self.conn
         vars(session).pop("begin", None)
-        ours = session.begin()
+        transaction = session.begin()
 
         def begin(*args: Any, **options: Any) -> Any:
             del session.begin
-            is_same = session.get_transaction() is ours and not any([*args, *options.values()])
-            return ours if is_same else session.begin(*args, **options)
+            is_same = session.get_transaction() is transaction and not any([*args, *options.values()])
+            return transaction if is_same else session.begin(*args, **options)
 
         session.begin = begin
-        return ours
+        return transaction
 
     def _after_begin(self, session: Any, transaction: Any, connection: Any) -> None:
         from sqlalchemy import event
@@ -165,15 +165,15 @@ class SessionTasks(Tasks):
         # SQLAlchemy also fires this event when a savepoint is released, and the tasks are not written then. If the
         # outer transaction commits while a savepoint is open, the event can fire twice with the same savepoint. The
         # second of those events writes the tasks.
-        savepoint, earlier = session.get_nested_transaction(), self._committing
+        savepoint, previous_savepoint = session.get_nested_transaction(), self._committing
         self._committing = savepoint
-        if savepoint is None or savepoint is earlier:
+        if savepoint is None or savepoint is previous_savepoint:
             session.flush()  # Its listeners may add tasks.
             if sends := [send for send, _ in self._tasks if rows_in([send])]:
                 conn = write_connection(session, atomic=True)
                 if not try_insert(conn, sends, conn.connection.dbapi_connection):
                     return
-            self._note(self._take(lambda send, _: not send.unfit), 0)
+            self._track(self._take(lambda send, _: not send.bypass_reason), 0)
 
     def _after_commit(self, session: Any) -> None:
         if not session.in_nested_transaction():
@@ -191,17 +191,17 @@ class SessionTasks(Tasks):
             changed, self._changed, self._ended = self._changed, False, True
             self._connections = []
             self._end("dropped")
-            self._release(dropped=changed)
+            self._drop_or_send(dropped=changed)
 
-    def _release(self, *, dropped: bool) -> None:
+    def _drop_or_send(self, *, dropped: bool) -> None:
         """Drop or send the tasks that no commit has written."""
         sends = self._take()
         if dropped:
             drop(sends, "its session was closed with uncommitted changes, or after an exception")
             return
-        end(sends, "alone")
-        for _, alike in groupby((send for send in sends if send.rows), lambda send: send.app):
-            send_alone(list(alike))
+        report_outcome(sends, "alone")
+        for _, app_sends in groupby((send for send in sends if send.rows), lambda send: send.app):
+            send_standalone(list(app_sends))
 
 
 def _has_written(conn: Any, *, locks_count: bool = True) -> bool:
@@ -248,13 +248,16 @@ class ConnectionTasks(Tasks):
             return drop(sends, WILL_ROLL_BACK)
         else:
             insert(self.conn, rows_in(sends))
-        return self._note(sends, self._last_savepoint)
+        return self._track(sends, self._last_savepoint)
 
     def cancel(self, message_id: str) -> bool | None:
         if not self.conn.dialect.is_async:
             return super().cancel(message_id)
-        before, self._unwritten = self._unwritten, [send for send in self._unwritten if send.message_id != message_id]
-        return len(before) > len(self._unwritten) or None
+        all_sends, self._unwritten = (
+            self._unwritten,
+            [send for send in self._unwritten if send.message_id != message_id],
+        )
+        return len(all_sends) > len(self._unwritten) or None
 
     def _autobegin(self, autobegin: Callable[[], None]) -> None:
         was_open = self.conn.in_transaction()

@@ -28,18 +28,20 @@ def check_settings(**_: Any) -> list[checks.CheckMessage]:
     is_thorough = sys.argv[1:2] in (["check"], ["runserver"])
     if is_thorough:
         senders.import_tasks()
-    with_outbox = list(filter(has_outbox, connections.all()))
-    if not with_outbox:
+    outbox_conns = list(filter(has_outbox, connections.all()))
+    if not outbox_conns:
         hint = 'Set ENGINE to "django.db.backends.postgresql", and let your routers migrate the app "relay".'
         return [checks.Warning("No database in DATABASES can have the outbox.", hint=hint, id="relay.W001")]
     if problem := senders.wrong_class():
         return [checks.Warning(f"Celery bypasses the outbox: {problem}.", id="relay.W010")]
     if problems := senders.celery_problems():
         hint = "Change that, or set Celery's outbox_enabled to False."
-        return [checks.Warning(f"Celery cannot send tasks: {one}.", hint=hint, id="relay.W008") for one in problems]
+        return [
+            checks.Warning(f"Celery cannot send tasks: {problem}.", hint=hint, id="relay.W008") for problem in problems
+        ]
     if not is_thorough:
         return []
-    return [*(warning for one in with_outbox for warning in _check_sinks(one)), *_check_jobs(with_outbox[0])]
+    return [*(warning for conn in outbox_conns for warning in _check_sinks(conn)), *_check_jobs(outbox_conns[0])]
 
 
 def _check_jobs(connection: Any) -> Iterator[checks.CheckMessage]:
@@ -52,8 +54,8 @@ def _check_jobs(connection: Any) -> Iterator[checks.CheckMessage]:
         settings = project.load_configuration(connection)
     except RelayError:  # W005 reports it.
         return
-    for kind, what, *_ in examine_jobs(settings):
-        yield checks.Warning(f"{what}.", hint=kind.fix, obj=kind.code, id="relay.W012")
+    for kind, description, *_ in examine_jobs(settings):
+        yield checks.Warning(f"{description}.", hint=kind.fix, obj=kind.code, id="relay.W012")
 
 
 def _check_sinks(connection: Any) -> Iterator[checks.CheckMessage]:
@@ -66,11 +68,11 @@ def _check_sinks(connection: Any) -> Iterator[checks.CheckMessage]:
     except RelayError:  # Only the relay's machine may have the brokers' variables. W005 reports other mistakes.
         return
     first_task_by_hint: dict[str, str] = {}
-    for task, named in sorted(tasks.items(), key=lambda pair: pair[0].name):  # Celery's own order is random.
-        is_fixed = isinstance(named, str)  # A function chooses the sink for each call.
-        keys = senders.missing_keys(task, [sink for name, sink in sinks.items() if name == named or not is_fixed])
+    for task, sink_name in sorted(tasks.items(), key=lambda pair: pair[0].name):  # Celery's own order is random.
+        is_fixed = isinstance(sink_name, str)  # A function chooses the sink for each call.
+        keys = senders.missing_keys(task, [sink for name, sink in sinks.items() if name == sink_name or not is_fixed])
         if lines := ", ".join(f"{key} = {json.dumps(value)}" for key, value in keys.items()):
-            sink = f"[sinks.{named}]" if is_fixed else "its sink"
+            sink = f"[sinks.{sink_name}]" if is_fixed else "its sink"
             first_task_by_hint.setdefault(f"In {project.config_file()}, give {sink}: {lines}", task.name)
     for hint, name in first_task_by_hint.items():
         yield checks.Warning(f"No sink can send tasks such as {name} to Celery's broker.", hint=hint, id="relay.W009")
@@ -92,15 +94,17 @@ def _check(connection: Any) -> list[checks.CheckMessage]:
     if not has_outbox(connection) or project.is_test_database(connection):
         return []
     try:
-        found = list(_problems(connection))
+        problems = list(_problems(connection))
     except (Error, RelayError) as error:
-        found = [("W007", f"The outbox cannot be checked: {str(error).strip()}", "relay doctor")]
-    if not any(code in ("W002", "W007") for code, _, _ in found):
-        found += [("W011", f"Celery's {one}.", "relay doctor") for one in senders.write_problems(connection.alias)]
-    other = "" if connection.alias == DEFAULT_DB_ALIAS else f" --database {connection.alias}"
+        problems = [("W007", f"The outbox cannot be checked: {str(error).strip()}", "relay doctor")]
+    if not any(code in ("W002", "W007") for code, _, _ in problems):
+        problems += [
+            ("W011", f"Celery's {problem}.", "relay doctor") for problem in senders.write_problems(connection.alias)
+        ]
+    option = "" if connection.alias == DEFAULT_DB_ALIAS else f" --database {connection.alias}"
     return [
-        checks.Warning(text, hint=f"Run: python manage.py {command}{other}", obj=connection.alias, id=f"relay.{code}")
-        for code, text, command in found
+        checks.Warning(text, hint=f"Run: python manage.py {command}{option}", obj=connection.alias, id=f"relay.{code}")
+        for code, text, command in problems
     ]
 
 
@@ -109,25 +113,25 @@ def _problems(connection: Any) -> Iterator[tuple[str, str, str]]:
     run = partial(query, connection)
     if run(statement("django/django/is_denied")):
         return
-    todo = missing(run, only_reads=True)
-    is_missing = bool(todo) and todo[0].version == 1
+    migrations = missing(run, only_reads=True)
+    is_missing = bool(migrations) and migrations[0].version == 1
     if senders.is_switched_off() and (is_missing or not run(statement("django/django/has_messages"))):
         return
     if is_missing:
         yield "W002", 'The schema "relay" is missing.', "migrate" if has_migrations() else "relay migrate"
         return
-    if todo:
+    if migrations:
         # After `migrate --fake`, Django has nothing left to apply.
-        is_recorded = ("relay", str(todo[-1])) in MigrationRecorder(connection).applied_migrations()
+        is_recorded = ("relay", str(migrations[-1])) in MigrationRecorder(connection).applied_migrations()
         yield "W002", 'The schema "relay" is older than this release.', "relay migrate" if is_recorded else "migrate"
         return
     if unfinished(run):
         yield "W002", 'The upgrade of the schema "relay" was interrupted.', "relay migrate"
     has_routes = bool(run(statement("admin/apply/configured_routes")))
-    routed = {"tasks": senders.routed_kinds(connection.alias)}
+    params = {"tasks": senders.routed_kinds(connection.alias)}
     if not has_routes:
         yield "W003", "The database has no routes, so messages wait in the outbox.", "relay apply"
-    elif kinds := [kind for (kind,) in run(statement("django/django/unrouted_kinds"), routed)]:
+    elif kinds := [kind for (kind,) in run(statement("django/django/unrouted_kinds"), params)]:
         names = ", ".join(map(repr, kinds))
         yield "W003", f"Messages of these kinds wait until you add a route for them: {names}.", "relay apply"
     if project.config_file() and configuration.is_readable():

@@ -29,7 +29,7 @@ def is_readable() -> bool:
 def differs(connection: Any) -> bool:
     """Return whether `relay apply` would change the sinks or routes. Raises `ConfigError` for a wrong configuration."""
     if project.named_command():
-        return bool(_ask(connection, "apply", "--dry-run", "--drain", "1s")["changes"])
+        return bool(_run_json_command(connection, "apply", "--dry-run", "--drain", "1s")["changes"])
     from relay.admin.apply_plan import difference
 
     return bool(difference(partial(query, connection), project.load_configuration(connection)))
@@ -38,7 +38,7 @@ def differs(connection: Any) -> bool:
 def apply(connection: Any) -> None:
     """Write the sinks and routes into a test database. Raises `ConfigError` for a wrong configuration."""
     if project.named_command():
-        _ask(connection, "apply", "--yes")
+        _run_json_command(connection, "apply", "--yes")
         return
     from relay.admin import apply as work
     from relay.database.connection import Database
@@ -52,17 +52,19 @@ def apply(connection: Any) -> None:
 def sinks(connection: Any) -> dict[str, dict[str, Any]]:
     """Return the keys of each sink by its name. Raises `ConfigError` also if a broker's variable is not set here."""
     if project.named_command():
-        shown = {one["key"]: one["value"] for one in _ask(connection, "config", "show")}
+        values = {entry["key"]: entry["value"] for entry in _run_json_command(connection, "config", "show")}
     else:
         from relay.config.effective import load_effective
 
-        shown = {one.key: one.value for one in load_effective(None, project.environment(connection, override=True))}
-    found: dict[str, dict[str, Any]] = {}
-    for path, value in shown.items():
+        values = {
+            entry.key: entry.value for entry in load_effective(None, project.environment(connection, override=True))
+        }
+    keys_by_sink: dict[str, dict[str, Any]] = {}
+    for path, value in values.items():
         section, *names = path.split(".")
         if section == "sinks" and len(names) == 2:
-            found.setdefault(names[0], {})[names[1]] = value
-    return found
+            keys_by_sink.setdefault(names[0], {})[names[1]] = value
+    return keys_by_sink
 
 
 def run_command(
@@ -75,19 +77,21 @@ def run_command(
     )
 
 
-def _ask(connection: Any, *words: str) -> Any:
+def _run_json_command(connection: Any, *words: str) -> Any:
     """Return the JSON document of a command, or raise its error."""
     env = {**project.environment(connection, override=True), "OUTBOX_RELAY_DJANGO_TRIAL": "1"}
     try:
-        done = run_command([*words, "--json"], env, TIMEOUT_S)
+        process = run_command([*words, "--json"], env, TIMEOUT_S)
     except (OSError, subprocess.TimeoutExpired) as error:
         raise RelayError(f"relay {words[0]} did not run: {error}") from error
     try:
-        document = json.loads(done.stdout)
+        document = json.loads(process.stdout)
     except ValueError:
-        raise RelayError(f"expected JSON from {project.named_command()}, got: {done.stderr.strip()[-500:]}") from None
-    if done.returncode == UsageError.exit_code:
+        raise RelayError(
+            f"expected JSON from {project.named_command()}, got: {process.stderr.strip()[-500:]}"
+        ) from None
+    if process.returncode == UsageError.exit_code:
         raise ConfigError(document["error"]["problems"])
-    if done.returncode:
+    if process.returncode:
         raise RelayError(document["error"]["message"])
     return document

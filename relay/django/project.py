@@ -25,7 +25,7 @@ URL_VARIABLES: Final = frozenset({"RELAY_DATABASE", "RELAY_DATABASE_URL", "RELAY
 """The variables that can name the relay's database."""
 COMMAND: Final = "OUTBOX_RELAY_COMMAND"
 """The variable or setting with the path of `relay` in the relay's own environment."""
-_OF_DRIVER: Final = frozenset({"autocommit", "client_encoding", "prepare_threshold"})
+_DRIVER_PARAMETERS: Final = frozenset({"autocommit", "client_encoding", "prepare_threshold"})
 """The connection parameters with plain values that are meant only for Django's driver."""
 
 
@@ -45,10 +45,10 @@ def config_file() -> Path | None:
 
     It is the variable or else the setting `RELAY_CONFIG`, or `relay.toml` in `BASE_DIR` or the current folder.
     """
-    if named := os.environ.get("RELAY_CONFIG") or getattr(settings, "RELAY_CONFIG", None):
-        return Path(named)
-    usual = [Path(getattr(settings, "BASE_DIR", "."), "relay.toml"), Path("relay.toml")]
-    return next(filter(Path.exists, usual), None)
+    if setting := os.environ.get("RELAY_CONFIG") or getattr(settings, "RELAY_CONFIG", None):
+        return Path(setting)
+    default_paths = [Path(getattr(settings, "BASE_DIR", "."), "relay.toml"), Path("relay.toml")]
+    return next(filter(Path.exists, default_paths), None)
 
 
 def named_command() -> str | None:
@@ -56,15 +56,15 @@ def named_command() -> str | None:
 
     There is no default on the PATH: other programs are called `relay` too, and would get the database's password.
     """
-    named = os.environ.get(COMMAND) or getattr(settings, COMMAND, None)
-    return str(named) if named else None
+    setting = os.environ.get(COMMAND) or getattr(settings, COMMAND, None)
+    return str(setting) if setting else None
 
 
 def command() -> str:
     """Return the path of the program that `COMMAND` names, or raise `UsageError`."""
-    if (found := shutil.which(os.path.expanduser(named_command() or ""))) is None:
+    if (path := shutil.which(os.path.expanduser(named_command() or ""))) is None:
         raise UsageError(f'{COMMAND}: expected the path of the program "relay", got "{named_command()}"')
-    return found
+    return path
 
 
 def database_url(connection: Any) -> str:
@@ -79,7 +79,7 @@ def database_url(connection: Any) -> str:
     parameters = {
         "dbname" if key == "database" else key: str(value)
         for key, value in connection.get_connection_params().items()
-        if key not in _OF_DRIVER and isinstance(value, str | int | float | os.PathLike)
+        if key not in _DRIVER_PARAMETERS and isinstance(value, str | int | float | os.PathLike)
     }
     if role := connection.settings_dict["OPTIONS"].get("assume_role"):
         escaped = role.replace("\\", "\\\\").replace(" ", "\\ ")
@@ -104,11 +104,11 @@ def environment(connection: Any, *, override: bool = False) -> dict[str, str]:
     if file := config_file():
         env["RELAY_CONFIG"] = str(file)
     if is_test_database(connection):
-        others = {name: value for name, value in env.items() if not name.startswith("RELAY_DATABASE")}
-        return {**others, "RELAY_DATABASE": json.dumps({"url": database_url(connection)})}
+        other_variables = {name: value for name, value in env.items() if not name.startswith("RELAY_DATABASE")}
+        return {**other_variables, "RELAY_DATABASE": json.dumps({"url": database_url(connection)})}
     if override or not any(map(env.get, URL_VARIABLES)):
-        others = {name: value for name, value in env.items() if name not in URL_VARIABLES}
-        return {**others, "RELAY_DATABASE_URL": database_url(connection)}
+        other_variables = {name: value for name, value in env.items() if name not in URL_VARIABLES}
+        return {**other_variables, "RELAY_DATABASE_URL": database_url(connection)}
     return env
 
 

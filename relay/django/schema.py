@@ -66,12 +66,12 @@ def upgrade(connection: Any) -> None:
             _notice('waiting for locks on the schema "relay"')
             time.sleep(PAUSE_S)
     with connection.wrap_database_errors:
-        concurrent.finish(connection.connection, partial(_query_apart, connection), _notice)
+        concurrent.finish(connection.connection, partial(_query_on_new_connection, connection), _notice)
 
 
-def _query_apart(connection: Any, sql: str) -> list[tuple[Any, ...]]:
-    with closing(connection.copy()) as other:
-        return query(other, sql)
+def _query_on_new_connection(connection: Any, sql: str) -> list[tuple[Any, ...]]:
+    with closing(connection.copy()) as new_connection:
+        return query(new_connection, sql)
 
 
 def has_migrations() -> bool:
@@ -111,5 +111,5 @@ def _apply_missing(connection: Any) -> None:
         with transaction.atomic(using=connection.alias):
             run(statement("database/migrate/lock_migrations"))
             # The session that held the lock may have applied them. A new schema has no writers to wait.
-            if todo := missing(run):
-                run(script(todo, concurrently=todo[0].version > 1))
+            if migrations := missing(run):
+                run(script(migrations, concurrently=migrations[0].version > 1))

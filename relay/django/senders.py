@@ -56,7 +56,7 @@ def celery_problems() -> list[str]:
 
 def is_switched_off() -> bool:
     """Return whether Celery's `outbox_enabled` is false, and no task that is known by now uses the outbox anyway."""
-    if any(str(one.get("BACKEND")).startswith("relay.") for one in getattr(settings, "TASKS", {}).values()):
+    if any(str(config.get("BACKEND")).startswith("relay.") for config in getattr(settings, "TASKS", {}).values()):
         return False
     if (app := celery_app()) is None:  # Some projects import their app only with their first task.
         return getattr(settings, "CELERY_OUTBOX_ENABLED", True) is False
@@ -87,9 +87,9 @@ def celery_tasks(alias: str) -> dict[Any, str | None]:
     if not _writes_to(app, alias):
         return {}
     # Celery's built-in tasks are sent only by some workflows.
-    own = (task for name, task in app._tasks.items() if not name.startswith(("celery.", "relay.")))
-    fit = (task for task in own if not app._serializer_problem(task.serializer))
-    return {task: options.get("sink") for task in fit if (options := app.outbox_options(task)) is not None}
+    project_tasks = (task for name, task in app._tasks.items() if not name.startswith(("celery.", "relay.")))
+    supported_tasks = (task for task in project_tasks if not app._serializer_problem(task.serializer))
+    return {task: options.get("sink") for task in supported_tasks if (options := app.outbox_options(task)) is not None}
 
 
 def routed_kinds(alias: str) -> list[str]:
@@ -108,19 +108,19 @@ def missing_keys(task: Any, sinks: list[dict[str, Any]]) -> dict[str, Any]:
     from kombu.serialization import registry
 
     broker = task.app.connection_for_write()
-    needed = {
+    required_keys = {
         "redis": {"type": "celery", "prefix": broker.transport_options.get("global_keyprefix") or ""},
         "amqp": {"type": "rabbitmq", "envelope": "celery"},
         "sqs": {"type": "sqs", "envelope": "celery"},
     }.get(broker.transport.driver_type)
-    if needed is None or task.app.conf.task_always_eager:
+    if required_keys is None or task.app.conf.task_always_eager:
         return {}
     content_type = registry.name_to_type.get(task.serializer or task.app.conf.task_serializer)
 
-    def lacks(sink: dict[str, Any]) -> dict[str, Any]:
-        keys = {key: value for key, value in needed.items() if sink.get(key, "") != value}
+    def keys_missing_from(sink: dict[str, Any]) -> dict[str, Any]:
+        keys = {key: value for key, value in required_keys.items() if sink.get(key, "") != value}
         if content_type not in (None, "application/json", *sink.get("content_types", ())):
             keys["content_types"] = [content_type]
         return keys
 
-    return min(map(lacks, sinks or [{}]), key=lambda keys: ("type" in keys, len(keys)))
+    return min(map(keys_missing_from, sinks or [{}]), key=lambda keys: ("type" in keys, len(keys)))

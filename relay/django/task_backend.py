@@ -80,13 +80,13 @@ class OutboxBackend(BaseTaskBackend):
         """Do nothing, because no result is stored. django-tasks 0.11 requires this method."""
 
     def check(self, **_: Any) -> list[checks.CheckMessage]:
-        where, errors = f'TASKS["{self.alias}"]', []
+        setting, errors = f'TASKS["{self.alias}"]', []
         if not apps.is_installed("relay.django"):
-            errors.append(checks.Error(f'{where} needs "relay.django" in INSTALLED_APPS.', id="relay.E001"))
-        if unknown := self.options.keys() - {"DATABASE"}:
-            text = f'{where}: expected only "DATABASE" in OPTIONS, got "{min(unknown)}".'
+            errors.append(checks.Error(f'{setting} needs "relay.django" in INSTALLED_APPS.', id="relay.E001"))
+        if unknown_keys := self.options.keys() - {"DATABASE"}:
+            text = f'{setting}: expected only "DATABASE" in OPTIONS, got "{min(unknown_keys)}".'
             errors.append(checks.Error(text, id="relay.E002"))
         if self.outbox_database not in connections or connections[self.outbox_database].vendor != "postgresql":
-            text = f'{where}: expected the alias of a PostgreSQL database, got "{self.outbox_database}".'
+            text = f'{setting}: expected the alias of a PostgreSQL database, got "{self.outbox_database}".'
             errors.append(checks.Error(text, id="relay.E003"))
         return errors

@@ -46,11 +46,13 @@ def find_task(path: str) -> Any:
     return task
 
 
-def run(found: Any, payload: Mapping[str, Any], earlier_attempts: int = 0) -> None:
+def run(definition: Any, payload: Mapping[str, Any], earlier_attempts: int = 0) -> None:
     """Call a task from `find_task` with the arguments and options in a payload. Its exception is passed on."""
     options = payload["task"]
     run_after, enqueued_at = (_time(options[name]) for name in ("run_after", "enqueued_at"))
-    task = found.using(run_after=run_after, **{name: options[name] for name in ("backend", "queue_name", "priority")})
+    task = definition.using(
+        run_after=run_after, **{name: options[name] for name in ("backend", "queue_name", "priority")}
+    )
     base, now = _module(task, "base"), timezone.now()
     result = new_result(task, options["id"], payload["args"], payload["kwargs"], enqueued_at=enqueued_at)
     # Django counts attempts by this list. The workers of earlier attempts are not recorded.
@@ -103,8 +105,8 @@ def send_signal(name: str, result: Any) -> None:
 
 def _framework(task: object) -> str | None:
     # Not `isinstance`, which would evaluate a lazy object.
-    imported = {name: sys.modules.get(f"{name}.base") for name in (BUILT_IN, BACKPORT)}
-    return next((name for name, base in imported.items() if base and issubclass(type(task), base.Task)), None)
+    base_modules = {name: sys.modules.get(f"{name}.base") for name in (BUILT_IN, BACKPORT)}
+    return next((name for name, base in base_modules.items() if base and issubclass(type(task), base.Task)), None)
 
 
 def _module(task: object, name: str) -> Any:

@@ -49,8 +49,8 @@ class OutboxAssertions:
         self, kind: str, payload: Any = ANY, *, key: str | None = None, sink: str | None = None, count: int = 1
     ) -> None:
         """Assert that the outbox has `count` messages of this kind, with the payload, key and sink that are given."""
-        wanted = f"{kind!r}" + ("" if payload is ANY else f" with {payload!r}")
-        self._assert_count(count, wanted, lambda one: payload == _content(one), kind, key=key, sink=sink)
+        description = f"{kind!r}" + ("" if payload is ANY else f" with {payload!r}")
+        self._assert_count(count, description, lambda message: payload == _content(message), kind, key=key, sink=sink)
 
     def assertNotPublished(self, kind: str = "*") -> None:
         """Assert that the outbox has no message of this kind."""
@@ -68,7 +68,7 @@ class OutboxAssertions:
         """
         kind = _kind(task)
         call = (args if args is ANY else list(args), kwargs)
-        wanted = f"{kind!r} with args={call[0]!r} and kwargs={kwargs!r}"
+        description = f"{kind!r} with args={call[0]!r} and kwargs={kwargs!r}"
 
         def matches(message: Message) -> bool:
             if isinstance(task, JobFunction):
@@ -77,7 +77,7 @@ class OutboxAssertions:
                 return True
             return (job := _job_of(message)) is not None and _is_call(job, message, args, kwargs)
 
-        self._assert_count(count, wanted, matches, kind)
+        self._assert_count(count, description, matches, kind)
 
     def assertNotEnqueued(self, task: Any) -> None:
         """Assert that the outbox has no call of this task."""
@@ -96,17 +96,25 @@ class OutboxAssertions:
         await sync_to_async(self.assertEnqueued)(task, args, kwargs, count=count)
 
     def _assert_count(
-        self, count: int, wanted: str, matches: Callable[[Message], bool], kind: str, **filters: str | None
+        self, count: int, description: str, matches: Callable[[Message], bool], kind: str, **filters: str | None
     ) -> None:
-        found = {one.message_id for one in self.outbox.published(kind, **filters) if matches(one)}
-        if len(found) != count:
-            there = "".join(f"\n  {one.kind} key={one.key!r} {_content(one)!r}" for one in self.outbox.published())
-            raise AssertionError(
-                f"expected {count} of {wanted}, got {len(found)}. The outbox has:{there or ' nothing'}"
+        message_ids = {message.message_id for message in self.outbox.published(kind, **filters) if matches(message)}
+        if len(message_ids) != count:
+            listing = "".join(
+                f"\n  {message.kind} key={message.key!r} {_content(message)!r}" for message in self.outbox.published()
             )
-        unrouted = [one.kind for one in self.outbox.published(kind, sink="unrouted") if one.message_id in found]
-        if unrouted and query(connections[self.outbox_database], statement("admin/apply/configured_routes")):
-            raise AssertionError(f"{unrouted[0]!r} is in the outbox, but no route matches it, so it would not be sent")
+            raise AssertionError(
+                f"expected {count} of {description}, got {len(message_ids)}. The outbox has:{listing or ' nothing'}"
+            )
+        unrouted_kinds = [
+            message.kind
+            for message in self.outbox.published(kind, sink="unrouted")
+            if message.message_id in message_ids
+        ]
+        if unrouted_kinds and query(connections[self.outbox_database], statement("admin/apply/configured_routes")):
+            raise AssertionError(
+                f"{unrouted_kinds[0]!r} is in the outbox, but no route matches it, so it would not be sent"
+            )
 
 
 def run_task(message: Message) -> None:
@@ -149,17 +157,17 @@ def _job_of(message: Message) -> JobFunction[..., Any] | None:
 def _is_call(job: JobFunction[..., Any], message: Message, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
     """Return whether a message calls its job with these arguments. Either of the two may be `ANY`."""
     parameters = job.signature.parameters
-    defaults = {name: one.default for name, one in parameters.items() if one.default is not one.empty}
+    defaults = {name: param.default for name, param in parameters.items() if param.default is not param.empty}
     try:
-        found = defaults | job.arguments(message)
+        actual_args = defaults | job.arguments(message)
     except (JobFailure, Reject):
         return args is ANY and kwargs is ANY
-    by_position = () if args is ANY else args
-    wanted = dict(zip(parameters, by_position, strict=False), **({} if kwargs is ANY else kwargs))
-    if len(by_position) > len(parameters) or not wanted.keys() <= found.keys():
+    positional_args = () if args is ANY else args
+    expected_args = dict(zip(parameters, positional_args, strict=False), **({} if kwargs is ANY else kwargs))
+    if len(positional_args) > len(parameters) or not expected_args.keys() <= actual_args.keys():
         return False
-    others = found if args is ANY or kwargs is ANY else defaults
-    return others | wanted == found
+    other_args = actual_args if args is ANY or kwargs is ANY else defaults
+    return other_args | expected_args == actual_args
 
 
 def _is_django_task(message: Message) -> bool:

@@ -26,7 +26,7 @@ def compaction_warning(database: Database, replay: Replay, target: SinkSettings 
     """
     if target is None:
         ((is_kafka,),) = database.query(statement("history/replay/is_kafka"), asdict(replay))
-        return _unknown(replay, "the configuration here lacks that sink") if is_kafka else None
+        return _unchecked_warning(replay, "the configuration here lacks that sink") if is_kafka else None
     with closing(target.sink_class(target.config)) as sink:
         if not isinstance(sink, Overwriting):
             return None
@@ -38,9 +38,9 @@ def compaction_warning(database: Database, replay: Replay, target: SinkSettings 
             }
             compacted = list(sink.overwritten([name for name in destinations if name]))
         except (SinkUnavailable, DatabaseTooSlow) as error:
-            return _unknown(replay, str(error))
+            return _unchecked_warning(replay, str(error))
     return f"topic {', '.join(compacted)} is compacted, so {HARM}" if compacted else None
 
 
-def _unknown(replay: Replay, reason: str) -> str:
+def _unchecked_warning(replay: Replay, reason: str) -> str:
     return f'if a topic of sink "{replay.target}" is compacted, {HARM}. That was not checked: {reason}'

@@ -115,15 +115,15 @@ def horizon(database: Database) -> int:
 
     Batches commit out of order, so this waits for the running settles, which may have drawn a lower number.
     """
-    drawn: int = database.query(statement("claims/claims/last_id"))[0][0]
-    settles = _settles(database)
+    last_id: int = database.query(statement("claims/claims/last_id"))[0][0]
+    settles = _running_settles(database)
     while settles:
         time.sleep(POLL_INTERVAL_S)
-        settles &= _settles(database)
-    return drawn
+        settles &= _running_settles(database)
+    return last_id
 
 
-def _settles(database: Database) -> set[str]:
+def _running_settles(database: Database) -> set[str]:
     return {row[0] for row in database.query(statement("claims/claims/writers"), {"tables": ["relay.history_batches"]})}
 
 
@@ -139,32 +139,32 @@ def count(database: Database, replay: Replay) -> int:
 
 
 def steps(
-    query: Callable[..., list[tuple[Any, ...]]], replay: Replay, upto: int, most: int = STEP_MESSAGES
+    query: Callable[..., list[tuple[Any, ...]]], replay: Replay, upto: int, max_messages: int = STEP_MESSAGES
 ) -> Iterator[ReplayStep]:
     """Yield the remaining steps of `replay` up to and including the history batch `upto`. Nothing is written.
 
-    A step has at most `most` messages, and ends early once it reaches `STEP_BYTES`. It may be empty. `query` runs a
+    A step has at most `max_messages` messages, and ends early once it reaches `STEP_BYTES`. It may be empty. `query` runs a
     statement and returns its rows.
     """
     end = HistoryPosition(replay.batch, replay.message)
-    asked = asdict(replay) | {"upto": upto, "batches": BATCHES}
+    params = asdict(replay) | {"upto": upto, "batches": BATCHES}
     while True:
-        chosen: list[HistoryPosition] = []
+        positions: list[HistoryPosition] = []
         size = 0
-        batches = query(statement("history/replay/choose"), asked | end._asdict())
+        batches = query(statement("history/replay/choose"), params | end._asdict())
         for batch, batch_bytes, ids in batches:
             size += batch_bytes if ids else 0
             for message in ids:
-                chosen.append(HistoryPosition(batch, message))
-                if len(chosen) == most:
-                    yield ReplayStep(chosen, chosen[-1])
-                    chosen, size = [], batch_bytes
+                positions.append(HistoryPosition(batch, message))
+                if len(positions) == max_messages:
+                    yield ReplayStep(positions, positions[-1])
+                    positions, size = [], batch_bytes
             end = HistoryPosition(batch + 1, 0)
             if size >= STEP_BYTES:
-                yield ReplayStep(chosen, end)
-                chosen, size = [], 0
+                yield ReplayStep(positions, end)
+                positions, size = [], 0
         if batches:
-            yield ReplayStep(chosen, end)
+            yield ReplayStep(positions, end)
         if len(batches) < BATCHES:
             return
 
@@ -189,23 +189,28 @@ def write(
     Raises:
         ActionRequired: another process has moved the replay on, or ended it.
     """
-    more = len(step.chosen) + len(undelivered)
-    moved = {"next_batch": step.end.batch, "next_message": step.end.message, "more": more, "finished": finished}
-    if not conn.execute(statement("history/replay/advance"), asdict(replay) | moved).rowcount:
+    message_count = len(step.chosen) + len(undelivered)
+    progress = {
+        "next_batch": step.end.batch,
+        "next_message": step.end.message,
+        "more": message_count,
+        "finished": finished,
+    }
+    if not conn.execute(statement("history/replay/advance"), asdict(replay) | progress).rowcount:
         raise ActionRequired(f"replay {replay.id} was continued or abandoned by another process; this one has stopped")
-    if more:
-        chosen = {
-            "batches": Ids(place.batch for place in step.chosen),
-            "ids": Ids(place.message for place in step.chosen),
+    if message_count:
+        params = {
+            "batches": Ids(position.batch for position in step.chosen),
+            "ids": Ids(position.message for position in step.chosen),
             "ctids": [ctid for ctid, _ in undelivered if ctid],
-            "dead": [number for ctid, number in undelivered if not ctid],
+            "dead": [row_id for ctid, row_id in undelivered if not ctid],
         }
-        conn.execute(statement("history/replay/copy"), asdict(replay) | chosen, prepare=False)
+        conn.execute(statement("history/replay/copy"), asdict(replay) | params, prepare=False)
         if undelivered:
-            conn.execute(statement("history/replay/count_copies"), chosen)
-        audit.record(conn, more)
+            conn.execute(statement("history/replay/count_copies"), params)
+        audit.record(conn, message_count)
     replay.batch, replay.message = step.end
-    replay.messages += more
+    replay.messages += message_count
 
 
 def advance(
@@ -222,16 +227,16 @@ def advance(
     Raises:
         ActionRequired: another process has moved the replay on, or ended it.
     """
-    before = replay.messages
-    most = min(math.ceil(rate / STEPS_A_SECOND), STEP_MESSAGES) if rate else STEP_MESSAGES
-    for step in steps(database.query, replay, upto, most):
+    initial_count = replay.messages
+    max_messages = min(math.ceil(rate / STEPS_A_SECOND), STEP_MESSAGES) if rate else STEP_MESSAGES
+    for step in steps(database.query, replay, upto, max_messages):
         started = time.monotonic()
         with database.transaction() as conn:
             write(conn, replay, step)
         on_progress(len(step.chosen))
         if rate:
             time.sleep(max(0.0, started + len(step.chosen) / rate - time.monotonic()))
-    return replay.messages - before
+    return replay.messages - initial_count
 
 
 def run(database: Database, replay: Replay, rate: float | None, on_progress: Callable[[int], None]) -> None:

@@ -49,7 +49,7 @@ def find_unfinished(
     refusal = (
         f'sink "{sink.name}" cannot tell which jobs have finished, but relay replay can send all of a period again'
     )
-    jobs, now, gone = MovedJobs(database, adoption, sink.name, since), database_now(database), set[int]()
+    jobs, now, missing_ids = MovedJobs(database, adoption, sink.name, since), database_now(database), set[int]()
     if runs_jobs(sink):
         return Unfinished(unfinished_jobs(database, adoption, sink.name, now, with_dead=True), [])
     with closing(sink.sink_class(sink.config)) as broker:
@@ -58,28 +58,32 @@ def find_unfinished(
         try:
             tracker = broker.tracker(ledger_name(database, adoption), deepcopy(notes))
             jobs.read(tracker, now, now)
-            if wait_s is not None and (gone := jobs.gone(tracker, now)):
+            if wait_s is not None and (missing_ids := jobs.gone(tracker, now)):
                 # A job is out of sight for a moment after each fetch, so one with quick retries needs several looks.
                 for _ in range(LOOKS):
                     time.sleep(wait_s / LOOKS)
                     # In the direction in which jobs move: the outbox, the broker, the workers.
-                    gone -= {number for (number,) in database.query(statement("adopt/cutover/ramp/retried"))}
-                    gone &= jobs.gone(tracker, now)
+                    missing_ids -= {job_id for (job_id,) in database.query(statement("adopt/cutover/ramp/retried"))}
+                    missing_ids &= jobs.gone(tracker, now)
                 jobs.ask(tracker, now)
         except BadOption as error:
             raise UsageError(f"{refusal}. {error.name}: expected {error.expected}") from None
         except SinkUnavailable as error:
             raise RelayError(f'sink "{sink.name}" cannot be read: {error.reason}') from error
-    found = list(jobs.unfinished.values())
-    return Unfinished(found, _without_copy(database, adoption, sink.name, [job for job in found if job.id in gone]))
+    unfinished = list(jobs.unfinished.values())
+    return Unfinished(
+        unfinished, _without_copy(database, adoption, sink.name, [job for job in unfinished if job.id in missing_ids])
+    )
 
 
 def _without_copy(database: Database, adoption: str, sink: str, jobs: Sequence[MovedJob]) -> list[MovedJob]:
     if not jobs:
         return []
-    asked = {"adoption": adoption, "sink": sink, "message_ids": [job.message_id for job in jobs]}
-    newest = dict(database.query(statement("adopt/cutover/ramp/copies"), asked | {"since": min(j.at for j in jobs)}))
-    return [job for job in jobs if newest.get(job.message_id, job.id) <= job.id]
+    params = {"adoption": adoption, "sink": sink, "message_ids": [job.message_id for job in jobs]}
+    newest_ids = dict(
+        database.query(statement("adopt/cutover/ramp/copies"), params | {"since": min(job.at for job in jobs)})
+    )
+    return [job for job in jobs if newest_ids.get(job.message_id, job.id) <= job.id]
 
 
 def resend(database: Database, adoption: str, sink: str, jobs: Sequence[MovedJob]) -> tuple[list[MovedJob], int]:
@@ -90,17 +94,21 @@ def resend(database: Database, adoption: str, sink: str, jobs: Sequence[MovedJob
     Raises:
         ActionRequired: the cut-over is not running, or a replay into the sink is unfinished.
     """
-    asked = {"sink": sink, "ids": Ids(job.id for job in jobs), "since": min(job.at for job in jobs)}
-    kept = [replay.HistoryPosition(*row) for row in database.query(statement("adopt/cutover/ramp/in_history"), asked)]
+    params = {"sink": sink, "ids": Ids(job.id for job in jobs), "since": min(job.at for job in jobs)}
+    history_positions = [
+        replay.HistoryPosition(*row) for row in database.query(statement("adopt/cutover/ramp/in_history"), params)
+    ]
     # Under the cut-over's lock, so that two commands do not both copy a job.
     with steps.running(database, adoption) as (conn, _):
-        wanted = {job.id for job in _without_copy(database, adoption, sink, jobs)}
-        if chosen := [place for place in kept if place.message in wanted]:
-            one = replay.Replay(None, sink, sink, f"relay cutover resend {adoption}", last_batch=chosen[-1].batch)
-            replay.begin(database, one)
-            replay.write(conn, one, replay.ReplayStep(chosen, chosen[-1]), finished=True)
-    copied = {place.message for place in chosen}
-    return [job for job in jobs if job.id in copied], len(wanted) - len(chosen)
+        job_ids = {job.id for job in _without_copy(database, adoption, sink, jobs)}
+        if positions := [position for position in history_positions if position.message in job_ids]:
+            new_replay = replay.Replay(
+                None, sink, sink, f"relay cutover resend {adoption}", last_batch=positions[-1].batch
+            )
+            replay.begin(database, new_replay)
+            replay.write(conn, new_replay, replay.ReplayStep(positions, positions[-1]), finished=True)
+    copied_ids = {position.message for position in positions}
+    return [job for job in jobs if job.id in copied_ids], len(job_ids) - len(positions)
 
 
 def remove_originals(database: Database, adoption: str, sink: SinkSettings, jobs: Sequence[MovedJob]) -> int:

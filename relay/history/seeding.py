@@ -53,20 +53,20 @@ def routes_for(rows: Iterable[tuple[Any, ...]], replay: Replay, kind: str | None
             f'expected a sink without routes to seed, got "{replay.target}", which gets live messages already: remove '
             "its routes and empty its destination first; or replay into it all the same, with --to (0s is now)"
         )
-    found: dict[tuple[Any, ...], RouteRow] = {}
-    for route in sorted(one._replace(sink=replay.target) for one in routes if one.sink == replay.source):
+    new_routes: dict[tuple[Any, ...], RouteRow] = {}
+    for route in sorted(route._replace(sink=replay.target) for route in routes if route.sink == replay.source):
         if kind is None or covers(kind, route.kind):
-            found[route.key] = route
+            new_routes[route.key] = route
         elif covers(route.kind, kind):
-            found[kind, route.sink, route.lo] = route._replace(kind=kind)
+            new_routes[kind, route.sink, route.lo] = route._replace(kind=kind)
         elif overlap(kind, route.kind):
             raise UsageError(f'no single route matches just "{route.kind}" and "{kind}": choose another --kind')
-    if not found:
+    if not new_routes:
         raise UsageError(
             f'sink "{replay.source}" has no routes for these messages, so there is no live stream to join: replay '
             "them with --to (0s is now)"
         )
-    return list(found.values())
+    return list(new_routes.values())
 
 
 def seed(
@@ -92,15 +92,15 @@ def seed(
         UsageError: the target has routes already, or would get none.
         ActionRequired: another process has moved the replay on or ended it, or the source keeps no history any more.
     """
-    reported = None
+    last_notice = None
     while True:
         if advance(database, replay, horizon(database), rate, on_progress) > JOIN_MESSAGES:
             continue
         try:
             return _join(database, replay, kind)
         except _JoinPostponed as error:
-            if str(error) != reported:
-                on_notice(reported := str(error))
+            if str(error) != last_notice:
+                on_notice(last_notice := str(error))
         time.sleep(PAUSE_S)
 
 
@@ -111,18 +111,18 @@ class _JoinPostponed(ActionRequired):
 def _join(database: Database, replay: Replay, kind: str | None) -> list[RouteRow]:
     # Check without locks first: a large backlog must not make writers wait.
     _undelivered(database.query, replay, JOIN_MESSAGES)
-    trial = replace(replay)
+    replay_copy = replace(replay)
     try:
         with database.transaction() as conn:
             conn.execute(statement("history/replay/begin_join"))
             conn.execute(statement("admin/apply/lock_configuration"))
             conn.execute(statement("admin/apply/lock_writers"))
-            routes = _write_rest(conn, trial, kind)
+            routes = _write_rest(conn, replay_copy, kind)
     except RelayError as error:
         if isinstance(error.__cause__, pg.LockNotAvailable | pg.DeadlockDetected):
             raise _JoinPostponed(f"waiting for open transactions before the join: {holders(database)}") from error
         raise
-    replay.messages = trial.messages
+    replay.messages = replay_copy.messages
     return routes
 
 
@@ -146,8 +146,8 @@ def _write_rest(conn: Connection[Any], replay: Replay, kind: str | None) -> list
     return routes
 
 
-def _undelivered(query: Callable[..., list[Any]], replay: Replay, most: int) -> list[tuple[str | None, int]]:
-    rows = query(statement("history/replay/undelivered"), asdict(replay) | {"most": most + 1})
-    if len(rows) > most:
+def _undelivered(query: Callable[..., list[Any]], replay: Replay, max_messages: int) -> list[tuple[str | None, int]]:
+    rows = query(statement("history/replay/undelivered"), asdict(replay) | {"most": max_messages + 1})
+    if len(rows) > max_messages:
         raise _JoinPostponed(f'waiting until sink "{replay.source}" has at most {JOIN_MESSAGES:,} undelivered messages')
     return rows

@@ -71,8 +71,8 @@ def find(
         sink: only messages of this sink. None means all sinks.
         since: timestamp text from which on the history is searched. It does not limit pending or dead messages.
     """
-    asked = {"id": id, "message_id": message_id, "key": key, "sink": sink, "since": since, "messages": limit}
-    return [_trace(row, database.encoding) for row in reversed(database.query(statement("history/trace/find"), asked))]
+    params = {"id": id, "message_id": message_id, "key": key, "sink": sink, "since": since, "messages": limit}
+    return [_trace(row, database.encoding) for row in reversed(database.query(statement("history/trace/find"), params))]
 
 
 def without_history(database: Database, sink: str | None) -> list[str]:
@@ -86,17 +86,17 @@ def ask_brokers(traces: Sequence[Trace], sinks: Mapping[str, SinkSettings]) -> N
     Where that cannot be read, `consumers_unknown` gets the reason. A sink whose broker fails is not asked again.
     """
     for name in {trace.sink for trace in traces}:
-        sent = [one for one in traces if one.sink == name and one.state == "delivered"]
+        delivered_traces = [trace for trace in traces if trace.sink == name and trace.state == "delivered"]
         try:
-            unknown = _ask(sent, sinks.get(name))
+            reason = _read_consumers(delivered_traces, sinks.get(name))
         except SinkUnavailable as error:
-            unknown = error.reason
-        for trace in sent:
-            trace.consumers_unknown = unknown if trace.consumers is None else None
+            reason = error.reason
+        for trace in delivered_traces:
+            trace.consumers_unknown = reason if trace.consumers is None else None
 
 
-def _ask(sent: Sequence[Trace], settings: SinkSettings | None) -> str:
-    """Set `consumers` on the traces `sent` of one sink, from its broker.
+def _read_consumers(delivered_traces: Sequence[Trace], settings: SinkSettings | None) -> str:
+    """Set `consumers` on the traces `delivered_traces` of one sink, from its broker.
 
     Returns the text for `consumers_unknown` of any trace that got none, even if there is no such trace.
     """
@@ -105,19 +105,34 @@ def _ask(sent: Sequence[Trace], settings: SinkSettings | None) -> str:
     if not issubclass(settings.sink_class, Traceable):
         return f'the broker of a sink of type "{settings.type}" does not report consumers'
     with closing(settings.sink_class(settings.config)) as sink:
-        for trace in sent:
+        for trace in delivered_traces:
             if trace.destination and trace.position:
                 trace.consumers = sink.consumers(trace.destination, trace.position)
     return "its position in the broker is not known"
 
 
 def _trace(row: tuple[Any, ...], encoding: str) -> Trace:
-    number, sink, kind, key, message_id, written, replay, transaction, state, at, claimed, worker, failures, *rest = row
+    (
+        row_id,
+        sink,
+        kind,
+        key,
+        message_id,
+        written,
+        replay,
+        transaction,
+        state,
+        state_at,
+        claimed,
+        worker,
+        failures,
+        *rest,
+    ) = row
     attempts, errors, tokens = json.loads(text_of(failures, encoding) or "[null, null, null]")
     if attempts is None and worker is not None:
         attempts = 0
-    written, at, claimed = (None if time is None else time_of(time) for time in (written, at, claimed))
+    written, state_at, claimed = (None if time is None else time_of(time) for time in (written, state_at, claimed))
     return Trace(
-        number, sink, text_of(kind, encoding), text_of(key, encoding), message_id, written, replay, transaction, state,
-        at, claimed, worker, attempts, errors or [], tokens or [], *rest,
+        row_id, sink, text_of(kind, encoding), text_of(key, encoding), message_id, written, replay, transaction, state,
+        state_at, claimed, worker, attempts, errors or [], tokens or [], *rest,
     )  # fmt: skip

@@ -14,7 +14,7 @@ from uuid import UUID
 
 from relay.errors import InvalidMessage, UsageError
 from relay.jobs.arguments import payload_of
-from relay.jobs.options import backoff_of, check_names, exceptions_of, queue_of, seconds_of, surprises
+from relay.jobs.options import backoff_of, check_names, exceptions_of, option_warnings, queue_of, seconds_of
 from relay.write.connections import django_alias, resolve
 from relay.write.messages import Job, NewRow, one_row
 from relay.write.outbox import AsyncConnection, JobFields, Pending, aenqueue, enqueue
@@ -55,7 +55,7 @@ R = TypeVar("R")
 DEDUPE_SCOPE: Final = "relay.dedupe"
 """The header whose value "kind" makes a message a duplicate only of those of its own kind."""
 
-_places: Final[dict[str, tuple[str, str, str | None]]] = {}
+_first_definitions: Final[dict[str, tuple[str, str, str | None]]] = {}
 """The qualified name, the module and the file of the first function of each kind."""
 imported_jobs: Final[dict[str, JobFunction[..., Any]]] = {}
 """The last job that was defined with each kind. Django's test helpers look a message's job up here."""
@@ -81,7 +81,7 @@ class JobFunction(JobDefinition, Generic[P, R]):
         update_wrapper(self, function)
         super().__init__(function, kind, limits)
         self._options = options
-        self._check_call = lru_cache(64)(self._bind)
+        self._check_call = lru_cache(64)(self._check_arguments)
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         result: R = self.function(*args, **kwargs)
@@ -101,7 +101,7 @@ class JobFunction(JobDefinition, Generic[P, R]):
             TypeError: the arguments do not fit the function. The other errors are those of `relay.enqueue`.
         """
         try:
-            payload, options = self._call(args, kwargs)
+            payload, options = self._payload_and_options(args, kwargs)
             return enqueue(conn, self.kind, payload, **options)
         except Exception as error:
             self._hint_at_connection(error, conn, "enqueue")
@@ -110,7 +110,7 @@ class JobFunction(JobDefinition, Generic[P, R]):
     def aenqueue(self, conn: object, /, *args: P.args, **kwargs: P.kwargs) -> Pending[UUID | None]:
         """The form of `enqueue` for an asynchronous connection."""
         try:
-            payload, options = self._call(args, kwargs)
+            payload, options = self._payload_and_options(args, kwargs)
             return aenqueue(conn, self.kind, payload, **options)
         except Exception as error:
             self._hint_at_connection(error, conn, "aenqueue")
@@ -122,61 +122,65 @@ class JobFunction(JobDefinition, Generic[P, R]):
         Like a model's `save`, it joins the open transaction, and commits at once if there is none. To refuse that, give
         the job `require_transaction=True`.
         """
-        payload, options = self._call(args, kwargs)
+        payload, options = self._payload_and_options(args, kwargs)
         options.setdefault("require_transaction", False)
         return enqueue(django_alias(), self.kind, payload, **options)
 
     def adelay(self, /, *args: P.args, **kwargs: P.kwargs) -> Pending[UUID | None]:
         """The form of `delay` for an asynchronous view."""
-        payload, options = self._call(args, kwargs)
+        payload, options = self._payload_and_options(args, kwargs)
         return aenqueue(django_alias(), self.kind, payload, **options)
 
     def using(self, **options: Unpack[JobOptions]) -> Self:
         """Return the job with further options of `relay.enqueue`: `send_receipt.using(key="42").enqueue(conn, 42)`."""
         check_names("using", options)
         queue_of(self.queue, options)
-        changed = object.__new__(type(self))  # `copy` would return the job itself, as it does a function.
-        vars(changed).update(vars(self), _options=self._options | options)
-        return changed
+        job_copy = object.__new__(type(self))  # `copy` would return the job itself, as it does a function.
+        vars(job_copy).update(vars(self), _options=self._options | options)
+        return job_copy
 
     def prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> Job:
         """Return one call of the job, for the list that `relay.enqueue_many` takes."""
-        payload, options = self._call(args, kwargs)
-        return Job(kind=self.kind, args=payload, **_fields(options))
+        payload, options = self._payload_and_options(args, kwargs)
+        return Job(kind=self.kind, args=payload, **_message_fields(options))
 
-    def _call(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[dict[str, Any], JobOptions]:
+    def _payload_and_options(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[dict[str, Any], JobOptions]:
         """Return the payload and the options of one call."""
         self._check_call(len(args), *kwargs)
-        payload, converted = payload_of(self, dict(zip(self.signature.parameters, args, strict=False), **kwargs))
+        payload, converted_args = payload_of(self, dict(zip(self.signature.parameters, args, strict=False), **kwargs))
         options = self._options.copy()
         if self.queue is not None:
             options["sink"] = self.queue
-        given, is_deduped = options.get("headers"), options.get("dedupe_key") is not None
-        if (converted or given or is_deduped) and isinstance(given, Mapping | None):
+        caller_headers, is_deduped = options.get("headers"), options.get("dedupe_key") is not None
+        if (converted_args or caller_headers or is_deduped) and isinstance(caller_headers, Mapping | None):
             headers = {DEDUPE_SCOPE: "kind"} if is_deduped else {}
             # A job may pass its own headers on to another.
-            headers |= {name: value for name, value in (given or {}).items() if name != TYPED}
+            headers |= {name: value for name, value in (caller_headers or {}).items() if name != TYPED}
             options["headers"] = headers | (
-                {TYPED: header_of(converted, is_typed=bool(self.typed))} if converted else {}
+                {TYPED: header_of(converted_args, is_typed=bool(self.typed))} if converted_args else {}
             )
-        if declared := self.limits.declared:
-            final: object = options.get("headers") or {}  # `enqueue` refuses what is no mapping.
-            if isinstance(final, Mapping) and not is_evident(declared, options.get("sink"), options.get("key"), final):
-                options["headers"] = {**final, MARK: True}
+        if declared_options := self.limits.declared:
+            final_headers: object = options.get("headers") or {}  # `enqueue` refuses what is no mapping.
+            if isinstance(final_headers, Mapping) and not is_evident(
+                declared_options, options.get("sink"), options.get("key"), final_headers
+            ):
+                options["headers"] = {**final_headers, MARK: True}
         return payload, options
 
-    def _bind(self, by_position: int, /, *names: str) -> None:
+    def _check_arguments(self, positional_count: int, /, *names: str) -> None:
         """Raise `TypeError` unless the function takes so many arguments by position, and these by name."""
         try:
-            self.signature.bind(*[None] * by_position, **dict.fromkeys(names))
+            self.signature.bind(*[None] * positional_count, **dict.fromkeys(names))
         except TypeError as error:
             raise TypeError(f"{self.kind}(): {error}") from None
 
     def _hint_at_connection(self, error: Exception, conn: object, method: str) -> None:
         """Add the right call to an error's text, if the first argument is no connection."""
         if len(error.args) == 1 and not isinstance(error, InvalidMessage) and not _is_connection(conn):
-            right = f"{self.kind}.{method}(conn, …), or in Django {self.kind}.{method.replace('enqueue', 'delay')}(…)"
-            error.args = (f"{error.args[0]}. The connection comes first: call {right}",)
+            correct_call = (
+                f"{self.kind}.{method}(conn, …), or in Django {self.kind}.{method.replace('enqueue', 'delay')}(…)"
+            )
+            error.args = (f"{error.args[0]}. The connection comes first: call {correct_call}",)
 
     def __reduce__(self) -> str:
         return self.function.__qualname__  # By name, as a function is pickled.
@@ -238,34 +242,36 @@ def job(
         check_names("job", options)
         if not isinstance(typed, bool | None):
             raise UsageError(f"typed: expected True or False, got {typed!r}")
-        (row,) = one_row("job", Job, {"kind": name, "args": {}, **_fields(options)})
+        (row,) = one_row("job", Job, {"kind": name, "args": {}, **_message_fields(options)})
         limits = Limits(None if timeout is None else seconds_of(timeout, "timeout"), options.get("max_attempts"))
-        limits = limits._replace(declared=_declared(row, options.get("headers"), queue_of(queue, options)))
-        defined = JobFunction(function, name, limits, options)
-        defined.queue = queue_of(queue, options)
-        defined.backoff = backoff_of(backoff)
-        defined.reject_on = exceptions_of(reject_on)
-        defined.typed = typed
-        _check_function(defined)
-        _check_kind(defined)
-        imported_jobs[name] = defined
-        for text in surprises(defined, options):
+        limits = limits._replace(declared=_declared_options(row, options.get("headers"), queue_of(queue, options)))
+        definition = JobFunction(function, name, limits, options)
+        definition.queue = queue_of(queue, options)
+        definition.backoff = backoff_of(backoff)
+        definition.reject_on = exceptions_of(reject_on)
+        definition.typed = typed
+        _check_function(definition)
+        _check_kind(definition)
+        imported_jobs[name] = definition
+        for text in option_warnings(definition, options):
             warnings.warn(f"job {name}: {text}", FutureWarning, stacklevel=2)
-        return defined
+        return definition
 
     return decorate if function is None else decorate(function)
 
 
-def _declared(row: NewRow, given: Mapping[str, Any] | None, queue: str | None) -> Declared:
+def _declared_options(row: NewRow, declared_headers: Mapping[str, Any] | None, queue: str | None) -> Declared:
     """Return the options that a worker gives the job's messages, from a row that has the decorator's."""
     # The row has the current trace too, which belongs to the import.
-    headers = {name: value for name, value in json.loads(row.headers or "{}").items() if name in (given or {})}
+    headers = {
+        name: value for name, value in json.loads(row.headers or "{}").items() if name in (declared_headers or {})
+    }
     headers |= {DEDUPE_SCOPE: "kind"} if row.dedupe_key is not None else {}
     values = row._asdict() | {"queue": queue, "headers": headers}
     return {name: value for name, value in values.items() if name in OPTIONS and value not in (None, {})}
 
 
-def _fields(options: JobOptions) -> dict[str, Any]:
+def _message_fields(options: JobOptions) -> dict[str, Any]:
     return {name: value for name, value in options.items() if name != "require_transaction"}
 
 
@@ -277,24 +283,26 @@ def _is_connection(conn: object) -> bool:
     return True
 
 
-def _check_function(defined: JobDefinition) -> None:
-    if isgeneratorfunction(defined.function) or isasyncgenfunction(defined.function):
-        raise UsageError(f"job {defined.kind}: expected a function without yield: a generator would never run")
-    for one in defined.signature.parameters.values():
-        if one.kind in (Parameter.POSITIONAL_ONLY, Parameter.VAR_POSITIONAL):
-            raise UsageError(f"job {defined.kind}: expected arguments that the payload can hold by name, got {one}")
+def _check_function(definition: JobDefinition) -> None:
+    if isgeneratorfunction(definition.function) or isasyncgenfunction(definition.function):
+        raise UsageError(f"job {definition.kind}: expected a function without yield: a generator would never run")
+    for parameter in definition.signature.parameters.values():
+        if parameter.kind in (Parameter.POSITIONAL_ONLY, Parameter.VAR_POSITIONAL):
+            raise UsageError(
+                f"job {definition.kind}: expected arguments that the payload can hold by name, got {parameter}"
+            )
 
 
-def _check_kind(defined: JobDefinition) -> None:
+def _check_kind(definition: JobDefinition) -> None:
     """Refuse a second function with one kind: a worker would run the first for the messages of both."""
-    name, module = (getattr(defined.function, key, "") for key in ("__qualname__", "__module__"))
+    name, module = (getattr(definition.function, key, "") for key in ("__qualname__", "__module__"))
     file = getattr(sys.modules.get(module), "__file__", None)
     if "<locals>" in name:
         return
-    first_name, first_module, first_file = _places.setdefault(defined.kind, (name, module, file))
+    first_name, first_module, first_file = _first_definitions.setdefault(definition.kind, (name, module, file))
     # A module may be reloaded, or imported under two names, as a script is.
     if name != first_name or (module != first_module and file != first_file):
         raise UsageError(
-            f'{first_module}.{first_name} and {module}.{name} both have the kind "{defined.kind}": '
+            f'{first_module}.{first_name} and {module}.{name} both have the kind "{definition.kind}": '
             'give one of them another, with @job(kind="…")'
         )

@@ -24,37 +24,37 @@ def payload_of(job: JobDefinition, arguments: Mapping[str, Any]) -> tuple[dict[s
     Raises:
         InvalidMessage: an argument would not arrive as it is. The error names it.
     """
-    payload, converted = dict(arguments), dict[str, Any]()
+    payload, converted_args = dict(arguments), dict[str, Any]()
     for name, value in arguments.items():
-        if job.typed or (job.typed is None and not _is_left_to_json(value)):
+        if job.typed or (job.typed is None and not _needs_no_conversion(value)):
             payload[name], is_converted = _encode(job, name, value)
-            converted |= {name: value} if is_converted else {}
-    return payload, converted
+            converted_args |= {name: value} if is_converted else {}
+    return payload, converted_args
 
 
 def _encode(job: JobDefinition, name: str, value: Any) -> tuple[Any, bool]:
     try:
-        raw, is_converted = job.plan.encode(name, value)
+        json_value, is_converted = job.plan.encode(name, value)
     except Mismatch as error:
-        if job.typed or not _is_writable(value):
+        if job.typed or not _is_serializable(value):
             raise InvalidMessage(f"{job.kind}(): {error.path}: {error}") from None
         if has_other_keys(value):
             _warn(job, f"the keys in {name} arrive as text ({error.path}: {error})")
         return value, False
-    if is_converted and not job.typed and _needs_default(value) and _is_writable(value):
+    if is_converted and not job.typed and _needs_json_default(value) and _is_serializable(value):
         _warn(job, f"{name} arrives as set_json_default writes it: choose with @job(typed=True) or @job(typed=False)")
         return value, False
-    return raw, is_converted
+    return json_value, is_converted
 
 
-def _is_left_to_json(value: Any) -> bool:
+def _needs_no_conversion(value: Any) -> bool:
     try:
         return is_plain(value)
     except RecursionError:
         return True
 
 
-def _is_writable(value: Any) -> bool:
+def _is_serializable(value: Any) -> bool:
     try:
         json_text(value, "")
     except InvalidMessage:
@@ -62,7 +62,7 @@ def _is_writable(value: Any) -> bool:
     return True
 
 
-def _needs_default(value: Any) -> bool:
+def _needs_json_default(value: Any) -> bool:
     try:
         json.dumps(value)
     except (TypeError, ValueError):

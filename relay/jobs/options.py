@@ -13,26 +13,26 @@ from sinks.basics.durations import parse_duration
 from sinks.local.definition import JobBackoff, JobDefinition
 
 _SINK_NAME: Final = re.compile(r"[a-z0-9_-]{1,63}")
-_OF_A_CALL: Final = sorted({*JobFields.__optional_keys__, "require_transaction"})
-_OF_THE_JOB: Final = ("kind", "timeout", "queue", "backoff", "reject_on", "typed")
+_CALL_OPTIONS: Final = sorted({*JobFields.__optional_keys__, "require_transaction"})
+_DECORATOR_OPTIONS: Final = ("kind", "timeout", "queue", "backoff", "reject_on", "typed")
 
 
 def check_names(function: str, options: Iterable[str]) -> None:
     """Raise `TypeError` for an option that `relay.enqueue` lacks. `function` is "job" or "using"."""
     for name in options:
-        if name in _OF_THE_JOB:
+        if name in _DECORATOR_OPTIONS:
             raise TypeError(f"{function}(): {name} holds for every call of a job: write @job({name}=…)")
-        if name not in _OF_A_CALL:
-            known = [*_OF_THE_JOB, *_OF_A_CALL] if function == "job" else _OF_A_CALL
-            raise TypeError(f"{function}(): expected arguments among {', '.join(known)}, got {name}")
+        if name not in _CALL_OPTIONS:
+            known_names = [*_DECORATOR_OPTIONS, *_CALL_OPTIONS] if function == "job" else _CALL_OPTIONS
+            raise TypeError(f"{function}(): expected arguments among {', '.join(known_names)}, got {name}")
 
 
-def surprises(defined: JobDefinition, options: Mapping[str, Any]) -> Iterator[str]:
+def option_warnings(definition: JobDefinition, options: Mapping[str, Any]) -> Iterator[str]:
     """Yield a warning for each option of the decorator that is valid, and hardly does what its author means."""
-    parameters = defined.signature.parameters
+    parameters = definition.signature.parameters
     for name in ("key", "dedupe_key"):
         value = options.get(name)
-        if value is not None and any(f"{{{one}}}" in value for one in parameters):
+        if value is not None and any(f"{{{parameter}}}" in value for parameter in parameters):
             yield f"{name} is no template, so all calls have the same one: pass each call's with .using({name}=…)"
         elif value is not None and name == "dedupe_key" and parameters and options.get("on_duplicate") is None:
             yield (
@@ -67,21 +67,23 @@ def queue_of(name: object, options: Mapping[str, Any]) -> str | None:
     return str.__str__(name)
 
 
-def backoff_of(given: object) -> JobBackoff | None:
-    if given is None:
+def backoff_of(backoff: object) -> JobBackoff | None:
+    if backoff is None:
         return None
-    if not isinstance(given, Mapping) or not given or given.keys() - {"base", "max"}:
-        raise UsageError(f'backoff: expected base, max or both, as in {{"base": "10s", "max": "1h"}}, got {given!r}')
-    base_s = seconds_of(given["base"], "backoff.base") if "base" in given else None
-    max_s = seconds_of(given["max"], "backoff.max") if "max" in given else max(600.0, base_s or 0)
+    if not isinstance(backoff, Mapping) or not backoff or backoff.keys() - {"base", "max"}:
+        raise UsageError(f'backoff: expected base, max or both, as in {{"base": "10s", "max": "1h"}}, got {backoff!r}')
+    base_s = seconds_of(backoff["base"], "backoff.base") if "base" in backoff else None
+    max_s = seconds_of(backoff["max"], "backoff.max") if "max" in backoff else max(600.0, base_s or 0)
     if base_s is not None and max_s < base_s:
-        raise UsageError(f"backoff.max: expected at least base ({given['base']!r}), got {given['max']!r}")
+        raise UsageError(f"backoff.max: expected at least base ({backoff['base']!r}), got {backoff['max']!r}")
     return JobBackoff(base_s or min(1.0, max_s), max_s)
 
 
-def exceptions_of(given: object) -> tuple[type[BaseException], ...]:
-    found = tuple(given) if isinstance(given, Iterable) and not isinstance(given, str | type) else (given,)
-    for one in found:
-        if not (isinstance(one, type) and issubclass(one, BaseException)):
-            raise UsageError(f"reject_on: expected classes of exceptions, such as (ValueError, KeyError), got {one!r}")
-    return found
+def exceptions_of(reject_on: object) -> tuple[type[BaseException], ...]:
+    classes = (
+        tuple(reject_on) if isinstance(reject_on, Iterable) and not isinstance(reject_on, str | type) else (reject_on,)
+    )
+    for cls in classes:
+        if not (isinstance(cls, type) and issubclass(cls, BaseException)):
+            raise UsageError(f"reject_on: expected classes of exceptions, such as (ValueError, KeyError), got {cls!r}")
+    return classes

@@ -40,10 +40,10 @@ def reap(database: Database, floors: Mapping[str, Any] = NO_FLOORS) -> ReapedCla
         if row is None:
             return None
         token, sink, shards, counts, worker, ids = row
-        spread = zip(shards or [0], counts or [len(ids)], strict=True)
-        shard_of = [shard for shard, count in spread for _ in range(count)]
-        freed = {"token": token, "reason": REASON, "ctids": lock_ids(conn, sink, ids, shard_of)}
-        conn.execute(statement("maintenance/maintenance/reap_rows"), freed)
+        shard_counts = zip(shards or [0], counts or [len(ids)], strict=True)
+        shard_of = [shard for shard, count in shard_counts for _ in range(count)]
+        params = {"token": token, "reason": REASON, "ctids": lock_ids(conn, sink, ids, shard_of)}
+        conn.execute(statement("maintenance/maintenance/reap_rows"), params)
         conn.execute(statement("claims/settle/end_claim"), {"token": token})
     return ReapedClaim(sink, worker, len(ids))
 

@@ -36,26 +36,30 @@ class ConsumersCheckpoint:
             SinkUnavailable: the broker did not answer, or does not know one of the `consumer_groups`.
             BadOption: a local sink's `consume` does not fit the broker.
         """
-        wanted = (None, *names)
-        for name in wanted:
+        check_names = (None, *names)
+        for name in check_names:
             if name not in self._checks:
-                self._checks[name] = self._check_of_groups() if name is None else self._check_of(name)
-        return all(self._checks[name]() for name in wanted)
+                self._checks[name] = self._new_groups_check() if name is None else self._new_consumer_check(name)
+        return all(self._checks[name]() for name in check_names)
 
     def close(self) -> None:
         self._connections.close()
 
-    def _check_of_groups(self) -> Callable[[], bool]:
+    def _new_groups_check(self) -> Callable[[], bool]:
         sink = self._sink
-        return sink.checkpoint() if isinstance(sink, Consumed) and sink.consumer_groups(sink.config.options) else _yes
+        return (
+            sink.checkpoint()
+            if isinstance(sink, Consumed) and sink.consumer_groups(sink.config.options)
+            else _always_passed
+        )
 
-    def _check_of(self, name: str) -> Callable[[], bool]:
+    def _new_consumer_check(self, name: str) -> Callable[[], bool]:
         sink, consume = self._sink, self._consumers[name]
         group = consume.group or name
         subscription = Subscription(group, consume.destinations, consume.kinds, False, UNUSED_LEASE_S)
         source = self._connections.enter_context(closing(cast(Consumable, sink).source(subscription, Owner())))
         if not source.lag():
-            return _yes
+            return _always_passed
         # While other keys still go through the broker, the lag may never be 0. So a position is better, if it has one.
         if isinstance(sink, Consumed) and sink.sole_destination and {*consume.destinations} <= {sink.sole_destination}:
             options = sink.config.options.model_copy(update={"consumer_groups": (group,)})
@@ -65,5 +69,5 @@ class ConsumersCheckpoint:
         return lambda: not source.lag()
 
 
-def _yes() -> bool:
+def _always_passed() -> bool:
     return True

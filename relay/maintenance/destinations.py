@@ -67,38 +67,38 @@ class DestinationProbes(MaintenanceJob):
             self._log_waiting()
         return Result(unparked)
 
-    def refresh(self, known: Sequence[KnownDestination]) -> None:
+    def refresh(self, rows: Sequence[KnownDestination]) -> None:
         """Pass the rows of `relay.destinations` on to the workers' caches, and note whether `run` has work to do."""
         reasons: defaultdict[str, dict[str, str]] = defaultdict(dict)
         by_circuit: defaultdict[str, set[str]] = defaultdict(set)
-        for one in known:
-            if one.failures:
-                reasons[one.sink][one.name] = one.reason
-            if one.by_circuit:
-                by_circuit[one.sink].add(one.name)
+        for destination in rows:
+            if destination.failures:
+                reasons[destination.sink][destination.name] = destination.reason
+            if destination.by_circuit:
+                by_circuit[destination.sink].add(destination.name)
         for sink, destinations in self._served().items():
             destinations.refresh(reasons[sink], frozenset(by_circuit[sink]))
-        self._any_known = bool(known)
-        self._any_parked = any(not one.by_circuit for one in known)
+        self._any_known = bool(rows)
+        self._any_parked = any(not destination.by_circuit for destination in rows)
 
     def _log_waiting(self) -> None:
         served, timers = self._served(), {}
-        of_sink = Counter[str]()
-        for one in count_waiting(self.database, messages=MAX_COUNTED):
-            of_sink[one.sink] += 1
-            if of_sink[one.sink] > MOST_LOGGED:
+        count_by_sink = Counter[str]()
+        for destination in count_waiting(self.database, messages=MAX_COUNTED):
+            count_by_sink[destination.sink] += 1
+            if count_by_sink[destination.sink] > MOST_LOGGED:
                 continue
             # A worker logged the destination when it failed. The first warning here comes one count later.
-            timer = self._log_timers.get((one.sink, one.name))
-            timers[one.sink, one.name] = timer or Interval(LOG_INTERVAL_S)
-            if timer and one.sink in served and timer.fire():
+            timer = self._log_timers.get((destination.sink, destination.name))
+            timers[destination.sink, destination.name] = timer or Interval(LOG_INTERVAL_S)
+            if timer and destination.sink in served and timer.fire():
                 log.warning(
                     "messages wait for an unavailable destination",
                     code="destination_waiting",
-                    sink=one.sink,
-                    waiting=one.waiting,
-                    capped=one.waiting >= MAX_COUNTED,
-                    seconds=round(one.seconds),
-                    **served[one.sink].for_log(one.name, one.reason),
+                    sink=destination.sink,
+                    waiting=destination.waiting,
+                    capped=destination.waiting >= MAX_COUNTED,
+                    seconds=round(destination.seconds),
+                    **served[destination.sink].for_log(destination.name, destination.reason),
                 )
         self._log_timers = timers

@@ -33,15 +33,21 @@ def expire(database: Database, floors: Mapping[str, Any] = NO_FLOORS) -> Counter
         limit = {"messages": MAX_MESSAGES, **floors}
         rows = conn.execute(statement("maintenance/maintenance/lock_expired_messages"), limit, binary=True).fetchall()
         sizes_before = accumulate((size for *_, size in rows), initial=0)
-        batch = {row[0]: row for row, before in zip(rows, sizes_before, strict=False) if before < MAX_BYTES}
+        batch = {row[0]: row for row, size_before in zip(rows, sizes_before, strict=False) if size_before < MAX_BYTES}
         params = {"ctids": Ctids(batch), "wait": False}
         ctids = Ctids(ctid for (ctid,) in conn.execute(statement("admin/messages/unclaimed"), params, binary=True))
         if ctids:
             ids = [batch[ctid][1] for ctid in ctids]
-            dead = {"ids": ids, "untried": ids, "expired": ids, "reasons": [EXPIRED] * len(ids), "keep_token": None}
+            dead_params = {
+                "ids": ids,
+                "untried": ids,
+                "expired": ids,
+                "reasons": [EXPIRED] * len(ids),
+                "keep_token": None,
+            }
             conn.execute(statement("admin/messages/withdraw"), {"ctids": ctids})
-            untraced = {"tracebacks": None, "tracebacks_with_text": None}
-            conn.execute(statement("claims/settle/dead"), {**dead, **untraced, "ctids": ctids})
+            no_tracebacks = {"tracebacks": None, "tracebacks_with_text": None}
+            conn.execute(statement("claims/settle/dead"), {**dead_params, **no_tracebacks, "ctids": ctids})
     return Counter(batch[ctid][2] for ctid in ctids)
 
 

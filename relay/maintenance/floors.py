@@ -39,9 +39,9 @@ class Floors(MaintenanceJob):
         super().__init__(database)
         self._runs_left = TRAILING_RUNS
         self._connections = database.connections
-        self._forget()
+        self._reset()
 
-    def _forget(self) -> None:
+    def _reset(self) -> None:
         self.params = NO_FLOORS
         self._horizon = (0, -math.inf)
         """The last id, and the time in seconds since 1970."""
@@ -53,35 +53,35 @@ class Floors(MaintenanceJob):
         self.database.connection()
         if self._connections != self.database.connections:
             self._connections = self.database.connections
-            self._forget()
+            self._reset()
 
     def follow(self, last_id: int, now: float, *, has_work: bool) -> None:
         """Take a poll's findings. Forget the floors if the server's ids or its clock went back."""
         if last_id < self._horizon[0] or now < self._horizon[1]:
-            self._forget()
+            self._reset()
         if has_work:
             self._runs_left = TRAILING_RUNS
 
     def run(self) -> Result:
-        is_full = time.monotonic() >= self._full_scan_at
-        if self._runs_left or (is_full and not self._is_cheap):
+        is_full_scan = time.monotonic() >= self._full_scan_at
+        if self._runs_left or (is_full_scan and not self._is_cheap):
             self._runs_left = max(self._runs_left - 1, 0)
-            self._raise(is_full=is_full)
-        elif is_full:
+            self._raise_floors(is_full_scan=is_full_scan)
+        elif is_full_scan:
             self.params = NO_FLOORS
         return Result()
 
-    def _raise(self, *, is_full: bool) -> None:
+    def _raise_floors(self, *, is_full_scan: bool) -> None:
         self.connect()
         horizon = {"last_id": self._horizon[0], "last_time": self._horizon[1] - SLACK_S}
         tables = {"tables": ["relay.outbox", "relay.stuck_keys"]}
         (row,) = self.database.query(
-            statement("maintenance/floors/raise"), {**(NO_FLOORS if is_full else self.params), **horizon, **tables}
+            statement("maintenance/floors/raise"), {**(NO_FLOORS if is_full_scan else self.params), **horizon, **tables}
         )
-        floors, due_from, expiring_from, server, since, xids, seconds, last_id, now, writing = row
+        floors, due_from, expiring_from, server, since, xids, seconds, last_id, now, writers = row
         is_same_server = self.params["server"] in (None, server)
         if not is_same_server or last_id < self._horizon[0] or now < self._horizon[1]:
-            self._forget()
+            self._reset()
             return
         self.params = {
             "floors": (floors or b"{}").decode(),
@@ -91,7 +91,7 @@ class Floors(MaintenanceJob):
             "due_from": due_from,
             "expiring_from": expiring_from,
         }
-        self._horizon = self._commits.saw((last_id, now), writing) or self._horizon
-        if is_full:
+        self._horizon = self._commits.saw((last_id, now), writers) or self._horizon
+        if is_full_scan:
             self._is_cheap = seconds < CHEAP_S
             self._full_scan_at = time.monotonic() + period_s(seconds, FULL_SCAN_SHARE, longest_s=LONGEST_PAUSE_S)

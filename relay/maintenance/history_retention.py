@@ -16,16 +16,16 @@ class HistoryRetention(MaintenanceJob):
 
     name = "history_retention"
     interval_s = 60.0
-    _refusal: str | None = None
+    _last_error: str | None = None
 
     def run(self) -> Result:
         try:
             ((has_more,),) = self.database.query(statement("maintenance/maintenance/history_partitions"))
-            self._refusal = None
+            self._last_error = None
         except ActionRequired as error:
-            if str(error) != self._refusal:
-                self._refusal = str(error)
-                self.log_failure(self._refusal)
+            if str(error) != self._last_error:
+                self._last_error = str(error)
+                self.log_failure(self._last_error)
             # An event trigger may refuse the DDL for days, and payloads must not be kept for that long.
             ((has_more,),) = self.database.query(statement("maintenance/history/prune"))
         return Result(next_run_s=BACKLOG_INTERVAL_S if has_more else None)

@@ -36,14 +36,14 @@ class HoldRelease(MaintenanceJob):
 
     def __init__(self, database: Database) -> None:
         super().__init__(database)
-        self._holds_before = 0
+        self._previous_hold_count = 0
 
     def run(self) -> Result:
         holds = ended_holds(self.database)
         # A random choice, so that holds whose rows are locked do not keep the others waiting.
         released = sum(release_hold(self.database, hold) for hold in random.sample(holds, min(len(holds), MAX_HOLDS)))
-        has_more = len(holds) > MAX_HOLDS and len(holds) != self._holds_before
-        self._holds_before = len(holds)
+        has_more = len(holds) > MAX_HOLDS and len(holds) != self._previous_hold_count
+        self._previous_hold_count = len(holds)
         return Result(released, next_run_s=0 if released or has_more else None)
 
     def log_failure(self, reason: str) -> None:

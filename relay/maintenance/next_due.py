@@ -40,10 +40,10 @@ class NextDue(MaintenanceJob):
         floors: Callable[[], Mapping[str, Any]] = lambda: NO_FLOORS,
     ) -> None:
         super().__init__(database)
-        self._known = known
+        self._polled_row = known
         self._probes = probes
         self._floors = floors
-        self._from_floor = Interval(FROM_FLOOR_INTERVAL_S)
+        self._floor_search_timer = Interval(FROM_FLOOR_INTERVAL_S)
         self.seconds: float | None = None
         """Seconds until the next scheduled message, tick, retry or probe is due; negative if one is overdue. None if
         nothing is due soon, or the run failed.
@@ -56,14 +56,14 @@ class NextDue(MaintenanceJob):
     def run(self) -> Result:
         floor = self._floors()["due_from"]
         start, self.seconds, self.may_be_due, self.due_from = self.due_from - LOOK_BACK_S, None, True, floor
-        if (row := self._known()) is not None:
-            self._from_floor.restart()
+        if (row := self._polled_row()) is not None:
+            self._floor_search_timer.restart()
         else:
-            start = floor if self._from_floor.fire() else start
+            start = floor if self._floor_search_timer.fire() else start
             (row,) = self.database.query(
                 statement("maintenance/maintenance/next_due"), {**self._floors(), "due_from": start}
             )
         seconds, destinations, self.due_from = row
         self.seconds, self.may_be_due = seconds, seconds is not None and seconds <= 0
-        self._probes.refresh([KnownDestination(*one) for one in json.loads(destinations or "[]")])
+        self._probes.refresh([KnownDestination(*fields) for fields in json.loads(destinations or "[]")])
         return Result()

@@ -11,7 +11,7 @@ from relay.maintenance.next_due import NextDue
 
 MAX_MESSAGES = 1000
 """The most messages that one run promotes in the order of their `run_at`."""
-EACH_SINK = 200
+EXTRA_MESSAGES_PER_SINK = 200
 """If there are more than those: the further messages that it promotes of each sink, so that none waits for another."""
 
 
@@ -35,6 +35,7 @@ class Promoter(MaintenanceJob):
         if promoted < MAX_MESSAGES:
             return Result(promoted)
         promoted += self.database.run(
-            statement("maintenance/maintenance/promote_each_sink"), {"each": EACH_SINK, "due_from": due_from}
+            statement("maintenance/maintenance/promote_each_sink"),
+            {"each": EXTRA_MESSAGES_PER_SINK, "due_from": due_from},
         )
         return Result(promoted, next_run_s=0)

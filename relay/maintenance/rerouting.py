@@ -49,22 +49,22 @@ class Rerouting(MaintenanceJob):
 
     def __init__(self, database: Database) -> None:
         super().__init__(database)
-        self._after = 0
-        self._newest: int | None = None
-        self._hurries = self._has_warned = False
+        self._after_id = 0
+        self._newest_id: int | None = None
+        self._skips_pauses = self._has_warned = False
 
     def run(self) -> Result:
-        page = route_page(self.database, self._after)
-        if not self._after:
+        page = route_page(self.database, self._after_id)
+        if not self._after_id:
             if not self._has_warned:
                 page.warn_of_unmatched()
             self._has_warned = page.unmatched > 0
         # A message whose dedupe_key is taken keeps its route and stays, so each id is news only once.
-        has_news = page.routed > 0 or page.newest not in (None, self._newest)
-        self._after, self._newest = page.next_after, page.newest
+        has_new_match = page.routed > 0 or page.newest not in (None, self._newest_id)
+        self._after_id, self._newest_id = page.next_after, page.newest
         # Locks are usually those of another relay that does the same work.
-        self._hurries = (has_news or (self._hurries and self._after > 0)) and not page.locked
-        return Result(page.routed, next_run_s=0 if self._hurries else self.interval_s * random.uniform(0.8, 1.2))
+        self._skips_pauses = (has_new_match or (self._skips_pauses and self._after_id > 0)) and not page.locked
+        return Result(page.routed, next_run_s=0 if self._skips_pauses else self.interval_s * random.uniform(0.8, 1.2))
 
 
 def route_page(database: Database, after: int) -> Page:
@@ -94,11 +94,11 @@ def route_again(database: Database, rows: Sequence[tuple[Any, ...]], *, seconds:
 def _route(database: Database, rows: Sequence[tuple[Any, ...]], seconds: float) -> tuple[int, int]:
     """Return the number of routed messages, and the number of those that met no lock."""
     # Those without dedupe_key first: a conflict on another message's key must not delay them.
-    parts = [[place for place, deduped in rows if deduped is with_key] for with_key in (False, True)]
-    pieces = [piece for part in parts for piece in in_pieces(database, _write_anew, part, seconds=seconds)]
+    parts = [[ctid for ctid, has_key in rows if has_key is with_key] for with_key in (False, True)]
+    pieces = [piece for part in parts for piece in in_pieces(database, _reinsert, part, seconds=seconds)]
     return sum(routed for routed, _ in pieces), sum(tried for _, tried in pieces)
 
 
-def _write_anew(conn: Connection[Any], ctids: list[str]) -> tuple[int, int]:
+def _reinsert(conn: Connection[Any], ctids: list[str]) -> tuple[int, int]:
     routed = conn.execute(statement("admin/rerouting/reroute"), {"ctids": ctids, "sink": UNROUTED, "to_sink": None})
     return routed.rowcount, len(ctids)

@@ -46,22 +46,30 @@ class RewindWatch(MaintenanceJob):
 
     def run(self) -> Result:
         # Copied first: a settle that comes after the statement below may be on a later server.
-        settles = [(of_sink, *entry) for of_sink in self._last_settles() for entry in of_sink.copy().items()]
+        settles = [
+            (sink_settles, *entry) for sink_settles in self._last_settles() for entry in sink_settles.copy().items()
+        ]
         with self.database.transaction() as conn:
-            ((found, written, server),) = conn.execute(statement("maintenance/rewinds/witness"), self._worker)
+            ((stored_witness, new_witness, server),) = conn.execute(
+                statement("maintenance/rewinds/witness"), self._worker
+            )
             if self._witness is None:
                 conn.execute(statement("maintenance/rewinds/delete_old_witnesses"))
-            elsewhere = [at for _, started, at in settles if started != server]
-            is_witness_lost = self._witness is not None and (found is None or found < self._witness)
-            replayed = _last_replayed(conn) if elsewhere or is_witness_lost else None
-            if is_witness_lost or (replayed is not None and replayed < max(elsewhere)):
-                known_until = max([*elsewhere, self._witness or 0.0])
-                kept = [at for at in (found, replayed) if at is not None and at < known_until]
-                self._report(conn, max(kept, default=None), known_until)
-        self._witness = written
-        for of_sink, started, _ in settles:
-            if started != server:
-                of_sink.pop(started, None)
+            earlier_settles = [timestamp for _, settle_server, timestamp in settles if settle_server != server]
+            is_witness_lost = self._witness is not None and (stored_witness is None or stored_witness < self._witness)
+            replayed_at = _last_replayed(conn) if earlier_settles or is_witness_lost else None
+            if is_witness_lost or (replayed_at is not None and replayed_at < max(earlier_settles)):
+                known_until = max([*earlier_settles, self._witness or 0.0])
+                surviving_times = [
+                    timestamp
+                    for timestamp in (stored_witness, replayed_at)
+                    if timestamp is not None and timestamp < known_until
+                ]
+                self._report(conn, max(surviving_times, default=None), known_until)
+        self._witness = new_witness
+        for sink_settles, settle_server, _ in settles:
+            if settle_server != server:
+                sink_settles.pop(settle_server, None)
         return Result()
 
     def _report(self, conn: psycopg.Connection[Any], kept_until: float | None, known_until: float) -> None:
@@ -70,8 +78,8 @@ class RewindWatch(MaintenanceJob):
             "the database went back in time: messages may arrive twice, and delivered ones may have lost their commit",
             code="database_rewound",
             **{
-                name: at and datetime.fromtimestamp(at, UTC).isoformat(timespec="milliseconds")
-                for name, at in times.items()
+                name: timestamp and datetime.fromtimestamp(timestamp, UTC).isoformat(timespec="milliseconds")
+                for name, timestamp in times.items()
             },
         )
         conn.execute(statement("maintenance/rewinds/record"), self._worker | times)
@@ -85,6 +93,6 @@ def _last_replayed(conn: psycopg.Connection[Any]) -> float | None:
         psycopg.errors.ObjectNotInPrerequisiteState,
     )
     with suppress(*refusals), conn.transaction():
-        ((at,),) = conn.execute(statement("maintenance/rewinds/last_replayed"))
-        return None if at is None else float(at)
+        ((timestamp,),) = conn.execute(statement("maintenance/rewinds/last_replayed"))
+        return None if timestamp is None else float(timestamp)
     return None

@@ -29,7 +29,7 @@ MAX_KEYS = 10_000
 """The most keys that one run releases, for each switch."""
 
 _FAILURES = (SinkUnavailable, RelayError, BadOption)
-_Sent = tuple[int, str, list[int]]
+_SentBuckets = tuple[int, str, list[int]]
 """A switch's id, its new sink, and the buckets that wait only for consumers."""
 
 
@@ -38,8 +38,8 @@ def advance(database: Database) -> int:
     the switch once none is left. Return the number of keys.
     """
     released = 0
-    for (number,) in database.query(statement("maintenance/sink_switches/list")):
-        params = {"id": number, "messages": MAX_MESSAGES, "keys": MAX_KEYS}
+    for (switch_id,) in database.query(statement("maintenance/sink_switches/list")):
+        params = {"id": switch_id, "messages": MAX_MESSAGES, "keys": MAX_KEYS}
         ((unsent,),) = database.query(statement("maintenance/sink_switches/unsent"), params)
         database.run(statement("maintenance/sink_switches/advance"), {**params, "unsent": unsent, "consumed": []})
         released += database.run(statement("maintenance/sink_switches/release"), params)
@@ -69,7 +69,9 @@ def follow_consumers(database: Database, settings: SinkSettings, wait: Callable[
     with closing(database):
         while not wait(POLL_INTERVAL_S):
             try:
-                if (sent := _sent(database, settings)) and not _finish(database, settings, sink, sent, wait):
+                if (switches := _sent_buckets(database, settings)) and not _finish_buckets(
+                    database, settings, sink, switches, wait
+                ):
                     return
             except _FAILURES as error:
                 _log_failure(settings, error)
@@ -78,45 +80,49 @@ def follow_consumers(database: Database, settings: SinkSettings, wait: Callable[
 
 def look_at_consumers(database: Database, settings: SinkSettings) -> bool:
     """Do once what `follow_consumers` does, without waiting. Return whether buckets have been finished."""
-    if not (sent := _sent(database, settings)):
+    if not (switches := _sent_buckets(database, settings)):
         return False
     try:
-        _finish(database, settings, settings.sink_class(settings.config), sent, lambda _: True)
+        _finish_buckets(database, settings, settings.sink_class(settings.config), switches, lambda _: True)
     except _FAILURES as error:
         _log_failure(settings, error)
-    return _sent(database, settings) != sent
+    return _sent_buckets(database, settings) != switches
 
 
-def _sent(database: Database, settings: SinkSettings) -> list[_Sent]:
+def _sent_buckets(database: Database, settings: SinkSettings) -> list[_SentBuckets]:
     return database.query(statement("maintenance/sink_switches/sent"), {"sink": settings.name})
 
 
-def _finish(
-    database: Database, settings: SinkSettings, sink: Sink, sent: Sequence[_Sent], wait: Callable[[float], bool]
+def _finish_buckets(
+    database: Database,
+    settings: SinkSettings,
+    sink: Sink,
+    switches: Sequence[_SentBuckets],
+    wait: Callable[[float], bool],
 ) -> bool:
-    """Mark the `sent` buckets as finished, once the consumers have read all that the broker holds now, except those
+    """Mark the `switches` buckets as finished, once the consumers have read all that the broker holds now, except those
     with a job that still runs or waits in a consumer's sink. Return False if the thread must stop.
     """
     consumers = settings.ordered_consumers
     with closing(ConsumersCheckpoint(sink, consumers)) as checkpoint:
         while True:
-            behind = []
-            for number, new_sink, buckets in sent:
+            waiting_switches = []
+            for switch_id, new_sink, buckets in switches:
                 # A consumer that gets the keys orders them by id. The other consumers never see their next messages.
-                awaited = [new_sink] if new_sink in consumers else list(consumers)
-                if not checkpoint.is_passed_by(awaited):
-                    behind.append((number, new_sink, buckets))
+                awaited_consumers = [new_sink] if new_sink in consumers else list(consumers)
+                if not checkpoint.is_passed_by(awaited_consumers):
+                    waiting_switches.append((switch_id, new_sink, buckets))
                     continue
                 # A consumer stores a job before it acknowledges it, so none is missed here.
                 finished = set(buckets)
-                for name in set(awaited) - {new_sink}:
-                    params = {"id": number, "sink": name, "messages": MAX_MESSAGES}
+                for name in set(awaited_consumers) - {new_sink}:
+                    params = {"id": switch_id, "sink": name, "messages": MAX_MESSAGES}
                     finished.difference_update(
                         database.query(statement("maintenance/sink_switches/unrun"), params)[0][0]
                     )
-                params = {"id": number, "unsent": None, "consumed": sorted(finished)}
+                params = {"id": switch_id, "unsent": None, "consumed": sorted(finished)}
                 database.run(statement("maintenance/sink_switches/advance"), params)
-            if not (sent := behind):
+            if not (switches := waiting_switches):
                 return True
             if wait(POLL_INTERVAL_S):
                 return False

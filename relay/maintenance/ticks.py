@@ -91,20 +91,24 @@ class Ticks(MaintenanceJob):
         """Write the schedule's due ticks, unless another relay does. Return the number of messages."""
         timetable = Timetable(schedule.cron, schedule.timezone)
         ticks = due_ticks(timetable, schedule.tick, schedule.now)
-        local = [(tick == schedule.tick and schedule.local) or timetable.local(tick) for tick in ticks]
+        local_times = [(tick == schedule.tick and schedule.local) or timetable.local(tick) for tick in ticks]
         # By this host's rules for the zone, the tick that it writes may still lie ahead.
-        following = timetable.next_after(max(schedule.now, timetable.own_time(schedule.tick, schedule.local)))
-        position = {"last_tick": ticks[-1], "next_tick": following, "next_local": timetable.local(following)}
+        next_tick = timetable.next_after(max(schedule.now, timetable.own_time(schedule.tick, schedule.local)))
+        position = {"last_tick": ticks[-1], "next_tick": next_tick, "next_local": timetable.local(next_tick)}
         rows = self.database.query(
-            statement("admin/schedules/write_ticks"), schedule._asdict() | position | {"ticks": local}
+            statement("admin/schedules/write_ticks"), schedule._asdict() | position | {"ticks": local_times}
         )
         if not rows:
             return 0
         if ticks[0] > schedule.tick:
             since = timetable.local(schedule.tick)
-            log.warning("ticks were missed", code="ticks_missed", schedule=schedule.name, since=since, before=local[0])
+            log.warning(
+                "ticks were missed", code="ticks_missed", schedule=schedule.name, since=since, before=local_times[0]
+            )
         written: int = rows[0][0]
-        log.info("schedule ticked", code="schedule_ticked", schedule=schedule.name, tick=local[-1], written=written)
+        log.info(
+            "schedule ticked", code="schedule_ticked", schedule=schedule.name, tick=local_times[-1], written=written
+        )
         return written
 
     def _set_back(self, name: str, cron: str, timezone: str, tick_s: float, last_s: float | None, now_s: float) -> None:

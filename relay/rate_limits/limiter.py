@@ -54,16 +54,16 @@ class Limiter:
         """The limit that blocks this worker (`rate` or `window`), and when its wait was last recorded."""
         self._log_timer = Interval(LOG_INTERVAL_S)
 
-    def allowance(self, wanted: int) -> Allowance:
-        """Return how many of `wanted` messages the rate and window allow now. Reserves nothing; `take` does. Also
+    def allowance(self, max_messages: int) -> Allowance:
+        """Return how many of `max_messages` messages the rate and window allow now. Reserves nothing; `take` does. Also
         applies a slow-down that `failed` has noted, and records waiting in the metrics and the log."""
         self._slow_down()
         state = ensure_limit_state(self._database, self._settings.name)
         if state is None:
             return Allowance(0, wait=READ_EVERY_S)
-        allowance = self._by_window(state, wanted)
+        allowance = self._window_allowance(state, max_messages)
         if allowance.messages and self._settings.rate is not None:
-            allowance = self._by_rate(state, allowance.messages, self._settings.rate)
+            allowance = self._rate_allowance(state, allowance.messages, self._settings.rate)
         self._record_wait(allowance)
         return allowance
 
@@ -103,29 +103,29 @@ class Limiter:
                     log.info("sink is throttled: rate halved", code="sink_slowed", sink=sink, rate=format_rate(speed))
         self._throttled = None
 
-    def _by_window(self, state: LimitState, wanted: int) -> Allowance:
-        window, answered = self._settings.window, state.answered_seconds
+    def _window_allowance(self, state: LimitState, max_messages: int) -> Allowance:
+        window, poll_age_s = self._settings.window, state.answered_seconds
         if not window:
-            return Allowance(wanted)
-        if answered is None or answered > valid_for(self._settings):
+            return Allowance(max_messages)
+        if poll_age_s is None or poll_age_s > valid_for(self._settings):
             state = state._replace(state="unread")
-        room = state.room(window.depth)
-        if room != 0:
-            return Allowance(min(wanted, room or wanted))
+        capacity = state.room(window.depth)
+        if capacity != 0:
+            return Allowance(min(max_messages, capacity or max_messages))
         # Until just after the next read. Workers that came at the same moment would claim the same room.
-        wait = -(answered or 0.0) % READ_EVERY_S + random.uniform(0.02, 0.2)
+        wait = -(poll_age_s or 0.0) % READ_EVERY_S + random.uniform(0.02, 0.2)
         return Allowance(0, "window", state.window_reason, wait)
 
-    def _by_rate(self, state: LimitState, wanted: int, rate: float) -> Allowance:
+    def _rate_allowance(self, state: LimitState, max_messages: int, rate: float) -> Allowance:
         speed = min(state.slowed_to or rate, rate)
         self._metrics.rate.labels(self._settings.name).set(speed)
         burst = max(self._burst * (speed / rate), 1.0)
         tokens = min(state.tokens + speed * state.tokens_seconds, burst)
         # Not the whole burst: a full bucket gains nothing while the worker wakes up.
-        enough = math.ceil(min(wanted, speed * TOKEN_BATCH_S, burst / 2))
-        if tokens >= enough:
-            return Allowance(min(wanted, int(tokens)))
-        wait = (enough - tokens) / speed * random.uniform(1.0, 1.2)
+        min_tokens = math.ceil(min(max_messages, speed * TOKEN_BATCH_S, burst / 2))
+        if tokens >= min_tokens:
+            return Allowance(min(max_messages, int(tokens)))
+        wait = (min_tokens - tokens) / speed * random.uniform(1.0, 1.2)
         return Allowance(0, "rate", state.rate_reason(rate), min(max(wait, 0.001), 1.0))
 
     def _record_wait(self, allowance: Allowance) -> None:

@@ -83,15 +83,19 @@ class LimitState(NamedTuple):
 
     def facts(self) -> dict[str, Any]:
         """Return the rate and window fields of `relay status --json`."""
-        read = {"depth": self.depth, "depth_limit": self.depth_limit, "age_seconds": self.age, "memory": self.memory}
-        window = {"state": self.state, **read, "failure": self.failure, "failed_seconds": self.failed_seconds}
+        load = {"depth": self.depth, "depth_limit": self.depth_limit, "age_seconds": self.age, "memory": self.memory}
+        window = {"state": self.state, **load, "failure": self.failure, "failed_seconds": self.failed_seconds}
         return {"rate": self.rate, "slowed_to": self.slowed_to, "window": window if self.has_window else None}
 
     @property
     def waits(self) -> str | None:
         """The reason why the rate or window slows the sink down now; None if neither does. Needs no configuration."""
         # Each poll frees a little room that is used a moment later, so a half-full window already counts as the limit.
-        if self.has_window and (room := self.room(self.depth_limit)) is not None and 2 * room < (self.depth_limit or 1):
+        if (
+            self.has_window
+            and (capacity := self.room(self.depth_limit)) is not None
+            and 2 * capacity < (self.depth_limit or 1)
+        ):
             return self.window_reason
         if self.rate is not None:
             speed = self.slowed_to or self.rate
@@ -111,7 +115,7 @@ def read_limit_states(database: Database, sinks: Sequence[str]) -> dict[str, Lim
 def ensure_limit_state(database: Database, sink: str) -> LimitState | None:
     """Return a sink's rate and window state, creating its row of `relay.paces` if needed; None if the sink is not in
     `relay.sinks`. Raises as `Database.query` does."""
-    if found := read_limit_states(database, [sink]):
-        return found[sink]
+    if states := read_limit_states(database, [sink]):
+        return states[sink]
     database.run(statement("rate_limits/rate_limits/begin"), {"sink": sink})
     return read_limit_states(database, [sink]).get(sink)

@@ -72,15 +72,15 @@ class WindowPoller:
         """Unless another relay just did, poll the broker, store its load or the failure in `relay.paces`, and call
         `wake`. In either case, update the window's gauges and log its changes. Raises as `Database.query` does."""
         sink = self._settings.name
-        before = ensure_limit_state(self._database, sink)
+        previous_state = ensure_limit_state(self._database, sink)
         # A little early, or timer jitter would make a relay skip every other poll.
         params = {"sink": sink, "every": 0.9 * READ_EVERY_S, **self._floors()}
-        elected = self._database.query(statement("rate_limits/rate_limits/begin_read"), params)
-        if elected:
-            self._read(elected[0][0])
-        if now := ensure_limit_state(self._database, sink) if elected else before:
-            self._report(now)
-        if elected:
+        election_rows = self._database.query(statement("rate_limits/rate_limits/begin_read"), params)
+        if election_rows:
+            self._read(election_rows[0][0])
+        if state := ensure_limit_state(self._database, sink) if election_rows else previous_state:
+            self._report(state)
+        if election_rows:
             self._wake()
 
     def close(self) -> None:
@@ -94,10 +94,10 @@ class WindowPoller:
             load = self._load()
         except Exception as error:  # noqa: BLE001 - a sink may raise anything
             self._close_sink()
-            failed = {"failure": sanitize(describe_error(error)), "valid": valid_for(self._settings)}
+            failure_params = {"failure": sanitize(describe_error(error)), "valid": valid_for(self._settings)}
             self._database.run(
                 statement("rate_limits/rate_limits/fail_read"),
-                {"sink": sink, "open_after": window.open_after, **failed},
+                {"sink": sink, "open_after": window.open_after, **failure_params},
             )
             return
         limits = {"depth_limit": window.depth, "age_limit": window.age, "memory_limit": window.memory}
@@ -107,29 +107,29 @@ class WindowPoller:
         )
 
     def _load(self) -> Load:
-        wanted = self._settings.window.wanted
-        load = self._sink.load(wanted) if isinstance(self._sink, Measured) else Load()
-        if (wanted.depth and load.depth is None) or (wanted.memory and load.memory is None):
-            raise SinkUnavailable(f"expected the sink to report {wanted}, got {load}", unknown=False)
+        measures = self._settings.window.wanted
+        load = self._sink.load(measures) if isinstance(self._sink, Measured) else Load()
+        if (measures.depth and load.depth is None) or (measures.memory and load.memory is None):
+            raise SinkUnavailable(f"expected the sink to report {measures}, got {load}", unknown=False)
         return load
 
     def _close_sink(self) -> None:
         with suppress(Exception):
             self._sink.close()
 
-    def _report(self, now: LimitState) -> None:
-        """Set the window's gauges from `now`, and log when polls begin to fail, when that opens the window, and when
+    def _report(self, state: LimitState) -> None:
+        """Set the window's gauges from `state`, and log when polls begin to fail, when that opens the window, and when
         they work again. Every relay does this, whichever of them polled."""
-        last, self._last = self._last, now
-        blind = now.state == "blind"
-        read = {} if now.failure else {"depth": now.depth, "age": now.age, "memory": now.memory}
-        self._metrics.window(now.sink, {**read, "blind": blind})
-        if now.failure is None:
-            if last is not None and last.failure is not None:
-                log.info("window has a signal again", code="window_signal_recovered", sink=now.sink)
-        elif blind and (last is None or last.state != "blind"):
+        previous_state, self._last = self._last, state
+        blind = state.state == "blind"
+        load = {} if state.failure else {"depth": state.depth, "age": state.age, "memory": state.memory}
+        self._metrics.window(state.sink, {**load, "blind": blind})
+        if state.failure is None:
+            if previous_state is not None and previous_state.failure is not None:
+                log.info("window has a signal again", code="window_signal_recovered", sink=state.sink)
+        elif blind and (previous_state is None or previous_state.state != "blind"):
             log.warning(
-                "window opened: no signal for too long", code="window_opened", sink=now.sink, reason=now.failure
+                "window opened: no signal for too long", code="window_opened", sink=state.sink, reason=state.failure
             )
-        elif last is None or last.failure is None:
-            log.warning("window has no signal", code="window_signal_lost", sink=now.sink, reason=now.failure)
+        elif previous_state is None or previous_state.failure is None:
+            log.warning("window has no signal", code="window_signal_lost", sink=state.sink, reason=state.failure)

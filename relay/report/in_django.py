@@ -13,8 +13,8 @@ from relay.celery.databases import uses_django
 from relay.celery.joined import DjangoTasks, is_in_transaction
 from relay.celery.sends import Send
 from relay.celery.transactions import awaiting_line, bound, tasks_of
-from relay.report.lines import Sent, harmless
-from relay.report.sites import SENDING, Site, call_site, call_stack, callers, is_sent_by_celery, module_of
+from relay.report.lines import ObservedSend, log_errors
+from relay.report.sites import SEND_METHODS, Site, call_site, call_stack, callers, is_sent_by_celery, module_of
 from relay.write.django_threads import orm_thread, track_connections
 
 running_callback: Final[ContextVar[_Callback | None]] = ContextVar("outbox_running_callback", default=None)
@@ -34,7 +34,7 @@ def install() -> None:
 
     @wraps(register)
     def on_commit(conn: Any, func: Any, *args: Any, **kwargs: Any) -> Any:
-        with harmless():
+        with log_errors():
             func = _Callback(conn, func) if callable(func) else func
         return register(conn, func, *args, **kwargs)
 
@@ -59,7 +59,7 @@ def as_in_worker() -> Iterator[None]:
         _callers_blocks.reset(blocks)
 
 
-def judge(sent: Sent, alias: str) -> None:
+def classify(send: ObservedSend, alias: str) -> None:
     """Record a send, now or when its transaction ends. `alias` names the database of the outbox."""
     from django.db import connections
 
@@ -68,17 +68,17 @@ def judge(sent: Sent, alias: str) -> None:
         return
     if callback and callback.follows_commit:
         # A transaction inside the callback does not help: a crash can come before it.
-        sent.record("after_commit", "callback", callback.registered_at)
+        send.record("after_commit", "callback", callback.registered_at)
     elif isinstance(tasks := tasks_of(conn), DjangoTasks) and tasks.follows_commit():
-        sent.record("after_commit")
+        send.record("after_commit")
     elif _has_transaction(conn):
-        _at_end(conn, lambda committed: sent.record("in_transaction" if committed else "rolled_back"))
+        _at_transaction_end(conn, lambda committed: send.record("in_transaction" if committed else "rolled_back"))
     elif any(map(_has_transaction, _connections())):
-        sent.record("no_transaction", "other_database")
+        send.record("no_transaction", "other_database")
     elif callback:
-        sent.record("no_transaction", "callback_at_once", callback.registered_at)
+        send.record("no_transaction", "callback_at_once", callback.registered_at)
     else:
-        sent.record("no_transaction")
+        send.record("no_transaction")
 
 
 def with_registration(stack: tuple[Site, ...]) -> tuple[Site, ...]:
@@ -96,21 +96,21 @@ class _Callback:
         self.stack: tuple[Site, ...] = with_registration(call_stack())
         self.registered_at = call_site(with_overrides=True)
         self.follows_commit: bool = _has_transaction(conn) or bool(outer and outer.follows_commit)
-        self.is_celerys = is_sent_by_celery()
+        self.is_from_celery = is_sent_by_celery()
         self.is_recorded = self._has_run = False
         method = getattr(function, "func", function)
         task = getattr(method, "__self__", None)
-        self._sent = Sent(str(getattr(task, "name", "unknown")), self.stack)
+        self._sent = ObservedSend(str(getattr(task, "name", "unknown")), self.stack)
         if _would_join(task, function) and not (outer and outer.follows_commit):
             self.is_recorded = True
             if self.follows_commit:  # After a rollback, plain Celery does not send it either.
-                _at_end(conn, lambda committed: self._sent.record("in_transaction") if committed else None)
+                _at_transaction_end(conn, lambda committed: self._sent.record("in_transaction") if committed else None)
             else:
                 self._sent.record("no_transaction")
         elif any(block._from_testcase for block in conn.atomic_blocks):
             names = {getattr(method, "__name__", ""), *getattr(getattr(method, "__code__", None), "co_names", ())}
-            if names & SENDING:
-                _at_end(conn, self._at_end_of_test)
+            if names & SEND_METHODS:
+                _at_transaction_end(conn, self._at_end_of_test)
 
     def __call__(self) -> Any:
         self._has_run = True
@@ -141,7 +141,7 @@ class _Callback:
 
 def _would_join(task: Any, function: Any) -> bool:
     """Return whether a callback comes from a `delay_on_commit` that the outbox would write in the transaction."""
-    caller = next((one for one in map(module_of, callers()) if not one.startswith(("relay.", "django."))), None)
+    caller = next((name for name in map(module_of, callers()) if not name.startswith(("relay.", "django."))), None)
     if caller != "celery.contrib.django.task" or task is None or not isinstance(task, task.app.Task):
         return False
     opts_out = function.keywords.get("outbox", getattr(task, "outbox", None)) is False
@@ -156,18 +156,18 @@ def _connections() -> list[Any]:
     return list(connections.all(initialized_only=True))
 
 
-def _foreign_blocks(conn: Any) -> int:
+def _test_only_depth(conn: Any) -> int:
     """Return the number of outer atomic blocks that production would not have: a test's, or an eager caller's."""
-    of_tests = [depth for depth, block in enumerate(conn.atomic_blocks, 1) if block._from_testcase]
-    return max([(_callers_blocks.get() or {}).get(conn, 0), *of_tests])
+    test_depths = [depth for depth, block in enumerate(conn.atomic_blocks, 1) if block._from_testcase]
+    return max([(_callers_blocks.get() or {}).get(conn, 0), *test_depths])
 
 
 def _has_transaction(conn: Any) -> bool:
-    return len(conn.atomic_blocks) > foreign if (foreign := _foreign_blocks(conn)) else is_in_transaction(conn)
+    return len(conn.atomic_blocks) > outer_depth if (outer_depth := _test_only_depth(conn)) else is_in_transaction(conn)
 
 
-def _at_end(conn: Any, then: Callable[[bool], object]) -> None:
-    """Call `then` with True if the application's transaction commits, and with False if it rolls back."""
-    foreign = _foreign_blocks(conn)
+def _at_transaction_end(conn: Any, on_end: Callable[[bool], object]) -> None:
+    """Call `on_end` with True if the application's transaction commits, and with False if it rolls back."""
+    outer_depth = _test_only_depth(conn)
     # If only the rollback of a foreign block drops the task, the application's own blocks have succeeded.
-    tasks_of(conn).add([Send(lambda ending: then(ending == "committed" or len(conn.atomic_blocks) < foreign))])
+    tasks_of(conn).add([Send(lambda outcome: on_end(outcome == "committed" or len(conn.atomic_blocks) < outer_depth))])

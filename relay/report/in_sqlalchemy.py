@@ -19,7 +19,7 @@ from relay.celery.joined import PsycopgTasks, Tasks
 from relay.celery.sends import Send
 from relay.celery.transactions import _binding, bound
 from relay.celery.waiting import CHANGE
-from relay.report.lines import Sent
+from relay.report.lines import ObservedSend
 
 _last_step: Final[ContextVar[str | None]] = ContextVar("outbox_last_step", default=None)
 """What this request, task or test has last done to its data: "change", "commit" or nothing."""
@@ -67,7 +67,7 @@ def as_in_worker() -> Iterator[None]:
             token.var.reset(token)
 
 
-def own_binding() -> Any:
+def effective_binding() -> Any:
     """Return the session or connection that `bind` has bound, or None.
 
     Inside an eager task, a binding of the task's caller does not count. In production a worker runs the task, and has
@@ -76,7 +76,7 @@ def own_binding() -> Any:
     return None if _binding.get() is _callers_binding.get() else bound()
 
 
-def judge(sent: Sent, tasks: Tasks | None) -> None:
+def classify(send: ObservedSend, tasks: Tasks | None) -> None:
     """Record the outcome of a send in the report, at once or when the transaction of the send ends.
 
     `tasks` is the object that tracks the transaction of the bound session or connection. It is None if nothing is
@@ -85,24 +85,24 @@ def judge(sent: Sent, tasks: Tasks | None) -> None:
     step = "change" if _has_unflushed_changes() else _last_step.get()
     # SQLAlchemy's events tell nothing of a connection of psycopg.
     follows_commit = tasks.committed if tasks and type(tasks) in (Tasks, PsycopgTasks) else step == "commit"
-    alone = "after_commit" if follows_commit else "no_transaction"
+    standalone_outcome = "after_commit" if follows_commit else "no_transaction"
     if tasks is None:
-        sent.record(alone, "unbound" if step else None)
+        send.record(standalone_outcome, "unbound" if step else None)
     elif not tasks.is_open():
-        sent.record(alone)
+        send.record(standalone_outcome)
     # The base class `Tasks` serves psycopg2, which does not tell us whether a transaction commits or rolls back. So the
     # outcome is recorded at once.
     elif type(tasks) is Tasks:
-        sent.record("in_transaction")
+        send.record("in_transaction")
     else:
 
-        def on_end(ending: str) -> None:
+        def on_end(outcome: str) -> None:
             # The task may follow one commit, and join a second transaction that changes nothing, such as the one that
             # ends each request. The task is then not atomic with the data of the first commit, so it is reported as
             # sent outside a transaction.
             is_empty = step == "commit" and _changes.get() == changes
-            committed = alone if is_empty else "in_transaction"
-            sent.record({"committed": committed, "dropped": "rolled_back"}.get(ending, alone))
+            commit_outcome = standalone_outcome if is_empty else "in_transaction"
+            send.record({"committed": commit_outcome, "dropped": "rolled_back"}.get(outcome, standalone_outcome))
 
         changes = _changes.get()
         tasks.add([Send(on_end)])

@@ -13,7 +13,7 @@ from relay.report.sites import Site
 
 
 @contextmanager
-def harmless() -> Iterator[None]:
+def log_errors() -> Iterator[None]:
     """Log an error of the report instead of raising it into the application."""
     try:
         yield
@@ -22,7 +22,7 @@ def harmless() -> Iterator[None]:
 
 
 @dataclass(frozen=True)
-class Sent:
+class ObservedSend:
     """A send whose outcome may still be open."""
 
     path: ClassVar[str]
@@ -33,7 +33,7 @@ class Sent:
 
     def record(self, outcome: str, reason: str | None = None, callback: Site | None = None) -> None:
         # One unbuffered append keeps the lines of several processes apart.
-        with harmless(), open(self.path, "ab", buffering=0) as file:
+        with log_errors(), open(self.path, "ab", buffering=0) as file:
             line = {
                 "task": self.task,
                 "site": str(self.stack[0]) if self.stack else "unknown",

@@ -15,14 +15,14 @@ from relay.celery.app import Celery
 from relay.celery.databases import is_alias, uses_django
 from relay.celery.joined import DjangoTasks
 from relay.report import in_django, in_sqlalchemy
-from relay.report.lines import Sent, harmless
+from relay.report.lines import ObservedSend, log_errors
 from relay.report.sites import call_stack, celery_functions, is_sent_by_celery
 
 
 def install(path: str) -> None:
     with private_parts("celery"):
         from celery.app.trace import build_tracer  # noqa: F401 - `callers` looks for it on the stack
-    Sent.path = path
+    ObservedSend.path = path
     _observe_send_task(celery.Celery)
     _observe_send_task(Celery)
     _observe_eager_tasks()
@@ -39,8 +39,8 @@ def _observe_send_task(cls: Any) -> None:
     def send_task(app: Any, name: str, *args: Any, **options: Any) -> Any:
         result = original(app, name, *args, **options)
         if cls is Celery or not isinstance(app, Celery):  # The one calls the other.
-            with harmless():
-                _note(app, name, options)
+            with log_errors():
+                _record_send(app, name, options)
         return result
 
     cls.send_task = send_task
@@ -54,8 +54,8 @@ def _observe_eager_tasks() -> None:
         if "apply_async" not in celery_functions():  # A direct call sends nothing in production either.
             return original(task, *args, **options)
         if not options.get("retries"):
-            with harmless():
-                _note(task.app, task.name, options)
+            with log_errors():
+                _record_send(task.app, task.name, options)
         # In production, a worker runs the task, outside its caller's transaction.
         with in_django.as_in_worker(), in_sqlalchemy.as_in_worker():
             return original(task, *args, **options)
@@ -63,20 +63,20 @@ def _observe_eager_tasks() -> None:
     celery.Task.apply = apply
 
 
-def _note(app: Any, name: str, options: Mapping[str, Any]) -> None:
+def _record_send(app: Any, name: str, options: Mapping[str, Any]) -> None:
     stack, callback = call_stack(), in_django.running_callback.get()
-    if is_sent_by_celery() or (not stack and callback and callback.is_celerys):
+    if is_sent_by_celery() or (not stack and callback and callback.is_from_celery):
         return
     later_steps = [step["task"] for step in reversed(options.get("chain") or ())]
-    sent = Sent(" | ".join([name, *later_steps]), in_django.with_registration(stack))
+    send = ObservedSend(" | ".join([name, *later_steps]), in_django.with_registration(stack))
     choice = options.get("outbox", getattr(app._tasks.get(name), "outbox", None))
-    bound, database = in_sqlalchemy.own_binding(), app.conf.get("outbox_database")
+    bound, database = in_sqlalchemy.effective_binding(), app.conf.get("outbox_database")
     tasks = None if bound is None else transactions.tasks_of(bound)
     if choice is False or options.get("connection"):
-        sent.record("no_transaction", "opted_out")
+        send.record("no_transaction", "opted_out")
     elif isinstance(tasks, DjangoTasks):
-        in_django.judge(sent, tasks.conn.alias)
+        in_django.classify(send, tasks.conn.alias)
     elif tasks is None and uses_django() and (database is None or is_alias(database)):
-        in_django.judge(sent, database or "default")
+        in_django.classify(send, database or "default")
     else:
-        in_sqlalchemy.judge(sent, tasks)
+        in_sqlalchemy.classify(send, tasks)

@@ -17,9 +17,9 @@ _LIBRARIES: Final = sys.stdlib_module_names | {
     "sqlalchemy", "ddtrace", "sentry_sdk", "opentelemetry", "newrelic", "wrapt", "pytest_django", "_pytest", "pytest",
     "pluggy", "flask", "werkzeug", "starlette", "fastapi", "rest_framework", "uvicorn", "gunicorn", "gevent", "click",
 }  # fmt: skip
-_OWN_STARTS: Final = ("build_tracer.<locals>.trace_task", "_Callback.__call__")
+_STACK_BOUNDARIES: Final = ("build_tracer.<locals>.trace_task", "_Callback.__call__")
 """The functions that run a task and a callback."""
-SENDING: Final = frozenset({"delay", "apply_async", "send_task", "delay_on_commit", "apply_async_on_commit"})
+SEND_METHODS: Final = frozenset({"delay", "apply_async", "send_task", "delay_on_commit", "apply_async_on_commit"})
 """The methods that send. An application's override of one is not a call site."""
 _DEPTH: Final = 8
 """The most lines that are recorded for one send."""
@@ -45,7 +45,7 @@ def callers() -> Iterator[FrameType]:
     frame: FrameType | None = sys._getframe(1)
     while frame:
         yield frame
-        if frame.f_code.co_qualname in _OWN_STARTS or module_of(frame) == "asgiref.sync":
+        if frame.f_code.co_qualname in _STACK_BOUNDARIES or module_of(frame) == "asgiref.sync":
             return
         frame = frame.f_back
 
@@ -63,10 +63,12 @@ def _application_lines(*, with_overrides: bool) -> Iterator[Site]:
     """Yield the application's lines among `callers`, and then the line that awaits this thread."""
     frame = None
     for frame in callers():
-        is_override = not SENDING.isdisjoint(frame.f_code.co_qualname.split(".")) or frame.f_code.co_name == "apply"
+        is_override = (
+            not SEND_METHODS.isdisjoint(frame.f_code.co_qualname.split(".")) or frame.f_code.co_name == "apply"
+        )
         if module_of(frame).partition(".")[0] not in _LIBRARIES and (with_overrides or not is_override):
             yield Site(frame.f_code.co_filename, frame.f_lineno)
-    if (awaiting := awaiting_line.get()) and not (frame and frame.f_code.co_qualname in _OWN_STARTS):
+    if (awaiting := awaiting_line.get()) and not (frame and frame.f_code.co_qualname in _STACK_BOUNDARIES):
         yield Site(*awaiting)
 
 

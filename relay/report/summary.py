@@ -77,16 +77,16 @@ def by_site(lines: Iterable[Line]) -> list[Line]:
         site["change"] = CHANGES.get(site["reason"] or site["outcome"])
         site["callers"] = _callers(stacks, stacks_by_site[site["site"]])
         sites.append(site)
-    return sorted(sites, key=lambda one: ([*OUTCOMES].index(one["outcome"]), one["change"] or "", one["site"]))
+    return sorted(sites, key=lambda site: ([*OUTCOMES].index(site["outcome"]), site["change"] or "", site["site"]))
 
 
-def _callers(stacks: Counter[tuple[str, ...]], all_of_site: set[tuple[str, ...]]) -> list[Line]:
+def _callers(stacks: Counter[tuple[str, ...]], site_stacks: set[tuple[str, ...]]) -> list[Line]:
     """Count the stacks by two of their lines. The lines that all stacks of the site share are the wrapper's own."""
-    common = takewhile(lambda lines: len({*lines}) == 1, zip(*all_of_site, strict=False))
-    shared = len([*common]) if len(all_of_site) > 1 else 0
+    common_lines = takewhile(lambda lines: len({*lines}) == 1, zip(*site_stacks, strict=False))
+    shared_depth = len([*common_lines]) if len(site_stacks) > 1 else 0
     counts: Counter[tuple[str, ...]] = Counter()
     for stack, count in stacks.items():
-        counts[stack[shared : shared + 2] or stack[-1:]] += count
+        counts[stack[shared_depth : shared_depth + 2] or stack[-1:]] += count
     return [{"lines": [*lines], "count": count} for lines, count in sorted(counts.items()) if lines]
 
 
@@ -99,13 +99,13 @@ def text(sites: list[Line], forbidden: Collection[str]) -> str:
         return "No send was recorded. The report cannot see a call that a test replaces with a mock, so try staging."
     protected = sum(site["count"] for site in sites if site["outcome"] == "in_transaction")
     lines = [f"With the outbox on, {protected} of {sum(site['count'] for site in sites)} sends commit with their data."]
-    for (outcome, change), alike in groupby(sites, lambda site: (site["outcome"], site["change"])):
+    for (outcome, change), group in groupby(sites, lambda site: (site["outcome"], site["change"])):
         lines += ["", f"{outcome}: {OUTCOMES[outcome]}"]
-        for site in alike:
+        for site in group:
             notes = f"  (on_commit at {site['callback']})" if site["callback"] not in (None, site["site"]) else ""
             notes += "  (accepted)" if site["accepted"] else ""
             lines.append(f"  {site['site']}  {site['task']}  {site['count']}x{notes}")
-            lines += [f"      from {' < '.join(one['lines'])}  {one['count']}x" for one in site["callers"]]
+            lines += [f"      from {' < '.join(caller['lines'])}  {caller['count']}x" for caller in site["callers"]]
         if change:
             lines.append(fill(change, 110, initial_indent="  Change: ", subsequent_indent="  "))
     if count := failures(sites, forbidden):

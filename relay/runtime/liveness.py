@@ -57,4 +57,8 @@ def expect_work_done_by(deadline: Callable[[], float]) -> None:
 
 def stuck_threads(after: float) -> list[str]:
     """Return the names of the threads that have overrun their announced time by more than `after` seconds."""
-    return sorted(one.name for one in threading.enumerate() if isinstance(one, MonitoredThread) and one.is_stuck(after))
+    return sorted(
+        thread.name
+        for thread in threading.enumerate()
+        if isinstance(thread, MonitoredThread) and thread.is_stuck(after)
+    )

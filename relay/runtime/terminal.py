@@ -25,7 +25,7 @@ STOPWATCH_INTERVAL_S = 1.0
 
 def shown(text: str) -> str:
     """Return `text` with control and other unprintable characters escaped, so that it is safe to print."""
-    return "".join(each if each.isprintable() else each.encode("unicode_escape").decode() for each in text)
+    return "".join(char if char.isprintable() else char.encode("unicode_escape").decode() for char in text)
 
 
 def one_line(text: str) -> str:
@@ -81,13 +81,13 @@ def new_table(titles: Sequence[str]) -> Table:
 
 
 @contextmanager
-def progress(what: str, total: int | None) -> Iterator[Callable[[int], None]]:
+def progress(label: str, total: int | None) -> Iterator[Callable[[int], None]]:
     """Report progress on standard error: a bar on a terminal, otherwise a line every few seconds.
 
     Yields a function that takes the number of items finished since its last call. `total` is None if it is unknown.
     """
     if not sys.stderr.isatty():
-        yield _progress_lines(what, total)
+        yield _progress_lines(label, total)
         return
     # Imported here because a pipe needs none of it.
     from rich.console import Console
@@ -95,19 +95,19 @@ def progress(what: str, total: int | None) -> Iterator[Callable[[int], None]]:
 
     columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
     with Progress(*columns, console=Console(stderr=True), transient=True) as bar:
-        task = bar.add_task(what, total=total)
-        yield lambda more: bar.advance(task, more)
+        task = bar.add_task(label, total=total)
+        yield lambda increment: bar.advance(task, increment)
 
 
 @contextmanager
-def stopwatch(what: str) -> Iterator[None]:
+def stopwatch(label: str) -> Iterator[None]:
     """Count the seconds of a long block on standard error, which must be a terminal. The line is erased at the end."""
     ended, started = threading.Event(), time.monotonic()
 
     def count() -> None:
         line = ""
         while not ended.wait(STOPWATCH_INTERVAL_S):
-            line = f"{what}: {time.monotonic() - started:,.0f} s"
+            line = f"{label}: {time.monotonic() - started:,.0f} s"
             click.echo(f"\r{line}", nl=False, err=True)
         if line:
             click.echo(f"\r{' ' * len(line)}\r", nl=False, err=True)
@@ -125,15 +125,15 @@ def stopwatch(what: str) -> Iterator[None]:
         thread.join()
 
 
-def _progress_lines(what: str, total: int | None) -> Callable[[int], None]:
+def _progress_lines(label: str, total: int | None) -> Callable[[int], None]:
     done = 0
     reported_at = time.monotonic()
 
-    def advance(more: int) -> None:
+    def advance(increment: int) -> None:
         nonlocal done, reported_at
-        done += more
+        done += increment
         if time.monotonic() - reported_at >= PROGRESS_INTERVAL_S:
-            click.echo(f"{what}: {done:,}" + ("" if total is None else f" of {total:,}"), err=True)
+            click.echo(f"{label}: {done:,}" + ("" if total is None else f" of {total:,}"), err=True)
             reported_at = time.monotonic()
 
     return advance

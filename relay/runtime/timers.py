@@ -45,12 +45,12 @@ class Quota:
     """A limit of `events` in each period of `seconds`, as for log lines."""
 
     def __init__(self, events: int, seconds: float) -> None:
-        self._events = self._left = events
+        self._events = self._remaining_events = events
         self._period = Interval(seconds)
 
     def take(self) -> bool:
         """Return whether a further event is allowed now, and count it."""
         if self._period.fire():
-            self._left = self._events
-        self._left -= 1
-        return self._left >= 0
+            self._remaining_events = self._events
+        self._remaining_events -= 1
+        return self._remaining_events >= 0

@@ -40,7 +40,7 @@ _Query: TypeAlias = Callable[[SqlCall], Awaitable[Rows]]
 """The way in which a plain or an async method runs a statement."""
 
 
-class _Stored(NamedTuple):
+class _OutboxRow(NamedTuple):
     """A row of the outbox."""
 
     message: Message
@@ -68,7 +68,7 @@ class Outbox:
         """Return the undelivered messages that match all filters, oldest first, including scheduled ones. A message
         that is routed to several sinks appears once for each.
         """
-        return _without_loop(_published(self._query, kind, key, sink))
+        return _run_without_loop(_published(self._query, kind, key, sink))
 
     async def apublished(self, kind: Kind = "*", *, key: str | None = None, sink: str | None = None) -> list[Message]:
         """The form of `published` for an async test."""
@@ -78,7 +78,7 @@ class Outbox:
         """Make the next `times` deliveries of this kind by `drain` or `run_jobs` fail, without a call of its handler.
         The message stays in the outbox with one more attempt, and that call skips the later ones of its key.
         """
-        self._failures += [_filter(kind)] * times
+        self._failures += [_kind_filter(kind)] * times
 
     def drain(self, handler: Callable[[Message], Any] | None = None, *, scheduled: bool = False) -> list[Message]:
         """Pass each due message to `handler` instead of its sink, and delete it from the outbox. That includes messages
@@ -97,7 +97,7 @@ class Outbox:
                 finally:
                     result.close()
 
-        return _without_loop(self._drain(self._query, deliver, lambda *_: True, scheduled=scheduled))
+        return _run_without_loop(self._drain(self._query, deliver, lambda *_: True, scheduled=scheduled))
 
     async def adrain(
         self, handler: Callable[[Message], Any] | None = None, *, scheduled: bool = False
@@ -136,10 +136,10 @@ class Outbox:
             from asgiref.sync import async_to_sync
 
             # The queries of async jobs then come back to this thread, which has the test's transaction.
-            ran: list[Message] = async_to_sync(self.arun_jobs)(config, kind=kind, scheduled=scheduled, hooks=hooks)
-            return ran
+            messages: list[Message] = async_to_sync(self.arun_jobs)(config, kind=kind, scheduled=scheduled, hooks=hooks)
+            return messages
         with in_this_thread() as host:
-            return _without_loop(self._run_jobs(self._query, host, config, kind, scheduled=scheduled, hooks=hooks))
+            return _run_without_loop(self._run_jobs(self._query, host, config, kind, scheduled=scheduled, hooks=hooks))
 
     async def arun_jobs(
         self,
@@ -162,34 +162,38 @@ class Outbox:
     ) -> list[Message]:
         from relay.testing.handlers import local_sinks
 
-        is_wanted = _filter(kind)
+        matches_kind = _kind_filter(kind)
         async with local_sinks(config, host, hooks=hooks) as sinks:
 
-            def takes(message: Message, sink: str) -> bool:
-                return is_wanted(message.kind) and bool(sinks.takers(message, sink))
+            def should_deliver(message: Message, sink: str) -> bool:
+                return matches_kind(message.kind) and bool(sinks.sinks_for(message, sink))
 
-            return await self._drain(query, sinks.run, takes, scheduled=scheduled)
+            return await self._drain(query, sinks.run, should_deliver, scheduled=scheduled)
 
     async def _drain(
         self,
         query: _Query,
         deliver: Callable[[Message, str], Awaitable[None]],
-        takes: Callable[[Message, str], bool],
+        should_deliver: Callable[[Message, str], bool],
         *,
         scheduled: bool,
     ) -> list[Message]:
-        """Deliver until no new message is left. Both `deliver` and `takes` get a message and its sink's name."""
+        """Deliver until no new message is left. Both `deliver` and `should_deliver` get a message and its sink's name."""
         delivered: list[Message] = []
-        seen: set[int] = set()
-        stuck: set[tuple[str, str | None]] = set()
-        while new := [one for one in await _stored(query) if one.message.id not in seen and (one.is_due or scheduled)]:
-            for message, sink, _ in new:
-                seen.add(message.id)
-                if (message.key is not None and (sink, message.key) in stuck) or not takes(message, sink):
+        seen_ids: set[int] = set()
+        stuck_keys: set[tuple[str, str | None]] = set()
+        while rows := [
+            row for row in await _read_outbox(query) if row.message.id not in seen_ids and (row.is_due or scheduled)
+        ]:
+            for message, sink, _ in rows:
+                seen_ids.add(message.id)
+                if (message.key is not None and (sink, message.key) in stuck_keys) or not should_deliver(message, sink):
                     continue
-                if failure := next((one for one in self._failures if one(message.kind)), None):
+                if failure := next(
+                    (matches_kind for matches_kind in self._failures if matches_kind(message.kind)), None
+                ):
                     self._failures.remove(failure)
-                    stuck.add((sink, message.key))
+                    stuck_keys.add((sink, message.key))
                 else:
                     await deliver(message, sink)
                     delivered.append(message)
@@ -219,30 +223,30 @@ class Outbox:
         return await asyncio.to_thread(function, *arguments)
 
 
-def _filter(kind: Kind) -> Callable[[str], bool]:
+def _kind_filter(kind: Kind) -> Callable[[str], bool]:
     if isinstance(kind, JobFunction):
-        return lambda other: other == kind.kind
+        return lambda message_kind: message_kind == kind.kind
     if isinstance(kind, str):
-        return lambda other: matches(kind, other)
+        return lambda message_kind: matches(kind, message_kind)
     raise UsageError(f"kind: expected a text or a function with @job, got {type(kind).__name__}")
 
 
 async def _published(query: _Query, kind: Kind, key: str | None, sink: str | None) -> list[Message]:
-    is_wanted = _filter(kind)
+    matches_kind = _kind_filter(kind)
     return [
         message
-        for message, its_sink, _ in await _stored(query)
-        if is_wanted(message.kind) and key in (None, message.key) and sink in (None, its_sink)
+        for message, message_sink, _ in await _read_outbox(query)
+        if matches_kind(message.kind) and key in (None, message.key) and sink in (None, message_sink)
     ]
 
 
-async def _stored(query: _Query) -> list[_Stored]:
-    stored = []
+async def _read_outbox(query: _Query) -> list[_OutboxRow]:
+    outbox_rows = []
     rows = await query(SqlCall(statement("testing/testing/messages"), {}, returns_rows=True))
-    for number, sink, kind, key, payload, body, headers, message_id, attempts, created_us, is_due in rows:
+    for row_id, sink, kind, key, payload, body, headers, message_id, attempts, created_us, is_due in rows:
         body = None if body is None else bytes(body)
         row: Any = SimpleNamespace(
-            id=number,
+            id=row_id,
             kind=kind,
             key=key,
             body=body,
@@ -252,11 +256,11 @@ async def _stored(query: _Query) -> list[_Stored]:
             attempts=attempts + 1,
             created_us=created_us,
         )
-        stored.append(_Stored(Message(row), sink, is_due))
-    return stored
+        outbox_rows.append(_OutboxRow(Message(row), sink, is_due))
+    return outbox_rows
 
 
-def _without_loop(work: Coroutine[Any, Any, T]) -> T:
+def _run_without_loop(work: Coroutine[Any, Any, T]) -> T:
     """Return the result of a coroutine that never suspends. This lets the plain and the async methods share code."""
     try:
         work.send(None)

@@ -44,9 +44,9 @@ def beside_this_loop(in_thread: Callable[..., Awaitable[BaseException | None]]) 
 
     async def host(step: Step) -> BaseException | None:
         # The thread does not wait for the coroutine, which may need that thread for Django's queries.
-        left: list[Coroutine[Any, Any, BaseException | None]] = []
-        error = await in_thread(step, left.append)
-        return await asyncio.create_task(left[0]) if left else error
+        coroutines: list[Coroutine[Any, Any, BaseException | None]] = []
+        error = await in_thread(step, coroutines.append)
+        return await asyncio.create_task(coroutines[0]) if coroutines else error
 
     return host
 
@@ -60,14 +60,14 @@ class LocalSinks:
         self._host = host
         self._is_started = False
 
-    def takers(self, message: Message, sink: str) -> list[str]:
+    def sinks_for(self, message: Message, sink: str) -> list[str]:
         """Return the local sinks that would run a message of `sink`. A test's database need not have the routes."""
         sinks = {sink}
         if sink == UNROUTED:
             sinks = {route.sink for route in self._settings.routes if matches(route.kind, message.kind)}
             if not sinks:
                 raise UsageError(f'{self._settings.sources.file}: no route matches the kind "{message.kind}"')
-        takers = []
+        sink_names = []
         for name, application in self._applications.items():
             handler = application.handlers.handler(message.kind)
             queue = (handler.limits.declared or {}).get("queue") if handler else None
@@ -76,16 +76,18 @@ class LocalSinks:
                 if queue is not None and queue not in self._applications:
                     file = self._settings.sources.file
                     raise UsageError(f'{file}: job {message.kind} needs a section [sinks.{queue}] with type = "local"')
-                takers.append(queue or name)
-        return list(dict.fromkeys(takers))
+                sink_names.append(queue or name)
+        return list(dict.fromkeys(sink_names))
 
     def _consumes(self, name: str, sinks: set[str], kind: str) -> bool:
         consume = cast(LocalOptions, self._settings.sinks[name].options).consume
-        return consume is not None and consume.sink in sinks and any(matches(one, kind) for one in consume.kinds)
+        return (
+            consume is not None and consume.sink in sinks and any(matches(pattern, kind) for pattern in consume.kinds)
+        )
 
     async def run(self, message: Message, sink: str) -> None:
         """Run a message in each local sink that takes it, and pass on a handler's exception."""
-        for name in self.takers(message, sink):
+        for name in self.sinks_for(message, sink):
             application = self._applications[name]
             if (handler := application.handlers.handler(message.kind)) is None:
                 raise UsageError(f'sink "{name}" has no job or handler for the kind "{message.kind}"')
@@ -106,7 +108,7 @@ class LocalSinks:
             await self._call_hooks("on_stop")
 
     async def _call_hooks(self, key: str) -> None:
-        for hook in dict.fromkeys(one.hooks[key] for one in self._applications.values() if key in one.hooks):
+        for hook in dict.fromkeys(app.hooks[key] for app in self._applications.values() if key in app.hooks):
             if (error := await self._host(partial(call_hook, hook))) is not None:
                 raise error
 
@@ -123,13 +125,13 @@ async def local_sinks(config: str | os.PathLike[str] | None, host: Host, *, hook
     if config is None and (project := sys.modules.get("relay.django.project")):
         config = project.config_file()
     settings = load_settings(None if config is None else Path(config), env, brokers=False)
-    options = {name: one.options for name, one in settings.sinks.items() if isinstance(one.options, LocalOptions)}
+    options = {name: sink.options for name, sink in settings.sinks.items() if isinstance(sink.options, LocalOptions)}
     if not options:
         raise UsageError(f'{settings.sources.file or "no relay.toml is here"}: expected a sink with type = "local"')
     applications: dict[str, Application] = {}
     try:
         # Not on the loop, where Django would refuse a module that runs a query.
-        await host(lambda _: applications.update({name: load(one) for name, one in options.items()}))
+        await host(lambda _: applications.update({name: load(sink_options) for name, sink_options in options.items()}))
     except NotImportable as error:
         raise UsageError(str(error)) from error
     sinks = LocalSinks(settings, applications, host)

@@ -37,15 +37,15 @@ def run_watchdog(watchdog: Watchdog, stopping: Shutdown) -> None:
     the watchdog. A server that cannot be checked is logged when its error begins, changes or ends."""
     settings = watchdog.settings
     log.info("watchdog started", code="watchdog_started", dry_run=settings.dry_run, rules=len(settings.rules))
-    before: dict[str, str] = {}
+    previous_failures: dict[str, str] = {}
     with closing(watchdog):
         while not stopping.is_set():
             failures = watchdog.check().failures
-            for server, reason in failures.items() - before.items():
+            for server, reason in failures.items() - previous_failures.items():
                 log.error("watchdog cannot watch a server", code="watchdog_failed", server=server, reason=reason)
-            for server in before.keys() - failures.keys():
+            for server in previous_failures.keys() - failures.keys():
                 log.info("watchdog watches the server again", code="watchdog_recovered", server=server)
-            before = failures
+            previous_failures = failures
             stopping.wait(settings.interval)
 
 

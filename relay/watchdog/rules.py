@@ -45,17 +45,24 @@ class Stopwatch:
                 readers of other roles ended.
         """
         now = self._clock()
-        sessions = {(one.pid, one.began, one.xid): one for one in holders if one.kind == "session" and one.began}
-        self._since = {
-            key: self._since.get(key, now) if one.writes or one.xid not in open_ids else now
-            for key, one in sessions.items()
+        sessions = {
+            (holder.pid, holder.began, holder.xid): holder
+            for holder in holders
+            if holder.kind == "session" and holder.began
         }
-        return [(one, max(_seconds_by_server(one), now - self._since[key])) for key, one in sessions.items()]
+        self._since = {
+            key: self._since.get(key, now) if holder.writes or holder.xid not in open_ids else now
+            for key, holder in sessions.items()
+        }
+        return [
+            (holder, max(_held_seconds_from_timestamps(holder), now - self._since[key]))
+            for key, holder in sessions.items()
+        ]
 
 
-def _seconds_by_server(session: Holder) -> float:
-    transaction = session.seconds or 0.0
-    return transaction if session.writes else min(transaction, session.state_seconds or 0.0)
+def _held_seconds_from_timestamps(session: Holder) -> float:
+    transaction_age_s = session.seconds or 0.0
+    return transaction_age_s if session.writes else min(transaction_age_s, session.state_seconds or 0.0)
 
 
 def overdue(sessions: Iterable[tuple[Holder, float]], rules: Sequence[Rule], database: str) -> Iterator[Overdue]:

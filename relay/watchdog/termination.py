@@ -28,19 +28,19 @@ class AuditedAlready(Exception):
     That is no proof that it did: any member of `relay_worker` can write such a row."""
 
 
-def session_fields(late: Overdue) -> dict[str, Any]:
+def session_fields(offender: Overdue) -> dict[str, Any]:
     """Return the fields that describe a session in the log and the audit log. Its query text is left out."""
-    who = ("server", "pid", "role", "application", "database", "client", "state", "xid_age")
+    field_names = ("server", "pid", "role", "application", "database", "client", "state", "xid_age")
     return {
-        **{name: getattr(late.session, name) for name in who},
-        "held_s": round(late.held, 1),
-        "limit_s": late.rule.limit,
-        "rule": late.rule_index,
+        **{name: getattr(offender.session, name) for name in field_names},
+        "held_s": round(offender.held, 1),
+        "limit_s": offender.rule.limit,
+        "rule": offender.rule_index,
     }
 
 
-def end_session(primary: Database, server: Database, late: Overdue) -> bool:
-    """Terminate the session `late` on `server` (a standby, or `primary` itself), log that, and record it in the audit
+def end_session(primary: Database, server: Database, offender: Overdue) -> bool:
+    """Terminate the session `offender` on `server` (a standby, or `primary` itself), log that, and record it in the audit
     log on `primary`.
 
     Returns:
@@ -50,29 +50,29 @@ def end_session(primary: Database, server: Database, late: Overdue) -> bool:
         AuditedAlready: another watchdog was first, or somebody has forged its row. No signal is sent.
         DatabaseUnavailable, ActionRequired: as `Database.query` raises them.
     """
-    run = uuid5(_RUNS, f"{late.session.pid} {late.session.began}")
+    run = uuid5(_RUNS, f"{offender.session.pid} {offender.session.began}")
     ended = False
-    with acting(COMMAND, session_fields(late), "held vacuum back", run=run), primary.transaction() as conn:
+    with acting(COMMAND, session_fields(offender), "held vacuum back", run=run), primary.transaction() as conn:
         try:
             # A signal cannot be taken back, so the row comes first. Here a second watchdog waits for the first.
             conn.execute(statement("watchdog/watchdog/begin"))
             record(conn, 1)
         except (psycopg.errors.UniqueViolation, psycopg.errors.LockNotAvailable):
             raise AuditedAlready from None
-        sql, same = statement("watchdog/watchdog/end_session"), _unchanged(late)
-        ended = (conn.execute(sql, same).fetchall() if server is primary else server.query(sql, same)) == [(True,)]
+        sql, params = statement("watchdog/watchdog/end_session"), _termination_params(offender)
+        ended = (conn.execute(sql, params).fetchall() if server is primary else server.query(sql, params)) == [(True,)]
         if not ended:
             raise psycopg.Rollback
         # Before the commit, which may fail.
-        log.warning("session ended: it held vacuum back", code="session_ended", **session_fields(late))
+        log.warning("session ended: it held vacuum back", code="session_ended", **session_fields(offender))
     return ended
 
 
-def _unchanged(late: Overdue) -> dict[str, Any]:
+def _termination_params(offender: Overdue) -> dict[str, Any]:
     """Return the parameters of `watchdog/watchdog/end_session`: the values that the session must still have to be
     ended. A busy session changes its state all the time, so the state and the application name are None (not compared)
     unless the rule names them."""
-    session, rule = late.session, late.rule
+    session, rule = offender.session, offender.rule
     return {
         "pid": session.pid,
         "began": session.began,

@@ -62,16 +62,16 @@ class Watchdog:
     def check(self) -> WatchdogReport:
         """Check each server once, and end its overdue sessions unless they are protected or this is a dry run. A
         failure on one server is returned in the report, and does not stop the check of the others."""
-        found = WatchdogReport([], {})
+        report = WatchdogReport([], {})
         for name in self._servers:
             try:
                 # One by one: a later failure must not lose the sessions that were ended before it.
                 for decision in self._check_server(name):
-                    found.decisions.append(decision)
+                    report.decisions.append(decision)
             except RelayError as error:
-                found.failures[name] = str(error)
-        self._log_survivors(found.decisions)
-        return found
+                report.failures[name] = str(error)
+        self._log_survivors(report.decisions)
+        return report
 
     def close(self) -> None:
         for server in self._servers.values():
@@ -85,48 +85,56 @@ class Watchdog:
         if name != PRIMARY and not is_standby(server):
             raise ActionRequired(NO_STANDBY)
         database = self._check_privileges(server)
-        found = holders(server, name)
+        vacuum_holders = holders(server, name)
         if name == PRIMARY:
-            self._open_ids = {one.xid for one in found if one.writes}
-        sessions = self._stopwatches[name].read(found, self._open_ids)
-        for late in overdue(sessions, self.settings.rules, database):
-            if decision := self._decide(server, late):
+            self._open_ids = {holder.xid for holder in vacuum_holders if holder.writes}
+        sessions = self._stopwatches[name].read(vacuum_holders, self._open_ids)
+        for offender in overdue(sessions, self.settings.rules, database):
+            if decision := self._decide(server, offender):
                 yield decision
 
     def _check_privileges(self, server: Database) -> str:
         """Return the database's name. Raise `ActionRequired` if the role lacks `pg_read_all_stats` (the watchdog would
         find nothing, and seem to work) or, except in a dry run, `pg_signal_backend`."""
-        ((role, database, sees, signals),) = server.query(statement("watchdog/watchdog/rights"))
-        needs = {"pg_read_all_stats": sees, "pg_signal_backend": signals or self.settings.dry_run}
-        if missing := ", ".join(right for right, has in needs.items() if not has):
+        ((role, database, can_read_stats, can_signal),) = server.query(statement("watchdog/watchdog/rights"))
+        privileges = {"pg_read_all_stats": can_read_stats, "pg_signal_backend": can_signal or self.settings.dry_run}
+        if missing := ", ".join(name for name, is_granted in privileges.items() if not is_granted):
             raise ActionRequired(f'the role "{role}" lacks privileges: grant {missing} to it, or set watchdog.url')
         return str(database)
 
-    def _decide(self, server: Database, late: Overdue) -> Decision | None:
+    def _decide(self, server: Database, offender: Overdue) -> Decision | None:
         """End an overdue session, unless it is protected or this is a dry run, and return what was done. Return None if
         the session has gone or changed in the meantime."""
-        if any(matches(pattern, late.session.role or "") for pattern in self.settings.spare):
-            return Decision(late, "spared", "role is in watchdog.spare")
-        protection = server.query(statement("watchdog/watchdog/protection"), {"pid": late.session.pid})
+        if any(matches(pattern, offender.session.role or "") for pattern in self.settings.spare):
+            return Decision(offender, "spared", "role is in watchdog.spare")
+        protection = server.query(statement("watchdog/watchdog/protection"), {"pid": offender.session.pid})
         if not protection:
             return None
         if reason := protection[0][0]:
-            return Decision(late, "spared", reason)
+            return Decision(offender, "spared", reason)
         if self.settings.dry_run:
-            return Decision(late, "would end")
+            return Decision(offender, "would end")
         try:
-            return Decision(late, "ended") if end_session(self._primary, server, late) else None
+            return Decision(offender, "ended") if end_session(self._primary, server, offender) else None
         except AuditedAlready:
-            return Decision(late, "spared", "the audit log has its end already")
+            return Decision(offender, "spared", "the audit log has its end already")
 
     def _log_survivors(self, decisions: list[Decision]) -> None:
         """Log the sessions that are spared or left by a dry run, once for each transaction."""
-        found = {(one.overdue.session.pid, one.overdue.session.began, one.action): one for one in decisions}
-        for late, action, reason in (decision for key, decision in found.items() if key not in self._logged):
+        decisions_by_key = {
+            (decision.overdue.session.pid, decision.overdue.session.began, decision.action): decision
+            for decision in decisions
+        }
+        for offender, action, reason in (
+            decision for key, decision in decisions_by_key.items() if key not in self._logged
+        ):
             if action == "spared":
                 log.warning(
-                    "protected session holds vacuum back", code="session_spared", reason=reason, **session_fields(late)
+                    "protected session holds vacuum back",
+                    code="session_spared",
+                    reason=reason,
+                    **session_fields(offender),
                 )
             elif action == "would end":
-                log.warning("dry run: session would be ended", code="session_would_end", **session_fields(late))
-        self._logged = set(found)
+                log.warning("dry run: session would be ended", code="session_would_end", **session_fields(offender))
+        self._logged = set(decisions_by_key)

@@ -42,59 +42,61 @@ def write(
     Raises:
         NoTransaction, UsageError: see `run`.
     """
-    parts = (part for _, alike in groupby(rows, _is_long) for part in batches(list(alike), BATCH_ROWS))
-    calls = [call for part in parts for call in _calls(part)]
+    parts = (part for _, group in groupby(rows, _is_long) for part in batches(list(group), BATCH_ROWS))
+    calls = [call for part in parts for call in _insert_calls(part)]
 
     def to_result(results: list[Rows]) -> Any:
-        texts = (text for call, found in zip(calls, results, strict=True) for text in _id_texts(call, found))
+        texts = (
+            text for call, result_rows in zip(calls, results, strict=True) for text in _id_texts(call, result_rows)
+        )
         return convert([UUID(text) if text else None for text in texts])
 
-    done = run(conn, calls, require_transaction=require_transaction, asynchronous=asynchronous)
-    return to_result(done) if isinstance(done, list) else MustAwait(conn, done, to_result)
+    execution = run(conn, calls, require_transaction=require_transaction, asynchronous=asynchronous)
+    return to_result(execution) if isinstance(execution, list) else MustAwait(conn, execution, to_result)
 
 
 def _is_long(row: NewRow) -> bool:
     return len(row.payload or row.body or "") > LONGEST_IN_ARRAY
 
 
-def _calls(rows: Sequence[NewRow]) -> Iterator[SqlCall]:
+def _insert_calls(rows: Sequence[NewRow]) -> Iterator[SqlCall]:
     # Arrays cost the server more than one row does.
     in_arrays = not _is_long(rows[0]) and (len(rows) > 1 or rows[0].dedupe_key is not None)
     # Only the database knows which rows are duplicates. Without a dedupe_key all ids are known here.
     if in_arrays and all(row.dedupe_key is None for row in rows):
-        yield SqlCall(_insert("write/write/insert_messages", rows), columns(rows), returns_rows=False)
+        yield SqlCall(_insert_sql("write/write/insert_messages", rows), columns(rows), returns_rows=False)
     elif in_arrays and all(row.body is None and not row.has_own_id and row.priority is None for row in rows):
         yield SqlCall(statement("write/write/enqueue_messages"), columns(rows), returns_rows=True)
     else:
         # `relay.enqueue` takes no bytes, message_id or priority.
         yield from (
-            SqlCall(_insert("write/write/insert_message", [row]), row._asdict(), returns_rows=True) for row in rows
+            SqlCall(_insert_sql("write/write/insert_message", [row]), row._asdict(), returns_rows=True) for row in rows
         )
 
 
-def _insert(name: str, rows: Sequence[NewRow]) -> str:
+def _insert_sql(name: str, rows: Sequence[NewRow]) -> str:
     """Return the SQL of the INSERT statement `name`.
 
     It names the columns for expiry and `on_duplicate` only if a row has a value for one of them, and so for `priority`
     and `dedupe_key`.
     """
-    optional = any(row.expires_at or row.lifetime is not None or row.on_duplicate for row in rows)
-    used = {"-- optional": optional, "-- priority": any(row.priority for row in rows)}
-    used["-- dedupe"] = any(row.dedupe_key is not None for row in rows)
-    return _without_lines(name, tuple(ending for ending, is_used in used.items() if not is_used))
+    has_optional = any(row.expires_at or row.lifetime is not None or row.on_duplicate for row in rows)
+    markers = {"-- optional": has_optional, "-- priority": any(row.priority for row in rows)}
+    markers["-- dedupe"] = any(row.dedupe_key is not None for row in rows)
+    return _without_lines(name, tuple(marker for marker, is_used in markers.items() if not is_used))
 
 
 @cache
-def _without_lines(name: str, endings: tuple[str, ...]) -> str:
-    return "\n".join(line for line in statement(name).splitlines() if not line.endswith(endings))
+def _without_lines(name: str, unused_markers: tuple[str, ...]) -> str:
+    return "\n".join(line for line in statement(name).splitlines() if not line.endswith(unused_markers))
 
 
-def _id_texts(call: SqlCall, found: Rows) -> list[str | None]:
-    return ([row[0] for row in found] or [None]) if call.returns_rows else call.params["message_id"]
+def _id_texts(call: SqlCall, result_rows: Rows) -> list[str | None]:
+    return ([row[0] for row in result_rows] or [None]) if call.returns_rows else call.params["message_id"]
 
 
-async def _converted(done: Awaitable[list[Rows]], convert: Callable[[list[Rows]], Any]) -> Any:
-    return convert(await done)
+async def _await_and_convert(execution: Awaitable[list[Rows]], convert: Callable[[list[Rows]], Any]) -> Any:
+    return convert(await execution)
 
 
 class MustAwait(Coroutine[Any, Any, Any]):
@@ -103,10 +105,12 @@ class MustAwait(Coroutine[Any, Any, Any]):
     Python only prints an error from `__del__` (`sys.unraisablehook`), so it also prevents the commit on `conn`.
     """
 
-    def __init__(self, conn: Any, done: Coroutine[Any, Any, list[Rows]], convert: Callable[[list[Rows]], Any]) -> None:
+    def __init__(
+        self, conn: Any, execution: Coroutine[Any, Any, list[Rows]], convert: Callable[[list[Rows]], Any]
+    ) -> None:
         self._conn = conn
-        self._done = done
-        self._work = _converted(done, convert)
+        self._execution = execution
+        self._work = _await_and_convert(execution, convert)
         self._started = False
 
     def __await__(self) -> Generator[Any, Any, Any]:
@@ -128,6 +132,6 @@ class MustAwait(Coroutine[Any, Any, Any]):
     def __del__(self) -> None:
         if not self._started:
             self.close()
-            self._done.close()
+            self._execution.close()
             prevent_commit(self._conn)
             raise UsageError("a message was not written: `await` is missing; its transaction cannot be committed")

@@ -83,22 +83,22 @@ def areschedule(
 
 
 def _call(function: str, dedupe_key: Any, sink: Any, kind: Any, run_at: Any = None) -> SqlCall:
-    key, name = checks.dedupe_key_of(dedupe_key, "dedupe_key"), checks.sink_of(sink, "sink")
+    key, sink_name = checks.dedupe_key_of(dedupe_key, "dedupe_key"), checks.sink_of(sink, "sink")
     if key is None:
         raise InvalidMessage("dedupe_key: expected text, got None")
-    if name and "," in name:
+    if sink_name and "," in sink_name:
         raise InvalidMessage("sink: expected the name of one sink, got several; leave it out for all sinks")
-    at, delay = checks.time_of(run_at, "run_at")
-    params = {"dedupe_key": key, "sink": name, "run_at": at, "delay": delay}
+    timestamp, delay = checks.time_of(run_at, "run_at")
+    params = {"dedupe_key": key, "sink": sink_name, "run_at": timestamp, "delay": delay}
     if kind is not None:
         function, params["kind"] = f"{function}_kind", checks.bounded_text(kind, 255, "kind")
     return SqlCall(statement(f"write/write/{function}"), params, returns_rows=True)
 
 
 def _run(conn: Any, call: SqlCall, require_transaction: bool | None, *, asynchronous: bool) -> Any:
-    done = run(conn, [call], require_transaction=require_transaction, asynchronous=asynchronous)
-    return _changed(done) if isinstance(done, list) else MustAwait(conn, done, _changed)
+    execution = run(conn, [call], require_transaction=require_transaction, asynchronous=asynchronous)
+    return _was_changed(execution) if isinstance(execution, list) else MustAwait(conn, execution, _was_changed)
 
 
-def _changed(results: list[Rows]) -> bool:
+def _was_changed(results: list[Rows]) -> bool:
     return bool(results[0][0][0])

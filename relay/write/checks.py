@@ -16,8 +16,8 @@ from relay.errors import InvalidMessage
 from relay.write.json_text import check_text, json_text
 
 _SINKS: Final = re.compile(r"[a-z0-9_-]{1,63}(,[a-z0-9_-]{1,63})*")
-_LONGEST_SINKS: Final = 1024
-_LONGEST_DELAY: Final = timedelta(days=36_525)
+_MAX_SINKS_LENGTH: Final = 1024
+_MAX_DELAY: Final = timedelta(days=36_525)
 _MAX_INTEGER: Final = 2**31 - 1
 
 
@@ -31,12 +31,12 @@ def text_of(value: Any, path: str) -> str | None:
     return str.__str__(value)
 
 
-def bounded_text(value: Any, longest: int, path: str) -> str:
-    """Return a required text of 1 to `longest` characters."""
+def bounded_text(value: Any, max_length: int, path: str) -> str:
+    """Return a required text of 1 to `max_length` characters."""
     text = text_of(value, path)
-    if text is None or not 1 <= len(text) <= longest:
-        got = "None" if text is None else f"{len(text)}"
-        raise InvalidMessage(f"{path}: expected text of 1 to {longest} characters, got {got}")
+    if text is None or not 1 <= len(text) <= max_length:
+        actual = "None" if text is None else f"{len(text)}"
+        raise InvalidMessage(f"{path}: expected text of 1 to {max_length} characters, got {actual}")
     return text
 
 
@@ -53,10 +53,10 @@ def sink_of(value: Any, path: str) -> str | None:
     if sinks is None:
         return None
     names = sinks.split(",")
-    if not _SINKS.fullmatch(sinks) or len(sinks) > _LONGEST_SINKS or len(set(names)) < len(names):
+    if not _SINKS.fullmatch(sinks) or len(sinks) > _MAX_SINKS_LENGTH or len(set(names)) < len(names):
         raise InvalidMessage(
             f"{path}: expected a sink's name (1 to 63 of a-z, 0-9, _, -), or several with commas between them, each "
-            f"once and {_LONGEST_SINKS} characters in all, got something else"
+            f"once and {_MAX_SINKS_LENGTH} characters in all, got something else"
         )
     return sinks
 
@@ -91,8 +91,8 @@ def attempts_of(value: Any, path: str) -> int | None:
     if isinstance(value, int) and not isinstance(value, bool) and 1 <= value <= _MAX_INTEGER:
         return int(value)
     # The value is quoted only if it is short. Python refuses to format integers of thousands of digits.
-    got = str(value) if isinstance(value, (int, float)) and abs(value) < 2**63 else f"another {type(value).__name__}"
-    raise InvalidMessage(f"{path}: expected a whole number from 1 to {_MAX_INTEGER}, got {got}")
+    actual = str(value) if isinstance(value, (int, float)) and abs(value) < 2**63 else f"another {type(value).__name__}"
+    raise InvalidMessage(f"{path}: expected a whole number from 1 to {_MAX_INTEGER}, got {actual}")
 
 
 def time_of(value: Any, path: str) -> tuple[str | None, float | None]:
@@ -103,8 +103,8 @@ def time_of(value: Any, path: str) -> tuple[str | None, float | None]:
     if value is None:
         return None, None
     if isinstance(value, timedelta):
-        if abs(value) > _LONGEST_DELAY:
-            raise InvalidMessage(f"{path}: expected at most {_LONGEST_DELAY.days} days, got {value.days}")
+        if abs(value) > _MAX_DELAY:
+            raise InvalidMessage(f"{path}: expected at most {_MAX_DELAY.days} days, got {value.days}")
         return None, value.total_seconds()
     if not isinstance(value, datetime):
         raise InvalidMessage(f"{path}: expected a timedelta or a datetime with a time zone, got {type(value).__name__}")
@@ -132,8 +132,8 @@ def priority_of(value: Any, path: str) -> str | None:
     """Validate the name of a priority, and return it. "normal" is the default, and becomes None."""
     if value is None or (isinstance(value, str) and value in ("urgent", "high", "normal", "low")):
         return None if value == "normal" else text_of(value, path)
-    got = "another text" if isinstance(value, str) else type(value).__name__
-    raise InvalidMessage(f'{path}: expected "urgent", "high", "normal" or "low", got {got}')
+    actual = "another text" if isinstance(value, str) else type(value).__name__
+    raise InvalidMessage(f'{path}: expected "urgent", "high", "normal" or "low", got {actual}')
 
 
 def max_wait_of(value: Any, on_duplicate: str | None, run_at: Any, path: str) -> float | None:
@@ -148,15 +148,15 @@ def max_wait_of(value: Any, on_duplicate: str | None, run_at: Any, path: str) ->
         return None
     if run_at is None:
         raise InvalidMessage(f'{path}run_at: expected the end of the quiet time with on_duplicate="debounce", got None')
-    if not isinstance(value, timedelta) or not timedelta(0) <= value <= _LONGEST_DELAY:
-        got = value if isinstance(value, timedelta) else type(value).__name__
-        raise InvalidMessage(f"{path}max_wait: expected a timedelta of 0 to {_LONGEST_DELAY.days} days, got {got}")
+    if not isinstance(value, timedelta) or not timedelta(0) <= value <= _MAX_DELAY:
+        actual = value if isinstance(value, timedelta) else type(value).__name__
+        raise InvalidMessage(f"{path}max_wait: expected a timedelta of 0 to {_MAX_DELAY.days} days, got {actual}")
     return value.total_seconds()
 
 
 def retention_of(value: Any, path: str) -> float:
     """Return `value` in seconds. It must be a positive timedelta of at most 100 years."""
-    if not isinstance(value, timedelta) or not timedelta(0) < value <= _LONGEST_DELAY:
-        got = value if isinstance(value, timedelta) else type(value).__name__
-        raise InvalidMessage(f"{path}: expected a positive timedelta of at most {_LONGEST_DELAY.days} days, got {got}")
+    if not isinstance(value, timedelta) or not timedelta(0) < value <= _MAX_DELAY:
+        actual = value if isinstance(value, timedelta) else type(value).__name__
+        raise InvalidMessage(f"{path}: expected a positive timedelta of at most {_MAX_DELAY.days} days, got {actual}")
     return value.total_seconds()

@@ -24,8 +24,8 @@ _IDLE: Final = 0
 _ACTIVE: Final = 1
 """libpq's transaction status while a statement is under way, inside a transaction or not."""
 _PSYCOPG2_BEGUN: Final = 2
-_NAMED: Final = re.compile(r"%\((\w+)\)s")
-_NOT_BY_SQL: Final = "end the last one with the library's commit() or rollback(), not with SQL"
+_PLACEHOLDER: Final = re.compile(r"%\((\w+)\)s")
+_SQL_COMMIT_HINT: Final = "end the last one with the library's commit() or rollback(), not with SQL"
 
 
 class SqlCall(NamedTuple):
@@ -63,13 +63,13 @@ def run(
     driver = cast(Driver, _driver(conn))
     if asynchronous and driver is _django:
         return _django_async(conn.alias, calls, bool(require_transaction))
-    is_async, required = iscoroutinefunction(driver), require_transaction is None or require_transaction
+    is_async, needs_transaction = iscoroutinefunction(driver), require_transaction is None or require_transaction
     if asynchronous is not None and asynchronous != is_async:
-        wanted = "an asynchronous connection" if asynchronous else "a connection that is not asynchronous"
-        raise UsageError(f"expected {wanted}, got {_name(conn)}")
-    if is_async and required and (transaction := _open_transaction(conn)):
-        return _run_in(transaction, conn, driver, calls)
-    return driver(conn, calls, required)
+        expected_type = "an asynchronous connection" if asynchronous else "a connection that is not asynchronous"
+        raise UsageError(f"expected {expected_type}, got {_type_name(conn)}")
+    if is_async and needs_transaction and (transaction := _open_transaction(conn)):
+        return _run_in_transaction(transaction, conn, driver, calls)
+    return driver(conn, calls, needs_transaction)
 
 
 def run_sync(conn: Any, calls: Sequence[SqlCall], *, require_transaction: bool = True) -> list[Rows]:
@@ -168,13 +168,13 @@ def _open_transaction(conn: Any) -> object:
     """
     driver = _driver(conn)
     if driver is _sqlalchemy_async:
-        proxied = conn.sync_session if hasattr(conn, "sync_session") else conn.sync_connection
-        return proxied and proxied.get_transaction()
+        sync_conn = conn.sync_session if hasattr(conn, "sync_session") else conn.sync_connection
+        return sync_conn and sync_conn.get_transaction()
     # The other connections do not begin a transaction by themselves, so their drivers notice its end.
     return driver is _psycopg_async and not conn.autocommit and conn.info.transaction_status != _IDLE
 
 
-async def _run_in(transaction: object, conn: Any, driver: Any, calls: Sequence[SqlCall]) -> list[Rows]:
+async def _run_in_transaction(transaction: object, conn: Any, driver: Any, calls: Sequence[SqlCall]) -> list[Rows]:
     """Run the calls, or raise `NoTransaction` if `transaction` (from `_open_transaction`) has ended.
 
     Otherwise a task that starts late would begin a new transaction that nobody commits.
@@ -202,18 +202,18 @@ def _driver(conn: Any) -> Driver | str:
             return driver
     raise UsageError(
         "expected a connection of psycopg, SQLAlchemy, Django, asyncpg or psycopg2, or the alias of one of Django's, "
-        f"got {_name(conn)}"
+        f"got {_type_name(conn)}"
     )
 
 
-def _name(conn: Any) -> str:
+def _type_name(conn: Any) -> str:
     return f"{type(conn).__module__}.{type(conn).__qualname__}"
 
 
-def _require(in_transaction: bool, how: str) -> None:
+def _require(in_transaction: bool, hint: str) -> None:
     if not in_transaction:
         raise NoTransaction(
-            f"no transaction is open, so this would be committed at once and alone: begin one first ({how}), "
+            f"no transaction is open, so this would be committed at once and alone: begin one first ({hint}), "
             "or pass require_transaction=False"
         )
 
@@ -239,11 +239,11 @@ def _ended_by_sql(conn: Any) -> bool:
     return getattr(conn, "status", None) == _PSYCOPG2_BEGUN and conn.info.transaction_status == _IDLE
 
 
-def _psycopg(conn: Any, calls: Sequence[SqlCall], required: bool) -> list[Rows]:
+def _psycopg(conn: Any, calls: Sequence[SqlCall], needs_transaction: bool) -> list[Rows]:
     from psycopg import Cursor
     from psycopg.rows import tuple_row
 
-    if required and conn.autocommit:
+    if needs_transaction and conn.autocommit:
         # The status is known only when no statement is under way: of a pipeline, or of another thread.
         if conn.pgconn.pipeline_status and conn.info.transaction_status == _ACTIVE:
             with conn.pipeline():
@@ -255,11 +255,11 @@ def _psycopg(conn: Any, calls: Sequence[SqlCall], required: bool) -> list[Rows]:
         return _execute(cursor, calls)
 
 
-async def _psycopg_async(conn: Any, calls: Sequence[SqlCall], required: bool) -> list[Rows]:
+async def _psycopg_async(conn: Any, calls: Sequence[SqlCall], needs_transaction: bool) -> list[Rows]:
     from psycopg import AsyncCursor
     from psycopg.rows import tuple_row
 
-    if required and conn.autocommit:
+    if needs_transaction and conn.autocommit:
         if conn.pgconn.pipeline_status and conn.info.transaction_status == _ACTIVE:
             async with conn.pipeline():
                 pass
@@ -273,16 +273,16 @@ async def _psycopg_async(conn: Any, calls: Sequence[SqlCall], required: bool) ->
     return results
 
 
-def _psycopg2(conn: Any, calls: Sequence[SqlCall], required: bool) -> list[Rows]:
+def _psycopg2(conn: Any, calls: Sequence[SqlCall], needs_transaction: bool) -> list[Rows]:
     from psycopg2.extensions import cursor as Cursor
 
-    _require(_in_transaction(conn) or not required, "with conn: …, and conn.autocommit = False")
-    _require(not required or not _ended_by_sql(conn), _NOT_BY_SQL)
+    _require(_in_transaction(conn) or not needs_transaction, "with conn: …, and conn.autocommit = False")
+    _require(not needs_transaction or not _ended_by_sql(conn), _SQL_COMMIT_HINT)
     with conn.cursor(cursor_factory=Cursor) as cursor:
         return _execute(cursor, calls)
 
 
-def _django(conn: Any, calls: Sequence[SqlCall], required: bool) -> list[Rows]:
+def _django(conn: Any, calls: Sequence[SqlCall], needs_transaction: bool) -> list[Rows]:
     if conn.vendor != "postgresql":
         raise UsageError(f"expected a PostgreSQL database, got {conn.vendor} (Django alias {conn.alias!r})")
     from django.core.exceptions import SynchronousOnlyOperation
@@ -294,44 +294,49 @@ def _django(conn: Any, calls: Sequence[SqlCall], required: bool) -> list[Rows]:
             "in async code, await the async form: adelay, aenqueue or apublish. To commit it together with your data, "
             "make both calls in one function with @transaction.atomic, and await that through sync_to_async"
         ) from None
-    _require(in_transaction or not required, f"with transaction.atomic(using={conn.alias!r}): …")
-    _require(not required or not _ended_by_sql(conn.connection), _NOT_BY_SQL)
+    _require(in_transaction or not needs_transaction, f"with transaction.atomic(using={conn.alias!r}): …")
+    _require(not needs_transaction or not _ended_by_sql(conn.connection), _SQL_COMMIT_HINT)
     with conn.cursor() as cursor:
         return _execute(cursor, calls)
 
 
-async def _django_async(alias: str, calls: Sequence[SqlCall], required: bool) -> list[Rows]:
+async def _django_async(alias: str, calls: Sequence[SqlCall], needs_transaction: bool) -> list[Rows]:
     from asgiref.sync import sync_to_async
 
     if resolve(alias).in_atomic_block:  # DJANGO_ALLOW_ASYNC_UNSAFE allows that, and the write would miss it.
         raise UsageError("expected an asynchronous connection, got Django's in a transaction of the loop's own thread")
     # Each thread has its own connection, so the alias is resolved in the one that runs the coroutine's queries.
-    results: list[Rows] = await sync_to_async(lambda: _django(resolve(alias), calls, required))()
+    results: list[Rows] = await sync_to_async(lambda: _django(resolve(alias), calls, needs_transaction))()
     return results
 
 
-def _sqlalchemy(conn: Any, calls: Sequence[SqlCall], required: bool) -> list[Rows]:
+def _sqlalchemy(conn: Any, calls: Sequence[SqlCall], needs_transaction: bool) -> list[Rows]:
     dialect = conn.dialect
-    numbered = dialect.paramstyle == "numeric_dollar" or dialect.driver == "asyncpg"
-    if dialect.name != "postgresql" or not (numbered or dialect.paramstyle == "pyformat"):
+    is_numbered = dialect.paramstyle == "numeric_dollar" or dialect.driver == "asyncpg"
+    if dialect.name != "postgresql" or not (is_numbered or dialect.paramstyle == "pyformat"):
         raise UsageError(
             f"expected SQLAlchemy on PostgreSQL with psycopg, psycopg2 or asyncpg, got {dialect.name}+{dialect.driver}"
         )
     dbapi = conn.connection.dbapi_connection
-    _require(not dbapi.autocommit or not required, "on a connection whose isolation level is not AUTOCOMMIT")
-    _require(not required or not _ended_by_sql(dbapi), _NOT_BY_SQL)
-    if required and dialect.driver == "asyncpg":
+    _require(not dbapi.autocommit or not needs_transaction, "on a connection whose isolation level is not AUTOCOMMIT")
+    _require(not needs_transaction or not _ended_by_sql(dbapi), _SQL_COMMIT_HINT)
+    if needs_transaction and dialect.driver == "asyncpg":
         with private_parts("sqlalchemy"):  # Its adapter, like psycopg2, does not notice an SQL COMMIT.
-            _require(dbapi._transaction is None or dbapi.driver_connection.is_in_transaction(), _NOT_BY_SQL)
+            _require(dbapi._transaction is None or dbapi.driver_connection.is_in_transaction(), _SQL_COMMIT_HINT)
     # Outside a transaction, SQLAlchemy 1.4 commits some statements at once and rolls the others back.
-    _require(getattr(conn, "_is_future", True) or conn.in_transaction() or not required, "with conn.begin(): …")
+    _require(
+        getattr(conn, "_is_future", True) or conn.in_transaction() or not needs_transaction, "with conn.begin(): …"
+    )
     sessions.mark_changed(conn)
     results: list[Rows] = []
     for call in calls:
         # This bypasses SQLAlchemy's type processing: the driver gets the parameters unchanged.
-        sql, params = _numbered(call) if numbered else (call.sql, call.params)
+        sql, params = _to_numbered_call(call) if is_numbered else (call.sql, call.params)
         if params and dialect.paramstyle == "format":  # SQLAlchemy 1.4 numbers the parameters for asyncpg itself.
-            sql, params = _NAMED.sub("%s", call.sql), tuple(call.params[name] for name in _NAMED.findall(call.sql))
+            sql, params = (
+                _PLACEHOLDER.sub("%s", call.sql),
+                tuple(call.params[name] for name in _PLACEHOLDER.findall(call.sql)),
+            )
         # Without the list, SQLAlchemy 1.4 takes a tuple of arrays for many sets of parameters.
         result = conn.exec_driver_sql(
             sql, [params] if params else None, execution_options={"no_parameters": not params}
@@ -340,35 +345,35 @@ def _sqlalchemy(conn: Any, calls: Sequence[SqlCall], required: bool) -> list[Row
     return results
 
 
-def _sqlalchemy_session(session: Any, calls: Sequence[SqlCall], required: bool) -> list[Rows]:
-    return _sqlalchemy(sessions.write_connection(session, atomic=required), calls, required)
+def _sqlalchemy_session(session: Any, calls: Sequence[SqlCall], needs_transaction: bool) -> list[Rows]:
+    return _sqlalchemy(sessions.write_connection(session, atomic=needs_transaction), calls, needs_transaction)
 
 
-async def _sqlalchemy_async(conn: Any, calls: Sequence[SqlCall], required: bool) -> list[Rows]:
+async def _sqlalchemy_async(conn: Any, calls: Sequence[SqlCall], needs_transaction: bool) -> list[Rows]:
     # `run_sync` of a connection passes a connection, that of a session a session.
-    results: list[Rows] = await conn.run_sync(run, calls, require_transaction=required)
+    results: list[Rows] = await conn.run_sync(run, calls, require_transaction=needs_transaction)
     return results
 
 
-async def _asyncpg(conn: Any, calls: Sequence[SqlCall], required: bool) -> list[Rows]:
-    _require(conn.is_in_transaction() or not required, "async with conn.transaction(): …")
+async def _asyncpg(conn: Any, calls: Sequence[SqlCall], needs_transaction: bool) -> list[Rows]:
+    _require(conn.is_in_transaction() or not needs_transaction, "async with conn.transaction(): …")
     results: list[Rows] = []
     for call in calls:
-        sql, params = _numbered(call)
+        sql, params = _to_numbered_call(call)
         results.append([tuple(row) for row in await conn.fetch(sql, *params)])
     return results
 
 
-def _numbered(call: SqlCall) -> tuple[str, tuple[Any, ...]]:
+def _to_numbered_call(call: SqlCall) -> tuple[str, tuple[Any, ...]]:
     """Return the SQL with $1, $2, … in place of %(name)s, and the parameters in that order."""
-    sql, names = _with_numbers(call.sql)
+    sql, names = _number_placeholders(call.sql)
     return sql, tuple(call.params[name] for name in names)
 
 
 @cache
-def _with_numbers(sql: str) -> tuple[str, tuple[str, ...]]:
-    names = tuple(dict.fromkeys(_NAMED.findall(sql)))
-    return _NAMED.sub(lambda match: f"${names.index(match[1]) + 1}", sql), names
+def _number_placeholders(sql: str) -> tuple[str, tuple[str, ...]]:
+    names = tuple(dict.fromkeys(_PLACEHOLDER.findall(sql)))
+    return _PLACEHOLDER.sub(lambda match: f"${names.index(match[1]) + 1}", sql), names
 
 
 _DRIVERS: Final[dict[tuple[str, str], Driver | str]] = {

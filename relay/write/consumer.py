@@ -57,7 +57,7 @@ class FirstDelivery:
     def __init__(self, conn: Any, record: SqlCall) -> None:
         self._conn = resolve(conn)
         self._record = record
-        self._first = False
+        self._is_first = False
         self._savepoint: Any = None
         """The ORM's savepoint; None on a plain driver, where SQL statements make it."""
 
@@ -74,43 +74,43 @@ class FirstDelivery:
         if is_sqlalchemy_async(self._conn):
             return bool(await self._conn.run_sync(self._enter))
         rows = await run_async(self._conn, [_call("savepoint"), self._record])
-        self._first = bool(rows[-1][0][0])
-        return self._first
+        self._is_first = bool(rows[-1][0][0])
+        return self._is_first
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: TracebackType | None) -> None:
         if is_sqlalchemy_async(self._conn):
             await self._conn.run_sync(self._exit, error)
             return
         with _ending_savepoint(error):
-            await run_async(self._conn, self._last_calls(error), require_transaction=False)
+            await run_async(self._conn, self._end_savepoint_calls(error), require_transaction=False)
 
     def _enter(self, conn: Any) -> bool:
         run(conn, [], require_transaction=True, asynchronous=False)
         self._savepoint = library_savepoint(conn)
         if self._savepoint is None:
-            self._first = bool(run_sync(conn, [_call("savepoint"), self._record])[-1][0][0])
-            return self._first
+            self._is_first = bool(run_sync(conn, [_call("savepoint"), self._record])[-1][0][0])
+            return self._is_first
         self._savepoint.__enter__()
         try:
-            self._first = bool(run_sync(conn, [self._record])[0][0][0])
+            self._is_first = bool(run_sync(conn, [self._record])[0][0][0])
         except BaseException:
             self._savepoint.__exit__(*sys.exc_info())
             raise
-        return self._first
+        return self._is_first
 
     def _exit(self, conn: Any, error: BaseException | None) -> None:
         if self._savepoint is None:
             with _ending_savepoint(error):
-                run_sync(conn, self._last_calls(error), require_transaction=False)
-        elif self._first and error is None:
+                run_sync(conn, self._end_savepoint_calls(error), require_transaction=False)
+        elif self._is_first and error is None:
             self._savepoint.__exit__(None, None, None)
         else:
             # An ORM rolls its savepoint back for any exception, and does not raise it.
             reason = error or Exception("a duplicate")
             self._savepoint.__exit__(type(reason), reason, reason.__traceback__)
 
-    def _last_calls(self, error: BaseException | None) -> list[SqlCall]:
-        keep = self._first and error is None
+    def _end_savepoint_calls(self, error: BaseException | None) -> list[SqlCall]:
+        keep = self._is_first and error is None
         return [_call("release_savepoint")] if keep else [_call("rollback_to_savepoint"), _call("release_savepoint")]
 
 

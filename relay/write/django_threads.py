@@ -21,10 +21,10 @@ def track_connections() -> None:
     from django.db.backends.signals import connection_created
 
     _check_executors()
-    connection_created.connect(_note)
+    connection_created.connect(_register_connection)
     if settings.configured and "settings" in vars(connections):  # The settings may still be loading.
         for connection in connections.all(initialized_only=True):
-            _note(connection)
+            _register_connection(connection)
 
 
 def orm_thread(alias: str) -> tuple[Any, Any]:
@@ -63,7 +63,7 @@ def _check_executors() -> None:
         _ = ThreadPoolExecutor()._threads
 
 
-def _note(connection: Any, **__: Any) -> None:
+def _register_connection(connection: Any, **__: Any) -> None:
     with private_parts("django"):  # Tasks and the send report follow a transaction by these.
         _ = connection.savepoint_state, connection.needs_rollback, connection.atomic_blocks
     vars(threading.current_thread()).setdefault(_ATTRIBUTE, {})[connection.alias] = weakref.ref(connection)

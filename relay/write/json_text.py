@@ -58,7 +58,7 @@ def json_text(value: Any, path: str) -> str:
             The error names the field.
     """
     try:
-        return _checked(value, path) if isinstance(value, RawJson) else _encoded(value, path)
+        return _check_raw_json(value, path) if isinstance(value, RawJson) else _encode_and_check(value, path)
     except RecursionError as error:
         raise InvalidMessage(f"{path}: expected JSON, got something nested too deeply") from error
 
@@ -69,10 +69,12 @@ def check_text(text: str, path: str) -> None:
     Raises:
         InvalidMessage: the text holds a NUL or half a surrogate pair.
     """
-    if (at := text.find("\0")) >= 0:
-        raise InvalidMessage(f"{path}: expected text without the character U+0000 (NUL), got one at position {at}")
-    if half := _lone_surrogate(text):
-        raise InvalidMessage(f"{path}: expected Unicode text, got half a surrogate pair (U+{ord(half):04X})")
+    if (position := text.find("\0")) >= 0:
+        raise InvalidMessage(
+            f"{path}: expected text without the character U+0000 (NUL), got one at position {position}"
+        )
+    if surrogate := _lone_surrogate(text):
+        raise InvalidMessage(f"{path}: expected Unicode text, got half a surrogate pair (U+{ord(surrogate):04X})")
 
 
 class _Pairs(list[tuple[str, Any]]):
@@ -80,11 +82,11 @@ class _Pairs(list[tuple[str, Any]]):
 
 
 # Integers may have more digits than Python converts, and their values do not matter here.
-_READING: Final[dict[str, Any]] = {"parse_int": lambda _: 0, "object_pairs_hook": _Pairs}
-_DECODER: Final = json.JSONDecoder(**_READING)
+_DECODER_OPTIONS: Final[dict[str, Any]] = {"parse_int": lambda _: 0, "object_pairs_hook": _Pairs}
+_DECODER: Final = json.JSONDecoder(**_DECODER_OPTIONS)
 
 
-def _encoded(value: Any, path: str) -> str:
+def _encode_and_check(value: Any, path: str) -> str:
     try:
         text = _encode(value)
     except (TypeError, ValueError) as error:
@@ -97,10 +99,10 @@ def _encoded(value: Any, path: str) -> str:
     return text
 
 
-def _checked(text: RawJson, path: str) -> str:
+def _check_raw_json(text: RawJson, path: str) -> str:
     try:
         if len(text) <= _LONGEST_PARSED_WHOLE:
-            _check(json.loads(text, **_READING), path)
+            _check(json.loads(text, **_DECODER_OPTIONS), path)
         else:
             _check(text, path, _scan)
     except json.JSONDecodeError as error:
@@ -109,31 +111,31 @@ def _checked(text: RawJson, path: str) -> str:
 
 
 def _scan(text: str, keys: list[Any]) -> None:
-    """Do what `_check_below` does, but on JSON text, and with only one string or number in memory at a time."""
+    """Do what `_check_recursively` does, but on JSON text, and with only one string or number in memory at a time."""
 
-    def skip(mark: str, at: int) -> int:
-        if not text.startswith(mark, at):
-            raise json.JSONDecodeError(f"Expecting {mark!r}", text, at)
-        return _SPACE.match(text, at + len(mark)).end()  # type: ignore[union-attr]
+    def skip(token: str, position: int) -> int:
+        if not text.startswith(token, position):
+            raise json.JSONDecodeError(f"Expecting {token!r}", text, position)
+        return _SPACE.match(text, position + len(token)).end()  # type: ignore[union-attr]
 
-    def scan_value(at: int) -> int:
-        closing = _CLOSING.get(text[at : at + 1])
+    def scan_value(position: int) -> int:
+        closing = _CLOSING.get(text[position : position + 1])
         if closing is None:
-            value, at = _DECODER.raw_decode(text, at)
-            _check_below(value, keys)
-            return skip("", at)
-        at, index = skip("", at + 1), 0
-        while not text.startswith(closing, at):
-            at = skip(",", at) if index else at
+            value, position = _DECODER.raw_decode(text, position)
+            _check_recursively(value, keys)
+            return skip("", position)
+        position, index = skip("", position + 1), 0
+        while not text.startswith(closing, position):
+            position = skip(",", position) if index else position
             keys.append([index])
             if closing == "}":
-                skip('"', at)
-                keys[-1], at = _DECODER.raw_decode(text, at)
+                skip('"', position)
+                keys[-1], position = _DECODER.raw_decode(text, position)
                 check_text(keys[-1], "")
-                at = skip(":", skip("", at))
-            at, index = scan_value(at), index + 1
+                position = skip(":", skip("", position))
+            position, index = scan_value(position), index + 1
             keys.pop()
-        return skip(closing, at)
+        return skip(closing, position)
 
     if (end := scan_value(skip("", 0))) < len(text):
         raise json.JSONDecodeError("Extra data", text, end)
@@ -143,14 +145,14 @@ def _check(value: Any, path: str, walk: Callable[[Any, list[Any]], None] | None 
     """Raise `InvalidMessage` for the first NUL, half surrogate pair, non-finite number or non-JSON type in a value."""
     keys: list[Any] = []
     try:
-        (walk or _check_below)(value, keys)
+        (walk or _check_recursively)(value, keys)
     except InvalidMessage as error:
         # The path is built only now: for every item, it would copy the names above that item.
         steps = (f"[{key[0]}]" if isinstance(key, list) else _path_step(key) for key in keys)
         raise InvalidMessage(f"{path}{''.join(steps)}{error}") from None
 
 
-def _check_below(value: Any, keys: list[Any]) -> None:
+def _check_recursively(value: Any, keys: list[Any]) -> None:
     """Do the work of `_check`. The error lacks its path, which is left in `keys`: field names, and `[index]` lists."""
     if isinstance(value, str):
         check_text(value, "")
@@ -158,22 +160,22 @@ def _check_below(value: Any, keys: list[Any]) -> None:
         if not math.isfinite(value):
             raise InvalidMessage(f": expected a finite number, got {value}")
     elif isinstance(value, (dict, _Pairs)):
-        for key, inner in value.items() if isinstance(value, dict) else value:
+        for key, child in value.items() if isinstance(value, dict) else value:
             if key is not None and not isinstance(key, (str, int, float)):
                 raise InvalidMessage(f": expected text as the name of a field, got {type(key).__name__}")
             keys.append(key)
-            _check_below(key, keys)
-            _check_below(inner, keys)
+            _check_recursively(key, keys)
+            _check_recursively(child, keys)
             keys.pop()
     elif isinstance(value, (list, tuple)):
-        for index, inner in enumerate(value):
+        for index, child in enumerate(value):
             keys.append([index])
-            _check_below(inner, keys)
+            _check_recursively(child, keys)
             keys.pop()
     elif value is not None and not isinstance(value, int):
-        known = "text, number, true, false, null, array, object"
+        json_types = "text, number, true, false, null, array, object"
         remedy = "convert it, or call relay.set_json_default(str) once"
-        raise InvalidMessage(f": expected what JSON knows ({known}), got {type(value).__name__}: {remedy}")
+        raise InvalidMessage(f": expected what JSON knows ({json_types}), got {type(value).__name__}: {remedy}")
 
 
 def _lone_surrogate(text: str) -> str | None:

@@ -54,8 +54,8 @@ class _FormerTuple:
         return cls(*values)
 
 
-def _deprecated(what: str, remedy: str) -> None:
-    warnings.warn(f"{what} is deprecated: {remedy}", DeprecationWarning, stacklevel=3)
+def _deprecated(usage: str, remedy: str) -> None:
+    warnings.warn(f"{usage} is deprecated: {remedy}", DeprecationWarning, stacklevel=3)
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,48 +128,53 @@ class NewRow(NamedTuple):
 _Item = TypeVar("_Item", Event, Job)
 
 
-def to_message(cls: type[_Item], given: Any, path: str) -> _Item:
-    """Return `given` as an instance of `cls`. It may be one, a mapping of its fields, or a tuple of them in order.
+def to_message(cls: type[_Item], message: Any, path: str) -> _Item:
+    """Return `message` as an instance of `cls`. It may be one, a mapping of its fields, or a tuple of them in order.
 
     Raises:
         InvalidMessage: a field is unknown or missing.
     """
     names = [field.name for field in fields(cls)]
     try:
-        if isinstance(given, cls):
-            return given
-        if isinstance(given, Mapping):
-            return cls(**given)
-        if isinstance(given, (tuple, list)) and len(given) <= len(names):
-            return cls(**dict(zip(names, given, strict=False)))
+        if isinstance(message, cls):
+            return message
+        if isinstance(message, Mapping):
+            return cls(**message)
+        if isinstance(message, (tuple, list)) and len(message) <= len(names):
+            return cls(**dict(zip(names, message, strict=False)))
     except TypeError:
         pass
-    got = f"the fields {', '.join(map(str, given))}" if isinstance(given, Mapping) else f"a {type(given).__name__}"
+    actual = (
+        f"the fields {', '.join(map(str, message))}" if isinstance(message, Mapping) else f"a {type(message).__name__}"
+    )
     raise InvalidMessage(
-        f"{path}: expected {cls.__name__}({', '.join(names)}) or a mapping or a tuple of these, got {got}"
+        f"{path}: expected {cls.__name__}({', '.join(names)}) or a mapping or a tuple of these, got {actual}"
     )
 
 
-def one_row(function: str, cls: type[_Item], given: Mapping[str, Any]) -> list[NewRow]:
-    """Validate the arguments `given` to `publish` or `enqueue` as a `cls`, and return a list with their one row.
+def one_row(function: str, cls: type[_Item], arguments: Mapping[str, Any]) -> list[NewRow]:
+    """Validate the arguments `arguments` to `publish` or `enqueue` as a `cls`, and return a list with their one row.
 
     Raises `InvalidMessage` for an invalid value, and `TypeError`, naming `function`, for an unknown argument.
     """
     names = [field.name for field in fields(cls)]
-    others = [name for name in given if name not in names]
-    if others:
-        raise TypeError(f"{function}(): expected arguments among {', '.join(names)}, got {', '.join(others)}")
-    return [row_of(cls(**given))]
+    unknown_names = [name for name in arguments if name not in names]
+    if unknown_names:
+        raise TypeError(f"{function}(): expected arguments among {', '.join(names)}, got {', '.join(unknown_names)}")
+    return [row_of(cls(**arguments))]
 
 
-def many_rows(given: Any, cls: type[_Item], path: str) -> list[NewRow]:
-    """Validate each message of the iterable `given` as a `cls`, and return their rows.
+def many_rows(messages: Any, cls: type[_Item], path: str) -> list[NewRow]:
+    """Validate each message of the iterable `messages` as a `cls`, and return their rows.
 
-    Raises `InvalidMessage`, naming `path`, if one is invalid, or if `given` is itself a message or not iterable.
+    Raises `InvalidMessage`, naming `path`, if one is invalid, or if `messages` is itself a message or not iterable.
     """
-    if isinstance(given, (Event, Job, Mapping, str, bytes)) or not isinstance(given, Iterable):
-        raise InvalidMessage(f"{path}: expected a list of {cls.__name__}s, got one {type(given).__name__}")
-    return [row_of(to_message(cls, one, f"{path}[{at}]"), f"{path}[{at}].") for at, one in enumerate(given)]
+    if isinstance(messages, (Event, Job, Mapping, str, bytes)) or not isinstance(messages, Iterable):
+        raise InvalidMessage(f"{path}: expected a list of {cls.__name__}s, got one {type(messages).__name__}")
+    return [
+        row_of(to_message(cls, message, f"{path}[{index}]"), f"{path}[{index}].")
+        for index, message in enumerate(messages)
+    ]
 
 
 def row_of(message: Event | Job, path: str = "") -> NewRow:

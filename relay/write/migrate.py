@@ -36,13 +36,13 @@ def migrate(conn: Any) -> list[str]:
     def query(sql: str) -> list[tuple[Any, ...]]:
         return run_sync(conn, [SqlCall(sql, {}, returns_rows=True)])[0]
 
-    todo = missing(query)
-    if todo:
+    migrations = missing(query)
+    if migrations:
         query(statement("database/migrate/lock_migrations"))
         # The session that held the lock may have applied them.
-        todo = missing(query)
-    if blocks_writers(todo):
+        migrations = missing(query)
+    if blocks_writers(migrations):
         logging.getLogger("relay").warning(BLOCKING_WARNING)
-    if todo or unfinished(query):
-        run_sync(conn, [SqlCall(script(todo), {}, returns_rows=False)])
-    return [str(migration) for migration in todo]
+    if migrations or unfinished(query):
+        run_sync(conn, [SqlCall(script(migrations), {}, returns_rows=False)])
+    return [str(migration) for migration in migrations]

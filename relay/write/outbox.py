@@ -115,7 +115,7 @@ def publish(conn: Any, kind: str, payload: Any, *, require_transaction: bool = T
         UsageError: `conn` is not a supported connection, or is a session that writes on several connections.
     """
     rows = one_row("publish", Event, {"kind": kind, "payload": payload, **fields})
-    return write(conn, rows, _first, require_transaction=require_transaction)
+    return write(conn, rows, _first_id, require_transaction=require_transaction)
 
 
 @overload
@@ -137,7 +137,7 @@ def apublish(
     data does not commit either: a psycopg or asyncpg connection is closed, and a SQLAlchemy session refuses to commit.
     """
     rows = one_row("apublish", Event, {"kind": kind, "payload": payload, **fields})
-    return _awaitable(conn, rows, _first, require_transaction)
+    return _awaitable(conn, rows, _first_id, require_transaction)
 
 
 @overload
@@ -157,7 +157,7 @@ def enqueue(conn: Any, kind: str, args: Any, *, require_transaction: bool = True
     The other arguments, and the errors, are those of `publish`; there is no `message_id`.
     """
     rows = one_row("enqueue", Job, {"kind": kind, "args": args, **fields})
-    return write(conn, rows, _first, require_transaction=require_transaction)
+    return write(conn, rows, _first_id, require_transaction=require_transaction)
 
 
 def aenqueue(
@@ -165,7 +165,7 @@ def aenqueue(
 ) -> Pending[UUID | None]:
     """The form of `enqueue` for an asynchronous connection. An invalid field raises before the `await`."""
     rows = one_row("aenqueue", Job, {"kind": kind, "args": args, **fields})
-    return _awaitable(conn, rows, _first, require_transaction)
+    return _awaitable(conn, rows, _first_id, require_transaction)
 
 
 @overload
@@ -221,5 +221,5 @@ def _awaitable(
     return pending
 
 
-def _first(ids: Ids) -> Any:
+def _first_id(ids: Ids) -> Any:
     return ids[0]

@@ -18,7 +18,7 @@ from relay.basics.private_parts import private_parts
 from relay.basics.statements import statement
 from relay.errors import UsageError
 
-_CHOSEN: Final = "outbox_relay.connection"
+_CONNECTION_KEY: Final = "outbox_relay.connection"
 """Key in `session.info`: a session transaction, and the connection that was chosen for it."""
 _REMEDY: Final = "pass the connection of your changes instead: session.connection(bind_arguments={'mapper': Order})"
 
@@ -40,12 +40,12 @@ def write_connection(session: Any, *, atomic: bool) -> Any:
         return session.connection()
     with private_parts("sqlalchemy"):
         _ = session._flushing, session.dispatch.before_commit.listeners
-    chosen = _chosen(session)
+    chosen_conn = _chosen_connection(session)
     # Asked for every time, because a connection joins the session's savepoint only when it is asked for.
-    conn = session.connection(bind_arguments={"bind": chosen or _choose_bind(session, atomic=atomic)})
+    conn = session.connection(bind_arguments={"bind": chosen_conn or _choose_bind(session, atomic=atomic)})
     # A two-phase commit keeps all the session's connections together.
     if atomic and not session.twophase:
-        session.info[_CHOSEN] = session.get_transaction(), conn
+        session.info[_CONNECTION_KEY] = session.get_transaction(), conn
         if not event.contains(session, "before_commit", _refuse_split_commit):
             # The caller may be a listener of this event, and the running dispatch must keep its list unchanged.
             if (dispatch := session.dispatch.before_commit).listeners:
@@ -71,9 +71,9 @@ def _binds(session: Any) -> Any:
     return session.binds if hasattr(session, "binds") else session._Session__binds  # SQLAlchemy 1.4 hides them.
 
 
-def _chosen(session: Any) -> Any:
+def _chosen_connection(session: Any) -> Any:
     """Return the connection that `write_connection` chose in the session's current transaction, or None."""
-    transaction, conn = session.info.get(_CHOSEN, (None, None))
+    transaction, conn = session.info.get(_CONNECTION_KEY, (None, None))
     return conn if transaction is session.get_transaction() else None
 
 
@@ -89,18 +89,20 @@ def _choose_bind(session: Any, *, atomic: bool) -> Any:
 
     Raises `UsageError` if there is neither, or with `atomic` if several have changes and commit separately.
     """
-    default, pending = _default_bind(session), _pending_connections(session)
-    used = _connections(session) | pending
-    if default is not None and all(conn.engine is default.engine for conn in used):
+    default, pending_conns = _default_bind(session), _pending_connections(session)
+    used_conns = _connections(session) | pending_conns
+    if default is not None and all(conn.engine is default.engine for conn in used_conns):
         return default
-    writing = [conn for conn in used if _can_take_message(conn, has_changes=conn in pending)]
-    if len(writing) == 1:
-        return writing[0]
-    if writing and atomic and not session.twophase:
-        raise UsageError(f"this session writes on {len(writing)} connections, which do not commit together: {_REMEDY}")
-    if default is None and not writing:
+    writing_conns = [conn for conn in used_conns if _writes_to_outbox_database(conn, has_changes=conn in pending_conns)]
+    if len(writing_conns) == 1:
+        return writing_conns[0]
+    if writing_conns and atomic and not session.twophase:
+        raise UsageError(
+            f"this session writes on {len(writing_conns)} connections, which do not commit together: {_REMEDY}"
+        )
+    if default is None and not writing_conns:
         raise UsageError(f"this session has no default engine, and has not written on any connection yet: {_REMEDY}")
-    return default or writing[0]
+    return default or writing_conns[0]
 
 
 def _default_bind(session: Any) -> Any:
@@ -117,22 +119,24 @@ def _pending_connections(session: Any) -> set[Any]:
     """Return the connections on which the next flush will write."""
     from sqlalchemy.orm import object_mapper
 
-    changed = [*session.new, *session.deleted, *filter(session.is_modified, session.dirty)]
+    instances = [*session.new, *session.deleted, *filter(session.is_modified, session.dirty)]
     with _as_in_flush(session):
         if session.connection_callable:
-            return {session.connection_callable(object_mapper(one).base_mapper, one) for one in changed}
-        mappers = {object_mapper(one).base_mapper for one in changed}
+            return {
+                session.connection_callable(object_mapper(instance).base_mapper, instance) for instance in instances
+            }
+        mappers = {object_mapper(instance).base_mapper for instance in instances}
         return {session.connection(bind_arguments={"mapper": mapper}) for mapper in mappers}
 
 
 @contextmanager
 def _as_in_flush(session: Any) -> Iterator[None]:
     """Make the session appear to be flushing, so that a custom `get_bind` returns its engine for writes."""
-    before, session._flushing = session._flushing, True
+    was_flushing, session._flushing = session._flushing, True
     try:
         yield
     finally:
-        session._flushing = before
+        session._flushing = was_flushing
 
 
 @cache
@@ -142,7 +146,7 @@ def _outbox_insert() -> Any:
     return Table("outbox", MetaData(), schema="relay").insert()
 
 
-def _can_take_message(conn: Any, *, has_changes: bool = False) -> bool:
+def _writes_to_outbox_database(conn: Any, *, has_changes: bool = False) -> bool:
     """Return True if the connection's database has the schema "relay", and its transaction has written or will write.
 
     `has_changes` says that the session has unflushed changes for this connection.
@@ -159,10 +163,10 @@ def _refuse_split_commit(session: Any) -> None:
     Flushes the session. Raises `UsageError` if it has written on a connection other than that of its messages, to a
     database with the schema "relay".
     """
-    if (chosen := _chosen(session)) is None:
+    if (chosen_conn := _chosen_connection(session)) is None:
         return
     session.flush()
-    if any(_can_take_message(conn) for conn in _connections(session) - {chosen}):
+    if any(_writes_to_outbox_database(conn) for conn in _connections(session) - {chosen_conn}):
         raise UsageError(
             f"nothing was committed: this session has its changes and its message on different connections; {_REMEDY}"
         )

@@ -53,19 +53,27 @@ def examine_storage(storage: Storage) -> Iterator[Finding]:
     except StorageError as error:
         yield UNAVAILABLE.found(f"nothing can be stored in {url}: {error}")
         return
-    show = shlex.join(["aws", "s3api", "get-bucket-lifecycle-configuration", "--bucket", storage.bucket])
+    command = shlex.join(["aws", "s3api", "get-bucket-lifecycle-configuration", "--bucket", storage.bucket])
     try:
         rules = [rule for rule in storage.lifecycle_rules() if rule.get("Status") == "Enabled"]
         rules = [rule for rule in rules if _applies(rule, storage.folder)]
         expiries = [rule["Expiration"]["Days"] for rule in rules if "Days" in rule.get("Expiration", {})]
-        moves = [move for rule in rules for move in rule.get("Transitions", ())]
-        archivals = [move["Days"] for move in moves if "Days" in move and move.get("StorageClass") in _ARCHIVES]
+        transitions = [transition for rule in rules for transition in rule.get("Transitions", ())]
+        archivals = [
+            transition["Days"]
+            for transition in transitions
+            if "Days" in transition and transition.get("StorageClass") in _ARCHIVES
+        ]
         if (days := min(expiries + archivals, default=LEAST_DAYS)) < LEAST_DAYS:
-            yield EARLY_EXPIRY.found(f"the objects in {url} can be read for less than {LEAST_DAYS} days: {days}", show)
+            yield EARLY_EXPIRY.found(
+                f"the objects in {url} can be read for less than {LEAST_DAYS} days: {days}", command
+            )
         if not expiries:
-            yield NO_EXPIRY.found(f"no lifecycle rule expires the objects in {url}", show)
+            yield NO_EXPIRY.found(f"no lifecycle rule expires the objects in {url}", command)
         elif not any("NoncurrentVersionExpiration" in rule for rule in rules) and storage.keeps_versions():
-            yield NO_EXPIRY.found(f"the bucket keeps versions, and no rule expires the noncurrent ones in {url}", show)
+            yield NO_EXPIRY.found(
+                f"the bucket keeps versions, and no rule expires the noncurrent ones in {url}", command
+            )
     except StorageError as error:
         yield NOT_CHECKED.found(
             f"the expiry of {url} needs s3:GetLifecycleConfiguration and GetBucketVersioning ({error})"

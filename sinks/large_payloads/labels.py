@@ -21,7 +21,7 @@ LONGEST: Final = 255
 _LONGEST_KIND: Final = 96
 _HASH_LENGTH: Final = 10
 _OMITTED: Final = "_"
-_OWN_HEADERS: Final = "relay."
+_RELAY_HEADER_PREFIX: Final = "relay."
 """The prefix of the headers that are left out, so that a replay has the label of the original."""
 _FORMAT: Final = re.compile(r"(-?[0-9]+)\.(_|(?:[A-Z2-7]{8})*)\.([A-Z2-7]+_?)")
 
@@ -47,7 +47,7 @@ class Label(NamedTuple):
         """Return whether the header has one of these values."""
         if any(_hash(self.created_us, name, value) in self.hashes for value in values):
             return True
-        return None if _OMITTED in self.hashes or name.startswith(_OWN_HEADERS) else False
+        return None if _OMITTED in self.hashes or name.startswith(_RELAY_HEADER_PREFIX) else False
 
     def has_kind(self, pattern: str) -> bool | None:
         """Return whether the kind matches a pattern with `*` and `?`."""
@@ -59,11 +59,11 @@ def label_of(message: Message) -> str:
     data = message.kind.encode(errors="replace")
     kind = b32encode(data + bytes(-len(data) % 5)).decode()  # Whole groups of five bytes need no "=".
     start = f"{message.created_us}.{kind if len(kind) <= _LONGEST_KIND else _OMITTED}."
-    names = sorted(name for name in message.headers if not name.startswith(_OWN_HEADERS))
+    names = sorted(name for name in message.headers if not name.startswith(_RELAY_HEADER_PREFIX))
     pairs = [(None, message.key), *((name, message.headers[name]) for name in names)]
-    most = (LONGEST - len(start) - len(_OMITTED)) // _HASH_LENGTH
-    hashes = "".join([_hash(message.created_us, name, value) for name, value in pairs[:most]])
-    return start + hashes + (_OMITTED if len(pairs) > most else "")
+    max_hashes = (LONGEST - len(start) - len(_OMITTED)) // _HASH_LENGTH
+    hashes = "".join([_hash(message.created_us, name, value) for name, value in pairs[:max_hashes]])
+    return start + hashes + (_OMITTED if len(pairs) > max_hashes else "")
 
 
 def _hash(created_us: int, name: str | None, value: Any) -> str:

@@ -45,27 +45,27 @@ def versions(s3: Any, bucket: str, prefix: str) -> Iterator[StoredObject]:
     """Yield all versions and delete markers. Raises boto3's errors, and `ValueError` if the listing is cut short."""
     try:
         for page in _pages(s3.list_object_versions, bucket, prefix):
-            for one in page.get("Versions", ()):
-                yield StoredObject(one["Key"], one.get("VersionId"), one.get("Generation"))
-            for one in page.get("DeleteMarkers", ()):
-                yield StoredObject(one["Key"], one.get("VersionId"), is_marker=True)
+            for entry in page.get("Versions", ()):
+                yield StoredObject(entry["Key"], entry.get("VersionId"), entry.get("Generation"))
+            for entry in page.get("DeleteMarkers", ()):
+                yield StoredObject(entry["Key"], entry.get("VersionId"), is_marker=True)
     except ClientError as error:
         if error.response.get("Error", {}).get("Code") != "NotImplemented":  # Some storage has no versions.
             raise
         for page in _pages(s3.list_objects_v2, bucket, prefix):
-            yield from (StoredObject(one["Key"], None) for one in page.get("Contents", ()))
+            yield from (StoredObject(entry["Key"], None) for entry in page.get("Contents", ()))
 
 
 def _pages(call: Any, bucket: str, prefix: str) -> Iterator[Mapping[str, Any]]:
     """Yield the pages of a listing. boto3's paginator ends silently at a page that does not name the next."""
-    start: dict[str, Any] = {}
+    cursor: dict[str, Any] = {}
     while True:
-        yield (page := call(Bucket=bucket, Prefix=prefix, **start))
+        yield (page := call(Bucket=bucket, Prefix=prefix, **cursor))
         if not page.get("IsTruncated"):
             return
         names = ("KeyMarker", "VersionIdMarker", "ContinuationToken", _QUERY)
-        before, start = start, {name: page[f"Next{name}"] for name in names if page.get(f"Next{name}")}
-        if start in ({}, before):
+        previous_cursor, cursor = cursor, {name: page[f"Next{name}"] for name in names if page.get(f"Next{name}")}
+        if cursor in ({}, previous_cursor):
             raise ValueError("the listing is cut short, and names no next page")
 
 
@@ -87,11 +87,11 @@ def _read_generations(http_response: Any, parsed: dict[str, Any], **_: Any) -> N
     # A storage that ignores the request for versions answers with Contents.
     parsed["Versions"] = [
         {
-            "Key": unquote(one.findtext("{*}Key", "")),
-            "VersionId": one.findtext("{*}VersionId"),
-            "Generation": one.findtext("{*}Generation"),
+            "Key": unquote(element.findtext("{*}Key", "")),
+            "VersionId": element.findtext("{*}VersionId"),
+            "Generation": element.findtext("{*}Generation"),
         }
-        for one in (*root.iterfind("{*}Version"), *root.iterfind("{*}Contents"))
+        for element in (*root.iterfind("{*}Version"), *root.iterfind("{*}Contents"))
     ]
     markers = {"marker": root.findtext("{*}NextMarker"), "generation-marker": root.findtext("{*}NextGenerationMarker")}
     parsed[f"Next{_QUERY}"] = {name: unquote(value) for name, value in markers.items() if value}

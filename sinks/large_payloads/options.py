@@ -66,10 +66,10 @@ class LargePayloads(SinkOptions):
 
     @field_validator("upload")
     @classmethod
-    def _upload_arguments(cls, given: dict[str, Any]) -> dict[str, Any]:
+    def _upload_arguments(cls, arguments: dict[str, Any]) -> dict[str, Any]:
         # The name of an environment variable does not keep the case.
         names = {name.lower(): name for name in _UPLOAD_ARGUMENTS}
-        upload = {names.get(name.lower(), name): value for name, value in given.items()}
+        upload = {names.get(name.lower(), name): value for name, value in arguments.items()}
         for name, value in upload.items():
             if name not in _UPLOAD_ARGUMENTS:
                 raise ValueError(f"only {', '.join(_UPLOAD_ARGUMENTS)}, and not {name}")

@@ -51,12 +51,12 @@ SLOWEST_UPLOAD: Final = 100_000
 """The bytes per second below which an upload counts as stuck."""
 
 
-class _Prepared(NamedTuple):
+class _PreparedBatch(NamedTuple):
     """A batch whose large payloads are stored."""
 
     batch: Batch
     """The messages that the sink gets."""
-    decided: list[Outcome | None]
+    early_outcomes: list[Outcome | None]
     """For each message of the original batch: its outcome, or None if the sink gets it."""
 
 
@@ -99,29 +99,32 @@ class LargePayloadSink(Sink, Uploading, Examined):
         self._options = options
         self._url = options.url(sink.config.name)
         self._storage = open_storage(options, sink.config.name, sink.config.send_timeout)
-        self._above = options.above or min(sink.inline_bytes, sink.largest or sink.inline_bytes)
+        self._threshold = options.above or min(sink.inline_bytes, sink.largest or sink.inline_bytes)
         """The size in bytes above which a message is large. It falls when the broker refuses a smaller one."""
-        self._unanswered: _Prepared | None = None
+        self._batch_in_doubt: _PreparedBatch | None = None
         self._uncollected_bytes = 0
         self._threads = ThreadPool(f"uploads {sink.config.name}")
 
     def send(self, batch: Batch) -> Sequence[Outcome]:
         # A fence answers a repeated token for the messages that it first saw, so those must stay the same.
-        prepared = self._unanswered
+        prepared = self._batch_in_doubt
         if prepared is None or prepared.batch.token != batch.token:
             prepared = self._prepare(batch)
-        self._unanswered = prepared if self.fenced else None
+        self._batch_in_doubt = prepared if self.fenced else None
         if batch.lost():
             return [NOT_SENT] * len(batch.messages)
-        answers = self._sink.send(prepared.batch)
-        self._unanswered = None
-        if len(answers) != len(prepared.batch.messages):
+        sink_outcomes = self._sink.send(prepared.batch)
+        self._batch_in_doubt = None
+        if len(sink_outcomes) != len(prepared.batch.messages):
             return ()  # The sink has lost the claim, or is at fault. The relay tells which.
-        rest = iter(answers)
+        remaining_outcomes = iter(sink_outcomes)
         # All are compared with the size that applied when they were sent.
-        above = self._above
-        pairs = zip(batch.messages, prepared.decided, strict=True)
-        return [decided or self._second_chance(message, next(rest), above) for message, decided in pairs]
+        threshold = self._threshold
+        pairs = zip(batch.messages, prepared.early_outcomes, strict=True)
+        return [
+            early_outcome or self._retry_if_too_large(message, next(remaining_outcomes), threshold)
+            for message, early_outcome in pairs
+        ]
 
     @property
     def takes_calls(self) -> bool:
@@ -146,33 +149,36 @@ class LargePayloadSink(Sink, Uploading, Examined):
         if not self.takes_calls:
             self._store(call.messages[0])
             return partial(call.end, [DELIVERED])  # The message is ready for its batch.
-        origin, above = call.origin, self._above
+        origin, threshold = call.origin, self._threshold
         prepared = self._prepare(Batch(uuid4(), call.messages, origin.claimed_us))
 
         def end(_: Call, results: Sequence[Result]) -> None:
-            rest = iter(results)
-            found = [decided or next(rest) for decided in prepared.decided]
-            pairs = zip(call.messages, found, strict=True)
+            sink_results = iter(results)
+            all_results = [early_outcome or next(sink_results) for early_outcome in prepared.early_outcomes]
+            pairs = zip(call.messages, all_results, strict=True)
             call.end(
-                [one if isinstance(one, Doubt) else self._second_chance(message, one, above) for message, one in pairs]
+                [
+                    result if isinstance(result, Doubt) else self._retry_if_too_large(message, result, threshold)
+                    for message, result in pairs
+                ]
             )
 
         def pass_on() -> None:
-            inner = Call(
+            inner_call = Call(
                 prepared.batch.messages, None if call.destination == self._url else call.destination, origin, end
             )
             try:
-                if inner.messages and not origin.cancellation.lost():
-                    cast(Concurrent, self._sink).start(inner)
+                if inner_call.messages and not origin.cancellation.lost():
+                    cast(Concurrent, self._sink).start(inner_call)
                 else:
-                    inner.end([NOT_SENT] * len(inner.messages))
+                    inner_call.end([NOT_SENT] * len(inner_call.messages))
             except BaseException as error:  # noqa: BLE001 - no message may stop the relay
                 call.fail(error)
 
         return pass_on
 
     def is_large(self, message: Message) -> bool:
-        return _is_above(message, self._above)
+        return _is_above(message, self._threshold)
 
     def plan_upload(self, message: Message) -> _Upload:
         upload = _Upload(*message)
@@ -191,16 +197,16 @@ class LargePayloadSink(Sink, Uploading, Examined):
 
         upload = message if isinstance(message, _Upload) else self.plan_upload(message)
         if upload.pending is not None:
-            plain = cast(Message, upload.result)
+            original_message = cast(Message, upload.result)
             try:
-                reference = self._storage.put(plain.message_id, upload.pending, label_of(plain))
-                upload.result = self._referring.with_reference(plain, reference)
+                reference = self._storage.put(original_message.message_id, upload.pending, label_of(original_message))
+                upload.result = self._referring.with_reference(original_message, reference)
             except StorageError as error:
                 upload.result = Defer(f"the payload cannot be stored: {error}", self._url)
             upload.pending = None
         return upload.result
 
-    def _prepare(self, batch: Batch) -> _Prepared:
+    def _prepare(self, batch: Batch) -> _PreparedBatch:
         if self._uncollected_bytes > COLLECT_AFTER_BYTES:
             self._uncollected_bytes = 0
             gc.collect()
@@ -222,25 +228,28 @@ class LargePayloadSink(Sink, Uploading, Examined):
                 outage = result if result.destination == self._url else outage
             else:
                 messages[position] = result
-        sent = [messages[position] for position in outcomes.undecided()]
-        withheld = frozenset(one.id for one, outcome in zip(messages, outcomes, strict=True) if outcome)
-        changed = replace(
-            batch, messages=sent, withdrawn=batch.withdrawn - withheld, withheld=batch.withheld | withheld
+        messages_to_send = [messages[position] for position in outcomes.undecided()]
+        withheld_ids = frozenset(message.id for message, outcome in zip(messages, outcomes, strict=True) if outcome)
+        inner_batch = replace(
+            batch,
+            messages=messages_to_send,
+            withdrawn=batch.withdrawn - withheld_ids,
+            withheld=batch.withheld | withheld_ids,
         )
-        return _Prepared(changed, list(outcomes))
+        return _PreparedBatch(inner_batch, list(outcomes))
 
-    def _second_chance(self, message: Message, outcome: Outcome, above: int) -> Outcome:
+    def _retry_if_too_large(self, message: Message, outcome: Outcome, threshold: int) -> Outcome:
         """Return the sink's outcome, or a `Retry` if the broker found the message too large and a reference may fit."""
-        if not (isinstance(outcome, Reject) and outcome.too_large and message.data) or _is_above(message, above):
+        if not (isinstance(outcome, Reject) and outcome.too_large and message.data) or _is_above(message, threshold):
             return outcome
-        self._above = min(self._above, _size(message) - 1)
+        self._threshold = min(self._threshold, _size(message) - 1)
         return Retry(f"to be sent by reference: {outcome.reason}", counted=False)
 
     def destination(self, message: Message) -> str | None:
-        return self._url if _is_above(message, self._above) else self._sink.destination(message)
+        return self._url if _is_above(message, self._threshold) else self._sink.destination(message)
 
     def longest_send(self, batch: Batch) -> float:
-        sizes = [len(message.data) for message in batch.messages if _is_above(message, self._above)]
+        sizes = [len(message.data) for message in batch.messages if _is_above(message, self._threshold)]
         uploads_s = 2 * self.config.send_timeout * len(sizes) + sum(sizes) / SLOWEST_UPLOAD
         return uploads_s + self._sink.longest_send(batch)
 
@@ -251,7 +260,7 @@ class LargePayloadSink(Sink, Uploading, Examined):
             yield from examine_storage(storage)
         if isinstance(self._sink, Examined):
             destinations = tuple(name for name in backlog.destinations if not name.startswith("s3://"))
-            size = min(backlog.size, backlog.messages * self._above)
+            size = min(backlog.size, backlog.messages * self._threshold)
             yield from self._sink.examine(backlog._replace(destinations=destinations, size=size, largest=0), seconds)
 
     def fingerprint(self) -> str:
@@ -288,7 +297,9 @@ def _without_references(message: Message) -> Message:
     """Return the message without a writer's own reference, which would make consumers read another message's body."""
     if REFERENCE_NAMES.isdisjoint(message.headers):
         return message
-    return message._replace(headers={name: one for name, one in message.headers.items() if name not in REFERENCE_NAMES})
+    return message._replace(
+        headers={name: value for name, value in message.headers.items() if name not in REFERENCE_NAMES}
+    )
 
 
 def _size(message: Message) -> int:

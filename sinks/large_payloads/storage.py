@@ -37,11 +37,11 @@ MOST_LISTINGS: Final = 200
 RETRY_DELAYS_S = (0.25, 0.5, 1.0, 2.0, 4.0)
 """The pauses before a patient `Storage` repeats a request that was throttled, or met an error of the server."""
 
-_TRANSIENT: Final = (429, 500, 502, 503, 504)
+_TRANSIENT_STATUSES: Final = (429, 500, 502, 503, 504)
 _NAME: Final = re.compile(r"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})/(?:([^/]+)/)?([^/]+)")
 _CHECKSUMS: Final = "request_checksum_calculation"
-_OF_SESSION: Final = ("profile_name", "aws_access_key_id", "aws_secret_access_key", "aws_session_token")
-_OF_CLIENT: Final = ("region_name", "endpoint_url", "use_ssl", "verify", "config")
+_SESSION_KEYS: Final = ("profile_name", "aws_access_key_id", "aws_secret_access_key", "aws_session_token")
+_CLIENT_KEYS: Final = ("region_name", "endpoint_url", "use_ssl", "verify", "config")
 
 
 class StorageError(Exception):
@@ -50,7 +50,7 @@ class StorageError(Exception):
     def __init__(self, reason: str, code: str | None = None, status: int | None = None) -> None:
         super().__init__(reason)
         self.code = code
-        self.is_outage = code is None or status in _TRANSIENT
+        self.is_outage = code is None or status in _TRANSIENT_STATUSES
         """True if other calls would probably fail too."""
 
 
@@ -73,22 +73,22 @@ class Storage:
     def __init__(self, options: LargePayloads, sink: str, timeout: float, *, patient: bool = False) -> None:
         self.bucket = options.bucket
         self.folder = options.folder(sink)
-        self._given = options.client
+        self._client_options = options.client
         self._upload = options.upload
         self._patient = patient
         self._client: Any = None
         try:
-            if unknown := sorted(self._given.keys() - {*_OF_SESSION, *_OF_CLIENT}):
-                raise ValueError(f"there is no {unknown[0]}, only {', '.join(_OF_CLIENT + _OF_SESSION)}")
-            texts = self._given.keys() - {"use_ssl", "verify", "config"}
-            if wrong := sorted(name for name in texts if not isinstance(self._given[name], str)):
-                raise ValueError(f"{wrong[0]} must be a string")
-            check_files(self._given, ["verify"])
+            if unknown_keys := sorted(self._client_options.keys() - {*_SESSION_KEYS, *_CLIENT_KEYS}):
+                raise ValueError(f"there is no {unknown_keys[0]}, only {', '.join(_CLIENT_KEYS + _SESSION_KEYS)}")
+            string_keys = self._client_options.keys() - {"use_ssl", "verify", "config"}
+            if invalid_keys := sorted(name for name in string_keys if not isinstance(self._client_options[name], str)):
+                raise ValueError(f"{invalid_keys[0]} must be a string")
+            check_files(self._client_options, ["verify"])
             # Since 1.36, boto3 appends a checksum to the body. Some storage refuses that, and some stores it as data.
-            plain = {_CHECKSUMS: "when_required"} if hasattr(Config(), _CHECKSUMS) else {}
-            ours = Config(connect_timeout=timeout / 2, read_timeout=timeout, **plain)
-            once = Config(retries={"total_max_attempts": 1, "mode": "standard"})
-            self._config = ours.merge(Config(**self._given.get("config", {}))).merge(once)
+            checksum_options = {_CHECKSUMS: "when_required"} if hasattr(Config(), _CHECKSUMS) else {}
+            defaults = Config(connect_timeout=timeout / 2, read_timeout=timeout, **checksum_options)
+            no_retries = Config(retries={"total_max_attempts": 1, "mode": "standard"})
+            self._config = defaults.merge(Config(**self._client_options.get("config", {}))).merge(no_retries)
         except (TypeError, ValueError, BotoCoreError) as error:
             raise BadOption("large_payloads", f"a client table that boto3 takes ({error})") from None
         self._uses_md5 = getattr(self._config, _CHECKSUMS, None) != "when_supported"
@@ -98,7 +98,7 @@ class Storage:
         """Store a message's body, unless that was done lately. The object exists when this returns."""
         key = f"{self.folder}{message_id}/{label and f'{label}/'}{sha256(body).hexdigest()}"
         try:
-            with self._calling() as s3:
+            with self._s3_client() as s3:
                 if not self._is_fresh(s3, key):
                     checksum = {"ContentMD5": _md5(body)} if self._uses_md5 else {}
                     s3.put_object(Bucket=self.bucket, Key=key, Body=body, **checksum, **self._upload)
@@ -113,15 +113,15 @@ class Storage:
         prefixes = [self.folder]
         if message_ids is not None and len(message_ids) <= MOST_LISTINGS:
             prefixes = [f"{self.folder}{message_id}/" for message_id in message_ids]
-        with self._calling() as s3:
-            for one in (one for prefix in prefixes for one in versions(s3, self.bucket, prefix)):
-                name = _NAME.fullmatch(one.key.removeprefix(self.folder))
+        with self._s3_client() as s3:
+            for version in (version for prefix in prefixes for version in versions(s3, self.bucket, prefix)):
+                name = _NAME.fullmatch(version.key.removeprefix(self.folder))
                 if name and (message_ids is None or UUID(name[1]) in message_ids):
-                    yield Payload(one, UUID(name[1]), Label.parse(name[2] or ""), name[3])
+                    yield Payload(version, UUID(name[1]), Label.parse(name[2] or ""), name[3])
 
     def delete(self, stored: StoredObject) -> None:
         try:
-            with self._calling() as s3:
+            with self._s3_client() as s3:
                 s3.delete_object(Bucket=self.bucket, **stored.arguments())
         except StorageError as error:
             if error.code not in ("NoSuchKey", "NoSuchVersion"):  # It has expired since it was listed.
@@ -130,21 +130,21 @@ class Storage:
     def try_put(self) -> None:
         """Raise `StorageError` if `put` would be refused. Nothing stays in the bucket."""
         key = f"{self.folder}doctor"
-        wrong = {"ContentMD5": _md5(b"other")} if self._uses_md5 else {"ChecksumCRC32": "AAAAAQ=="}
+        bad_checksum = {"ContentMD5": _md5(b"other")} if self._uses_md5 else {"ChecksumCRC32": "AAAAAQ=="}
         try:
-            with self._calling() as s3:
+            with self._s3_client() as s3:
                 # S3 checks the bucket and the permission first, and then refuses the wrong checksum.
-                answer = s3.put_object(Bucket=self.bucket, Key=key, Body=b"", **wrong, **self._upload)
+                response = s3.put_object(Bucket=self.bucket, Key=key, Body=b"", **bad_checksum, **self._upload)
         except StorageError as error:
             if error.code not in ("BadDigest", "InvalidDigest"):
                 raise
         else:
             with suppress(StorageError):
-                self.delete(StoredObject(key, answer.get("VersionId")))
+                self.delete(StoredObject(key, response.get("VersionId")))
 
     def lifecycle_rules(self) -> list[Mapping[str, Any]]:
         try:
-            with self._calling() as s3:
+            with self._s3_client() as s3:
                 return list(s3.get_bucket_lifecycle_configuration(Bucket=self.bucket).get("Rules", ()))
         except StorageError as error:
             if error.code != "NoSuchLifecycleConfiguration":
@@ -152,7 +152,7 @@ class Storage:
             return []
 
     def keeps_versions(self) -> bool:
-        with self._calling() as s3:
+        with self._s3_client() as s3:
             return bool(s3.get_bucket_versioning(Bucket=self.bucket).get("Status") == "Enabled")
 
     def close(self) -> None:
@@ -170,14 +170,14 @@ class Storage:
             return False
 
     @contextmanager
-    def _calling(self) -> Iterator[Any]:
+    def _s3_client(self) -> Iterator[Any]:
         """Yield the boto3 client, and convert its errors in the block to `StorageError`."""
         try:
             # Uploads run side by side, and a failed one drops the client.
             if (client := self._client) is None:
-                session = boto3.session.Session(**{name: self._given.get(name) for name in _OF_SESSION})
-                given = {name: self._given[name] for name in _OF_CLIENT if name in self._given}
-                client = session.client("s3", **given | {"config": self._config})
+                session = boto3.session.Session(**{name: self._client_options.get(name) for name in _SESSION_KEYS})
+                arguments = {name: self._client_options[name] for name in _CLIENT_KEYS if name in self._client_options}
+                client = session.client("s3", **arguments | {"config": self._config})
                 add_hooks(client)
                 limit_connection_age(client)
                 if self._patient:  # boto3's own retries would also repeat each time-out.
@@ -185,11 +185,11 @@ class Storage:
                 self._client = client
             yield client
         except (BotoCoreError, ClientError, ResponseParserError, ValueError) as error:
-            raise _described(error) from error
+            raise _to_storage_error(error) from error
 
 
 def _retry_delay_s(response: Any, attempts: int, **_: Any) -> float | None:
-    is_transient = response is not None and response[0].status_code in _TRANSIENT
+    is_transient = response is not None and response[0].status_code in _TRANSIENT_STATUSES
     return RETRY_DELAYS_S[attempts - 1] if is_transient and attempts <= len(RETRY_DELAYS_S) else None
 
 
@@ -197,7 +197,7 @@ def _md5(body: bytes) -> str:
     return b64encode(md5(body, usedforsecurity=False).digest()).decode()
 
 
-def _described(error: Exception) -> StorageError:
+def _to_storage_error(error: Exception) -> StorageError:
     if isinstance(error, ClientError):
         parts = error.response.get("Error", {})
         status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode")

@@ -89,7 +89,7 @@ class SinkContract(ABC):
             sink.close()
 
     def expected(self, messages: Sequence[Message]) -> list[Received]:
-        return [Received(self.identity(one), one.kind, one.data) for one in messages]
+        return [Received(self.identity(msg), msg.kind, msg.data) for msg in messages]
 
     def arrived(self, messages: Sequence[Message]) -> Sequence[Received]:
         """Return the broker's copies once there are as many as `messages`, or after 10 seconds."""
@@ -142,8 +142,8 @@ class SinkContract(ABC):
             assert isinstance(outcome, Reject)
             assert outcome.reason
             with self.outage():
-                said = repr(self.outcomes_or_error(sink, [message(2, payload=b'["my-secret"]')]))
-        assert "my-secret" not in outcome.reason + said + caplog.text
+                outage_text = repr(self.outcomes_or_error(sink, [message(2, payload=b'["my-secret"]')]))
+        assert "my-secret" not in outcome.reason + outage_text + caplog.text
 
     def test_outage_is_no_message_s_fault_and_ends_in_time(self) -> None:
         messages = [message(1), message(2)]
@@ -152,7 +152,7 @@ class SinkContract(ABC):
                 began = time.monotonic()
                 outcomes = self.outcomes_or_error(sink, messages)
                 assert time.monotonic() - began < 2 * sink.config.send_timeout
-                assert isinstance(outcomes, SinkUnavailable) or {type(one) for one in outcomes} == {Defer}
+                assert isinstance(outcomes, SinkUnavailable) or {type(outcome) for outcome in outcomes} == {Defer}
             assert list(sink.send(batch(messages))) == [DELIVERED] * 2
         self.assert_arrived(messages)
 
@@ -161,9 +161,9 @@ class SinkContract(ABC):
         refused = [self.refused(message(number)) for number in range(1, 13)]
         accepted = [message(13), message(14)]
         with self.opened() as sink:
-            for one in accepted:
+            for msg in accepted:
                 assert DELIVERED not in self._probe(sink, refused)
-                assert self._probe(sink, [one]) == [DELIVERED]
+                assert self._probe(sink, [msg]) == [DELIVERED]
         self.assert_arrived(accepted)
 
     def test_recovery_is_immediate_and_an_outage_does_bounded_harm(self) -> None:
@@ -209,11 +209,11 @@ class SinkContract(ABC):
 
         def send(part: list[Message]) -> list[Outcome]:
             with self.opened() as sink:
-                return [outcome for one in part for outcome in sink.send(batch([one]))]
+                return [outcome for msg in part for outcome in sink.send(batch([msg]))]
 
         with ThreadPoolExecutor(len(parts)) as pool:
             assert list(pool.map(send, parts)) == [[DELIVERED] * 50] * 4
-        self.assert_arrived([one for part in parts for one in part])
+        self.assert_arrived([msg for part in parts for msg in part])
 
     def test_ordered_messages_of_a_key_do_not_overtake_each_other(self) -> None:
         messages = [message(number, key=f"key-{number % 3}") for number in range(1, 31)]
@@ -221,12 +221,12 @@ class SinkContract(ABC):
         with self.opened(ordered=True) as sink:
             outcomes = sink.send(batch(messages))
         assert isinstance(outcomes[9], Reject)
-        delivered = [one for one in messages if one.key != messages[9].key or one.id < 10]
-        assert [one for one, outcome in zip(messages, outcomes, strict=True) if outcome == DELIVERED] == delivered
+        delivered = [msg for msg in messages if msg.key != messages[9].key or msg.id < 10]
+        assert [msg for msg, outcome in zip(messages, outcomes, strict=True) if outcome == DELIVERED] == delivered
         received = self.arrived(delivered)
-        for key in {one.key for one in delivered}:
-            of_key = self.expected([one for one in delivered if one.key == key])
-            assert [one for one in received if one in of_key] == of_key
+        for key in {msg.key for msg in delivered}:
+            key_copies = self.expected([msg for msg in delivered if msg.key == key])
+            assert [msg for msg in received if msg in key_copies] == key_copies
         assert len(received) == len(delivered)
 
     def test_lost_claim_still_gets_an_answer_and_sends_nothing(self) -> None:
@@ -239,9 +239,9 @@ class SinkContract(ABC):
 
     def test_claim_lost_after_the_first_step_sends_nothing_more(self) -> None:
         messages = [message(number, key=f"key-{number}") for number in range(1, 3 * (self.one_step or 1) + 1)]
-        asked = count()
+        check_count = count()
         with self.opened() as sink:
-            outcomes = self.outcomes_or_error(sink, messages, lost=lambda: next(asked) > 0)
+            outcomes = self.outcomes_or_error(sink, messages, lost=lambda: next(check_count) > 0)
         assert isinstance(outcomes, Exception) or len(outcomes) == len(messages)
         assert len(self.received()) <= (self.one_step or len(messages))
 
@@ -256,11 +256,11 @@ class SinkContract(ABC):
 
     def test_stopping_after_the_first_message_lets_that_one_end(self) -> None:
         messages = [message(number) for number in range(1, 6)]
-        asked = count()
+        check_count = count()
         with self.opened() as sink:
-            outcomes = self.outcomes_or_error(sink, messages, stopping=lambda: next(asked) > 0)
+            outcomes = self.outcomes_or_error(sink, messages, stopping=lambda: next(check_count) > 0)
         assert not isinstance(outcomes, Exception)
-        delivered = [one for one, outcome in zip(messages, outcomes, strict=True) if outcome == DELIVERED]
+        delivered = [msg for msg, outcome in zip(messages, outcomes, strict=True) if outcome == DELIVERED]
         assert 0 < len(delivered) < len(messages) if self.works_long else delivered == messages
         assert {type(outcome) for outcome in outcomes} <= {Delivered, Defer}
         self.assert_arrived(delivered)

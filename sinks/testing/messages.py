@@ -53,5 +53,5 @@ def batch(
     **changes: Any,
 ) -> Batch:
     """Return a batch of these messages with a new token; `changes` set other fields."""
-    given = {"token": uuid4(), "messages": messages, "claimed_us": CLAIMED_US, **changes}
-    return Batch(**given, cancellation=Cancellation(lost, stopping))
+    fields = {"token": uuid4(), "messages": messages, "claimed_us": CLAIMED_US, **changes}
+    return Batch(**fields, cancellation=Cancellation(lost, stopping))

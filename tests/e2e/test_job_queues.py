@@ -123,7 +123,7 @@ class Project:
 @pytest.fixture
 def project(database_url, tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setattr("relay.jobs._places", {})
+    monkeypatch.setattr("relay.jobs._first_definitions", {})
     with psycopg.connect(database_url, autocommit=True) as conn:
         with conn.transaction():
             relay.migrate(conn)

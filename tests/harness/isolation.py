@@ -32,9 +32,9 @@ from sinks.runtime.hosting.stop_signal import STOP_SIGNAL
 from sinks.runtime.hosting.watcher import WATCHER
 
 REGISTERS = (
-    jobs._places,
     lifecycle._completed_start_hooks,
     endings._logged_missing_kinds,
+    jobs._first_definitions,
     memory._delivered,
     memory._hooks,
     signals._ours,

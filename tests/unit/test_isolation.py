@@ -41,7 +41,7 @@ def waits(message):
 
 def state():
     return (
-        (os.getcwd(), dict(os.environ), sys.path.copy(), "passing" in sys.modules, jobs._places.copy()),
+        (os.getcwd(), dict(os.environ), sys.path.copy(), "passing" in sys.modules, jobs._first_definitions.copy()),
         (gc.get_threshold(), gc.isenabled(), signal.getsignal(signal.SIGTERM)),
         (logging.root.handlers.copy(), logging.getLogger("sinks").level, structlog.get_config()),
         (vars(log).copy(), Events.relay_logger),

@@ -39,13 +39,13 @@ class _Importer(Loader):
         return ModuleSpec(fullname, self) if fullname.rpartition(".")[2] in self._names else None
 
     def exec_module(self, module: ModuleType) -> None:
-        own = module.__name__.rpartition(".")[2]
-        earlier = self._names[: self._names.index(own)]
-        module.__file__ = str(folder() / "migrations" / f"{own}.sql")  # Linters of migrations read it.
+        migration_name = module.__name__.rpartition(".")[2]
+        earlier_names = self._names[: self._names.index(migration_name)]
+        module.__file__ = str(folder() / "migrations" / f"{migration_name}.sql")  # Linters of migrations read it.
 
         class Migration(migrations.Migration):
             atomic = False  # Indexes are built concurrently.
-            dependencies = tuple(("relay", name) for name in earlier[-1:])
+            dependencies = tuple(("relay", name) for name in earlier_names[-1:])
             # Unapplying keeps the schema, and so the messages.
             operations = (migrations.RunPython(_upgrade, migrations.RunPython.noop),)
 

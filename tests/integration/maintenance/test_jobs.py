@@ -178,7 +178,7 @@ def test_it_comes_again_when_the_next_message_is_due(relay: Relay, monkeypatch: 
 
 def test_a_burst_of_due_messages_leaves_each_round_to_all_jobs(relay, monkeypatch):
     monkeypatch.setattr(promoter, "MAX_MESSAGES", 10)
-    monkeypatch.setattr(promoter, "EACH_SINK", 0)
+    monkeypatch.setattr(promoter, "EXTRA_MESSAGES_PER_SINK", 0)
     relay.insert(25, run_at="now() + interval '1 hour'")
     relay.sql("update relay.outbox set run_at = now() - interval '1 second'")
     for rounds, ready in enumerate((10, 20), start=1):

@@ -33,8 +33,8 @@ class Command(BaseCommand):
         """Run the command from a shell. Its arguments, output and exit code are those of `relay`, also for `--help`."""
         parser = ArgumentParser(prog="manage.py relay", add_help=False, allow_abbrev=False)
         parser.add_argument("--database", choices=tuple(connections))
-        for used_already in ("--settings", "--pythonpath"):
-            parser.add_argument(used_already)
+        for django_option in ("--settings", "--pythonpath"):
+            parser.add_argument(django_option)
         options, words = parser.parse_known_args(argv[2:])
         try:
             env = _environment(options.database)
@@ -74,14 +74,14 @@ def _disconnect() -> None:
 def _run(words: list[str], env: dict[str, str]) -> int | str | None:
     """Run a command to its end, and return its exit code."""
     if project.named_command():
-        done = configuration.run_command(words, env)
-        sys.stdout.write(done.stdout)
-        sys.stderr.write(done.stderr)
-        return done.returncode
+        process = configuration.run_command(words, env)
+        sys.stdout.write(process.stdout)
+        sys.stderr.write(process.stderr)
+        return process.returncode
     from relay import cli
 
     try:
-        with _temporarily(env):
+        with _temporary_environment(env):
             cli.main(words)
     except SystemExit as end:
         return end.code
@@ -109,10 +109,10 @@ def _set_environment(env: Mapping[str, str]) -> None:
 
 
 @contextmanager
-def _temporarily(env: Mapping[str, str]) -> Iterator[None]:
-    before = dict(os.environ)
+def _temporary_environment(env: Mapping[str, str]) -> Iterator[None]:
+    saved_env = dict(os.environ)
     _set_environment(env)
     try:
         yield
     finally:
-        _set_environment(before)
+        _set_environment(saved_env)
