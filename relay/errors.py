@@ -16,7 +16,8 @@ class ActionRequired(RelayError):
 class UsageError(RelayError):
     """Wrong usage or configuration: nothing was changed.
 
-    In a write, the connection is not supported, an `await` is missing, or a session writes on several connections.
+    A write raises this error if the connection is not supported, if an `await` is missing, or if a session writes on
+    several connections.
     """
 
     exit_code = 2

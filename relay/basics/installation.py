@@ -1,7 +1,7 @@
 """Build the command that adds an extra to this installation, for error messages. It needs only the standard library.
 
-The package is on no index, so its bare name would install nothing, or a stranger's code. pip and uv record where they
-took it from (`direct_url.json`, PEP 610), and the command names that place again.
+The package is not on a package index, so installing it by name would fail, or install somebody else's code. pip and uv
+record the package's source (`direct_url.json`, PEP 610), and the command uses that source again.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ OWN_ENVIRONMENT: Final = (
     "An extra can replace an application's packages and its database driver. In an application's environment, give "
     "the relay one of its own instead: docs/start/existing-application.md#1-install"
 )
-"""The advice for those who find the command `relay` without its libraries."""
+"""The advice that is shown if the command `relay` is run without its libraries."""
 
 
 def install_command(extra: str) -> str:
@@ -30,7 +30,7 @@ def install_command(extra: str) -> str:
     """
     try:
         source = _source(json.loads(_dist_info("direct_url.json")), extra)
-    except (ValueError, LookupError, TypeError, AttributeError, OSError):  # No record, or not one of PEP 610.
+    except (ValueError, LookupError, TypeError, AttributeError, OSError):  # The record is missing or malformed.
         source = None
     if source is None:
         return f"{shlex.join([*_installer(), f'.[{extra}]'])}  # in a checkout of Outbox Relay"
@@ -46,7 +46,7 @@ def _dist_info(name: str) -> str:
 
 
 def _installer() -> list[str]:
-    """Return the command up to `install`. It names this Python, because the `pip` on the PATH may belong to another."""
+    """Return the command up to `install`. It names this interpreter, because `pip` on the PATH may use another."""
     if find_spec("pip") is not None:
         return [sys.executable, "-m", "pip", "install"]
     if _dist_info("INSTALLER").strip() == "uv":
@@ -60,7 +60,7 @@ def _source(origin: dict[str, Any], extra: str) -> list[str] | None:
     if url.scheme == "file" and not Path(unquote(url.path), "" if "vcs_info" in origin else subdirectory).exists():
         return None
     if "vcs_info" in origin:
-        # The same commit: adding an extra must not upgrade the package.
+        # Pin the installed commit, because adding an extra must not upgrade the package.
         location = f"{origin['vcs_info']['vcs']}+{_without_secrets(origin['url'])}@{origin['vcs_info']['commit_id']}"
         return [f"{NAME}[{extra}] @ {location}" + (f"#subdirectory={quote(subdirectory)}" if subdirectory else "")]
     if url.scheme != "file":
@@ -70,7 +70,7 @@ def _source(origin: dict[str, Any], extra: str) -> list[str] | None:
 
 
 def _without_secrets(url: str) -> str:
-    """Return a repository's URL without password and query. Only SSH keeps its user: in HTTP that is often a token."""
+    """Remove the password and query from a URL. The user is kept only for SSH, since an HTTP user may be a token."""
     parts = urlsplit(url)
     user = f"{parts.username}@" if parts.scheme == "ssh" and parts.username else ""
     host = parts.netloc.rpartition("@")[2] or "localhost"  # Debian 12's pip refuses `git+file:///` after a name.

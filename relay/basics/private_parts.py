@@ -1,4 +1,4 @@
-"""The guard for uses of a library's private parts, which any release of that library may move."""
+"""Guards the use of a library's private API, which any release of that library may change."""
 
 from __future__ import annotations
 
@@ -10,18 +10,21 @@ from relay.errors import ActionRequired
 
 
 class UnsupportedLibrary(ActionRequired):
-    """An installed library lacks a part that we use. It is no `ImportError`, which callers take for a missing extra."""
+    """An installed library lacks a private API that the relay uses.
+
+    This is not an `ImportError`, because callers would mistake that for a missing extra.
+    """
 
 
 @contextmanager
 def private_parts(library: str) -> Iterator[None]:
-    """Raise `UnsupportedLibrary` if the block misses a part of the library.
+    """Raise `UnsupportedLibrary` if the block fails to find an attribute, module or key of the library.
 
     Import or read each private part in such a block at start-up. That matters most for a part that we only override or
     assign, because its absence would otherwise raise nothing.
 
     Args:
-        library: the name under which it is installed and imported, or "Python".
+        library: the name under which the library is installed and imported, or "Python".
     """
     try:
         yield

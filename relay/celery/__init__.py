@@ -1,9 +1,11 @@
 """A Celery application whose tasks are written to the outbox. docs/writing/celery.md is its manual.
 
-Celery's own client builds each message. `app.py` hands it the producer of `producer.py`, which sends nothing:
-`rows.py` makes rows of the message, and `transactions.py` finds their transaction. `joined.py` and `waiting.py` write
-them there. Without a transaction, `sends.py` writes them through `pool.py`, or else `bypasses.py` notes
-why they went straight to the broker. `control.py` lists and cancels them.
+Celery's client builds each message. `app.py` gives the client the producer in `producer.py`, which writes to the outbox
+instead of the broker. `rows.py` converts the message to rows, and `transactions.py` finds the current transaction.
+`joined.py` and `waiting.py` write the rows in that transaction.
+
+Without a transaction, `sends.py` writes the rows through `pool.py`. If that fails, the task goes straight to the
+broker, and `bypasses.py` logs the reason. `control.py` lists and cancels pending tasks.
 """
 
 import os

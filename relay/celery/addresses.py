@@ -1,4 +1,4 @@
-"""The queues of a task on each broker, as kombu's transports would choose them. Nothing is connected."""
+"""Chooses a task's queues on each broker in the same way as kombu's transports, without connecting."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kombu.transport.virtual.exchange import STANDARD_EXCHANGE_TYPES
 from relay.errors import InvalidMessage
 
 BROKERS: Final = ("redis", "amqp", "sqs", "memory")
-"""The values of kombu's `driver_type` that can be used. An application's tests often have the last."""
+"""The supported values of kombu's `driver_type`. An application's tests often use "memory"."""
 
 Address = tuple[str, dict[str, Any]]
 """A message's header `queue`, and the fields of its header `celery` that route it."""
@@ -20,7 +20,7 @@ Address = tuple[str, dict[str, Any]]
 def addresses(
     app: Any, connection: Any, declared_queues: list[Any], exchange: str, routing_key: str, priority: Any
 ) -> list[Address]:
-    """Return the address of each copy of a task. `declared_queues` has the queues that Celery would declare for the task.
+    """Return the address of each copy of a task. `declared_queues` are the queues that Celery would declare.
 
     Raises:
         InvalidMessage: the task has no queue, or the relay cannot reach it.
@@ -46,7 +46,8 @@ def addresses(
 def _rabbitmq_address(exchange: str, routing_key: str, declared_queues: list[Any]) -> Address:
     if not exchange:
         return routing_key, {}
-    # The task waits in the outbox, so it skips the delay queues of quorum queues, and goes to the exchange behind them.
+    # With quorum queues, Celery delays a task in a chain of delay queues. Here the outbox provides the delay, so the
+    # task goes straight to the exchange at the end of that chain.
     exchange = "celery_delayed_delivery" if exchange == "celery_delayed_27" else exchange
     return declared_queues[0].name if declared_queues else routing_key, {
         "exchange": exchange,
@@ -69,7 +70,7 @@ def _sqs_fields(connection: Any, queue: str) -> dict[str, Any]:
     if not options.get("sqs_base64_encoding", True):
         fields["base64"] = False
     if predefined := options.get("predefined_queues"):
-        # The method needs no channel, and making one would call SQS.
+        # Call the method without an instance, because creating a channel would contact SQS.
         name = connection.transport.Channel.entity_name(None, fields["prefix"] + queue)
         if name not in predefined:
             raise InvalidMessage(f'queue: expected one of predefined_queues, got "{name}"')

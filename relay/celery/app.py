@@ -1,4 +1,4 @@
-"""The application class. Every way of sending a task ends in its `send_task`: `delay`, canvas, beat and `retry` too."""
+"""The application class. All tasks pass through its `send_task`, whether from `delay`, canvas, beat or `retry`."""
 
 from __future__ import annotations
 
@@ -72,16 +72,17 @@ class Celery(celery.Celery):
         outbox: bool | Mapping[str, Any] | None = None,
         **options: Any,
     ) -> Any:
-        # The next class may be a library's, which takes these only by name.
+        # The next class in the MRO may come from a library that accepts these arguments only as keywords.
         options.update(zip(_POSITIONAL[: len(more)], more, strict=True))
         producer, connection = options.get("producer"), options.get("connection")
-        # Not `self.tasks`, which would finalize the application.
+        # Use `_tasks`, because reading `self.tasks` would finalize the application.
         fields = self.outbox_options(options.get("task_type") or self._tasks.get(name), outbox)
         if fields is not None and not connection and not (producer and self._is_another_broker(producer.connection)):
             task_id = options["task_id"] = str(options.get("task_id") or uuid())
             is_continuation = self._continues_running_task(task_id, options)
             if is_continuation:
-                # The task's first message, or a later duplicate, may hold the key.
+                # A retry or replacement must not be dropped as a duplicate of the task's first message, or of a later
+                # call with the same key.
                 fields = {field: value for field, value in fields.items() if field not in _DEDUPLICATION}
             fields = {field: _resolve_option(option, args or (), kwargs or {}) for field, option in fields.items()}
             options["producer"] = OutboxProducer(
@@ -121,7 +122,7 @@ class Celery(celery.Celery):
         return {name: value for name, value in options.items() if value is not None} if enabled else None
 
     def outbox_problems(self) -> list[str]:
-        """Return a sentence for each setting or task that cannot work with the outbox. Nothing is connected."""
+        """Describe each setting or task that cannot work with the outbox. This method opens no connection."""
         problems = self._setting_problems()
         if not problems and self._uses_outbox():
             try:
@@ -131,9 +132,9 @@ class Celery(celery.Celery):
         return problems
 
     def outbox_check(self) -> list[str]:
-        """Write a task as a call outside a transaction does, roll it back, and return a sentence for each problem.
+        """Write a test task on a separate connection, roll it back, and return a sentence for each problem.
 
-        It also writes while the outbox is switched off, so that it can precede the switch.
+        The check also writes while the outbox is disabled, so you can run it before you enable the outbox.
         """
         if problems := self._setting_problems():
             return problems
@@ -163,7 +164,8 @@ class Celery(celery.Celery):
             except InvalidMessage as error:
                 problems.append(f"task {name}: {error}")
             uses_outbox = True
-            # A task that has not asked for the outbox may be a dependency's. If it is ever sent, it does without.
+            # A task without the option `outbox` may belong to a dependency, so its serializer is not reported. If such
+            # a task is ever sent with an unsupported serializer, it bypasses the outbox.
             if getattr(task, "outbox", None) and (problem := self._serializer_problem(task.serializer)):
                 problems.append(f"task {name}: {problem}")
         if not uses_outbox:
@@ -184,7 +186,8 @@ class Celery(celery.Celery):
         """Finalize the application, as a worker does when it starts. Raises `ConfigError` for `outbox_problems`."""
         is_first_call = not self.finalized
         super().finalize(auto)
-        # Any use of a task finalizes automatically, also in a build step that has only a dummy database.
+        # Any use of a task finalizes the app automatically, even in a build step with a dummy database. So an automatic
+        # call checks only the settings.
         if (is_first_call or not auto) and (problems := self._setting_problems() if auto else self.outbox_problems()):
             raise ConfigError(problems)
         if not auto:
@@ -200,7 +203,7 @@ class Celery(celery.Celery):
         return base
 
     def _serializer_problem(self, serializer: str | None) -> str | None:
-        # An application may register its serializer later. Each call is checked too.
+        # Accept an unknown serializer, because the application may register it later. Each send checks again.
         content_type = registry.name_to_type.get(serializer or self.conf.task_serializer)
         return content_type_problem(self, content_type) if content_type else None
 
@@ -214,7 +217,7 @@ class Celery(celery.Celery):
         return self._has_written or any(map(self._is_in_outbox, [None, *self._tasks.values()]))
 
     def _is_another_broker(self, connection: Any) -> bool:
-        """Return whether a connection of the caller leads to another broker. Groups and beat pass one to ours."""
+        """Return whether the caller's connection is to another broker. Groups and beat pass the app's own broker."""
         app_connection = self.producer_pool.connections.connection
         # kombu renames this host when it connects to RabbitMQ.
         uris = {conn.as_uri().replace("localhost", "127.0.0.1") for conn in (app_connection, connection)}
@@ -223,7 +226,8 @@ class Celery(celery.Celery):
     def _continues_running_task(self, task_id: str, options: Mapping[str, Any]) -> bool:
         """Return whether this call is the `retry` or `replace` of the task that this worker runs.
 
-        Both then raise an exception, which rolls back an open transaction. So they must not be part of one.
+        Both methods raise an exception after sending, which rolls back any open transaction. So the new task must not
+        join that transaction.
         """
         if (running_task := self.current_worker_task) is None:
             return False
@@ -231,7 +235,10 @@ class Celery(celery.Celery):
         return bool(task_id == running_task.request.id or (options.get("replaced_task_nesting") or 0) > depth)
 
     def _follows_running_task(self, options: Mapping[str, Any]) -> bool:
-        """Return whether the worker sends the next step of a workflow. Nobody commits what a task has left open."""
+        """Return whether the worker is sending the next step of a workflow.
+
+        That step must not join a transaction that the finished task has left open, because nothing will commit it.
+        """
         if (running_task := self.current_worker_task) is None or running_task.request.is_eager:
             return False
         return backends.ends_chord.get() or options.get("parent_id", "") == running_task.request.id
@@ -242,7 +249,7 @@ def _resolve_option(option: Any, args: Any, kwargs: Any) -> Any:
 
 
 def _wrap_on_commit(on_commit: Any, method: str) -> Any:
-    """Return a method like `on_commit`, one of Django's tasks, that calls `method` at once if that joins the commit."""
+    """Wrap a task's `*_on_commit` method, so that it calls `method` at once if the task can join the transaction."""
 
     def call(task: Any, *args: Any, **kwargs: Any) -> None:
         app = task.app

@@ -23,11 +23,14 @@ with private_parts("celery"):
     from celery._state import task_join_will_block
 
 ends_chord: Final = ContextVar("outbox_ends_chord", default=False)
-"""True while a backend notes the end of a chord's member. After the last member, it sends the chord's body."""
+"""True while a backend records that a chord's member has finished. After the last member, it sends the body."""
 
 
 class NotCommitted(UsageError, exceptions.TimeoutError):
-    """A wait for a task that the caller's own transaction holds back. Code that expects a timeout still gets one."""
+    """The caller waits for a task that its own transaction has not committed.
+
+    The class is also Celery's `TimeoutError`, so code that handles a timeout still works.
+    """
 
 
 def adapt(backend: Any) -> None:
@@ -58,7 +61,7 @@ def _on_chord_part_return(original: Any, *args: Any, **kwargs: Any) -> Any:
 
 
 def _on_task_call(backend: Any, original: Any, producer: Any, task_id: str) -> Any:
-    """Do without the backend's server when a task is written to the outbox. Redis is often the broker too.
+    """Avoid contacting the result backend when a task is written to the outbox. Its Redis is often the broker too.
 
     The Redis backend would subscribe to the result, which `AsyncResult.get` does anyway. The backend `rpc` declares its
     reply queue, which must exist before a worker answers.

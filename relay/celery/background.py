@@ -1,4 +1,4 @@
-"""A thread for what a task needs from the broker besides its message. A transaction must not wait for the broker."""
+"""Sends task events and declares reply queues in a thread, so that a transaction need not wait for the broker."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def background_of(app: Any) -> Background:
 
 
 class Background:
-    """The work that waits for one application's broker. The thread and its connection last while there is any."""
+    """The queued broker operations of one application. The thread and its connection end when the queue is idle."""
 
     def __init__(self, app: Any) -> None:
         self._app, self._pid = app, os.getpid()
@@ -32,7 +32,7 @@ class Background:
         atexit.register(self.wait)
 
     def add(self, work: Callable[[Any], object]) -> None:
-        """Have `work` called with one of kombu's producers. It is skipped if the broker is unavailable."""
+        """Queue `work`, which takes a kombu producer. The work is skipped if the broker is unavailable."""
         with self._changed:
             if len(self._queue) >= _MAX_QUEUED:
                 _log_skipped("too many wait")
@@ -45,7 +45,7 @@ class Background:
                     self._running = True
 
     def wait(self) -> None:
-        """Wait a moment for the work to finish, unless the last wait was in vain and nothing has finished since."""
+        """Wait briefly for the queue to empty, unless the last wait timed out and no work has succeeded since."""
         if os.getpid() == self._pid:
             with self._changed:
                 self._has_timed_out = self._has_timed_out or not self._changed.wait_for(

@@ -27,7 +27,7 @@ def record(app: Any, names: list[str], cause: str, reason: str) -> None:
 
 
 def log_traceback(app: Any, failure: Unreachable) -> None:
-    """Log the traceback of a failure that is no outage, once for each error and place."""
+    """Log the traceback of a failure other than an outage, once for each error and source location."""
     if failure.cause == "unavailable" or failure.__cause__ is None:
         return
     locations = [(frame.f_code, line) for frame, line in walk_tb(failure.__cause__.__traceback__)]

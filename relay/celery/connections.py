@@ -1,6 +1,6 @@
-"""Our own connections. They have the application's driver, settings and hooks, but take no place in its pool.
+"""Private connections, which use the application's driver, settings and hooks, but not its connection pool.
 
-An engine's `creator` may still borrow them from a pool. So nothing is set on a connection beyond its transaction.
+An engine's `creator` may still borrow a connection from a pool. So no setting may outlast the transaction.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _IDLE: Final = 0
 _connect_timeout_s: Final[ContextVar[int | None]] = ContextVar("outbox_connect_timeout_s", default=None)
 """The time limit for connecting. It is set only in the pool's threads."""
 _opened_by_sqlalchemy: Final = ContextVar("outbox_connection_is_own", default=False)
-"""True if SQLAlchemy has opened the connection itself, and not got it from a function of the application."""
+"""True if SQLAlchemy opened the connection itself, instead of getting it from a function of the application."""
 
 
 class PrivateConnection(ABC):
@@ -28,7 +28,7 @@ class PrivateConnection(ABC):
     conn: Any = None
     """The library's connection, after `acquire`."""
     is_borrowed = False
-    """True if it may belong to a pool of the application, which then waits for it."""
+    """True if the connection may belong to one of the application's pools, which needs the connection back."""
 
     @abstractmethod
     def acquire(self, timeout_s: float) -> int:
@@ -43,7 +43,7 @@ class PrivateConnection(ABC):
 
     @abstractmethod
     def release(self) -> None:
-        """Roll back what has not committed."""
+        """Roll back the transaction, unless it has committed."""
 
     @abstractmethod
     def close(self) -> None: ...
@@ -61,7 +61,7 @@ class DjangoConnection(PrivateConnection):
             options = {**settings["OPTIONS"], "connect_timeout": _libpq_timeout(timeout_s)}
             options.pop("pool", None)
             self.conn = type(self._template)({**settings, "OPTIONS": options, "AUTOCOMMIT": True}, alias)
-            # Receivers of `connection_created` look the connection up by its alias. The entry is this thread's alone.
+            # Receivers of `connection_created` look the connection up by its alias. This entry is thread-local.
             connections[alias] = self.conn
             self.conn.ensure_connection()
         return int(self.conn.connection.fileno())
@@ -91,7 +91,7 @@ class SqlAlchemyConnection(PrivateConnection):
         self._engine = engine
         self._pool: Any = None
         self._origin: list[object] = []
-        """What the pool was made from."""
+        """The pool, listeners and context values from which `_pool` was copied. A change causes a new copy."""
 
     def acquire(self, timeout_s: float) -> int:
         from sqlalchemy.pool import NullPool
@@ -99,7 +99,9 @@ class SqlAlchemyConnection(PrivateConnection):
         template = self._engine.pool
         is_null_pool = isinstance(template, NullPool)
         origin = [template, *template.dispatch.connect, *template.dispatch.checkout]
-        if is_null_pool:  # The hooks may take each connection for that of one request. A loop in it connects once.
+        # With `NullPool`, the hooks may assume that a connection serves only one request. So the connection is reused
+        # only while the context variables stay the same.
+        if is_null_pool:
             origin += copy_context().values()
         if [*map(id, origin)] != [*map(id, self._origin)]:
             self.close()
@@ -118,7 +120,7 @@ class SqlAlchemyConnection(PrivateConnection):
         is_read_committed = (
             not isolation_level and getattr(conn.dialect, "default_isolation_level", None) == "READ COMMITTED"
         )
-        # These go past SQLAlchemy, because they must precede the statements of the event `begin`.
+        # These statements bypass SQLAlchemy, because they must run before any listener of the event `begin`.
         if dbapi.autocommit:
             _run(dbapi, "begin")
         elif not is_read_committed and _is_idle(self._driver):
@@ -144,7 +146,7 @@ class SqlAlchemyConnection(PrivateConnection):
     def _end(self, action: Literal["commit", "rollback"]) -> None:
         if transaction := self.conn.get_transaction():
             getattr(transaction, action)()
-        # SQLAlchemy ends no transaction in autocommit mode, and none whose commit a listener has prevented.
+        # SQLAlchemy leaves the transaction open in autocommit mode, and if a listener has prevented the commit.
         if not (self.conn.invalidated or _is_idle(self._driver)):
             _run(self._dbapi, action) if self._dbapi.autocommit else getattr(self._dbapi, action)()
 
@@ -168,7 +170,10 @@ class SqlAlchemyConnection(PrivateConnection):
 
 
 def add_connect_timeout(dialect: Any) -> None:
-    """Give our connections a time limit for connecting. A listener of `do_connect` would skip those that follow it."""
+    """Give private connections a connect timeout.
+
+    This wraps `dialect.connect`, because a `do_connect` listener that connects would skip the later listeners.
+    """
     if getattr(dialect.connect, "func", None) is not _connect:
         dialect.connect = partial(_connect, dialect.connect, dialect.driver)
 
@@ -185,7 +190,7 @@ def _with_pool(engine: Any, pool: Any) -> Any:
     from sqlalchemy.engine.base import OptionEngineMixin
 
     engine_copy = copy(engine)
-    if isinstance(engine, OptionEngineMixin):  # `execution_options` makes one, whose pool is that of its parent.
+    if isinstance(engine, OptionEngineMixin):  # An engine from `execution_options` uses its parent's pool.
         with private_parts("sqlalchemy"):
             engine_copy._proxied = _with_pool(engine._proxied, pool)
     else:

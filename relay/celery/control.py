@@ -44,7 +44,7 @@ class Control(control.Control):
     """The class of `app.control`, which `AsyncResult.revoke`, `celery control` and `celery inspect` call too."""
 
     def broadcast(self, command: str, arguments: Any = None, *more: Any, **options: Any) -> Any:
-        """Send a command to the workers. The outbox takes part in those that revoke tasks or list scheduled ones."""
+        """Send a command to the workers. Commands that revoke tasks or list scheduled tasks also cover the outbox."""
         if command == "revoke" and arguments and self.app._uses_outbox():
             ids = [str(task_id) for task_id in maybe_list(arguments.get("task_id")) or []]
             if 0 < len(ids) == self._revoke(ids) and not (arguments.get("terminate") or options.get("reply")):
@@ -105,7 +105,7 @@ class Control(control.Control):
         }
 
     def _revoke(self, task_ids: list[str]) -> int:
-        """Cancel tasks, in the current transaction if it can. Return the number that will now never be sent."""
+        """Cancel tasks, in the current transaction if possible. Return the number of cancelled tasks."""
         try:
             tasks = transactions.in_transaction(self.app)
         except ConfigError:
@@ -145,13 +145,13 @@ class Control(control.Control):
 
 
 def extend_purge_command() -> None:
-    """Make the command `celery purge` cover the outbox. It goes to the broker without `Control.purge`."""
+    """Make the command `celery purge` cover the outbox. That command does not call `Control.purge`."""
     if (module := sys.modules.get("celery.bin.purge")) is None:
         return
     original = module.purge.callback
 
     def purge(**options: Any) -> None:
-        original(**options)  # It asks for a confirmation.
+        original(**options)  # The original command asks for confirmation, so it must run first.
         context = module.click.get_current_context().obj
         if isinstance(context.app.control, Control):
             queues = set(options["queues"] or context.app.amqp.queues) - set(options["exclude_queues"] or ())

@@ -39,7 +39,7 @@ def is_alias(database: Any) -> bool:
 
 
 def database_for(setting: Any) -> Database | None:
-    """Return the database of an alias, a URL or an engine; None for a connection, as tests give one.
+    """Return the database of an alias, a URL or an engine. Return None for a connection, which tests may pass.
 
     Raises:
         ConfigError: that database cannot have an outbox.
@@ -120,5 +120,5 @@ _sqlalchemy_database: Final = cache(_SqlAlchemyDatabase)
 def _unsupported(actual: str) -> ConfigError:
     expected = "PostgreSQL with psycopg, psycopg2 or asyncpg"
     return ConfigError(
-        [f"outbox_database: expected {expected}, got {actual}. To do without, set outbox_enabled = False"]
+        [f"outbox_database: expected {expected}, got {actual}. To disable it, set outbox_enabled = False"]
     )

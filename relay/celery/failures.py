@@ -1,4 +1,4 @@
-"""Why a write on our own connection has failed: an outage, the database's refusal, or an error in Python."""
+"""Classifies a failed write on a private connection as an outage, a database refusal, or a Python error."""
 
 from __future__ import annotations
 
@@ -34,11 +34,11 @@ class Unreachable(DatabaseUnavailable):
 
 
 class Skipped(Unreachable):
-    """The database was not asked, because it has failed a moment ago."""
+    """The write was not attempted, because the database failed a moment ago."""
 
 
 def unreachable(error: BaseException, *, may_quote_task: bool) -> Unreachable:
-    """Return the exception for the caller. Its text has nothing of the original's."""
+    """Return the exception for the caller. Its text omits the original message, which may quote a task."""
     cause, state = cause_of(error), sqlstate_of(error)
     failure = Unreachable(f"{_TEXTS[cause]} ({type(error).__name__}{f', SQLSTATE {state}' if state else ''})")
     failure.cause, failure.may_quote_task, failure.__cause__ = cause, may_quote_task, error
@@ -48,7 +48,8 @@ def unreachable(error: BaseException, *, may_quote_task: bool) -> Unreachable:
 def cause_of(error: BaseException) -> Cause:
     classes = {cls.__name__ for cls in type(error).__mro__}
     if isinstance(error, OSError):
-        # asyncpg passes the network's errors on. But a hook that fetches a password may raise one too.
+        # asyncpg raises network errors as `OSError`, but so may a hook that fetches a password. The traceback shows
+        # which of them failed.
         modules = (str(frame.f_globals.get("__name__")) for frame, _ in walk_tb(error.__traceback__))
         return "unavailable" if isinstance(error, NoAnswer) or any(m.startswith(_DRIVERS) for m in modules) else "error"
     if not is_database_error(error):

@@ -1,4 +1,4 @@
-"""The tasks that have joined the transaction of a connection of Django or psycopg. `waiting.py` has SQLAlchemy's."""
+"""Tracks the tasks in a transaction of Django or psycopg. `waiting.py` does the same for SQLAlchemy."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ WILL_ROLL_BACK: Final = "its transaction can only roll back"
 
 
 class _JoinedTask(NamedTuple):
-    """A task in a transaction. A send of the report has no message id and no name."""
+    """A task in a transaction. The send report adds placeholders that have no message id and no name."""
 
     savepoint: int
-    """The number of the last savepoint before it."""
+    """The number of the last savepoint that was created before the task joined."""
     message_id: str | None
     name: str | None
     on_end: Callable[[Outcome], object] | None
@@ -39,7 +39,7 @@ class Tasks:
     """The tasks in the transaction of one connection. This class serves psycopg2, which reports no commit."""
 
     committed = True
-    """True if the application has committed since it bound the connection, or may have."""
+    """True if the application has committed since it bound the connection, or if that is unknown."""
 
     def __init__(self, conn: Any) -> None:
         self.conn = conn
@@ -67,7 +67,7 @@ class Tasks:
             self._track(sends, self._last_savepoint)
 
     def send_after_commit(self, sends: Sequence[Send]) -> None:
-        """Send tasks after the commit. If the library has no hook there, send them now, as plain Celery does."""
+        """Send tasks after the commit. If the library has no commit hook, send them now, as plain Celery does."""
         send_standalone(sends)
 
     def before_wait(self) -> None:
@@ -78,7 +78,7 @@ class Tasks:
         return {task.message_id for task in self._joined}
 
     def cancel(self, message_id: str) -> bool | None:
-        """Cancel a task as a part of the transaction. Return whether it was waiting; None if this cannot tell."""
+        """Cancel a task in the transaction. Return whether the task was pending, or None if that is unknown."""
         return cancel_on(self.conn, message_id)
 
     def _track(self, sends: Sequence[Send], savepoint: int) -> None:
@@ -104,14 +104,17 @@ class Tasks:
 
 
 class PsycopgTasks(Tasks):
-    """The tasks of a connection of psycopg 3. It has no events, but one method sends all commands of a transaction."""
+    """The tasks of a psycopg 3 connection.
+
+    psycopg has no transaction events, so this class wraps `_exec_command`, which sends all transaction commands.
+    """
 
     committed = False
 
     def __init__(self, conn: Any) -> None:
         super().__init__(conn)
         self._has_begun = conn.info.transaction_status != _IDLE
-        """True if the commands seen so far have left a transaction open. libpq's status shows if we missed one."""
+        """True if the observed commands have left a transaction open. If libpq disagrees, a command was missed."""
         with private_parts("psycopg"):
             _ = conn._num_transactions
             conn._exec_command = partial(self._observe, conn._exec_command)
@@ -131,7 +134,7 @@ class PsycopgTasks(Tasks):
             raise unsupported("psycopg", "a transaction has begun without _exec_command")
 
     def _notice_missed_end(self) -> None:
-        """Take the unseen end of a transaction for a commit, so that no task is lost."""
+        """If the transaction has ended unobserved, assume that it committed, so that no task is lost."""
         if self._has_begun and self.conn.info.transaction_status == _IDLE:
             self.committed, self._has_begun, self._joined = True, False, []
 
@@ -161,12 +164,13 @@ class PsycopgTasks(Tasks):
 
 
 class DjangoTasks(Tasks):
-    """The tasks of one of Django's connections, which are written at the call."""
+    """The tasks of a Django connection. Each task is inserted as soon as the application sends it."""
 
     def __init__(self, conn: Any) -> None:
         super().__init__(conn)
         self._can_write = False
-        # Django has no signal for a rollback, and an application's tests count the callbacks of `on_commit`.
+        # Wrap the connection's methods, because Django has no signal for a rollback. An `on_commit` callback would also
+        # disturb application tests that count those callbacks.
         for name in "commit", "rollback", "savepoint_rollback", "close":
             setattr(conn, name, partial(self._observe, name, vars(conn).get(name)))
 
@@ -174,19 +178,21 @@ class DjangoTasks(Tasks):
         return is_in_transaction(self.conn) and not self.follows_commit()
 
     def follows_commit(self) -> bool:
-        """Return whether the application commits by hand, and has changed nothing since it last did."""
+        """Return whether the application commits manually, and has changed nothing since its last commit."""
         conn = self.conn
         if conn.in_atomic_block or not is_in_transaction(conn):
             return False
         with private_parts("django"):
-            has_committed = conn.run_commit_hooks_on_set_autocommit_on  # Each commit sets it, until autocommit is on.
+            # Django sets this flag at each commit, and clears it when autocommit is turned on.
+            has_committed = conn.run_commit_hooks_on_set_autocommit_on
         return bool(has_committed) and not self._must_roll_back() and not has_written(conn.connection, if_unknown=True)
 
     def add(self, sends: Sequence[Send]) -> None:
         conn = self.conn
         if self._must_roll_back():
             return drop(sends, WILL_ROLL_BACK)
-        # One task shows whether this transaction can write, and many savepoints would slow the server.
+        # Only the first task tests whether the transaction can write. The test may need a savepoint, and many
+        # savepoints would slow the server.
         if self._can_write or not conn.in_atomic_block:
             insert(conn, rows_in(sends))
         elif not try_insert(conn, sends, conn.connection):
@@ -224,7 +230,8 @@ class DjangoTasks(Tasks):
 def watch_for_end(conn: Any) -> Callable[[], bool] | None:
     """Return a function that tells whether a connection of psycopg2 has ended a transaction since this call.
 
-    psycopg2 has no hook there, but it invalidates a named cursor. An empty statement never reaches the server.
+    psycopg2 has no hook for the end of a transaction, but it invalidates named cursors then. Executing an empty
+    statement tests the cursor without contacting the server.
     """
     extensions = sys.modules.get("psycopg2.extensions")
     if extensions is None or not isinstance(conn, extensions.connection) or conn.closed:
@@ -278,8 +285,9 @@ def _log_drop(names: list[str], reason: str, *, in_test: bool = False) -> None:
 def try_insert(conn: Any, sends: Sequence[Send], driver: Any) -> bool:
     """Write tasks in the transaction of `conn`, whose driver's connection is `driver`.
 
-    Return False if they must follow the commit instead. That is so if the transaction is read-only, or if the database
-    refuses a worker's tasks: nobody would repeat the task that fails for it.
+    Return False if the tasks must be sent after the commit instead. That happens if the transaction is read-only, or if
+    the database refuses tasks that a worker sends. In a worker, raising the error would fail the running task, and no
+    caller would retry it.
     """
     from_worker, rows = any(send.from_worker for send in sends), rows_in(sends)
     if not (rows and (from_worker or _seems_read_only(driver))):

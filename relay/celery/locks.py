@@ -1,4 +1,7 @@
-"""The locks of celery-singleton and celery-once. A call takes one, and only the task's run would give it back."""
+"""Releases the locks of celery-singleton and celery-once when a task is rolled back.
+
+These libraries take a lock when a task is sent, and release it only after the task has run.
+"""
 
 from __future__ import annotations
 

@@ -18,13 +18,16 @@ with private_parts("celery"):
 
 
 def watch() -> None:
-    """Look at each application when a worker starts it, and at the current one when a task is sent."""
+    """Check each application when a worker starts it, and check the current application when a task is sent."""
     _state.connect_on_app_finalize(warn)
     signals.after_task_publish.connect(warn_of_current)
 
 
 def current_app() -> Any:
-    """Return the current application, or None. Celery would create one, which would stay that of all other threads."""
+    """Return the current application, or None.
+
+    `celery.current_app` would create a missing application, which would then remain the default for all other threads.
+    """
     return _state._tls.current_app or _state.default_app
 
 
@@ -39,7 +42,7 @@ def problem_of(app: Any) -> str | None:
     return (
         f'the Celery app "{app.main}" sends its tasks straight to the broker, because its class is not '
         "relay.celery.Celery. Create the app with that class, and call its set_default(). "
-        "If it should do without the outbox, set its outbox_enabled to False"
+        "If it should not use the outbox, set its outbox_enabled to False"
     )
 
 

@@ -25,18 +25,21 @@ from relay.errors import UsageError
 from relay.write.connections import SqlCall, run_sync
 
 SIZE: Final = 4
-"""The most connections of one process to one database."""
+"""The maximum number of connections from one process to one database."""
 IDLE_S: Final = 2.0
 """The lifetime of an unused connection. DROP DATABASE, which ends a test run, waits 5 seconds for other sessions."""
 
 _pools: Final[dict[tuple[int, object], Pool]] = {}
-"""The pools by process id. A forked child keeps its parent's pools, because a driver may close what is collected."""
+"""The pools by process id and database.
+
+A forked child keeps its parent's pools, because garbage collection could close connections that the parent still uses.
+"""
 in_pool: Final = ContextVar("outbox_in_pool", default=False)
 """True in the pool's threads, and so in the application's hooks that they run."""
 
 
 def pool_of(database: Database) -> Pool:
-    # Not `os.register_at_fork`, whose hooks uWSGI does not run.
+    # Detect a fork by the process id, because uWSGI does not run the hooks of `os.register_at_fork`.
     key = os.getpid(), database.identity
     return _pools.get(key) or _pools.setdefault(key, Pool())
 
@@ -68,7 +71,7 @@ class _ThreadConnection:
         self._connection: PrivateConnection | None = None
         self._socket: socket.socket | None = None
         self._context = Context()
-        """The context of the last job, for the hooks that closing runs."""
+        """The context of the last job. The application's hooks run in this context when the connection closes."""
 
     def run(self, job: _Job) -> None:
         self._context = job.context
@@ -94,7 +97,7 @@ class _ThreadConnection:
         # Without a socket, the connection is borrowed, or it has failed to open.
         if not self._release() or is_outage or self._socket is None:
             self._close()
-        # The server may have restarted, or become a standby. Only a new connection finds its successor.
+        # The server may have restarted or become a standby, so retry on a new connection to the current primary.
         if is_outage and was_open and not (job.committing or job.abandoned):
             self._run(job)
 
@@ -103,7 +106,8 @@ class _ThreadConnection:
         job.extend_deadline(job.timeout_s * job.database.hosts)
         connection = self._connection = self._connection or job.database.connection()
         descriptor = connection.acquire(job.timeout_s)
-        # A pool may never get a broken connection back. The server's own time limit ends the wait for a borrowed one.
+        # Never interrupt a borrowed connection, because its pool might not get a broken connection back. The server's
+        # own timeout ends the wait instead.
         self._duplicate_socket(None if connection.is_borrowed else descriptor)
         job.extend_deadline(job.timeout_s)
         # In a transaction, a statement that the caller has given up on cannot take effect later.
@@ -145,7 +149,7 @@ class _ThreadConnection:
 
 
 class Pool:
-    """The connections of this process to one database, and its memory of that database's last failure."""
+    """This process's connections to one database. The pool also remembers the database's last failure."""
 
     def __init__(self) -> None:
         self._pid = os.getpid()
@@ -168,21 +172,21 @@ class Pool:
         """Call each step with a connection, all in one transaction, and return their results.
 
         Args:
-            insist: try even if the database has failed a moment ago. This failure is not remembered either: it may
-                come from a lock or a privilege that plain tasks do not need.
+            force: try even if the database failed a moment ago. A failure of a forced call is not remembered, because
+                it may come from a lock or a privilege that ordinary tasks do not need.
             commit: False rolls the transaction back.
 
         Raises:
             Unreachable: the transaction failed, or the answer to its commit is missing.
         """
-        if in_pool.get():  # Each write would run the hook again.
+        if in_pool.get():  # A write from a connection hook would run that hook again, without end.
             raise unreachable(UsageError("a hook of the database connection sends a task"), may_quote_task=False)
         started_at = monotonic()
         with self._changed:
             if self._failure and not force:
                 if started_at < self._retry_at:
                     raise Skipped(self._failure)
-                self._retry_at = started_at + timeout_s  # One caller finds out for all.
+                self._retry_at = started_at + timeout_s  # Only this caller probes the database meanwhile.
         job = _Job(database, steps, timeout_s, commit)
         if (error := self._wait_for(job)) is None:
             self._failure, self._committed_at = "", monotonic()
@@ -205,12 +209,12 @@ class Pool:
                 if not self._thread_conns:
                     return RuntimeError("no thread can be started")
             while not job.done.wait(max(0, job.deadline - monotonic())):
-                if job.thread_conn is None:  # A queue that moves is no outage.
+                if job.thread_conn is None:  # The job is still queued. While other jobs commit, there is no outage.
                     job.deadline = max(job.deadline, self._committed_at + job.timeout_s)
                 if monotonic() >= job.deadline:
                     return NoAnswer()
             return job.error
-        finally:  # A signal can end the wait too, as that of a task's soft time limit does.
+        finally:  # A signal can also end the wait, for example at a task's soft time limit.
             with self._changed:
                 job.abandoned = True
                 if job.thread_conn:

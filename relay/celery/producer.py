@@ -18,7 +18,7 @@ from relay.celery.sends import Outcome, Send, report_outcome
 from relay.errors import InvalidMessage
 
 _group: Final[ContextVar[list[tuple[Send, bool]] | None]] = ContextVar("outbox_group", default=None)
-"""The tasks of the group that is being sent, each with its flag `standalone`."""
+"""The tasks of the group that is being sent, each with its `standalone` flag."""
 
 
 def is_sending_group() -> bool:
@@ -26,7 +26,7 @@ def is_sending_group() -> bool:
 
 
 def in_one_write(apply: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a method like `group.apply_async` that collects the tasks of our applications, and writes them last."""
+    """Wrap `group.apply_async`, so that it collects the group's outbox tasks and writes them together at the end."""
 
     @wraps(apply)
     def apply_async(group: Any, *args: Any, **options: Any) -> Any:
@@ -57,7 +57,7 @@ class OutboxProducer:
 
     app: Any
     caller_producer: Any
-    """The caller's own producer, or None. It may be the only one of Celery's pool."""
+    """The caller's producer, or None. Direct sends reuse it, because Celery's pool may have no other producer."""
     fields: Mapping[str, Any]
     """The task's outbox options."""
     standalone: bool
@@ -69,17 +69,18 @@ class OutboxProducer:
 
     @property
     def connection(self) -> Any:
-        """The pool's model of a connection. It tells the type and the options of the broker, and is never opened."""
+        """The pool's template connection, which has the broker's type and options and is never opened."""
         return self.app.producer_pool.connections.connection
 
     def publish(self, body: Any, **options: Any) -> None:
-        """Take the arguments of `kombu.Producer.publish`: first those of the task, then those of its event."""
+        """Replace `kombu.Producer.publish`. Celery calls this first for the task, and then for the task's event."""
         app = self.app
         if self._written:
             background_of(app).add(lambda kombu_producer: kombu_producer.publish(body, **{**options, "retry": False}))
             return
         rows, encoded = rows_of(app, self.connection, body, options, self.fields)
-        # Only the outbox keeps an order or drops duplicates. But a worker has no caller who could try again.
+        # Ordering and deduplication need the outbox, so such a task cannot fall back to the broker. A worker's task
+        # falls back anyway, because a worker has no caller that could retry.
         needs_outbox = self.fields.keys() - {"sink", "priority", "max_attempts"} and not self.from_worker
         to_broker = None if needs_outbox else partial(self._send_to_broker, {**options, **encoded})
         problem = bypass_reason(app, rows[0], encoded["content_type"])
@@ -106,4 +107,4 @@ class OutboxProducer:
                 kombu_producer.connection.recoverable_connection_errors
                 + kombu_producer.connection.recoverable_channel_errors
             ) as error:
-                raise OperationalError(str(error)) from error  # As with plain Celery, whatever the broker is.
+                raise OperationalError(str(error)) from error  # Plain Celery raises this class for every broker.

@@ -60,7 +60,7 @@ def _on_end(task: Any, state: str | None, retval: Any, **_: Any) -> None:
     # A task that replaces itself ends as ignored.
     if state in (states.SUCCESS, states.IGNORED):
         _record(task.app, tag, _FINISHED)
-    # A retry without an error only waits for something.
+    # A retry without an exception only postpones the task, and does not count as a failure.
     elif (error := getattr(retval, "exc", None) if state == states.RETRY else retval) is not None:
         _record(task.app, tag, _FAILED, type(error).__name__)
 

@@ -83,7 +83,7 @@ def bypass_reason(app: Any, row: NewRow, content_type: str) -> str | None:
         return f"its serializer is not listed: {problem}"
     texts = (text or "" for text in (row.payload, row.headers, row.key))
     size = len(row.body or b"") + sum(len(text if text.isascii() else text.encode()) for text in texts)
-    # The database stores the headers with more spaces.
+    # Count the headers twice, because the database adds spaces to them.
     if size + len(row.headers or "") > (limit := message_bytes_of(app)):
         return f"it has {size:,} bytes, and outbox_message_bytes is {limit:,}"
     return None
@@ -94,7 +94,8 @@ def rows_of(
 ) -> tuple[list[NewRow], dict[str, Any]]:
     """Return the rows of one task: one, unless an exchange on Redis routes it to several queues.
 
-    The second result has the serialized body, as arguments of `publish`. The caller may change its objects later.
+    The second result holds the serialized body, as arguments of `publish`. A later send to the broker uses that body,
+    because the caller may have changed the original objects by then.
 
     Args:
         connection: a connection of kombu to the application's broker. It stays closed.
@@ -136,7 +137,7 @@ def rows_of(
         if str(message_id) != headers["id"]:
             row_headers["task_id"] = headers["id"]
         row = row_of(Event(kind=headers["task"], payload=None, headers=row_headers, run_at=_eta(headers), **fields))
-        # The copy for a further queue is no duplicate of the first.
+        # Give the copy for each further queue its own key, so that it is not dropped as a duplicate of the first copy.
         dedupe_key = f"{row.dedupe_key} {queue}" if rows and row.dedupe_key else row.dedupe_key
         rows.append(row._replace(message_id=str(message_id), has_own_id=True, dedupe_key=dedupe_key, **content))
     return rows, {**encoded, "body": content["body"] if "content_type" in celery_header else text}
@@ -156,7 +157,7 @@ def insert(conn: Any, rows: Sequence[NewRow], *, require_transaction: bool = Tru
 
 def _eta(headers: Mapping[str, Any]) -> datetime | None:
     eta: datetime | None = maybe_iso8601(headers.get("eta"))
-    return eta.replace(tzinfo=UTC) if eta and eta.tzinfo is None else eta  # So a worker reads it.
+    return eta.replace(tzinfo=UTC) if eta and eta.tzinfo is None else eta  # Workers also read a naive time as UTC.
 
 
 def _content(body: str | bytes) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""A task on its way to the outbox, and its way if no transaction takes it."""
+"""Pending Celery tasks, and how they are sent outside a transaction."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from relay.write.calls import BATCH_ROWS
 from relay.write.messages import NewRow, batches
 
 Outcome = Literal["committed", "dropped", "alone"]
-"""The fate of a task that was sent in a transaction. "alone": it leaves without that transaction."""
+"""The outcome of a task that was sent in a transaction. "alone" means that it is sent without that transaction."""
 
 
 @dataclass(frozen=True)
 class Send:
-    """One call of a task. The send report makes some without rows, to learn only their ending."""
+    """One call of a task. The send report also creates instances without rows, to observe a transaction's outcome."""
 
     on_end: Callable[[Outcome], object] | None = None
     rows: Sequence[NewRow] = ()
@@ -30,10 +30,10 @@ class Send:
     database: Any = None
     """The alias, URL or engine for a write outside a transaction."""
     to_broker: Callable[[], object] | None = None
-    """The function that sends the task as plain Celery does. None if only the outbox can honor its options."""
+    """A function that sends the task straight to the broker. None if the task's options require the outbox."""
     from_worker: bool = False
     bypass_reason: str | None = None
-    """The reason why the relay could not send the task. Its rows are then never written."""
+    """The reason why the relay could not send this task, if any. Such a task is never written to the outbox."""
 
     @property
     def message_id(self) -> str | None:
@@ -101,7 +101,8 @@ def send_standalone(sends: Sequence[Send]) -> None:
             if not was_skipped:
                 raise
             try:
-                return _write(sends[sent_count:], force=True)  # The database may be back.
+                # The broker has failed, and the write was only skipped. Try the database, which may have recovered.
+                return _write(sends[sent_count:], force=True)
             except Unreachable:
                 raise error from None
 

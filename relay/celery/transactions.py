@@ -49,10 +49,10 @@ class bind:
     def __init__(self, conn: Any) -> None:
         self._target = conn
         self.conn: Any = None
-        """None outside the block: an asyncio task that began inside it can outlive it."""
+        """The bound connection. It is reset to None on exit, because an asyncio task can outlive the block."""
         self._outer: bind | None = None
         self._has_committed = False
-        """True if any connection of SQLAlchemy has committed in the block. A task may be about its data."""
+        """True if any SQLAlchemy connection has committed in the block. Later tasks may refer to that data."""
         self._has_ended: Callable[[], bool] | None = None
         """For psycopg2, returns whether a transaction has ended in the block."""
 
@@ -92,8 +92,8 @@ class bind:
 async def asend(signature: Any, **options: Any) -> Any:
     """Send a task or a workflow from asynchronous code, and return its result object: `await asend(add.s(1, 2))`.
 
-    The task joins the transaction that the ORM's queries would join here. Without one, the event loop goes on while
-    the task is written. The options are those of `apply_async`.
+    The task joins the transaction that the ORM's queries would join here. If no transaction is open, the task is
+    written without blocking the event loop. The options are the same as for `apply_async`.
     """
     if not hasattr(signature, "apply_async"):
         raise UsageError(f"asend: expected a signature, such as task.s(1), got {type(signature).__name__}")
@@ -102,7 +102,7 @@ async def asend(signature: Any, **options: Any) -> Any:
     with_django = uses_django() if tasks is None else isinstance(tasks, DjangoTasks)
     if tasks and not with_django and tasks.is_open():
         return send()
-    # In another thread, a scoped session would be another one.
+    # Keep only a Django binding, because a scoped session would resolve to a different session in another thread.
     binding_token, caller = _binding.set(_binding.get() if with_django else None), sys._getframe(1)
     line_token = awaiting_line.set((caller.f_code.co_filename, caller.f_lineno))
     try:
@@ -117,13 +117,13 @@ async def asend(signature: Any, **options: Any) -> Any:
 
 
 def bound() -> Any:
-    """Return what is bound here, or None."""
+    """Return the connection, session or alias of the enclosing `bind` block, or None."""
     binding = _binding.get()
     return None if binding is None else binding.conn
 
 
 def current(app: Any) -> Any:
-    """Return what is bound, or else the application's database."""
+    """Return the target of the enclosing `bind` block, or else the application's database."""
     return database_of(app) if (conn := bound()) is None else conn
 
 
@@ -133,7 +133,7 @@ def standalone_database(app: Any) -> Any:
 
 
 def write(app: Any, sends: Sequence[Send], *, standalone: bool) -> None:
-    """Write tasks in the current transaction; or at once, if there is none or they must be `standalone`.
+    """Write tasks in the current transaction. If none is open, or if `standalone` is set, commit them separately.
 
     Raises:
         Unreachable: see `send_standalone`.
@@ -204,7 +204,7 @@ def _note_commit(_: object) -> None:
 
 
 def _write_in_orm_thread(app: Any, sends: Sequence[Send]) -> bool:
-    """Write the tasks of a coroutine in the transaction of its Django queries. Return False if they have none."""
+    """Write a coroutine's tasks in the transaction of its Django queries. Return False if no transaction is open."""
     executor, conn = orm_thread(alias) if is_alias(alias := current(app)) else (None, None)
     if executor is None or conn is None or not is_in_transaction(conn):
         return False
@@ -212,7 +212,8 @@ def _write_in_orm_thread(app: Any, sends: Sequence[Send]) -> bool:
     if wait([future], timeout_of(app)).done:
         future.result()
     else:
-        # That thread may be waiting for this event loop. It writes the tasks before it leaves the transaction.
+        # Stop waiting, because the ORM's thread may itself be waiting for this event loop. That thread still writes the
+        # tasks before it leaves the transaction.
         future.add_done_callback(_log_failure)
     return True
 

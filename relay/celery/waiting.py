@@ -168,7 +168,7 @@ class SessionTasks(Tasks):
         savepoint, previous_savepoint = session.get_nested_transaction(), self._committing
         self._committing = savepoint
         if savepoint is None or savepoint is previous_savepoint:
-            session.flush()  # Its listeners may add tasks.
+            session.flush()  # Listeners of the flush may add tasks.
             if sends := [send for send, _ in self._tasks if rows_in([send])]:
                 conn = write_connection(session, atomic=True)
                 if not try_insert(conn, sends, conn.connection.dbapi_connection):
@@ -205,7 +205,7 @@ class SessionTasks(Tasks):
 
 
 def _has_written(conn: Any, *, locks_count: bool = True) -> bool:
-    """Return whether the server knows of a change that no statement's text shows, such as that of a function."""
+    """Ask the server whether the transaction has written. SQL text does not reveal the writes inside a function."""
     if conn.dialect.is_async or conn.closed or conn.invalidated:
         return False
     return has_written(conn.connection.dbapi_connection, if_unknown=False, locks_count=locks_count)
@@ -216,7 +216,7 @@ def _is_within(transaction: Any, outer: Any) -> bool:
 
 
 class ConnectionTasks(Tasks):
-    """The tasks of a `Connection`. Those of an asynchronous one wait for its next savepoint or its commit."""
+    """The tasks of a `Connection`. An asynchronous connection writes them at its next savepoint or its commit."""
 
     def __init__(self, conn: Any) -> None:
         from sqlalchemy import event

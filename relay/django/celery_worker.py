@@ -18,7 +18,7 @@ from relay.django import task_runner
 from relay.write.django_tasks import MARKER
 
 RUNNER: Final = "relay.django.run_task"
-"""The name of that Celery task, as `task_annotations` needs it."""
+"""The name of the Celery task that runs Django's tasks. Use this name in `task_annotations`."""
 
 
 def _run_task(self: Any, /, **payload: Any) -> None:
@@ -26,7 +26,7 @@ def _run_task(self: Any, /, **payload: Any) -> None:
 
 
 class _Strategies(dict[str, Callable[..., Any]]):
-    """A consumer's message handlers by task name, with one more for all names that are not registered."""
+    """A consumer's message handlers by task name, with a fallback handler for unregistered names."""
 
     def __init__(self, consumer: Any) -> None:
         super().__init__(consumer.strategies)

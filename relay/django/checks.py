@@ -1,4 +1,4 @@
-"""System checks for all that keeps messages from being sent. They are warnings: an error would stop `migrate`."""
+"""System checks for problems that keep messages from being sent. They only warn, since errors stop `migrate`."""
 
 from __future__ import annotations
 
@@ -45,14 +45,14 @@ def check_settings(**_: Any) -> list[checks.CheckMessage]:
 
 
 def _check_jobs(connection: Any) -> Iterator[checks.CheckMessage]:
-    """Yield a warning for each job that the configuration would not run as it is written."""
+    """Yield a warning for each job that the configuration would not run as the job declares."""
     if project.named_command() or not (project.config_file() and project.can_load_configuration()):
         return
     from relay.admin.job_checks import examine_jobs
 
     try:
         settings = project.load_configuration(connection)
-    except RelayError:  # W005 reports it.
+    except RelayError:  # W005 reports an invalid configuration.
         return
     for kind, description, *_ in examine_jobs(settings):
         yield checks.Warning(f"{description}.", hint=kind.fix, obj=kind.code, id="relay.W012")
@@ -65,7 +65,7 @@ def _check_sinks(connection: Any) -> Iterator[checks.CheckMessage]:
         return
     try:
         sinks = configuration.sinks(connection)
-    except RelayError:  # Only the relay's machine may have the brokers' variables. W005 reports other mistakes.
+    except RelayError:  # The brokers' variables may be set only on the relay's host. W005 reports other errors.
         return
     first_task_by_hint: dict[str, str] = {}
     for task, sink_name in sorted(tasks.items(), key=lambda pair: pair[0].name):  # Celery's own order is random.
@@ -80,7 +80,7 @@ def _check_sinks(connection: Any) -> Iterator[checks.CheckMessage]:
 
 def check_databases(databases: Sequence[str] | None = None, **_: Any) -> list[checks.CheckMessage]:
     """Check the schema, the routes and the relays of the databases that Django names."""
-    if sys.argv[1:2] == ["migrate"]:  # It creates the schema now, and routes and relays can only follow.
+    if sys.argv[1:2] == ["migrate"]:  # `migrate` is about to create the schema, which routes and relays need first.
         return []
     return [warning for alias in databases or () for warning in _check(connections[alias])]
 

@@ -1,4 +1,8 @@
-"""Reads and applies a project's `relay.toml`: with the relay's own environment if it has one, else in this process."""
+"""Reads and applies a project's `relay.toml`.
+
+If the relay is installed in a separate environment, its command runs as a subprocess. Otherwise this process does the
+work.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ TIMEOUT_S: Final = 60
 
 
 def is_readable() -> bool:
-    """Return whether the functions below can be used. An application that only writes needs no relay at hand."""
+    """Return whether the functions below can be used. An application that only writes need not install the relay."""
     if not project.named_command():
         return project.can_load_configuration()
     try:

@@ -33,7 +33,7 @@ def prepare(using: str, plan: Any = None, **_: Any) -> None:
 def extend_flush(connection: Any, **_: Any) -> None:
     """Receive `connection_created`. Make every flush of a test database empty the outbox too.
 
-    The signal after a flush would not do: tests with `serialized_rollback` or `available_apps` suppress it.
+    The signal after a flush is not enough, because tests with `serialized_rollback` or `available_apps` suppress it.
     """
     if project.is_test_database(connection) and has_outbox(connection):
         connection.ops.execute_sql_flush = partial(_flush, connection.ops)

@@ -24,7 +24,7 @@ def run_task(message: Message) -> None:
     try:
         task = task_runner.find_task(message.kind)
     except ImportError as error:
-        # During a deployment, a relay with the new code takes it later.
+        # During a deployment, a relay with the new code will run the task later.
         raise Defer(f"the task cannot be imported: {error}") from error
     except task_runner.NotATask as error:
         raise Reject(str(error)) from error

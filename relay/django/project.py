@@ -1,4 +1,4 @@
-"""What the relay takes from a project's settings: its databases, its configuration file and its command."""
+"""Reads the relay's databases, configuration file and command from a project's settings."""
 
 from __future__ import annotations
 
@@ -31,7 +31,8 @@ _DRIVER_PARAMETERS: Final = frozenset({"autocommit", "client_encoding", "prepare
 
 def is_test_database(connection: Any) -> bool:
     """Return whether Django's test runner or pytest-django has pointed this connection at a test database."""
-    # Both call `setup_test_environment`, which leaves no public sign. A name alone could be that of a real database.
+    # Both runners call `setup_test_environment`, which changes only private state. The database's name is not enough,
+    # because a real database could have the same prefix.
     utils = sys.modules.get("django.test.utils")
     with private_parts("django"):
         # Another thread may still be importing that module.
@@ -43,7 +44,8 @@ def is_test_database(connection: Any) -> bool:
 def config_file() -> Path | None:
     """Return the relay's configuration file, or None if the project has none.
 
-    It is the variable or else the setting `RELAY_CONFIG`, or `relay.toml` in `BASE_DIR` or the current folder.
+    The path comes from the environment variable `RELAY_CONFIG`, or else from the setting of that name. The default is
+    `relay.toml` in `BASE_DIR` or in the current folder.
     """
     if setting := os.environ.get("RELAY_CONFIG") or getattr(settings, "RELAY_CONFIG", None):
         return Path(setting)
@@ -54,7 +56,7 @@ def config_file() -> Path | None:
 def named_command() -> str | None:
     """Return the value of `COMMAND`, or None if the relay has no environment of its own.
 
-    There is no default on the PATH: other programs are called `relay` too, and would get the database's password.
+    The PATH is not searched by default, because another program named `relay` would get the database's password.
     """
     setting = os.environ.get(COMMAND) or getattr(settings, COMMAND, None)
     return str(setting) if setting else None
@@ -75,7 +77,8 @@ def database_url(connection: Any) -> str:
     """
     if connection.vendor != "postgresql":
         raise UsageError(f'DATABASES["{connection.alias}"]: expected PostgreSQL, got {connection.vendor}')
-    # Objects such as `cursor_factory` are for the driver too. psycopg2 also takes the name `database`.
+    # Leave out objects such as `cursor_factory`, which only the driver understands. psycopg2 accepts `database` for
+    # libpq's `dbname`.
     parameters = {
         "dbname" if key == "database" else key: str(value)
         for key, value in connection.get_connection_params().items()
@@ -92,8 +95,8 @@ def database_url(connection: Any) -> str:
 def environment(connection: Any, *, override: bool = False) -> dict[str, str]:
     """Return this process's environment, with the variables that lead a relay command to the connection's database.
 
-    A variable that names a database already wins, unless `override` is true. In a test database, no key of `[database]`
-    and none of its variables applies: they describe a real database.
+    An existing variable that names a database takes precedence, unless `override` is true. For a test database, the
+    keys of `[database]` and their variables are ignored, because they describe a real database.
 
     Raises:
         UsageError: the database is not PostgreSQL.

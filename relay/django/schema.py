@@ -38,18 +38,18 @@ def query(connection: Any, sql: str, parameters: dict[str, Any] | None = None) -
 def upgrade(connection: Any) -> None:
     """Apply the missing migrations in one short transaction, and then build their indexes concurrently.
 
-    Inside an open transaction, as in a `TestCase`, all of it is part of that transaction.
+    Inside an open transaction, as in a `TestCase`, the whole upgrade is part of that transaction.
 
     Raises:
         ActionRequired: other transactions kept their locks for a minute, or another role owns the schema.
         SchemaMismatch: the database is newer than this release, and not compatible.
     """
     if is_switched_off() and not any(query(connection, statement("django/django/schema_state"))[0]):
-        return  # An unused option must not fail `migrate`. `upgrade_early` creates the schema once it is switched on.
+        return  # A disabled outbox must not fail `migrate`. `upgrade_early` creates the schema once it is enabled.
     if not connection.get_autocommit():
         migrate(connection)
         return
-    # Not `retry_for_locks`: that needs tenacity and psycopg 3, and a project that only writes may have neither.
+    # `retry_for_locks` needs tenacity and psycopg 3, which a project that only writes may not have.
     for attempts_left in reversed(range(LOCK_ATTEMPTS)):
         try:
             _apply_missing(connection)
@@ -82,8 +82,8 @@ def has_migrations() -> bool:
 def upgrade_early(using: str, plan: Sequence[tuple[Any, bool]], **_: Any) -> None:
     """Receive `pre_migrate`. Upgrade now if the app's migrations would come too late, or not at all.
 
-    A data migration may enqueue a task, and names no dependency on this app. And after the schema was dropped, Django
-    still takes the app's migrations for applied.
+    A data migration may enqueue a task without declaring a dependency on this app. And if the schema was dropped,
+    Django still regards the app's migrations as applied.
     """
     connection = connections[using]
     if not has_outbox(connection) or any(backwards for _, backwards in plan):
@@ -110,6 +110,7 @@ def _apply_missing(connection: Any) -> None:
     if missing(run):
         with transaction.atomic(using=connection.alias):
             run(statement("database/migrate/lock_migrations"))
-            # The session that held the lock may have applied them. A new schema has no writers to wait.
+            # Another session may have applied the migrations while this session waited for the lock. A new schema has
+            # no writers to block, so its indexes need not be built concurrently.
             if migrations := missing(run):
                 run(script(migrations, concurrently=migrations[0].version > 1))

@@ -31,13 +31,13 @@ def wrong_class() -> str | None:
 
 
 def watch_celery(**_: Any) -> None:
-    """Have a Celery app with the wrong class reported, as soon as the project has imported Celery."""
+    """Once the project has imported Celery, import `relay.celery`, which warns about an app with the wrong class."""
     if "celery" in sys.modules and "relay.celery" not in sys.modules:
         import_module("relay.celery")
 
 
 def write_problems(alias: str) -> list[str]:
-    """Write one of Celery's tasks, if they go to this database, and roll it back. Return the problems."""
+    """If Celery's tasks go to this database, write a test task and roll it back. Return the problems."""
     app = celery_app()
     return list(app.outbox_check()) if _writes_to(app, alias) and app._uses_outbox() else []
 
@@ -61,7 +61,7 @@ def is_switched_off() -> bool:
     if (app := celery_app()) is None:  # Some projects import their app only with their first task.
         return getattr(settings, "CELERY_OUTBOX_ENABLED", True) is False
     try:
-        # Not `app.tasks`, which would finalize the app in every command.
+        # Use `_tasks`, because reading `app.tasks` would finalize the app in every command.
         return all(app.outbox_options(task) is None for task in (None, *app._tasks.values()))
     except (InvalidMessage, TypeError):  # `celery_problems` reports a wrong option or setting.
         return False
@@ -71,11 +71,12 @@ def import_tasks() -> list[ModuleType]:
     """Import the apps' modules `tasks`, let Celery register their tasks, and return the modules."""
     modules = []
     for config in apps.get_app_configs():
-        # Most apps have no such module, and that of another may need a queue library which this project does not use.
+        # Most apps have no such module, and a third-party app's module may need a library that is not installed.
         with suppress(Exception):
             modules.append(import_module(f"{config.name}.tasks"))
     if app := celery_app():
-        # `celery_problems` has our own errors, and the project's hooks may need servers that a check must do without.
+        # Ignore errors. `celery_problems` reports those of the outbox, and the project's hooks may need servers that
+        # are unavailable during a check.
         with suppress(Exception):
             app.finalize(auto=True)
     return modules
@@ -104,7 +105,7 @@ def routed_kinds(alias: str) -> list[str]:
 
 
 def missing_keys(task: Any, sinks: list[dict[str, Any]]) -> dict[str, Any]:
-    """Return the keys that the closest of these sinks lacks to send a Celery task to its broker; none if one fits."""
+    """Return the settings that the best-matching sink lacks to send a Celery task. Empty if a sink fits."""
     from kombu.serialization import registry
 
     broker = task.app.connection_for_write()

@@ -1,6 +1,6 @@
 """A backend for Django's tasks framework, which writes each task to the outbox in the current transaction.
 
-It stores no results. That would add a write for every task, to the very database that the outbox is meant to relieve.
+The backend stores no results, because that would add a write per task to the database that the outbox should relieve.
 """
 
 from __future__ import annotations
@@ -29,7 +29,10 @@ else:
 
 
 class OutboxBackend(BaseTaskBackend):
-    """The backend. Its only key in `OPTIONS` is `DATABASE`: the alias whose transaction a task joins."""
+    """The backend for Django's `TASKS` setting.
+
+    The only key in `OPTIONS` is `DATABASE`: the alias of the database whose transaction a task joins.
+    """
 
     supports_defer = True
     supports_async_task = True

@@ -24,7 +24,7 @@ BACKPORT: Final = "django_tasks"
 
 
 class NotATask(Exception):
-    """A message names something that is not a task. It was not called."""
+    """A message names an object that is not a task. The object was not called."""
 
 
 def is_task(value: object) -> bool:
@@ -68,10 +68,10 @@ def run(definition: Any, payload: Mapping[str, Any], earlier_attempts: int = 0) 
         _update(result, status=base.TaskResultStatus.FAILED, finished_at=timezone.now())
         send_signal("task_finished", result)
         raise
-    # django-tasks has the first name since 0.12.
+    # django-tasks 0.12 renamed SUCCEEDED to SUCCESSFUL.
     status = getattr(base.TaskResultStatus, "SUCCESSFUL", None) or base.TaskResultStatus.SUCCEEDED
     _update(result, status=status, finished_at=timezone.now())
-    with suppress(AttributeError):  # The field is private. Without it, a task that has succeeded must not run again.
+    with suppress(AttributeError):  # The field is private, and its absence must not fail a successful task.
         _update(result, _return_value=value)
     send_signal("task_finished", result)
 
@@ -104,7 +104,7 @@ def send_signal(name: str, result: Any) -> None:
 
 
 def _framework(task: object) -> str | None:
-    # Not `isinstance`, which would evaluate a lazy object.
+    # Avoid `isinstance`, which would evaluate a lazy object.
     base_modules = {name: sys.modules.get(f"{name}.base") for name in (BUILT_IN, BACKPORT)}
     return next((name for name, base in base_modules.items() if base and issubclass(type(task), base.Task)), None)
 

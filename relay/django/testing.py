@@ -38,7 +38,9 @@ class OutboxAssertions:
 
     @cached_property
     def outbox_database(self) -> str:
-        """The alias of the database. Set it in your class to choose another than that of a job's `delay`."""
+        """The alias of the database. The default is the database that a job's `delay` uses. Set this attribute in your
+        class to choose another database.
+        """
         return django_alias()
 
     @cached_property
@@ -63,8 +65,9 @@ class OutboxAssertions:
 
         Args:
             task: a function with `@job`, a task of Celery or Django, or a kind.
-            args, kwargs: a job's match by name and with their types, however they were passed. If you give both, they
-                must be all that differ from the job's defaults.
+            args, kwargs: the expected arguments. For a `@job`, they are compared by parameter name and as their Python
+                types, whether they were passed by position or by keyword. If you give only `args` or only `kwargs`, the
+                job's other arguments are ignored. If you give both, the other arguments must equal their defaults.
         """
         kind = _kind(task)
         call = (args if args is ANY else list(args), kwargs)
@@ -118,10 +121,11 @@ class OutboxAssertions:
 
 
 def run_task(message: Message) -> None:
-    """Run a `@job`, or a task of Celery or Django, in this process, for `outbox.drain(run_task)`. Other messages are
-    only dropped. For a local sink's handlers and hooks, use `outbox.run_jobs()`.
+    """Run a `@job`, a Celery task or a Django task in this process. Use it as `outbox.drain(run_task)`. Other messages
+    are discarded. For a local sink's handlers and hooks, use `outbox.run_jobs()`.
 
-    The task's exception is passed on. Of a Celery chain or chord, only the tasks in the outbox run, not what follows.
+    An exception from the task propagates. In a Celery chain or chord, only the tasks in the outbox run, and the later
+    steps do not.
     """
     if _is_django_task(message):
         task_runner.run(task_runner.find_task(message.kind), message.payload, message.attempts - 1)
@@ -130,7 +134,7 @@ def run_task(message: Message) -> None:
 
         current_app.tasks[message.kind].apply(*_arguments(message), task_id=str(message.message_id), throw=True)
     elif (job := _job_of(message)) is not None and iscoroutine(result := job.handle(message)):
-        # Its queries then come back to this thread, which has the test's transaction.
+        # With `async_to_sync`, the job's queries run in this thread, which has the test's transaction.
         async_to_sync(asyncio.wait_for)(result, None)
 
 

@@ -45,10 +45,10 @@ class HistoryPosition(NamedTuple):
 class Replay:
     """A replay and its progress: a row of `relay.replays`.
 
-    It copies messages from the history of the sink `source` into the outbox for the sink `target`. `kind_like` (a LIKE
-    pattern), `key`, `since` and `until` (delivery times, as text) select them. `command` is the command line that
-    continues it. It ends with the history batch `last_batch`; None means that it seeds the target. `batch` and
-    `message` are the position that it has reached, and `messages` is the number written so far.
+    A replay copies messages from the history of the sink `source` into the outbox for the sink `target`. `kind_like` (a
+    LIKE pattern), `key`, `since` and `until` (delivery times, as text) select the messages. `command` is the command
+    line that resumes the replay. `last_batch` is the last history batch to copy, or None if the replay seeds the
+    target. `batch` and `message` are the current position, and `messages` is the number written so far.
     """
 
     id: int | None
@@ -111,7 +111,7 @@ def abandon(database: Database, target: str) -> tuple[int, int] | None:
 
 
 def horizon(database: Database) -> int:
-    """Return a history batch number such that no batch up to it can still appear, so a replay can read up to it.
+    """Return a batch number up to which the history is complete, so that a replay can safely read that far.
 
     Batches commit out of order, so this waits for the running settles, which may have drawn a lower number.
     """
@@ -143,8 +143,8 @@ def steps(
 ) -> Iterator[ReplayStep]:
     """Yield the remaining steps of `replay` up to and including the history batch `upto`. Nothing is written.
 
-    A step has at most `max_messages` messages, and ends early once it reaches `STEP_BYTES`. It may be empty. `query` runs a
-    statement and returns its rows.
+    A step has at most `max_messages` messages, and ends early once it reaches `STEP_BYTES`. A step may be empty.
+    `query` runs a statement and returns its rows.
     """
     end = HistoryPosition(replay.batch, replay.message)
     params = asdict(replay) | {"upto": upto, "batches": BATCHES}
@@ -179,7 +179,7 @@ def write(
 ) -> None:
     """Copy the messages of `step` into the outbox and store the replay's new position, in the transaction of `conn`.
 
-    The object `replay` is advanced at once, so read it again after a rollback.
+    This function updates `replay` before the commit, so the caller must reload it after a rollback.
 
     Args:
         undelivered: messages that the source has not delivered yet, to copy after those of the step. Each is
@@ -221,7 +221,7 @@ def advance(
     Each step is one transaction.
 
     Args:
-        rate: the most messages per second. None means no limit.
+        rate: the maximum number of messages per second. None means no limit.
         on_progress: called after each step with the number of messages in that step.
 
     Raises:
@@ -243,7 +243,7 @@ def run(database: Database, replay: Replay, rate: float | None, on_progress: Cal
     """Copy the rest of the replay's messages into the outbox, and mark it finished. For seeding, use `seed` instead.
 
     Args:
-        rate: the most messages per second. None means no limit.
+        rate: the maximum number of messages per second. None means no limit.
         on_progress: called after each step with the number of messages in that step.
     """
     advance(database, replay, replay.last_batch or 0, rate, on_progress)

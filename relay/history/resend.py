@@ -21,7 +21,7 @@ from sinks.base import BadOption, SinkUnavailable
 from sinks.receipts import Tracked
 
 LOOKS: Final = 3
-"""The number of times that a job which seems lost is looked for again."""
+"""The number of additional searches for a job that seems lost."""
 
 
 class Unfinished(NamedTuple):
@@ -29,7 +29,7 @@ class Unfinished(NamedTuple):
 
     jobs: list[MovedJob]
     lost: list[MovedJob]
-    """Those of them that neither the broker nor the relay will deliver again."""
+    """The subset of `jobs` that neither the broker nor the relay will deliver again."""
 
 
 def find_unfinished(
@@ -59,10 +59,10 @@ def find_unfinished(
             tracker = broker.tracker(ledger_name(database, adoption), deepcopy(notes))
             jobs.read(tracker, now, now)
             if wait_s is not None and (missing_ids := jobs.gone(tracker, now)):
-                # A job is out of sight for a moment after each fetch, so one with quick retries needs several looks.
+                # A job is briefly invisible after each fetch, so a single search could miss a job that retries quickly.
                 for _ in range(LOOKS):
                     time.sleep(wait_s / LOOKS)
-                    # In the direction in which jobs move: the outbox, the broker, the workers.
+                    # Search in the order in which jobs move (outbox, broker, workers), so that no job slips past.
                     missing_ids -= {job_id for (job_id,) in database.query(statement("adopt/cutover/ramp/retried"))}
                     missing_ids &= jobs.gone(tracker, now)
                 jobs.ask(tracker, now)
@@ -98,7 +98,7 @@ def resend(database: Database, adoption: str, sink: str, jobs: Sequence[MovedJob
     history_positions = [
         replay.HistoryPosition(*row) for row in database.query(statement("adopt/cutover/ramp/in_history"), params)
     ]
-    # Under the cut-over's lock, so that two commands do not both copy a job.
+    # Hold the cut-over's lock, so that two commands do not both copy a job.
     with steps.running(database, adoption) as (conn, _):
         job_ids = {job.id for job in _without_copy(database, adoption, sink, jobs)}
         if positions := [position for position in history_positions if position.message in job_ids]:
@@ -112,7 +112,7 @@ def resend(database: Database, adoption: str, sink: str, jobs: Sequence[MovedJob
 
 
 def remove_originals(database: Database, adoption: str, sink: SinkSettings, jobs: Sequence[MovedJob]) -> int:
-    """Remove jobs that were sent again from the broker's given-up jobs, where a retry would run them a second time.
+    """Remove resent jobs from the broker's dead jobs, because retrying them there would run them a second time.
 
     Returns their number. Raises `RelayError` if the broker does not answer, or refuses.
     """

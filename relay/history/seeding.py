@@ -30,7 +30,7 @@ from relay.history.replay import LAST_ID, HistoryPosition, Replay, ReplayStep, a
 from sinks.basics.patterns import covers
 
 JOIN_MESSAGES = 2000
-"""The most history messages, and the most undelivered ones, that may be left when seeding tries its last step.
+"""Seeding tries its last step once at most this many history messages, and this many undelivered messages, are left.
 
 That step, the join, copies them while all writers wait.
 """
@@ -84,7 +84,7 @@ def seed(
 
     Args:
         kind: a kind pattern to which the routes are narrowed. None keeps them whole.
-        rate: the most messages per second. None means no limit.
+        rate: the maximum number of messages per second. None means no limit.
         on_progress: called after each step with the number of messages in that step.
         on_notice: called with the reason why the join has to wait, whenever that reason changes.
 

@@ -38,12 +38,12 @@ class Trace:
     """The time at which the message is scheduled to be sent, died or was delivered, depending on `state`."""
     claimed_at: datetime | None
     worker: str | None
-    """The relay that holds or last held its claim."""
+    """The relay that holds or last held the message's claim."""
     failed_attempts: int | None
     errors: list[str]
     """The errors of its attempts, oldest first."""
     unknown_claims: list[str]
-    """The tokens of the message's earlier claims that are in doubt: the broker may have got it from them."""
+    """The tokens of earlier claims that are in doubt: those claims may have delivered the message."""
     destination: str | None
     position: str | None
     reason: str | None
@@ -96,9 +96,9 @@ def ask_brokers(traces: Sequence[Trace], sinks: Mapping[str, SinkSettings]) -> N
 
 
 def _read_consumers(delivered_traces: Sequence[Trace], settings: SinkSettings | None) -> str:
-    """Set `consumers` on the traces `delivered_traces` of one sink, from its broker.
+    """Ask one sink's broker about the delivered messages, and set `consumers` on their traces.
 
-    Returns the text for `consumers_unknown` of any trace that got none, even if there is no such trace.
+    Always returns a reason, which the caller stores in `consumers_unknown` for each trace without `consumers`.
     """
     if settings is None:
         return "this configuration cannot reach its sink"

@@ -53,7 +53,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 DEDUPE_SCOPE: Final = "relay.dedupe"
-"""The header whose value "kind" makes a message a duplicate only of those of its own kind."""
+"""If this header is "kind", a message is deduplicated only against messages of the same kind."""
 
 _first_definitions: Final[dict[str, tuple[str, str, str | None]]] = {}
 """The qualified name, the module and the file of the first function of each kind."""
@@ -97,7 +97,7 @@ class JobFunction(JobDefinition, Generic[P, R]):
         The payload is a JSON object with the given arguments by name. The function's defaults apply when it runs.
 
         Raises:
-            InvalidMessage: an argument would not arrive as it is.
+            InvalidMessage: an argument cannot be stored as JSON and restored unchanged.
             TypeError: the arguments do not fit the function. The other errors are those of `relay.enqueue`.
         """
         try:
@@ -119,8 +119,8 @@ class JobFunction(JobDefinition, Generic[P, R]):
     def delay(self, /, *args: P.args, **kwargs: P.kwargs) -> UUID | None:
         """The form of `enqueue` for Django's connection.
 
-        Like a model's `save`, it joins the open transaction, and commits at once if there is none. To refuse that, give
-        the job `require_transaction=True`.
+        Like a model's `save`, this method joins the open transaction, or commits at once if no transaction is open. To
+        get an error in that case, give the job `require_transaction=True`.
         """
         payload, options = self._payload_and_options(args, kwargs)
         options.setdefault("require_transaction", False)
@@ -135,7 +135,7 @@ class JobFunction(JobDefinition, Generic[P, R]):
         """Return the job with further options of `relay.enqueue`: `send_receipt.using(key="42").enqueue(conn, 42)`."""
         check_names("using", options)
         queue_of(self.queue, options)
-        job_copy = object.__new__(type(self))  # `copy` would return the job itself, as it does a function.
+        job_copy = object.__new__(type(self))  # `copy.copy` would return the same object because of `__reduce__`.
         vars(job_copy).update(vars(self), _options=self._options | options)
         return job_copy
 
@@ -154,13 +154,13 @@ class JobFunction(JobDefinition, Generic[P, R]):
         caller_headers, is_deduped = options.get("headers"), options.get("dedupe_key") is not None
         if (converted_args or caller_headers or is_deduped) and isinstance(caller_headers, Mapping | None):
             headers = {DEDUPE_SCOPE: "kind"} if is_deduped else {}
-            # A job may pass its own headers on to another.
+            # A running job may forward its headers to a new job, but its `TYPED` header describes the old arguments.
             headers |= {name: value for name, value in (caller_headers or {}).items() if name != TYPED}
             options["headers"] = headers | (
                 {TYPED: header_of(converted_args, is_typed=bool(self.typed))} if converted_args else {}
             )
         if declared_options := self.limits.declared:
-            final_headers: object = options.get("headers") or {}  # `enqueue` refuses what is no mapping.
+            final_headers: object = options.get("headers") or {}  # `enqueue` rejects headers that are not a mapping.
             if isinstance(final_headers, Mapping) and not is_evident(
                 declared_options, options.get("sink"), options.get("key"), final_headers
             ):
@@ -168,14 +168,14 @@ class JobFunction(JobDefinition, Generic[P, R]):
         return payload, options
 
     def _check_arguments(self, positional_count: int, /, *names: str) -> None:
-        """Raise `TypeError` unless the function takes so many arguments by position, and these by name."""
+        """Raise `TypeError` unless the function accepts this many positional arguments and these keywords."""
         try:
             self.signature.bind(*[None] * positional_count, **dict.fromkeys(names))
         except TypeError as error:
             raise TypeError(f"{self.kind}(): {error}") from None
 
     def _hint_at_connection(self, error: Exception, conn: object, method: str) -> None:
-        """Add the right call to an error's text, if the first argument is no connection."""
+        """Add an example of a correct call to the error's text, if the first argument is not a connection."""
         if len(error.args) == 1 and not isinstance(error, InvalidMessage) and not _is_connection(conn):
             correct_call = (
                 f"{self.kind}.{method}(conn, …), or in Django {self.kind}.{method.replace('enqueue', 'delay')}(…)"
@@ -183,7 +183,7 @@ class JobFunction(JobDefinition, Generic[P, R]):
             error.args = (f"{error.args[0]}. The connection comes first: call {correct_call}",)
 
     def __reduce__(self) -> str:
-        return self.function.__qualname__  # By name, as a function is pickled.
+        return self.function.__qualname__  # Pickle the job by name, like a function.
 
     def __repr__(self) -> str:
         return f"<job {self.kind}>"
@@ -221,14 +221,16 @@ def job(
     """Make a plain or async function a job: `@job`, or `@job(max_attempts=5, timeout="30s")`.
 
     Args:
-        kind: the kind of its messages. The default is the function's name, so the function may move to another module.
+        kind: the kind of the job's messages. The default is the function's name without its module, so you can move the
+            function to another module.
         timeout: the time limit of one run, such as "30s"; a number is seconds. Default: the sink's.
         queue: the name of the local sink that runs the job, such as "slow". Default: the routes decide.
         backoff: the bounds of the random delay before a retry: `{"base": "10s", "max": "1h"}`. The first bound is
             `base` (1s), and doubles with each attempt up to `max` (10m). Default: the sink's.
         reject_on: the exceptions that are not worth a retry, with their subclasses. They make the job dead at once.
-        typed: True converts every annotated argument, also of a job that SQL or a schedule has written. False converts
-            none. By default, an argument arrives as its type if the caller has passed that type.
+        typed: whether arguments are converted from JSON to their annotated types. True converts every annotated
+            argument, even if SQL or a schedule wrote the job. False converts nothing. By default, an argument is
+            converted only if the caller passed a value of the annotated type.
         options: defaults for the options of `relay.enqueue`, such as `max_attempts` and `priority`.
 
     Raises:
@@ -261,8 +263,8 @@ def job(
 
 
 def _declared_options(row: NewRow, declared_headers: Mapping[str, Any] | None, queue: str | None) -> Declared:
-    """Return the options that a worker gives the job's messages, from a row that has the decorator's."""
-    # The row has the current trace too, which belongs to the import.
+    """Return the options that a worker applies to the job's messages. `row` is built from the decorator's options."""
+    # Keep only the declared headers. The row may also have the trace context that was active during the import.
     headers = {
         name: value for name, value in json.loads(row.headers or "{}").items() if name in (declared_headers or {})
     }
@@ -294,7 +296,7 @@ def _check_function(definition: JobDefinition) -> None:
 
 
 def _check_kind(definition: JobDefinition) -> None:
-    """Refuse a second function with one kind: a worker would run the first for the messages of both."""
+    """Reject a second function with the same kind, because a worker would run one function for both jobs."""
     name, module = (getattr(definition.function, key, "") for key in ("__qualname__", "__module__"))
     file = getattr(sys.modules.get(module), "__file__", None)
     if "<locals>" in name:
@@ -304,5 +306,5 @@ def _check_kind(definition: JobDefinition) -> None:
     if name != first_name or (module != first_module and file != first_file):
         raise UsageError(
             f'{first_module}.{first_name} and {module}.{name} both have the kind "{definition.kind}": '
-            'give one of them another, with @job(kind="…")'
+            'give one of them a different kind, with @job(kind="…")'
         )

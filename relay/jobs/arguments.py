@@ -1,7 +1,7 @@
 """Turns the arguments of a job's call into its payload.
 
-What JSON or the application's `set_json_default` takes is never refused unless the job has `typed=True`. Programs
-rely on what their jobs get for such values.
+Unless the job has `typed=True`, a value is always accepted if plain JSON or the application's `set_json_default` can
+serialize it. Applications rely on the form in which their jobs receive such values.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from sinks.local.definition import JobDefinition
 
 
 def payload_of(job: JobDefinition, arguments: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return the arguments as JSON, and as they were passed those that the worker has to restore.
+    """Return the JSON payload, and the original values of the arguments that the worker must convert back from JSON.
 
     Raises:
-        InvalidMessage: an argument would not arrive as it is. The error names it.
+        InvalidMessage: an argument cannot be stored as JSON and restored unchanged. The error names the argument.
     """
     payload, converted_args = dict(arguments), dict[str, Any]()
     for name, value in arguments.items():
@@ -71,5 +71,5 @@ def _needs_json_default(value: Any) -> bool:
 
 
 def _warn(job: JobDefinition, text: str) -> None:
-    # The level is that of the application's call of `enqueue`.
+    # This `stacklevel` attributes the warning to the application's call of `enqueue`.
     warnings.warn(f"job {job.kind}: {text}", FutureWarning, stacklevel=6)

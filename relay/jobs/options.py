@@ -1,4 +1,4 @@
-"""Checks the options of the decorator `job` and of `using`. An invalid one raises `UsageError`."""
+"""Validates the options of the decorator `job` and of `using`. An invalid value raises `UsageError`."""
 
 from __future__ import annotations
 
@@ -21,19 +21,19 @@ def check_names(function: str, options: Iterable[str]) -> None:
     """Raise `TypeError` for an option that `relay.enqueue` lacks. `function` is "job" or "using"."""
     for name in options:
         if name in _DECORATOR_OPTIONS:
-            raise TypeError(f"{function}(): {name} holds for every call of a job: write @job({name}=…)")
+            raise TypeError(f"{function}(): {name} applies to every call of a job: write @job({name}=…)")
         if name not in _CALL_OPTIONS:
             known_names = [*_DECORATOR_OPTIONS, *_CALL_OPTIONS] if function == "job" else _CALL_OPTIONS
             raise TypeError(f"{function}(): expected arguments among {', '.join(known_names)}, got {name}")
 
 
 def option_warnings(definition: JobDefinition, options: Mapping[str, Any]) -> Iterator[str]:
-    """Yield a warning for each option of the decorator that is valid, and hardly does what its author means."""
+    """Yield a warning for each option of the decorator that is valid, but is probably a mistake."""
     parameters = definition.signature.parameters
     for name in ("key", "dedupe_key"):
         value = options.get(name)
         if value is not None and any(f"{{{parameter}}}" in value for parameter in parameters):
-            yield f"{name} is no template, so all calls have the same one: pass each call's with .using({name}=…)"
+            yield f"{name} is not a template, so all calls share its value: set it per call with .using({name}=…)"
         elif value is not None and name == "dedupe_key" and parameters and options.get("on_duplicate") is None:
             yield (
                 "all calls have the same dedupe_key, so a call with other arguments is dropped while one waits: pass "
@@ -63,7 +63,7 @@ def queue_of(name: object, options: Mapping[str, Any]) -> str | None:
     if not isinstance(name, str) or not _SINK_NAME.fullmatch(name) or name == "unrouted":
         raise UsageError(f"queue: expected a local sink's name (1 to 63 of a-z, 0-9, _, -), got {name!r}")
     if options.get("sink") is not None:
-        raise UsageError("queue: expected it without sink, which would choose the sink too")
+        raise UsageError("queue: expected either queue or sink, got both, and each chooses the sink")
     return str.__str__(name)
 
 

@@ -15,7 +15,7 @@ from relay.runtime.log import log
 from relay.telemetry.metrics import Metrics
 
 MAX_CLAIMS = 50
-"""The most claims that one run reaps."""
+"""The maximum number of claims that one run reaps."""
 GRACE_S = 7.0
 """Seconds without reaping after a reconnect. A database outage lets the leases of live relays run out too. Their
 workers are back within this time, and end their claims without counting an attempt or sending a message twice.
@@ -32,8 +32,10 @@ class ReapedClaim(NamedTuple):
 
 
 def reap(database: Database, floors: Mapping[str, Any] = NO_FLOORS) -> ReapedClaim | None:
-    """End one claim whose lease has run out, and return it; None if there is none. Its messages are due again and in
-    doubt, each with one more attempt and death counted. Without `floors`, it reads the whole table.
+    """End one claim whose lease has expired, and return it. Return None if no lease has expired.
+
+    The claim's messages become due again, and are in doubt. Each message counts one more attempt and one more crash.
+    Without `floors`, the search reads the whole table.
     """
     with database.transaction() as conn:
         row = conn.execute(statement("maintenance/maintenance/lock_expired_claim"), floors, binary=True).fetchone()
@@ -62,7 +64,7 @@ class Reaper(MaintenanceJob):
         self._has_paused = False
 
     def skip(self) -> Result:
-        # The run after a pause always reaps, however often the connection breaks.
+        # Pause after a reconnect, but never twice in a row. Otherwise an unstable connection could prevent all reaping.
         if self.database.connections != self._connections and not self._has_paused:
             self._has_paused = True
             return Result(next_run_s=GRACE_S)

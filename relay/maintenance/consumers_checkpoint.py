@@ -1,4 +1,4 @@
-"""The end of what a sink has written to its broker, and whether the consumers have acknowledged all up to there."""
+"""Records a sink's current position in its broker, and checks whether the consumers have acknowledged that far."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ UNUSED_LEASE_S: Final = 60.0
 
 
 class ConsumersCheckpoint:
-    """A position in the broker of `sink`. It is taken when a consumer is first asked about. `close` also closes `sink`.
+    """A position in the broker of `sink`, recorded at the first check of each consumer. `close` also closes `sink`.
 
     Args:
-        consumers: the key `consume` of local sinks that read there, by their names.
+        consumers: the `consume` setting of each local sink that reads from this broker, by the local sink's name.
     """
 
     def __init__(self, sink: Sink, consumers: Mapping[str, Consume]) -> None:
@@ -27,10 +27,10 @@ class ConsumersCheckpoint:
         self._connections = ExitStack()
         self._connections.enter_context(closing(sink))
         self._checks: dict[str | None, Callable[[], bool]] = {}
-        """By local sink. None stands for the `consumer_groups`."""
+        """The check for each local sink, by name. The key None holds the check for the `consumer_groups`."""
 
     def is_passed_by(self, names: Iterable[str]) -> bool:
-        """Return whether these local sinks and the sink's `consumer_groups` have acknowledged all up to here.
+        """Return whether these local sinks and the `consumer_groups` have acknowledged up to the checkpoint.
 
         Raises:
             SinkUnavailable: the broker did not answer, or does not know one of the `consumer_groups`.
@@ -60,7 +60,8 @@ class ConsumersCheckpoint:
         source = self._connections.enter_context(closing(cast(Consumable, sink).source(subscription, Owner())))
         if not source.lag():
             return _always_passed
-        # While other keys still go through the broker, the lag may never be 0. So a position is better, if it has one.
+        # While other keys still go through the broker, the lag may never reach 0. So compare positions instead, if the
+        # broker supports that.
         if isinstance(sink, Consumed) and sink.sole_destination and {*consume.destinations} <= {sink.sole_destination}:
             options = sink.config.options.model_copy(update={"consumer_groups": (group,)})
             if group in sink.consumer_groups(options):

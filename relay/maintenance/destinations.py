@@ -15,7 +15,7 @@ from relay.runtime.log import log
 from relay.runtime.timers import Interval
 
 MAX_DESTINATIONS = 50
-"""The most destinations that one run probes."""
+"""The maximum number of destinations that one run probes."""
 ORPHAN_INTERVAL_S = 30.0
 """Seconds between searches for parked messages whose destination has no row, and which nothing would unpark."""
 COUNT_INTERVAL_S = 10.0
@@ -25,7 +25,7 @@ MAX_COUNTED = 100_000
 LOG_INTERVAL_S = 60.0
 """Seconds between warnings about one destination."""
 MOST_LOGGED = 10
-"""The most destinations of a sink that get such warnings: those that have been unavailable for longest."""
+"""The maximum number of destinations per sink that get a warning. The longest outages come first."""
 
 
 class KnownDestination(NamedTuple):

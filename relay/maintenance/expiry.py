@@ -20,9 +20,9 @@ from relay.telemetry.metrics import Metrics
 from relay.telemetry.stats import UNKNOWN
 
 MAX_MESSAGES = 1000
-"""The most messages that one run expires."""
+"""The maximum number of messages that one run expires."""
 MAX_BYTES = 16 * 2**20
-"""The bytes of messages after which one run takes no more, because it copies them to `relay.dead`."""
+"""The size limit of one run in bytes. A limit is needed because the run copies the messages to `relay.dead`."""
 
 
 def expire(database: Database, floors: Mapping[str, Any] = NO_FLOORS) -> Counter[str]:
@@ -73,7 +73,7 @@ class Expiry(MaintenanceJob):
     def run(self) -> Result:
         expired = expire(self.database, self._floors.params)
         for sink, messages in expired.items():
-            # Writers can name any sink, and a Prometheus series stays for ever.
+            # Unknown sinks share one label, because writers can name any sink and a Prometheus series is never removed.
             self._metrics.expired(sink if self._is_known_sink(sink) else UNKNOWN, messages)
             log_expired(sink, messages)
         return Result(expired.total(), next_run_s=0 if expired else None)

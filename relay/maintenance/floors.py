@@ -1,7 +1,8 @@
-"""Floors: the ids and times below which maintenance and the stats look for no row.
+"""Floors: the ids and times at which the scans of maintenance and the stats start, so that they skip dead rows.
 
-They are watermarks for the statements that concern all sinks. Each is the first row that is left, and at most the
-commit horizon. They only save work, and a row that somebody writes below one by hand is found by the next full scan.
+Floors serve the statements that cover all sinks. A floor is at the first remaining row, but never beyond the commit
+horizon. Floors are only an optimization: if somebody writes a row below a floor by hand, the next full scan finds that
+row.
 """
 
 from __future__ import annotations
@@ -19,14 +20,14 @@ from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.timers import period_s
 
 FULL_SCAN_SHARE: Final = 0.0005
-"""The largest fraction of the time that full scans may take. Without dead rows, nearly every run is one."""
+"""The largest fraction of the time that full scans may take. Without dead rows, nearly every run is a full scan."""
 LONGEST_PAUSE_S: Final = 60.0
 CHEAP_S: Final = 0.003
-"""The seconds of a full scan below which an idle relay does without floors."""
+"""If a full scan takes fewer seconds than this, an idle relay uses no floors."""
 SLACK_S: Final = 1.0
-"""The seconds by which a time stays behind the horizon, because `now()` is older than its transaction's first write."""
+"""Seconds by which a time floor trails the horizon, because `now()` is earlier than a transaction's first write."""
 TRAILING_RUNS: Final = 3
-"""The runs after the last sign of work in which the floors reach the end."""
+"""The number of further runs after work was last seen, which lets the floors catch up with the last row."""
 
 
 class Floors(MaintenanceJob):
@@ -56,7 +57,7 @@ class Floors(MaintenanceJob):
             self._reset()
 
     def follow(self, last_id: int, now: float, *, has_work: bool) -> None:
-        """Take a poll's findings. Forget the floors if the server's ids or its clock went back."""
+        """Record the result of a maintenance poll. Reset the floors if the server's ids or its clock went back."""
         if last_id < self._horizon[0] or now < self._horizon[1]:
             self._reset()
         if has_work:

@@ -8,7 +8,7 @@ from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.log import log
 
 BACKLOG_INTERVAL_S = 0.1
-"""Seconds between runs while more is too old. A run deletes 1,000 batches, and must keep up with all settles."""
+"""Seconds between runs while expired batches remain. A run deletes 1,000, and must keep up with all settles."""
 
 
 class HistoryRetention(MaintenanceJob):
@@ -26,7 +26,7 @@ class HistoryRetention(MaintenanceJob):
             if str(error) != self._last_error:
                 self._last_error = str(error)
                 self.log_failure(self._last_error)
-            # An event trigger may refuse the DDL for days, and payloads must not be kept for that long.
+            # Delete rows instead. An event trigger may refuse the DDL for days, and payloads must not stay that long.
             ((has_more,),) = self.database.query(statement("maintenance/history/prune"))
         return Result(next_run_s=BACKLOG_INTERVAL_S if has_more else None)
 

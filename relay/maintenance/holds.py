@@ -10,9 +10,9 @@ from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.log import log
 
 MAX_MESSAGES = 1000
-"""The most messages, and the most keys, that one statement releases."""
+"""The maximum number of messages, and of keys, that one statement releases."""
 MAX_HOLDS = 20
-"""The most holds that one run works on."""
+"""The maximum number of holds that one run works on."""
 
 
 def ended_holds(database: Database) -> list[int]:
@@ -40,7 +40,7 @@ class HoldRelease(MaintenanceJob):
 
     def run(self) -> Result:
         holds = ended_holds(self.database)
-        # A random choice, so that holds whose rows are locked do not keep the others waiting.
+        # Choose holds at random, so that holds whose rows are locked do not keep the others waiting.
         released = sum(release_hold(self.database, hold) for hold in random.sample(holds, min(len(holds), MAX_HOLDS)))
         has_more = len(holds) > MAX_HOLDS and len(holds) != self._previous_hold_count
         self._previous_hold_count = len(holds)

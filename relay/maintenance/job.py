@@ -19,7 +19,7 @@ class Result(NamedTuple):
     freed: int = 0
     """The number of messages or keys that workers may now claim. If there are any, the workers are woken."""
     next_run_s: float | None = None
-    """Seconds until the next run, in place of the job's interval. 0: the run hit its bound, and work is left."""
+    """Seconds until the next run, overriding the job's interval. 0 means that the run left work undone."""
 
 
 class MaintenanceJob(ABC):
@@ -40,7 +40,7 @@ class MaintenanceJob(ABC):
         """Do one batch of work. Raises as `Database.query` does."""
 
     def skip(self) -> Result:
-        """Stand in for `run` when the maintenance poll has shown that there is no work."""
+        """Called instead of `run` when the maintenance poll has shown that there is no work."""
         return Result()
 
     def interval_after(self, took_s: float) -> float:

@@ -7,7 +7,7 @@ from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.log import log
 
 MAX_ROWS = 10_000
-"""The most rows that one run deletes."""
+"""The maximum number of rows that one run deletes."""
 BACKLOG_INTERVAL_S = 2.0
 """Seconds between runs while more rows are to be deleted."""
 

@@ -15,15 +15,15 @@ from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.timers import Interval
 
 LOOK_BACK_S: Final = 0.05
-"""The seconds before the end of the last search at which the next one starts. Most commits are quicker than that."""
+"""Seconds by which a search overlaps the previous search, to find late commits. Most commits take less time."""
 FROM_FLOOR_INTERVAL_S: Final = 1.0
-"""The most seconds between searches that start at the floor, and so find what has committed later."""
+"""The maximum seconds between searches that start at the floor. These find rows that committed after the overlap."""
 
 
 class NextDue(MaintenanceJob):
     """Reads when the next scheduled message, tick, retry or probe is due, into `seconds` and `may_be_due`.
 
-    It also passes the rows of `relay.destinations` to `probes.refresh`, which saves an idle relay a second statement.
+    The job also passes the rows of `relay.destinations` to `probes.refresh`, which saves an idle relay a statement.
 
     Args:
         known: returns the statement's row, if the maintenance poll has just read it.

@@ -10,9 +10,9 @@ from relay.maintenance.job import MaintenanceJob, Result
 from relay.maintenance.next_due import NextDue
 
 MAX_MESSAGES = 1000
-"""The most messages that one run promotes in the order of their `run_at`."""
+"""The maximum number of messages that one run promotes in the order of their `run_at`."""
 EXTRA_MESSAGES_PER_SINK = 200
-"""If there are more than those: the further messages that it promotes of each sink, so that none waits for another."""
+"""After a full batch, a run promotes this many more messages per sink, so that one sink cannot starve the others."""
 
 
 def promote(database: Database, messages: int = MAX_MESSAGES, due_from: float = -math.inf) -> int:

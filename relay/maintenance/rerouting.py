@@ -16,7 +16,7 @@ from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.log import log
 
 MAX_MESSAGES = 1000
-"""The most unrouted messages that one run reads: there may be millions that no route matches."""
+"""The maximum number of unrouted messages that one run reads. There may be millions that no route matches."""
 MAX_SEARCH_S = 0.5
 """Seconds that one run may spend on singling out messages that conflict with an open transaction."""
 
@@ -28,9 +28,9 @@ class Page(NamedTuple):
     locked: int
     """The number of messages that have a route, and were skipped because of another transaction."""
     next_after: int
-    """The id behind which the next page begins; 0 after the last page."""
+    """The id after which the next page begins, or 0 after the last page."""
     newest: int | None
-    """The highest id that had a route among the newest unrouted messages, on whichever page."""
+    """The highest id that a route matches among the newest unrouted messages, even outside this page."""
     unmatched: int
     """The number of this page's messages that no route matches."""
 
@@ -41,8 +41,11 @@ class Page(NamedTuple):
 
 
 class Rerouting(MaintenanceJob):
-    """Routes the unrouted messages that a route matches by now. Each run reads one page, and starts over at the end.
-    Once it has seen such a message, it reads on to the end without pauses."""
+    """Routes the unrouted messages that a route now matches.
+
+    Each run reads one page, and the scan starts over after the last page. Once the job has found a matching message, it
+    reads the remaining pages without pausing.
+    """
 
     name = "rerouting"
     interval_s = 10.0
@@ -59,16 +62,16 @@ class Rerouting(MaintenanceJob):
             if not self._has_warned:
                 page.warn_of_unmatched()
             self._has_warned = page.unmatched > 0
-        # A message whose dedupe_key is taken keeps its route and stays, so each id is news only once.
+        # A message whose dedupe_key is taken matches a route, but stays unrouted. So each id counts as new only once.
         has_new_match = page.routed > 0 or page.newest not in (None, self._newest_id)
         self._after_id, self._newest_id = page.next_after, page.newest
-        # Locks are usually those of another relay that does the same work.
+        # Slow down at locked rows, which usually mean that another relay is doing the same work.
         self._skips_pauses = (has_new_match or (self._skips_pauses and self._after_id > 0)) and not page.locked
         return Result(page.routed, next_run_s=0 if self._skips_pauses else self.interval_s * random.uniform(0.8, 1.2))
 
 
 def route_page(database: Database, after: int) -> Page:
-    """Read the ready, unrouted messages behind the id `after`, at most `MAX_MESSAGES`, and route those that match."""
+    """Read up to `MAX_MESSAGES` due, unrouted messages with ids above `after`, and route those that match."""
     rows = database.query(statement("admin/rerouting/unrouted_part"), {"after": after, "messages": MAX_MESSAGES})
     routable = [(ctid, has_dedupe_key) for ctid, _, has_dedupe_key, matches, _ in rows if matches]
     routed, tried = _route(database, routable, MAX_SEARCH_S)
@@ -92,8 +95,8 @@ def route_again(database: Database, rows: Sequence[tuple[Any, ...]], *, seconds:
 
 
 def _route(database: Database, rows: Sequence[tuple[Any, ...]], seconds: float) -> tuple[int, int]:
-    """Return the number of routed messages, and the number of those that met no lock."""
-    # Those without dedupe_key first: a conflict on another message's key must not delay them.
+    """Return the number of routed messages, and the number of messages that no lock blocked."""
+    # Route the messages without a dedupe_key first, so that a conflict on another message's key cannot delay them.
     parts = [[ctid for ctid, has_key in rows if has_key is with_key] for with_key in (False, True)]
     pieces = [piece for part in parts for piece in in_pieces(database, _reinsert, part, seconds=seconds)]
     return sum(routed for routed, _ in pieces), sum(tried for _, tried in pieces)

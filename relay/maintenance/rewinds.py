@@ -2,9 +2,10 @@
 
 The database cannot know what it has lost, so the evidence is in the relay's memory:
 
-- Its witness, a time that it commits every few seconds. Finding an earlier one shows any longer loss.
-- The time of its last settle on each server. A promoted standby tells the time of the last commit that it got, which
-  shows a loss of milliseconds too.
+- The relay's witness is a timestamp that the relay commits every few seconds. If the database has an older witness than
+  the relay last wrote, commits were lost. This detects any loss longer than that interval.
+- The relay remembers the time of its last settle on each server. A promoted standby reports the time of the last commit
+  that it replayed. Comparing the two times detects even a loss of milliseconds.
 
 Comparing WAL positions and timelines would need functions that managed servers refuse. A busy server also passes any
 remembered position within seconds.
@@ -45,7 +46,7 @@ class RewindWatch(MaintenanceJob):
         self._witness: float | None = None
 
     def run(self) -> Result:
-        # Copied first: a settle that comes after the statement below may be on a later server.
+        # Copy the settle times first, because a settle after the statement below may already be on a newer server.
         settles = [
             (sink_settles, *entry) for sink_settles in self._last_settles() for entry in sink_settles.copy().items()
         ]
@@ -86,7 +87,7 @@ class RewindWatch(MaintenanceJob):
 
 
 def _last_replayed(conn: psycopg.Connection[Any]) -> float | None:
-    """Return the time of the last commit that this server got as a standby; None if it was none, or does not tell."""
+    """Return the time of the last commit that this server replayed as a standby, or None if it reports no time."""
     refusals = (
         psycopg.errors.FeatureNotSupported,
         psycopg.errors.InsufficientPrivilege,

@@ -3,8 +3,8 @@
 `relay apply` begins a switch when routes move buckets of keys from one ordered sink to another. Until the old sink
 has sent a bucket's messages, claims of the new sink park its keys (`waiting` in `sql/maintenance/sink_switches.sql`).
 
-If the old sink has consumers, a bucket also waits for them. What they store in the outbox meanwhile gets an id from
-before the switch (`relay.reserve_ids`), so it comes before all that the new routes write.
+If the old sink has consumers, a bucket also waits for those consumers. A job that they store in the outbox meanwhile
+gets an id from before the switch (`relay.reserve_ids`), so the job precedes all messages of the new routes.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from sinks.base import BadOption, Sink, SinkUnavailable
 POLL_INTERVAL_S = 2.0
 FAILURE_WAIT_S = 10.0
 MAX_MESSAGES = 100_000
-"""The most messages of the old sink that one run reads, for each switch."""
+"""The maximum number of messages of the old sink that one run reads, for each switch."""
 MAX_KEYS = 10_000
-"""The most keys that one run releases, for each switch."""
+"""The maximum number of keys that one run releases, for each switch."""
 
 _FAILURES = (SinkUnavailable, RelayError, BadOption)
 _SentBuckets = tuple[int, str, list[int]]
@@ -34,8 +34,9 @@ _SentBuckets = tuple[int, str, list[int]]
 
 
 def advance(database: Database) -> int:
-    """For every sink switch, end the wait of the new sink's keys in buckets that the old sink has finished, and delete
-    the switch once none is left. Return the number of keys.
+    """Release the new sink's keys in the buckets that the old sink has finished, for every sink switch.
+
+    A switch is deleted once nothing waits for it. Returns the number of released keys.
     """
     released = 0
     for (switch_id,) in database.query(statement("maintenance/sink_switches/list")):
@@ -59,8 +60,10 @@ class SinkSwitches(MaintenanceJob):
 
 
 def follow_consumers(database: Database, settings: SinkSettings, wait: Callable[[float], bool]) -> None:
-    """Until told to stop, watch a sink that awaits consumers and is the old sink of a sink switch. Mark the buckets
-    that it has sent as finished once its consumers are done with them, so that the new sink may send their keys.
+    """Watch the consumers of a switch's old sink, until the thread is told to stop.
+
+    A bucket is marked as finished once the old sink has sent its messages and the consumers have processed them. The
+    new sink may then send the bucket's keys.
 
     Args:
         wait: waits this many seconds; returns True if the thread must stop.
@@ -79,7 +82,7 @@ def follow_consumers(database: Database, settings: SinkSettings, wait: Callable[
 
 
 def look_at_consumers(database: Database, settings: SinkSettings) -> bool:
-    """Do once what `follow_consumers` does, without waiting. Return whether buckets have been finished."""
+    """Run one round of `follow_consumers` without waiting. Return whether any bucket was finished."""
     if not (switches := _sent_buckets(database, settings)):
         return False
     try:
@@ -100,20 +103,23 @@ def _finish_buckets(
     switches: Sequence[_SentBuckets],
     wait: Callable[[float], bool],
 ) -> bool:
-    """Mark the `switches` buckets as finished, once the consumers have read all that the broker holds now, except those
-    with a job that still runs or waits in a consumer's sink. Return False if the thread must stop.
+    """Wait until the consumers have read the broker's current messages, and mark the sent buckets as finished.
+
+    A bucket stays unfinished while one of its jobs runs or waits in a consumer's sink. Returns False if the thread must
+    stop.
     """
     consumers = settings.ordered_consumers
     with closing(ConsumersCheckpoint(sink, consumers)) as checkpoint:
         while True:
             waiting_switches = []
             for switch_id, new_sink, buckets in switches:
-                # A consumer that gets the keys orders them by id. The other consumers never see their next messages.
+                # If the new sink is itself a consumer, it orders old and new messages by id. The other consumers never
+                # see the keys' later messages, so the switch need not wait for them.
                 awaited_consumers = [new_sink] if new_sink in consumers else list(consumers)
                 if not checkpoint.is_passed_by(awaited_consumers):
                     waiting_switches.append((switch_id, new_sink, buckets))
                     continue
-                # A consumer stores a job before it acknowledges it, so none is missed here.
+                # A consumer stores a job before acknowledging it, so this query misses no job.
                 finished = set(buckets)
                 for name in set(awaited_consumers) - {new_sink}:
                     params = {"id": switch_id, "sink": name, "messages": MAX_MESSAGES}

@@ -19,7 +19,7 @@ from relay.runtime.log import log
 
 
 class StalledSessions(MaintenanceJob):
-    """Terminates such a session after the lease, which rolls its transaction back.
+    """Terminates a session that has stalled for longer than the lease, which rolls its transaction back.
 
     Args:
         leases: returns the lease of each sink, in seconds. For other sessions, the database's timeout applies.

@@ -8,7 +8,7 @@ from relay.maintenance.job import MaintenanceJob, Result
 from relay.maintenance.next_due import NextDue
 
 MAX_KEYS = 500
-"""The most keys that one run retries."""
+"""The maximum number of keys that one run retries."""
 
 
 class StuckKeyRetries(MaintenanceJob):

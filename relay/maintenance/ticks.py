@@ -22,13 +22,13 @@ from relay.maintenance.next_due import NextDue
 from relay.runtime.log import log
 
 MAX_SCHEDULES: Final = 20
-"""The most schedules that one run works on."""
+"""The maximum number of schedules that one run works on."""
 MISSED_AFTER: Final = timedelta(minutes=1)
 """The age at which a tick counts as missed. A restart or a busy relay takes less, and so loses no tick."""
 RETRY_S: Final = 5.0
 """Seconds until a schedule that could not be written is tried again."""
 NO_REPEAT: Final = timedelta(hours=3)
-"""The largest step back of the clock after which a single tick is not written again, as in Debian's cron."""
+"""If the clock goes back by at most this much, the last tick is not repeated. Debian's cron has the same limit."""
 
 
 class DueSchedule(NamedTuple):
@@ -46,7 +46,7 @@ class DueSchedule(NamedTuple):
 
 
 def due_ticks(timetable: Timetable, first: datetime, now: datetime) -> list[datetime]:
-    """Return the ticks to write from `first` on: those that are not missed, or else the latest one."""
+    """Return the due ticks from `first` on, without missed ticks. If all were missed, return only the latest."""
     since = max(first - SECOND, now - MISSED_AFTER)
     return list(takewhile(lambda tick: tick <= now, timetable.after(since))) or [timetable.latest(first, now)]
 
@@ -92,7 +92,8 @@ class Ticks(MaintenanceJob):
         timetable = Timetable(schedule.cron, schedule.timezone)
         ticks = due_ticks(timetable, schedule.tick, schedule.now)
         local_times = [(tick == schedule.tick and schedule.local) or timetable.local(tick) for tick in ticks]
-        # By this host's rules for the zone, the tick that it writes may still lie ahead.
+        # This host may have other time zone rules, by which the current tick is still in the future. Start after that
+        # time, so that the tick is not planned twice.
         next_tick = timetable.next_after(max(schedule.now, timetable.own_time(schedule.tick, schedule.local)))
         position = {"last_tick": ticks[-1], "next_tick": next_tick, "next_local": timetable.local(next_tick)}
         rows = self.database.query(
@@ -118,7 +119,7 @@ class Ticks(MaintenanceJob):
         try:
             next_tick = min(tick, position_after_step_back(Timetable(cron, timezone), last_tick, now))
         except ValueError:
-            next_tick = now  # It is due then, and so gets its error.
+            next_tick = now  # Make the schedule due, so that `run` records its error.
         params = {"name": name, "cron": cron, "timezone": timezone, "tick": tick, "next_tick": next_tick}
         if self.database.run(statement("admin/schedules/set_back"), params):
             log.warning("the database's clock went back", code="schedule_set_back", schedule=name)

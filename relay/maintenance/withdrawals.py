@@ -8,7 +8,7 @@ from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.log import log
 
 MAX_MESSAGES = 1000
-"""The most withdrawn messages that one run handles."""
+"""The maximum number of withdrawn messages that one run handles."""
 
 
 def wake_keys(database: Database) -> int:

@@ -1,8 +1,8 @@
 """Applies a sink's rate and window to one worker: `allowance` → claim → `take` → send.
 
-`allowance` only sizes the claim. `take` decides, after the claim and in one statement for all relays; a worker that
-loses there gives its claim back. So nothing is reserved that a dead relay would have to return, and whatever is on its
-way to the broker is in `relay.claims`, where the next read of the window counts it.
+`allowance` only chooses the size of the claim. After the claim, `take` charges the messages to the shared limits in one
+statement. If they no longer fit, the worker releases its claim. So a crashed relay leaves no reservation behind. All
+messages in flight to the broker are in `relay.claims`, where the window's next poll counts them.
 """
 
 from __future__ import annotations
@@ -55,8 +55,10 @@ class Limiter:
         self._log_timer = Interval(LOG_INTERVAL_S)
 
     def allowance(self, max_messages: int) -> Allowance:
-        """Return how many of `max_messages` messages the rate and window allow now. Reserves nothing; `take` does. Also
-        applies a slow-down that `failed` has noted, and records waiting in the metrics and the log."""
+        """Return how many messages the rate and window allow now, up to `max_messages`. Nothing is reserved.
+
+        This method also applies any slow-down that `failed` has recorded, and reports waits in the metrics and the log.
+        """
         self._slow_down()
         state = ensure_limit_state(self._database, self._settings.name)
         if state is None:
@@ -69,8 +71,9 @@ class Limiter:
 
     def take(self, messages: int, shares: NextShares | None = None) -> bool:
         """Charge this many claimed `messages` to the rate and window that all relays share: all of them, or none.
-        Return False if they no longer fit, or if another worker has had the turn that `shares` follow. The worker must
-        then give its claim back unsent."""
+        Return False if the messages no longer fit, or if another worker has changed the state from which `shares` was
+        computed. The worker must then release its claim without sending.
+        """
         settings = self._settings
         limits = {"rate": settings.rate, "burst": self._burst, "slow_start": settings.slow_start}
         window = {"window": bool(settings.window), "depth": settings.window.depth}
@@ -98,7 +101,7 @@ class Limiter:
                 "throttled": self._throttled,
             }
             for (speed,) in self._database.query(statement("rate_limits/rate_limits/slow_down"), params):
-                # An outage has its own event, and each of its probes would repeat this one.
+                # Log only throttling. An outage has its own log event, and each failed probe would repeat this line.
                 if self._throttled:
                     log.info("sink is throttled: rate halved", code="sink_slowed", sink=sink, rate=format_rate(speed))
         self._throttled = None
@@ -112,7 +115,7 @@ class Limiter:
         capacity = state.room(window.depth)
         if capacity != 0:
             return Allowance(min(max_messages, capacity or max_messages))
-        # Until just after the next read. Workers that came at the same moment would claim the same room.
+        # Wait until just after the next poll. The jitter keeps workers from claiming the same capacity at once.
         wait = -(poll_age_s or 0.0) % READ_EVERY_S + random.uniform(0.02, 0.2)
         return Allowance(0, "window", state.window_reason, wait)
 
@@ -121,7 +124,7 @@ class Limiter:
         self._metrics.rate.labels(self._settings.name).set(speed)
         burst = max(self._burst * (speed / rate), 1.0)
         tokens = min(state.tokens + speed * state.tokens_seconds, burst)
-        # Not the whole burst: a full bucket gains nothing while the worker wakes up.
+        # Wait for at most half of the burst, because a full bucket would waste tokens while the worker wakes up.
         min_tokens = math.ceil(min(max_messages, speed * TOKEN_BATCH_S, burst / 2))
         if tokens >= min_tokens:
             return Allowance(min(max_messages, int(tokens)))
@@ -134,6 +137,6 @@ class Limiter:
             self._metrics.limited.labels(sink, self._waiting[0]).inc(now - self._waiting[1])
             self._metrics.steps.add(sink, limited_s=now - self._waiting[1])
         self._waiting = None if allowance.messages else (allowance.key, now)
-        # The wait for the first read of the broker is not logged: every start has it.
+        # Do not log the wait for the first poll of the broker, because it happens at every start.
         if self._waiting is not None and allowance.reason != UNREAD and self._log_timer.fire():
             log.info("sink is limited by its rate or window", code="sink_paced", sink=sink, reason=allowance.reason)

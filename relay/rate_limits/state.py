@@ -90,7 +90,8 @@ class LimitState(NamedTuple):
     @property
     def waits(self) -> str | None:
         """The reason why the rate or window slows the sink down now; None if neither does. Needs no configuration."""
-        # Each poll frees a little room that is used a moment later, so a half-full window already counts as the limit.
+        # Each poll frees a little capacity, which is used a moment later. So a window counts as limiting as soon as it
+        # is more than half full.
         if (
             self.has_window
             and (capacity := self.room(self.depth_limit)) is not None

@@ -1,4 +1,4 @@
-"""The thread of a sink with a window. Once a second, one of all relays polls the broker and stores its load.
+"""The polling thread of a sink with a window. Each second, one relay polls the broker and stores its load.
 
 If the broker cannot be measured for `open_after`, the window stops limiting. A long queue in the broker does less harm
 than stopping all deliveries because of a missing permission.
@@ -36,7 +36,7 @@ class WindowPoller:
     """Polls the load of a sink's broker. It has its own connection and sink object, so a slow poll delays no send.
 
     Args:
-        wake: called when the window may have room again.
+        wake: called when the window may have capacity again.
         floors: returns the parameters with which a read skips the claims that have ended.
     """
 
@@ -62,7 +62,7 @@ class WindowPoller:
         pause = 0.0
         while not wait(pause):
             started = time.monotonic()
-            # The workers use the same table, and report what the database refuses.
+            # Errors need no log here, because the workers use the same table and report them.
             with suppress(RelayError):
                 self.tick()
             pause = max(started + READ_EVERY_S - time.monotonic(), 0.0)
@@ -73,7 +73,7 @@ class WindowPoller:
         `wake`. In either case, update the window's gauges and log its changes. Raises as `Database.query` does."""
         sink = self._settings.name
         previous_state = ensure_limit_state(self._database, sink)
-        # A little early, or timer jitter would make a relay skip every other poll.
+        # Allow a poll slightly early. Otherwise timer jitter would make a relay skip every other poll.
         params = {"sink": sink, "every": 0.9 * READ_EVERY_S, **self._floors()}
         election_rows = self._database.query(statement("rate_limits/rate_limits/begin_read"), params)
         if election_rows:
@@ -118,8 +118,9 @@ class WindowPoller:
             self._sink.close()
 
     def _report(self, state: LimitState) -> None:
-        """Set the window's gauges from `state`, and log when polls begin to fail, when that opens the window, and when
-        they work again. Every relay does this, whichever of them polled."""
+        """Set the window's gauges, and log when polls begin to fail, when the window fails open, and when polls
+        recover. Every relay does this, even if another relay polled.
+        """
         previous_state, self._last = self._last, state
         blind = state.state == "blind"
         load = {} if state.failure else {"depth": state.depth, "age": state.age, "memory": state.memory}

@@ -67,7 +67,7 @@ def classify(send: ObservedSend, alias: str) -> None:
     if callback and callback.is_recorded:
         return
     if callback and callback.follows_commit:
-        # A transaction inside the callback does not help: a crash can come before it.
+        # A transaction inside the callback does not protect the task, because the process can crash before it begins.
         send.record("after_commit", "callback", callback.registered_at)
     elif isinstance(tasks := tasks_of(conn), DjangoTasks) and tasks.follows_commit():
         send.record("after_commit")
@@ -103,7 +103,7 @@ class _Callback:
         self._sent = ObservedSend(str(getattr(task, "name", "unknown")), self.stack)
         if _would_join(task, function) and not (outer and outer.follows_commit):
             self.is_recorded = True
-            if self.follows_commit:  # After a rollback, plain Celery does not send it either.
+            if self.follows_commit:  # Record no rollback, because plain Celery would not send the task either.
                 _at_transaction_end(conn, lambda committed: self._sent.record("in_transaction") if committed else None)
             else:
                 self._sent.record("no_transaction")
@@ -157,7 +157,7 @@ def _connections() -> list[Any]:
 
 
 def _test_only_depth(conn: Any) -> int:
-    """Return the number of outer atomic blocks that production would not have: a test's, or an eager caller's."""
+    """Return the number of outer atomic blocks that belong to a test, or to the caller of an eager task."""
     test_depths = [depth for depth, block in enumerate(conn.atomic_blocks, 1) if block._from_testcase]
     return max([(_callers_blocks.get() or {}).get(conn, 0), *test_depths])
 
@@ -169,5 +169,5 @@ def _has_transaction(conn: Any) -> bool:
 def _at_transaction_end(conn: Any, on_end: Callable[[bool], object]) -> None:
     """Call `on_end` with True if the application's transaction commits, and with False if it rolls back."""
     outer_depth = _test_only_depth(conn)
-    # If only the rollback of a foreign block drops the task, the application's own blocks have succeeded.
+    # If the task is dropped only by the rollback of a test-only block, the application's blocks have succeeded.
     tasks_of(conn).add([Send(lambda outcome: on_end(outcome == "committed" or len(conn.atomic_blocks) < outer_depth))])

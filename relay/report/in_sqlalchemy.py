@@ -83,7 +83,7 @@ def classify(send: ObservedSend, tasks: Tasks | None) -> None:
     bound.
     """
     step = "change" if _has_unflushed_changes() else _last_step.get()
-    # SQLAlchemy's events tell nothing of a connection of psycopg.
+    # SQLAlchemy's events do not cover a plain psycopg connection.
     follows_commit = tasks.committed if tasks and type(tasks) in (Tasks, PsycopgTasks) else step == "commit"
     standalone_outcome = "after_commit" if follows_commit else "no_transaction"
     if tasks is None:

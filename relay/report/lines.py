@@ -1,4 +1,4 @@
-"""Appends the report's lines. They have no arguments of tasks."""
+"""Appends lines to the send report. The lines never contain a task's arguments."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def log_errors() -> Iterator[None]:
 
 @dataclass(frozen=True)
 class ObservedSend:
-    """A send whose outcome may still be open."""
+    """A send whose outcome may not be known yet."""
 
     path: ClassVar[str]
     """The report's file."""
@@ -32,7 +32,7 @@ class ObservedSend:
     """The call site, and the lines that led to it."""
 
     def record(self, outcome: str, reason: str | None = None, callback: Site | None = None) -> None:
-        # One unbuffered append keeps the lines of several processes apart.
+        # A single unbuffered append keeps the lines of several processes from interleaving.
         with log_errors(), open(self.path, "ab", buffering=0) as file:
             line = {
                 "task": self.task,

@@ -38,7 +38,7 @@ def _observe_send_task(cls: Any) -> None:
     @wraps(original)
     def send_task(app: Any, name: str, *args: Any, **options: Any) -> Any:
         result = original(app, name, *args, **options)
-        if cls is Celery or not isinstance(app, Celery):  # The one calls the other.
+        if cls is Celery or not isinstance(app, Celery):  # The subclass calls the base class, so record only once.
             with log_errors():
                 _record_send(app, name, options)
         return result

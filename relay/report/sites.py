@@ -18,11 +18,11 @@ _LIBRARIES: Final = sys.stdlib_module_names | {
     "pluggy", "flask", "werkzeug", "starlette", "fastapi", "rest_framework", "uvicorn", "gunicorn", "gevent", "click",
 }  # fmt: skip
 _STACK_BOUNDARIES: Final = ("build_tracer.<locals>.trace_task", "_Callback.__call__")
-"""The functions that run a task and a callback."""
+"""The functions that run a task or a callback. The search for callers stops at these functions."""
 SEND_METHODS: Final = frozenset({"delay", "apply_async", "send_task", "delay_on_commit", "apply_async_on_commit"})
-"""The methods that send. An application's override of one is not a call site."""
+"""The methods that send a task. An application's override of such a method does not count as a call site."""
 _DEPTH: Final = 8
-"""The most lines that are recorded for one send."""
+"""The maximum number of lines that are recorded for one send."""
 
 
 class Site(NamedTuple):

@@ -40,7 +40,7 @@ _GROUPED_BY: Final = ("outcome", "reason", "site", "task", "callback", "accepted
 
 
 def outcomes_in(names: str) -> set[str]:
-    """Return the outcomes in a list with commas. Raises `UsageError` for any other name."""
+    """Parse a comma-separated list of outcomes. Raises `UsageError` for an unknown name."""
     outcomes = set(names.replace(",", " ").split())
     if unknown := outcomes - OUTCOMES.keys():
         raise UsageError(f"{FAIL} or --fail: expected some of {', '.join(OUTCOMES)}, got {', '.join(sorted(unknown))}")
@@ -48,7 +48,7 @@ def outcomes_in(names: str) -> set[str]:
 
 
 def read(path: str, offset: int = 0) -> Iterator[Line]:
-    """Yield the lines of a report from a byte offset on. Raises `UsageError` for a line of anything else."""
+    """Yield the lines of a report, starting at a byte offset. Raises `UsageError` for a malformed line."""
     with open(path, "rb") as file:
         file.seek(offset)
         for number, raw in enumerate(file, 1):
@@ -81,7 +81,7 @@ def by_site(lines: Iterable[Line]) -> list[Line]:
 
 
 def _callers(stacks: Counter[tuple[str, ...]], site_stacks: set[tuple[str, ...]]) -> list[Line]:
-    """Count the stacks by two of their lines. The lines that all stacks of the site share are the wrapper's own."""
+    """Count the stacks by their first two lines after the shared prefix, which belongs to a common wrapper."""
     common_lines = takewhile(lambda lines: len({*lines}) == 1, zip(*site_stacks, strict=False))
     shared_depth = len([*common_lines]) if len(site_stacks) > 1 else 0
     counts: Counter[tuple[str, ...]] = Counter()

@@ -1,8 +1,8 @@
-"""Tells a stuck thread from one that waits, for `/livez`.
+"""Distinguishes a stuck thread from a waiting thread, for `/livez`.
 
-Before a thread waits for anything with a time limit, it calls `expect_progress_within`: for each statement, send and
-pause. So an outage of the database or a broker never looks like a stuck thread, however long it lasts. A thread that
-overruns its own limit does: a deadlock, an endless loop, or a library that ignores its time-out.
+A thread calls `expect_progress_within` before each wait with a time limit: a statement, a send or a pause. So an outage
+of the database or a broker never looks like a stuck thread, however long it lasts. A thread counts as stuck only if it
+overruns its own limit, as in a deadlock, an endless loop, or a library that ignores its timeout.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ class MonitoredThread(threading.Thread):
         super().__init__(target=run, name=name, daemon=True)
         self._slack = slack
         self.back_by = time.monotonic()
-        """The `time.monotonic()` by which the thread has announced its next progress."""
+        """The deadline for the thread's next progress, as a `time.monotonic()` value."""
         self.work_done_by: Callable[[], float] = lambda: math.inf
-        """Returns the same for the work that it has started elsewhere."""
+        """A function that returns the deadline for the work that this thread has started elsewhere."""
 
     def is_late(self, after: float) -> bool:
         """Return whether the thread itself has overrun its announced time by more than `after` seconds."""
@@ -47,8 +47,10 @@ def expect_progress_within(within: float) -> None:
 
 
 def expect_work_done_by(deadline: Callable[[], float]) -> None:
-    """Name a function that returns, in any thread, the `time.monotonic()` by which the work that the calling thread has
-    started elsewhere will end. If that ends much later, `/livez` reports the calling thread as stuck.
+    """Register a function that returns the deadline for work that the calling thread has started elsewhere.
+
+    The deadline is a `time.monotonic()` value, and any thread may call the function. If the work runs far beyond the
+    deadline, `/livez` reports the calling thread as stuck.
     """
     thread = threading.current_thread()
     if isinstance(thread, MonitoredThread):

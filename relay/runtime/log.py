@@ -1,5 +1,5 @@
-"""The relay's log. It is apart from the global set-up of `logging` and `structlog`, which a local sink's application
-may replace.
+"""The relay's log. It is independent of the global configuration of `logging` and `structlog`, which a local sink's
+application may replace.
 """
 
 from __future__ import annotations

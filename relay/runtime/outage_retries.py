@@ -1,7 +1,7 @@
 """The backoff of the process itself while the database, a broker or a thread keeps failing.
 
-`Backoff` gives the delays. A loop that keeps its own state uses it directly, and `retrying` repeats one call with it,
-by tenacity. The retries of a message are not here: they are `retry` and `stick_keys` in `sql/claims/settle.sql`.
+`Backoff` computes the delays. A loop with its own state uses `Backoff` directly, and `retrying` uses it to repeat one
+call through tenacity. For the retries of a message, see `retry` and `stick_keys` in `sql/claims/settle.sql`.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def retrying(
 
     Args:
         base, cap: as for `Backoff`.
-        wait: waits so many seconds for the stop event; True if that was set.
+        wait: waits up to the given seconds for the stop event, and returns True if the event is set.
         failed: called before each pause, with the error and the number of the attempt, from 1 on.
         stop: a condition of tenacity; if it holds, the last error is raised.
     """
@@ -79,7 +79,7 @@ class Backoff:
 
     def delay_s(self, failures: int) -> float:
         """Return the seconds to wait after this many failures in a row."""
-        # The exponent is capped before the power is taken: 2.0 ** 1100 raises.
+        # Cap the exponent first, because 2.0 ** 1100 raises `OverflowError`.
         return min(self._cap, self._base * 2.0 ** min(failures - 1, 60)) * random.uniform(0.5, 1.0)
 
     def reset(self) -> None:

@@ -1,4 +1,4 @@
-"""The shutdown signal, in two stages: a graceful stop, then an abort. Every wait in the process ends on it."""
+"""The shutdown signal, which interrupts every wait in the process. It has two stages: graceful stop, and abort."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from rich.table import Table
 
 LONGEST_KEY = 200
-"""The most characters of a message's key that are printed."""
+"""The maximum number of characters of a message's key that are printed."""
 PROGRESS_INTERVAL_S = 5.0
 """Seconds between progress lines when standard error is not a terminal."""
 STOPWATCH_INTERVAL_S = 1.0
@@ -57,7 +57,7 @@ def print_table(titles: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     """Print a table with escaped cells on standard output. In a pipe, each row is one aligned, uncut line."""
     rows = [[shown(cell) for cell in row] for row in rows]
     if sys.stdout.isatty():
-        # Imported here because a pipe needs none of it.
+        # Import rich only here, because output to a pipe does not need it.
         from rich.console import Console
         from rich.text import Text
 
@@ -89,7 +89,7 @@ def progress(label: str, total: int | None) -> Iterator[Callable[[int], None]]:
     if not sys.stderr.isatty():
         yield _progress_lines(label, total)
         return
-    # Imported here because a pipe needs none of it.
+    # Import rich only here, because output to a pipe does not need it.
     from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
@@ -112,7 +112,7 @@ def stopwatch(label: str) -> Iterator[None]:
         if line:
             click.echo(f"\r{' ' * len(line)}\r", nl=False, err=True)
 
-    # A progress bar or a live table replaces the stream while it is on the screen.
+    # Show no stopwatch while a progress bar or a live table is on the screen. Both replace `sys.stderr`.
     if sys.stderr is not sys.__stderr__:
         yield
         return

@@ -7,7 +7,7 @@ import time
 
 
 def period_s(took_s: float, share: float, *, shortest_s: float = 0.0, longest_s: float = math.inf) -> float:
-    """Return the seconds from run to run with which work that took `took_s` takes the fraction `share` of the time.
+    """Return the interval in seconds at which work that lasts `took_s` uses the fraction `share` of the time.
 
     The result is kept between `shortest_s` and `longest_s`.
     """

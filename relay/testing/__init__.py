@@ -1,6 +1,6 @@
 """A pytest plug-in for applications: `pytest_plugins = ["relay.testing"]`, and a fixture `outbox_connection`.
 
-It works through the application's own connection, so it sees messages of a transaction that the test rolls back.
+The plug-in uses the application's connection, so it sees the messages of a transaction that the test rolls back.
 
 PYTEST_DONT_REWRITE keeps pytest from warning if a test imports `Outbox` before it names the plug-in.
 """
@@ -25,7 +25,7 @@ from sinks.basics.patterns import matches
 
 try:
     from sinks.base import read_headers
-except ImportError:  # An application needs no extra.
+except ImportError:  # The plug-in must also work if no extra is installed.
     from json import loads as read_headers  # type: ignore[assignment]
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ Kind: TypeAlias = str | JobFunction[..., Any]
 """A pattern of kinds, or a function with `@job`."""
 
 _Query: TypeAlias = Callable[[SqlCall], Awaitable[Rows]]
-"""The way in which a plain or an async method runs a statement."""
+"""A function that runs a statement, either for the synchronous methods or for the async methods."""
 
 
 class _OutboxRow(NamedTuple):
@@ -53,8 +53,8 @@ class Outbox:
     any characters and ? matches one.
 
     Args:
-        conn: a connection that `publish` takes. Its role needs `relay_worker`. An asynchronous one needs the methods
-            that are awaited.
+        conn: a connection that `publish` takes. Its role needs `relay_worker`. With an asynchronous connection, use
+            `apublished`, `adrain` and `arun_jobs`.
 
     Raises:
         UsageError: from any method, if `conn` is not such a connection.
@@ -76,7 +76,8 @@ class Outbox:
 
     def fail(self, kind: Kind = "*", *, times: int = 1) -> None:
         """Make the next `times` deliveries of this kind by `drain` or `run_jobs` fail, without a call of its handler.
-        The message stays in the outbox with one more attempt, and that call skips the later ones of its key.
+        The message stays in the outbox with one more failed attempt. The same call of `drain` or `run_jobs` then skips
+        later messages with the same key.
         """
         self._failures += [_kind_filter(kind)] * times
 
@@ -85,8 +86,9 @@ class Outbox:
         that the handler writes. Return the delivered messages.
 
         Args:
-            handler: a function or coroutine function of one message. Its exception is passed on, and the message stays.
-            scheduled: also deliver messages before their time.
+            handler: a function or coroutine function that takes one message. If the handler raises, the exception
+                propagates, and the message stays in the outbox.
+            scheduled: also deliver messages that are not due yet.
         """
 
         async def deliver(message: Message, _: str) -> None:
@@ -119,7 +121,8 @@ class Outbox:
         hooks: bool = True,
     ) -> list[Message]:
         """Like `drain`, but run each message with the job or handler that the application's configuration gives it.
-        Messages that no local sink runs stay. Plain jobs run in the test's thread, and async ones on a new event loop.
+        A message stays in the outbox if no local sink would run it. Synchronous jobs run in the test's thread, and
+        async jobs on a new event loop.
 
         Args:
             config: the file. Default: `RELAY_CONFIG`, or else `./relay.toml`. Its routes need not have been applied.
@@ -135,7 +138,7 @@ class Outbox:
         if is_django(self._conn):
             from asgiref.sync import async_to_sync
 
-            # The queries of async jobs then come back to this thread, which has the test's transaction.
+            # With `async_to_sync`, the queries of async jobs run in this thread, which has the test's transaction.
             messages: list[Message] = async_to_sync(self.arun_jobs)(config, kind=kind, scheduled=scheduled, hooks=hooks)
             return messages
         with in_this_thread() as host:
@@ -150,7 +153,8 @@ class Outbox:
         hooks: bool = False,
     ) -> list[Message]:
         """The form of `run_jobs` for an async test. Async jobs run on the test's event loop, where they can use the
-        application's open pool. So `hooks` is off. Plain jobs run in a thread.
+        pool that the application has already opened. That is why `hooks` is off by default. Synchronous jobs run in a
+        thread.
         """
         from relay.testing.handlers import beside_this_loop
 
@@ -178,7 +182,7 @@ class Outbox:
         *,
         scheduled: bool,
     ) -> list[Message]:
-        """Deliver until no new message is left. Both `deliver` and `should_deliver` get a message and its sink's name."""
+        """Deliver until no new message is left. Both callbacks take a message and the name of its sink."""
         delivered: list[Message] = []
         seen_ids: set[int] = set()
         stuck_keys: set[tuple[str, str | None]] = set()
@@ -209,7 +213,8 @@ class Outbox:
         return cast(list[Rows], rows)[0]
 
     async def _aquery(self, call: SqlCall) -> Rows:
-        # Only Django must not be called on the loop. Other libraries may keep a session for each thread.
+        # Django refuses queries on the event loop. Other libraries stay in this thread, because their sessions may be
+        # thread-local.
         rows = run(self._conn, [call], require_transaction=False, asynchronous=is_django(self._conn) or None)
         return cast(list[Rows], await rows if iscoroutine(rows) else rows)[0]
 
@@ -218,7 +223,7 @@ class Outbox:
         if is_django(self._conn):
             from asgiref.sync import sync_to_async
 
-            # A lambda, because `sync_to_async` refuses a coroutine function.
+            # The lambda is needed because `sync_to_async` refuses a coroutine function.
             return await sync_to_async(lambda: function(*arguments))()
         return await asyncio.to_thread(function, *arguments)
 
@@ -270,7 +275,7 @@ def _run_without_loop(work: Coroutine[Any, Any, T]) -> T:
 
 
 def _run_to_end(work: Coroutine[Any, Any, Any], conn: Any) -> None:
-    """Run a coroutine on a new event loop. Its Django queries come back to this thread, and so to the test's rows."""
+    """Run a coroutine on a new event loop. Django's queries run in this thread, so they see the test's rows."""
     if is_django(conn):
         from asgiref.sync import async_to_sync
 

@@ -23,9 +23,9 @@ from sinks.local.message import Defer, Message, Reject, Retry, Snooze
 from sinks.local.options import LocalOptions
 
 Step: TypeAlias = Callable[[Wait], BaseException | None]
-"""A call of a job or a hook, which returns its exception or None. It passes what must be awaited to the `Wait`."""
+"""A function that calls a job or a hook, and returns its exception or None. Coroutines are passed to the `Wait`."""
 Host: TypeAlias = Callable[[Step], Awaitable[BaseException | None]]
-"""A function that takes a step to its end, in the thread and on the event loop that suit the test."""
+"""A function that runs a step to completion, in the thread and on the event loop that suit the test."""
 
 
 @contextmanager
@@ -71,7 +71,7 @@ class LocalSinks:
         for name, application in self._applications.items():
             handler = application.handlers.handler(message.kind)
             queue = (handler.limits.declared or {}).get("queue") if handler else None
-            # A relay hands a job on to its queue, however the job has reached another sink.
+            # A relay forwards a job to the job's declared queue, even if the job arrived in another sink.
             if name in sinks or queue in sinks or self._consumes(name, sinks, message.kind):
                 if queue is not None and queue not in self._applications:
                     file = self._settings.sources.file
@@ -130,7 +130,7 @@ async def local_sinks(config: str | os.PathLike[str] | None, host: Host, *, hook
         raise UsageError(f'{settings.sources.file or "no relay.toml is here"}: expected a sink with type = "local"')
     applications: dict[str, Application] = {}
     try:
-        # Not on the loop, where Django would refuse a module that runs a query.
+        # Import outside the event loop, because Django would refuse a query that a module runs during its import.
         await host(lambda _: applications.update({name: load(sink_options) for name, sink_options in options.items()}))
     except NotImportable as error:
         raise UsageError(str(error)) from error

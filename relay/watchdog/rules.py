@@ -11,8 +11,10 @@ from sinks.basics.patterns import matches
 
 
 class Overdue(NamedTuple):
-    """A database session that has held vacuum back for longer than `rule`, the first watchdog rule that matches it,
-    allows. `rule_index` is that rule's position in the configuration, from 0."""
+    """A database session that has held vacuum back for too long.
+
+    `rule` is the first watchdog rule that matches the session, and `rule_index` is its index in the configuration.
+    """
 
     session: Holder
     held: float
@@ -24,9 +26,10 @@ class Overdue(NamedTuple):
 class Stopwatch:
     """Measures for how long the sessions of one server have held vacuum back.
 
-    The age of a transaction is not that time: at `read committed` a reader takes a new snapshot for each statement, and
-    nobody can see the isolation level of another session. So a reader is measured from its last change of state, or
-    from the first check that saw its present snapshot. A writer is measured from the start of its transaction.
+    The age of a transaction can overstate that time. At `read committed`, a reader takes a new snapshot for each
+    statement, and another session's isolation level is not visible. So a reader is measured from its last change of
+    state, or from the first check that saw its current snapshot. A writer is measured from the start of its
+    transaction.
 
     Args:
         clock: returns monotonic seconds.
@@ -40,9 +43,9 @@ class Stopwatch:
         """Return each session among `holders` with the seconds that it has held vacuum back. Forget all other sessions.
 
         Args:
-            open_ids: the ids of the primary's open transactions. While one is open, every new snapshot shows its id,
-                and looks like a snapshot that was kept. Such time is not counted, or a spared writer could get the
-                readers of other roles ended.
+            open_ids: the ids of the primary's open transactions. An open transaction pins the xmin of every new
+                snapshot, so a reader that takes new snapshots seems to keep an old snapshot. That time is not counted.
+                Otherwise a protected writer could cause the watchdog to end harmless readers.
         """
         now = self._clock()
         sessions = {
@@ -66,8 +69,7 @@ def _held_seconds_from_timestamps(session: Holder) -> float:
 
 
 def overdue(sessions: Iterable[tuple[Holder, float]], rules: Sequence[Rule], database: str) -> Iterator[Overdue]:
-    """Yield the sessions that have held vacuum back for longer than the first rule that matches them allows. A session
-    that matches no rule is never yielded.
+    """Yield each session that exceeds the limit of its first matching rule. Sessions without a rule are ignored.
 
     Args:
         sessions: each session with the seconds that it has held vacuum back, from `Stopwatch.read`.
@@ -80,7 +82,7 @@ def overdue(sessions: Iterable[tuple[Holder, float]], rules: Sequence[Rule], dat
 
 
 def _applies(rule: Rule, session: Holder, database: str) -> bool:
-    # Also "idle in transaction (aborted)": after an error in a savepoint, the transaction holds vacuum back.
+    # This includes "idle in transaction (aborted)", which still holds vacuum back after an error in a savepoint.
     state = "idle in transaction" if str(session.state).startswith("idle") else "active"
     return (
         matches(rule.role, session.role or "")

@@ -1,4 +1,4 @@
-"""Ends one session: at most once, only in the transaction that was judged, and only with a row in the audit log.
+"""Ends a session at most once, only if it is still in the overdue transaction, and only with an audit log row.
 
 The audit row is also the lock between watchdogs: its column `run` is derived from the transaction, and is unique. An
 advisory lock would not be safe, because any role can take one. If the transaction ends between the check and the
@@ -24,8 +24,10 @@ _RUNS: Final = UUID("6f1c2a0e-5d43-4b7a-9c58-0b7e3d92a4f1")
 
 
 class AuditedAlready(Exception):
-    """The audit log already has, or is just getting, a row that says the watchdog ended this session's transaction.
-    That is no proof that it did: any member of `relay_worker` can write such a row."""
+    """Another audit log row, committed or not, says that the watchdog has ended this session's transaction.
+
+    The row does not prove that the session was ended, because any member of `relay_worker` can write such a row.
+    """
 
 
 def session_fields(offender: Overdue) -> dict[str, Any]:
@@ -40,11 +42,12 @@ def session_fields(offender: Overdue) -> dict[str, Any]:
 
 
 def end_session(primary: Database, server: Database, offender: Overdue) -> bool:
-    """Terminate the session `offender` on `server` (a standby, or `primary` itself), log that, and record it in the audit
-    log on `primary`.
+    """Terminate an overdue session on `server`, which is a standby or `primary` itself.
+
+    The termination is logged, and recorded in the audit log on `primary`.
 
     Returns:
-        True if it was terminated. False if it has gone or changed since the check; nothing is written then.
+        True if the session was terminated. False if it has gone or changed since the check; nothing is written then.
 
     Raises:
         AuditedAlready: another watchdog was first, or somebody has forged its row. No signal is sent.
@@ -54,7 +57,7 @@ def end_session(primary: Database, server: Database, offender: Overdue) -> bool:
     ended = False
     with acting(COMMAND, session_fields(offender), "held vacuum back", run=run), primary.transaction() as conn:
         try:
-            # A signal cannot be taken back, so the row comes first. Here a second watchdog waits for the first.
+            # Write the audit row first, because a signal cannot be undone. A second watchdog blocks on this insert.
             conn.execute(statement("watchdog/watchdog/begin"))
             record(conn, 1)
         except (psycopg.errors.UniqueViolation, psycopg.errors.LockNotAvailable):
@@ -63,7 +66,7 @@ def end_session(primary: Database, server: Database, offender: Overdue) -> bool:
         ended = (conn.execute(sql, params).fetchall() if server is primary else server.query(sql, params)) == [(True,)]
         if not ended:
             raise psycopg.Rollback
-        # Before the commit, which may fail.
+        # Log before the commit, because the session has ended even if the commit fails.
         log.warning("session ended: it held vacuum back", code="session_ended", **session_fields(offender))
     return ended
 

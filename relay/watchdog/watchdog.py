@@ -65,7 +65,7 @@ class Watchdog:
         report = WatchdogReport([], {})
         for name in self._servers:
             try:
-                # One by one: a later failure must not lose the sessions that were ended before it.
+                # Append each decision at once, so that a later failure does not hide sessions that were already ended.
                 for decision in self._check_server(name):
                     report.decisions.append(decision)
             except RelayError as error:

@@ -1,4 +1,4 @@
 """The API for applications: write messages (`outbox.py`, the place to start) and consume them once (`consumer.py`).
 
-It works on the application's own connection, and needs only the standard library.
+This package uses the application's connection, and needs only the standard library.
 """

@@ -20,7 +20,7 @@ BATCH_ROWS: Final = 1_000
 """The largest number of messages in one statement."""
 
 LONGEST_IN_ARRAY: Final = 2**18
-"""The most characters of a payload that is sent in an array. To quote one, psycopg needs up to 100 times its size."""
+"""The maximum length of a payload in an array parameter. psycopg needs up to 100 times that memory to quote it."""
 
 Ids = list[UUID | None]
 
@@ -60,7 +60,7 @@ def _is_long(row: NewRow) -> bool:
 
 
 def _insert_calls(rows: Sequence[NewRow]) -> Iterator[SqlCall]:
-    # Arrays cost the server more than one row does.
+    # For a single row, plain parameters are cheaper for the server than arrays.
     in_arrays = not _is_long(rows[0]) and (len(rows) > 1 or rows[0].dedupe_key is not None)
     # Only the database knows which rows are duplicates. Without a dedupe_key all ids are known here.
     if in_arrays and all(row.dedupe_key is None for row in rows):
@@ -77,8 +77,8 @@ def _insert_calls(rows: Sequence[NewRow]) -> Iterator[SqlCall]:
 def _insert_sql(name: str, rows: Sequence[NewRow]) -> str:
     """Return the SQL of the INSERT statement `name`.
 
-    It names the columns for expiry and `on_duplicate` only if a row has a value for one of them, and so for `priority`
-    and `dedupe_key`.
+    The statement includes the columns for expiry and `on_duplicate` only if a row uses any of them. The same applies to
+    `priority` and to `dedupe_key`.
     """
     has_optional = any(row.expires_at or row.lifetime is not None or row.on_duplicate for row in rows)
     markers = {"-- optional": has_optional, "-- priority": any(row.priority for row in rows)}
@@ -100,9 +100,10 @@ async def _await_and_convert(execution: Awaitable[list[Rows]], convert: Callable
 
 
 class MustAwait(Coroutine[Any, Any, Any]):
-    """A coroutine that returns `convert(await done)`, and raises `UsageError` if it is discarded without being started.
+    """A coroutine that returns `convert(await execution)`, and raises `UsageError` if it is discarded unstarted.
 
-    Python only prints an error from `__del__` (`sys.unraisablehook`), so it also prevents the commit on `conn`.
+    Python only prints an error from `__del__` (`sys.unraisablehook`), so the caller would go on and commit without the
+    message. `__del__` therefore also prevents the commit on `conn`.
     """
 
     def __init__(

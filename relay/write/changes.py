@@ -16,10 +16,11 @@ from relay.write.outbox import Pending
 def cancel(
     conn: Any, dedupe_key: str, *, sink: str | None = None, kind: str | None = None, require_transaction: bool = True
 ) -> bool:
-    """Delete the pending messages with this `dedupe_key`, all or none; return True if it did.
+    """Delete the pending messages with this `dedupe_key`, either all or none. Return True if they were deleted.
 
-    After True no relay sends them, unless the transaction is rolled back. False means that there is no such message,
-    or that one is claimed, may be at the broker, or was delivered to another sink. It needs READ COMMITTED.
+    If the result is True, no relay will send the messages, unless the transaction is rolled back. False means that no
+    message matches, or that a matching message is claimed, may have reached the broker, or was delivered to another
+    sink. The transaction's isolation level must be READ COMMITTED.
 
     Args:
         conn: a synchronous connection that `publish` takes. For an asynchronous one, use `acancel`.
@@ -58,9 +59,9 @@ def reschedule(
 ) -> bool:
     """Give the pending messages with this `dedupe_key` a new `run_at`; return True if they were changed.
 
-    `run_at` is a delay, a time with a time zone, or None for now. Returns False if there is no such message, or if one
-    is claimed, may be at the broker, or was delivered to another sink. Expired messages are not changed. The other
-    arguments and the errors are those of `cancel`.
+    `run_at` is a delay, a time with a time zone, or None for now. The result is False if no message matches, or if a
+    matching message is claimed, may have reached the broker, or was delivered to another sink. Expired messages are not
+    changed. The other arguments and the errors are the same as for `cancel`.
     """
     return bool(
         _run(conn, _call("reschedule", dedupe_key, sink, kind, run_at), require_transaction, asynchronous=False)

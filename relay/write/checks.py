@@ -27,7 +27,7 @@ def text_of(value: Any, path: str) -> str | None:
     if not isinstance(value, str):
         raise InvalidMessage(f"{path}: expected text, got {type(value).__name__}")
     check_text(value, path)
-    # Not str(value): an enum that is text as well would return its name.
+    # `str(value)` would return the name of a string enum's member instead of its value.
     return str.__str__(value)
 
 
@@ -79,7 +79,7 @@ def message_id_of(value: Any, path: str) -> str:
 
 
 def new_job_id() -> str:
-    """Return a random UUID of the form that the indexes of `relay.job_state` have: see sql/functions/jobs.sql."""
+    """Return a random UUID with the marker that the indexes for `relay.job_state` need (sql/functions/jobs.sql)."""
     digits = os.urandom(14).hex()
     variant = "89ab"[int(digits[12], 16) % 4]
     return f"{digits[:8]}-{digits[8:12]}-40b5-{variant}{digits[13:16]}-{digits[16:]}"
@@ -110,7 +110,7 @@ def time_of(value: Any, path: str) -> tuple[str | None, float | None]:
         raise InvalidMessage(f"{path}: expected a timedelta or a datetime with a time zone, got {type(value).__name__}")
     if value.utcoffset() is None:
         raise InvalidMessage(
-            f"{path}: expected a datetime with a time zone, got one without: whose clock it means cannot be known. "
+            f"{path}: expected a datetime with a time zone, got one without, which is ambiguous. "
             "Use datetime.now(UTC), or a timedelta, which the database adds to its own clock"
         )
     try:

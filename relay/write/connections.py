@@ -25,7 +25,7 @@ _ACTIVE: Final = 1
 """libpq's transaction status while a statement is under way, inside a transaction or not."""
 _PSYCOPG2_BEGUN: Final = 2
 _PLACEHOLDER: Final = re.compile(r"%\((\w+)\)s")
-_SQL_COMMIT_HINT: Final = "end the last one with the library's commit() or rollback(), not with SQL"
+_SQL_COMMIT_HINT: Final = "end the previous transaction with the library's commit() or rollback(), not with SQL"
 
 
 class SqlCall(NamedTuple):
@@ -51,8 +51,8 @@ def run(
 
     Args:
         conn: a connection, session or cursor of psycopg, SQLAlchemy, Django, asyncpg or psycopg2, or a Django alias.
-        require_transaction: refuse a connection that would commit each statement at once. None does so too, except in
-            an asynchronous call on Django, which has no transactions for asynchronous code.
+        require_transaction: refuse a connection that would commit each statement at once. None means True, except in an
+            asynchronous call on Django, which has no transactions for asynchronous code.
         asynchronous: True accepts only asynchronous connections and Django's, False only synchronous ones, None both.
 
     Raises:
@@ -95,13 +95,13 @@ def resolve(conn: Any) -> Any:
         return sys.modules["django.db"].connections[conn]
     driver = _driver(conn)
     if driver == "()":
-        # Now, not when a coroutine starts: the scope may be the calling task.
+        # Resolve a scoped session now. Its scope may be the calling task, and a coroutine may start in another task.
         return conn()
     return getattr(conn, driver) if isinstance(driver, str) else conn
 
 
 def django_alias() -> str:
-    """Return the alias of the Django database with the outbox: "default", or else the first other that has one.
+    """Return the alias of the first Django database that has the outbox. "default" is tried first.
 
     Raises:
         UsageError: the process does not use Django.
@@ -113,12 +113,12 @@ def django_alias() -> str:
 
 
 def has_outbox(conn: Any) -> bool:
-    """Return whether a Django database is to have the schema: it is PostgreSQL, and no router keeps the app out."""
+    """Return whether a Django database should have the outbox: it is PostgreSQL, and the routers allow the app."""
     return conn.vendor == "postgresql" and bool(sys.modules["django.db"].router.allow_migrate(conn.alias, "relay"))
 
 
 def is_django(conn: Any) -> bool:
-    """Return True for Django's connections, cursors and aliases. Raises `UsageError` for what is no connection."""
+    """Return True for Django's connections, cursors and aliases. Raises `UsageError` for an unsupported `conn`."""
     return _driver(resolve(conn)) is _django
 
 
@@ -163,14 +163,14 @@ def prevent_commit(conn: Any) -> None:
 def _open_transaction(conn: Any) -> object:
     """Return a marker of an asynchronous connection's open transaction, to check later that it has not ended.
 
-    It is SQLAlchemy's transaction object, or True for psycopg without autocommit. It is falsy if no transaction is
-    open, and for other connections.
+    The marker is SQLAlchemy's transaction object, or True for psycopg without autocommit. The result is falsy if no
+    transaction is open, and for other connections.
     """
     driver = _driver(conn)
     if driver is _sqlalchemy_async:
         sync_conn = conn.sync_session if hasattr(conn, "sync_session") else conn.sync_connection
         return sync_conn and sync_conn.get_transaction()
-    # The other connections do not begin a transaction by themselves, so their drivers notice its end.
+    # Other connections begin no transaction implicitly, so their driver functions notice when a transaction has ended.
     return driver is _psycopg_async and not conn.autocommit and conn.info.transaction_status != _IDLE
 
 
@@ -244,13 +244,13 @@ def _psycopg(conn: Any, calls: Sequence[SqlCall], needs_transaction: bool) -> li
     from psycopg.rows import tuple_row
 
     if needs_transaction and conn.autocommit:
-        # The status is known only when no statement is under way: of a pipeline, or of another thread.
+        # The status is unknown while a statement runs, so wait for a pipeline or another thread to finish.
         if conn.pgconn.pipeline_status and conn.info.transaction_status == _ACTIVE:
             with conn.pipeline():
                 pass
         with conn.lock:
             _require(_in_transaction(conn), "with conn.transaction(): …")
-    # Not conn.cursor(): an application may have chosen another row or cursor factory.
+    # Avoid `conn.cursor()`, because the application may have chosen another row or cursor factory.
     with Cursor(conn, row_factory=tuple_row) as cursor:
         return _execute(cursor, calls)
 
@@ -303,9 +303,11 @@ def _django(conn: Any, calls: Sequence[SqlCall], needs_transaction: bool) -> lis
 async def _django_async(alias: str, calls: Sequence[SqlCall], needs_transaction: bool) -> list[Rows]:
     from asgiref.sync import sync_to_async
 
-    if resolve(alias).in_atomic_block:  # DJANGO_ALLOW_ASYNC_UNSAFE allows that, and the write would miss it.
+    # DJANGO_ALLOW_ASYNC_UNSAFE allows a transaction in the loop's thread. The write runs in another thread, and so
+    # would not join that transaction.
+    if resolve(alias).in_atomic_block:
         raise UsageError("expected an asynchronous connection, got Django's in a transaction of the loop's own thread")
-    # Each thread has its own connection, so the alias is resolved in the one that runs the coroutine's queries.
+    # Each thread has its own connection, so resolve the alias in the thread that runs the coroutine's queries.
     results: list[Rows] = await sync_to_async(lambda: _django(resolve(alias), calls, needs_transaction))()
     return results
 
@@ -321,7 +323,7 @@ def _sqlalchemy(conn: Any, calls: Sequence[SqlCall], needs_transaction: bool) ->
     _require(not dbapi.autocommit or not needs_transaction, "on a connection whose isolation level is not AUTOCOMMIT")
     _require(not needs_transaction or not _ended_by_sql(dbapi), _SQL_COMMIT_HINT)
     if needs_transaction and dialect.driver == "asyncpg":
-        with private_parts("sqlalchemy"):  # Its adapter, like psycopg2, does not notice an SQL COMMIT.
+        with private_parts("sqlalchemy"):  # Like psycopg2, SQLAlchemy's adapter misses an SQL COMMIT.
             _require(dbapi._transaction is None or dbapi.driver_connection.is_in_transaction(), _SQL_COMMIT_HINT)
     # Outside a transaction, SQLAlchemy 1.4 commits some statements at once and rolls the others back.
     _require(
@@ -350,7 +352,7 @@ def _sqlalchemy_session(session: Any, calls: Sequence[SqlCall], needs_transactio
 
 
 async def _sqlalchemy_async(conn: Any, calls: Sequence[SqlCall], needs_transaction: bool) -> list[Rows]:
-    # `run_sync` of a connection passes a connection, that of a session a session.
+    # `run_sync` calls `run` with the underlying synchronous connection or session.
     results: list[Rows] = await conn.run_sync(run, calls, require_transaction=needs_transaction)
     return results
 

@@ -28,15 +28,17 @@ def first_delivery(
             if first:
                 conn.execute("update accounts set …")
 
-    It records the id in the caller's transaction and commits nothing: commit after the block, then acknowledge the
-    message. A duplicate waits for an open transaction that has recorded the same id. The block is a savepoint. It is
-    rolled back, with the id, if it raises; and for a duplicate, so a forgotten `if` changes no row twice.
+    The id is recorded in the caller's transaction, and nothing is committed. Commit after the block, and then
+    acknowledge the message. A duplicate waits for any open transaction that has recorded the same id.
+
+    The block runs in a savepoint. If the block raises, the savepoint is rolled back together with the id. The savepoint
+    is also rolled back for a duplicate, so a forgotten `if` changes no row twice.
 
     Args:
         conn: any connection that `publish` takes. Its role needs `relay_consumer`.
         consumer: the consumer's name, 1 to 255 characters. Each name gets each message once.
         message_id: 1 to 1024 characters, compared as text. Bytes, such as a Kafka header, are read as UTF-8.
-        retention: the least time for which the id is kept.
+        retention: the minimum time for which the id is kept.
 
     Raises:
         InvalidMessage: an argument is invalid, for example a `message_id` of None. The error names it.
@@ -59,7 +61,7 @@ class FirstDelivery:
         self._record = record
         self._is_first = False
         self._savepoint: Any = None
-        """The ORM's savepoint; None on a plain driver, where SQL statements make it."""
+        """The ORM's savepoint object. None with a plain driver, where SQL statements manage the savepoint."""
 
     def __bool__(self) -> NoReturn:
         raise UsageError("first_delivery() is a context manager: write `with first_delivery(…) as first: if first: …`")
@@ -105,7 +107,7 @@ class FirstDelivery:
         elif self._is_first and error is None:
             self._savepoint.__exit__(None, None, None)
         else:
-            # An ORM rolls its savepoint back for any exception, and does not raise it.
+            # Passing any exception to `__exit__` makes the ORM roll the savepoint back, without raising that exception.
             reason = error or Exception("a duplicate")
             self._savepoint.__exit__(type(reason), reason, reason.__traceback__)
 
@@ -118,8 +120,8 @@ class FirstDelivery:
 def _ending_savepoint(block_error: BaseException | None) -> Iterator[None]:
     """Wrap the statements that end the savepoint of `first_delivery`, and handle their errors.
 
-    If the application's block raised `block_error`, they are suppressed, so that they do not hide it. Otherwise they
-    are raised: as `UsageError` if the block had ended the transaction.
+    If the application's block raised `block_error`, errors of these statements are suppressed, so that they do not hide
+    `block_error`. Otherwise they are raised, as `UsageError` if the block has ended the transaction.
     """
     try:
         yield

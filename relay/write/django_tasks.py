@@ -13,6 +13,9 @@ MARKER: Final = "django_task"
 
 
 def headers_of(path: str, task_id: str, queue_name: str) -> dict[str, Any]:
-    """Return the message's headers. Django's queue "default" leaves the choice to the sink: Celery's is "celery"."""
+    """Return the message's headers.
+
+    Django's queue "default" becomes None, so that the sink uses its own default queue, such as "celery".
+    """
     queue = None if queue_name == "default" else queue_name
     return {"queue": queue, "celery": {"headers": {"id": task_id, MARKER: path}}}

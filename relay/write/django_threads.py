@@ -15,7 +15,7 @@ _ATTRIBUTE: Final = "_outbox_connections"
 
 
 def track_connections() -> None:
-    """Note the connections of each thread from now on. Django shows a thread only its own."""
+    """Record each thread's connections from now on, because Django exposes only those of the current thread."""
     from django.conf import settings
     from django.db import connections
     from django.db.backends.signals import connection_created
@@ -28,7 +28,7 @@ def track_connections() -> None:
 
 
 def orm_thread(alias: str) -> tuple[Any, Any]:
-    """Return the executor of the running coroutine's queries and its connection; None for each that is missing."""
+    """Return the executor that runs the current coroutine's queries, and its connection. Either may be None."""
     try:
         asyncio.get_running_loop()
     except RuntimeError:
@@ -64,6 +64,6 @@ def _check_executors() -> None:
 
 
 def _register_connection(connection: Any, **__: Any) -> None:
-    with private_parts("django"):  # Tasks and the send report follow a transaction by these.
+    with private_parts("django"):  # Celery tasks and the send report track transactions with these attributes.
         _ = connection.savepoint_state, connection.needs_rollback, connection.atomic_blocks
     vars(threading.current_thread()).setdefault(_ATTRIBUTE, {})[connection.alias] = weakref.ref(connection)

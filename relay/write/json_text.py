@@ -17,10 +17,10 @@ from relay.errors import InvalidMessage
 _OPTIONS: Final[dict[str, Any]] = {"ensure_ascii": False, "allow_nan": False, "separators": (",", ":")}
 
 _LONGEST_NAME: Final = 100
-"""The most characters of a field's name that an error shows."""
+"""The maximum length of a field's name in an error message."""
 
 _LONGEST_PARSED_WHOLE: Final = 2**20
-"""The most characters of a `RawJson` that become Python objects at once. Those need up to 25 times the memory."""
+"""The maximum length of a `RawJson` that is parsed in one piece. Parsing needs up to 25 times the text's memory."""
 
 _SPACE: Final = re.compile(r"[ \t\n\r]*")
 _CLOSING: Final = {"[": "]", "{": "}"}
@@ -93,7 +93,7 @@ def _encode_and_check(value: Any, path: str) -> str:
         if not _has_default:
             _check(value, path)
         raise InvalidMessage(f"{path}: expected JSON: {error}") from error
-    # An escaped backslash before "u0000" looks the same; then `_check` finds nothing.
+    # An escaped backslash before "u0000" also matches. That is harmless, because `_check` then finds no NUL.
     if "\\u0000" in text or _lone_surrogate(text):
         _check(json.loads(text) if _has_default else value, path)
     return text
@@ -111,7 +111,7 @@ def _check_raw_json(text: RawJson, path: str) -> str:
 
 
 def _scan(text: str, keys: list[Any]) -> None:
-    """Do what `_check_recursively` does, but on JSON text, and with only one string or number in memory at a time."""
+    """Check JSON text like `_check_recursively`, but parse only one string or number at a time."""
 
     def skip(token: str, position: int) -> int:
         if not text.startswith(token, position):
@@ -147,13 +147,13 @@ def _check(value: Any, path: str, walk: Callable[[Any, list[Any]], None] | None 
     try:
         (walk or _check_recursively)(value, keys)
     except InvalidMessage as error:
-        # The path is built only now: for every item, it would copy the names above that item.
+        # Build the path only after an error. Building it for every item would copy the parents' names each time.
         steps = (f"[{key[0]}]" if isinstance(key, list) else _path_step(key) for key in keys)
         raise InvalidMessage(f"{path}{''.join(steps)}{error}") from None
 
 
 def _check_recursively(value: Any, keys: list[Any]) -> None:
-    """Do the work of `_check`. The error lacks its path, which is left in `keys`: field names, and `[index]` lists."""
+    """Check a value and its children. After an error, `keys` holds the path, as field names and `[index]` lists."""
     if isinstance(value, str):
         check_text(value, "")
     elif isinstance(value, float):
@@ -190,7 +190,7 @@ def _lone_surrogate(text: str) -> str | None:
 def _path_step(key: Any) -> str:
     try:
         name = str(key)
-    except ValueError:  # An integer of more digits than Python writes.
+    except ValueError:  # The key is an integer with more digits than Python will format.
         return "[…]"
     name = name if len(name) <= _LONGEST_NAME else f"{name[:_LONGEST_NAME]}..."
     return f".{name}" if name.isascii() and name.isidentifier() else f"[{json.dumps(name)}]"

@@ -18,7 +18,7 @@ OnDuplicate = Literal["keep", "replace", "debounce"]
 Priority = Literal["urgent", "high", "normal", "low"]
 
 BATCH_CHARACTERS: Final = 32 * 2**20
-"""The length of payloads, headers and keys at which a statement ends. PostgreSQL refuses one above 1 GiB."""
+"""The total length of payloads, headers and keys after which a new statement begins. PostgreSQL's limit is 1 GiB."""
 
 
 class _FormerTuple:
@@ -129,7 +129,7 @@ _Item = TypeVar("_Item", Event, Job)
 
 
 def to_message(cls: type[_Item], message: Any, path: str) -> _Item:
-    """Return `message` as an instance of `cls`. It may be one, a mapping of its fields, or a tuple of them in order.
+    """Return `message` as a `cls`. The input may be an instance, a mapping of the fields, or a tuple of them.
 
     Raises:
         InvalidMessage: a field is unknown or missing.
@@ -153,7 +153,7 @@ def to_message(cls: type[_Item], message: Any, path: str) -> _Item:
 
 
 def one_row(function: str, cls: type[_Item], arguments: Mapping[str, Any]) -> list[NewRow]:
-    """Validate the arguments `arguments` to `publish` or `enqueue` as a `cls`, and return a list with their one row.
+    """Validate the arguments of `publish` or `enqueue` as a `cls`, and return a list with the resulting row.
 
     Raises `InvalidMessage` for an invalid value, and `TypeError`, naming `function`, for an unknown argument.
     """
@@ -165,9 +165,10 @@ def one_row(function: str, cls: type[_Item], arguments: Mapping[str, Any]) -> li
 
 
 def many_rows(messages: Any, cls: type[_Item], path: str) -> list[NewRow]:
-    """Validate each message of the iterable `messages` as a `cls`, and return their rows.
+    """Validate each of the `messages` as a `cls`, and return their rows.
 
-    Raises `InvalidMessage`, naming `path`, if one is invalid, or if `messages` is itself a message or not iterable.
+    Raises `InvalidMessage`, naming `path`, if a message is invalid, or if `messages` is a single message or is not
+    iterable.
     """
     if isinstance(messages, (Event, Job, Mapping, str, bytes)) or not isinstance(messages, Iterable):
         raise InvalidMessage(f"{path}: expected a list of {cls.__name__}s, got one {type(messages).__name__}")

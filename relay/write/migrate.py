@@ -39,7 +39,7 @@ def migrate(conn: Any) -> list[str]:
     migrations = missing(query)
     if migrations:
         query(statement("database/migrate/lock_migrations"))
-        # The session that held the lock may have applied them.
+        # Another session may have applied the migrations while this session waited for the lock.
         migrations = missing(query)
     if blocks_writers(migrations):
         logging.getLogger("relay").warning(BLOCKING_WARNING)

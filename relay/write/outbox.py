@@ -1,9 +1,9 @@
 """Write messages to the outbox in the caller's transaction.
 
-Every function takes the connection that the transaction is open on: of psycopg, SQLAlchemy, Django, asyncpg or
-psycopg2. Nothing is committed, and a role that may only INSERT can use them all. The functions with the prefix "a"
-take asynchronous connections and return a coroutine. So does `publish` for such a connection, but if the connection's
-type is unknown, only `apublish` lets a type checker find a forgotten `await`.
+Every function takes a connection of psycopg, SQLAlchemy, Django, asyncpg or psycopg2 with an open transaction. Nothing
+is committed, and the INSERT privilege is enough. The functions with the prefix "a" take asynchronous connections and
+return a coroutine. `publish` also returns a coroutine for such a connection. But if the connection's type is unknown,
+only `apublish` lets a type checker find a forgotten `await`.
 """
 
 from __future__ import annotations
@@ -80,17 +80,17 @@ def publish(conn: Any, kind: str, payload: Any, *, require_transaction: bool = T
     With SQLAlchemy, pass the session or its `Connection`, never the driver's connection inside them. SQLAlchemy does
     not see statements there, and may roll them back. For `zope.sqlalchemy`, a message marks the session as changed.
 
-    A session with several engines (`binds`, `get_bind`, sharding, bind keys) has one transaction for each. The message
-    goes to the connection on which the session has written, or is about to flush. Without changes, it goes to the one
-    that `get_bind` returns for an `INSERT`. Changes in a database without the schema `relay` do not count for this
-    choice, and do not commit together with the message.
+    A session with several engines (`binds`, `get_bind`, sharding, bind keys) has one transaction for each engine. The
+    message goes to the connection on which the session has written, or is about to flush. If the session has no
+    changes, the message goes to the bind that `get_bind` returns for an `INSERT`. Changes in a database without the
+    schema `relay` do not count for this choice, and do not commit together with the message.
 
     If changes and messages would be on different connections, this function or `session.commit()` raises `UsageError`,
     unless the session uses two-phase commit. To avoid that, add your objects before you publish, or pass
     `session.connection(bind_arguments={"mapper": Order})`.
 
     Args:
-        conn: a connection, session or cursor whose transaction the message joins; for Django an alias, too.
+        conn: a connection, session, cursor or Django database alias. The message joins its transaction.
         kind: the event's type, 1 to 255 characters: `order.created`. Routes match it to choose the sinks.
         payload: any JSON value. A `RawJson` is delivered byte for byte. Use `bytes` for data that is not JSON.
             Integers keep all their digits. For `UUID`, `datetime` and `Decimal`, see `set_json_default`.
@@ -99,15 +99,17 @@ def publish(conn: Any, kind: str, payload: Any, *, require_transaction: bool = T
         message_id: the idempotency key, the same on every copy that is ever sent. Default: a random UUID.
         run_at: the earliest delivery. A `timedelta` is added to the database's clock; a `datetime` needs a time zone.
         max_attempts: the number of failed attempts after which the message is dead. Default: the sink's.
-        dedupe_key: up to 1024 bytes. The message is a duplicate if a pending, unexpired one of its sink has this key.
-        on_duplicate: what to do if this is a duplicate. By default it is dropped. "keep": it is dropped only if the
-            older message still waits. "replace": it replaces the older one. "debounce": it does so if that is not due
-            yet; needs `run_at` and `max_wait`. With all three, it is sent too if the older one is being sent.
-        max_wait: with "debounce": how long after the first write of a burst the message is due at the latest.
+        dedupe_key: up to 1024 bytes. The message is a duplicate if a pending, unexpired message in the same sink has
+            this key.
+        on_duplicate: what to do if the new message is a duplicate. By default, the new message is dropped. "keep" drops
+            it only if the older message is still waiting. "replace" replaces the older message. "debounce" replaces the
+            older message if that is not due yet, and needs `run_at` and `max_wait`. With all three values, the new
+            message is also sent if the older message is already being sent.
+        max_wait: for "debounce", the longest time between the first write of a burst and the message becoming due.
         expires_at: the time from which the message is no longer sent, in the same forms as `run_at`.
-        priority: "urgent", "high", "normal" (the default) or "low". Higher ones leave a backlog first.
+        priority: "urgent", "high", "normal" (the default) or "low". In a backlog, higher priorities are sent first.
         sink: the sink to use instead of the routes, or several joined by commas: `"orders,audit"`.
-        require_transaction: refuse a connection that would commit the message at once, and alone.
+        require_transaction: refuse a connection that would commit the message at once, without your other changes.
 
     Raises:
         InvalidMessage: a field is invalid. The error names it, and no statement was run.
@@ -131,7 +133,8 @@ def apublish(
 ) -> Pending[Any]:
     """The form of `publish` for an asynchronous connection. An invalid field raises before the `await`.
 
-    It also takes Django's connection. There it needs no transaction by default, as Django has none for async code.
+    This function also accepts Django's connection. In that case, no transaction is required by default, because Django
+    has no transactions for async code.
 
     If you forget to await an asynchronous write, the message is not written, and "`await` is missing" is printed. Your
     data does not commit either: a psycopg or asyncpg connection is closed, and a SQLAlchemy session refuses to commit.
@@ -152,7 +155,7 @@ def enqueue(conn: Any, kind: str, args: Any, *, require_transaction: bool = True
     """Write a job to the outbox; return its message id, or None if it is dropped as a duplicate (`dedupe_key`).
 
     Args:
-        args: the job's arguments: an array as it is, anything else as the only argument.
+        args: the job's arguments. An array is the argument list, and any other value becomes the only argument.
 
     The other arguments, and the errors, are those of `publish`; there is no `message_id`.
     """
@@ -178,8 +181,9 @@ def publish_many(conn: Any, events: Events, *, require_transaction: bool = True)
     """Write many events, up to 1,000 per statement; return their message ids in order, with None for each duplicate.
 
     Args:
-        events: each an `Event`, a mapping of its fields or a tuple of them in order. All are checked before any
-            is sent. With a `dedupe_key`, those with bytes, a `message_id` or a `priority` need one statement each.
+        events: each event is an `Event`, a mapping of its fields, or a tuple of its fields in order. All events are
+            validated before any is written. If events have a `dedupe_key` together with bytes, a `message_id` or a
+            `priority`, each event needs its own statement.
 
     The errors are those of `publish`, with the event's position before the field: `events[3].payload`.
     """
@@ -201,8 +205,8 @@ def enqueue_many(conn: Any, jobs: Jobs, *, require_transaction: bool = True) -> 
     """Write many jobs, up to 1,000 per statement; return their message ids in order, with None for each duplicate.
 
     Args:
-        jobs: each a `Job`, a mapping of its fields or a tuple of them in order. All are checked before any
-            is sent.
+        jobs: each job is a `Job`, a mapping of its fields, or a tuple of its fields in order. All jobs are validated
+            before any is written.
 
     The errors are those of `publish`, with the job's position before the field: `jobs[3].args`.
     """

@@ -2,8 +2,8 @@
 
 A session has one database transaction for each engine that it uses, and commits them one after the other. With `binds`
 or its own `get_bind` (read replicas, shards, Flask-SQLAlchemy), `session.connection()` may not be the one that writes.
-Nothing here is imported from SQLAlchemy before the application passes a session. So its private parts are checked at
-the first write, which raises `UnsupportedLibrary` if they have moved.
+This module imports SQLAlchemy only when the application passes a session, so it cannot check SQLAlchemy's private
+attributes at import time. Instead, the first write raises `UnsupportedLibrary` if such an attribute is missing.
 """
 
 from __future__ import annotations
@@ -41,13 +41,14 @@ def write_connection(session: Any, *, atomic: bool) -> Any:
     with private_parts("sqlalchemy"):
         _ = session._flushing, session.dispatch.before_commit.listeners
     chosen_conn = _chosen_connection(session)
-    # Asked for every time, because a connection joins the session's savepoint only when it is asked for.
+    # Request the connection on every write, because a connection joins the session's savepoint only on request.
     conn = session.connection(bind_arguments={"bind": chosen_conn or _choose_bind(session, atomic=atomic)})
     # A two-phase commit keeps all the session's connections together.
     if atomic and not session.twophase:
         session.info[_CONNECTION_KEY] = session.get_transaction(), conn
         if not event.contains(session, "before_commit", _refuse_split_commit):
-            # The caller may be a listener of this event, and the running dispatch must keep its list unchanged.
+            # The caller may itself be a `before_commit` listener. Copy the listeners, because they must not change
+            # while SQLAlchemy iterates over them.
             if (dispatch := session.dispatch.before_commit).listeners:
                 dispatch.listeners = dispatch.listeners.copy()
             event.listen(session, "before_commit", _refuse_split_commit)
@@ -87,7 +88,8 @@ def _connections(session: Any) -> set[Any]:
 def _choose_bind(session: Any, *, atomic: bool) -> Any:
     """Return the session's connection that has the application's changes, or else its default bind for an INSERT.
 
-    Raises `UsageError` if there is neither, or with `atomic` if several have changes and commit separately.
+    Raises `UsageError` if neither exists, or if `atomic` is set and several connections with changes would commit
+    separately.
     """
     default, pending_conns = _default_bind(session), _pending_connections(session)
     used_conns = _connections(session) | pending_conns
@@ -106,7 +108,7 @@ def _choose_bind(session: Any, *, atomic: bool) -> Any:
 
 
 def _default_bind(session: Any) -> Any:
-    """Return the bind that the session gives to an INSERT into relay.outbox, else its only one, else None."""
+    """Return the session's bind for an INSERT into relay.outbox. Fall back to its only bind, and then to None."""
     # An application's `get_bind` may raise anything for a statement without a mapper, as that of ShardedSession does.
     with suppress(Exception), _as_in_flush(session):
         if (bind := session.get_bind(clause=_outbox_insert())) is not None:

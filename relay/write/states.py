@@ -16,40 +16,45 @@ from relay.write.connections import Rows, SqlCall, run_async, run_sync
 State = Literal[
     "dead", "running", "retrying", "waiting", "scheduled", "cancelled", "expired", "sent", "done", "unknown"
 ]
-"""The states of a job. Of its states in several sinks, the first in this order is the job's."""
+"""The states of a job. If a job's state differs between sinks, the state that comes first here is reported."""
 
 
 @dataclass(frozen=True, slots=True)
 class JobState:
-    """What `job_state` has found."""
+    """The result of `job_state`."""
 
     state: State = "unknown"
     """One of "scheduled", "waiting", "running", "retrying", "dead", "expired", "cancelled", "done", "sent", "unknown".
 
-    With several sinks, it is "dead" if one copy is, and else the state of the copy that is furthest from its end.
+    With several sinks, the state is "dead" if any copy is dead. Otherwise it is the state of the copy that is furthest
+    from completion.
     """
     attempts: int = 0
     """The number of attempts that have failed."""
     run_at: datetime | None = None
-    """The time of the next run, if the job has one of its own."""
+    """The time of the next run, or None if the job is not scheduled for a specific time."""
     sinks: Mapping[str, State] = field(default_factory=dict)
     """The state in each sink that knows the job."""
 
 
 def job_state(conn: Any, message_id: UUID | str) -> JobState:
-    """Return the state of the job whose id `enqueue` has returned. It needs no transaction, and sees that of `conn`.
+    """Return the state of a job, given the id that `enqueue` returned.
 
-    A job is "running" while a relay has claimed it, which may be shortly before its start. Only a sink with a `history`
-    remembers a job that has left it: as "done", or as "sent" if it went to a broker, where it may still wait. Without
-    one, that job is "unknown". So is a job that was replaced, or cancelled and has stopped.
+    No transaction is required. If `conn` has an open transaction, the result includes its uncommitted changes.
+
+    A job is "running" while a relay has claimed it, which may be shortly before the job starts. After a job has left
+    the outbox, only a sink with a `history` remembers it. The job is then "done", or "sent" if it went to a broker,
+    where it may still be waiting. Without a history, the job is "unknown". A job is also "unknown" if it was replaced,
+    or if it was cancelled and has stopped.
 
     Args:
         conn: a synchronous connection that `publish` takes. For an asynchronous one, use `ajob_state`.
-        message_id: an id from elsewhere, as from `publish` or an `INSERT`, has no index. It is looked for only among
-            10,000 pending messages, 10,000 dead ones, and the newest 1,000 batches of the history.
+        message_id: the job's id. Ids from other sources, such as `publish` or an `INSERT`, are not indexed. For such an
+            id, the search covers only 10,000 pending messages, 10,000 dead messages, and the newest 1,000 batches of
+            the history.
 
     Raises:
-        InvalidMessage: `message_id` is no UUID.
+        InvalidMessage: `message_id` is not a UUID.
     """
     return _state_of(run_sync(conn, [_call(message_id)], require_transaction=False)[0])
 

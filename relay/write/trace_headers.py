@@ -8,11 +8,12 @@ from typing import Any
 
 
 def with_trace(headers: Any) -> Any:
-    """Return the headers with the W3C trace context of the current span, unless there is none or they have their own.
+    """Add the current span's W3C trace context to the headers, unless they already have a `traceparent`.
 
-    Baggage stays behind, because it may hold personal data. Invalid headers are returned as they are.
+    Baggage is not propagated, because it may hold personal data. Invalid headers are returned unchanged.
     """
-    # Without this module the application has no spans. Another thread may be in the middle of its import.
+    # An application that has not imported OpenTelemetry has no spans. The function can also be missing while another
+    # thread is still importing the module.
     if (current_span := getattr(sys.modules.get("opentelemetry.trace"), "get_current_span", None)) is None:
         return headers
     span = current_span().get_span_context()

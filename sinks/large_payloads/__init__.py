@@ -1,7 +1,7 @@
 """Large payloads by reference; see docs/guides/large-payloads.md.
 
-`sink.py` stands in front of a sink, `storage.py` calls S3, and `doctor.py` checks the bucket. This module has the
-function for consumers, and needs only the standard library.
+`sink.py` wraps a sink, `storage.py` calls S3, and `doctor.py` checks the bucket. This module has the function for
+consumers, and needs only the standard library.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ def resolve(
     Args:
         headers: the headers as the broker's client returns them, or the fields of an entry of a Redis stream.
         s3: a boto3 client for S3. Its errors are passed on, such as `NoSuchKey` for an object that has expired.
-        bucket: the sink's bucket. No other is read, whatever a message says.
+        bucket: the sink's bucket. No other bucket is read, even if a message refers to it.
 
     Raises:
-        BadReference: the reference names another bucket, or the object does not have the hash in its name.
+        BadReference: the reference names another bucket, or the object's content does not match the hash in its name.
     """
     pairs = headers.items() if isinstance(headers, Mapping) else headers or ()
     url = next((value for name, value in pairs if _text(name) in REFERENCE_NAMES), None)

@@ -11,7 +11,7 @@ from sinks.doctor import NOT_CHECKED, BuiltInKind, Finding
 from sinks.large_payloads.storage import Storage, StorageError
 
 LEAST_DAYS: Final = 14
-"""The longest time for which SQS keeps a message. Kafka's default is half of it."""
+"""The longest time for which SQS keeps a message. Kafka's default retention is 7 days."""
 _ARCHIVES: Final = ("GLACIER", "DEEP_ARCHIVE")
 """The storage classes whose objects cannot be read without a restore."""
 
@@ -81,7 +81,7 @@ def examine_storage(storage: Storage) -> Iterator[Finding]:
 
 
 def _applies(rule: Mapping[str, Any], folder: str) -> bool:
-    """Return whether a lifecycle rule covers the large objects in a folder. They have no tags."""
+    """Return whether a lifecycle rule covers the large objects in a folder. These objects have no tags."""
     conditions = rule.get("Filter", {}).get("And") or rule.get("Filter") or rule
     is_narrower = any(conditions.get(name) for name in ("Tag", "Tags", "ObjectSizeLessThan"))
     return folder.startswith(conditions.get("Prefix", "")) and not is_narrower

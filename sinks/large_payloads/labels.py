@@ -17,7 +17,7 @@ from sinks.base import Message
 from sinks.basics.patterns import matches
 
 LONGEST: Final = 255
-"""The most characters of a label. Some storage makes a directory of it."""
+"""The maximum length of a label. Some storage servers use the label as the name of a directory."""
 _LONGEST_KIND: Final = 96
 _HASH_LENGTH: Final = 10
 _OMITTED: Final = "_"
@@ -27,7 +27,7 @@ _FORMAT: Final = re.compile(r"(-?[0-9]+)\.(_|(?:[A-Z2-7]{8})*)\.([A-Z2-7]+_?)")
 
 
 class Label(NamedTuple):
-    """A parsed label. Its methods return None if it cannot tell."""
+    """A parsed label. A method returns None if the label omits the information that the method needs."""
 
     created_us: int
     kind: str | None
@@ -67,15 +67,16 @@ def label_of(message: Message) -> str:
 
 
 def _hash(created_us: int, name: str | None, value: Any) -> str:
-    """Return the hash of a header, or with None of a key. The time keeps equal values from having equal hashes."""
+    """Hash a header, or the key if `name` is None. The time is a salt, so equal values get different hashes."""
     try:
         text = json.dumps([created_us, name, json.loads(json.dumps(value), parse_float=_number)], sort_keys=True)
-    except (RecursionError, ValueError):  # Nested too deeply, or too many digits: no erasure can name it either.
+    # The value is nested too deeply or has too many digits, so an erasure cannot specify it either.
+    except (RecursionError, ValueError):
         text = ""
     return b32encode(sha256(text.encode()).digest())[:_HASH_LENGTH].decode()
 
 
 def _number(text: str) -> float:
-    """Return 7 for 7.0, which PostgreSQL takes for equal."""
+    """Parse a number, and return 7 for 7.0, because PostgreSQL treats them as equal."""
     number = float(text)
     return int(number) if number.is_integer() else number

@@ -1,7 +1,8 @@
 """The versions of the objects under a prefix, in the dialects of S3-compatible storage.
 
-Google's storage answers S3's request with elements of its own, which boto3 drops. Its header for S3's format is said to
-be refused beside an Amazon signature, so the hooks here read those elements and send Google's parameters.
+Google Cloud Storage answers S3's request with its own XML elements, which boto3 drops. Google has a header that selects
+S3's format, but reportedly rejects it in a request with an Amazon signature. So the hooks here read Google's elements
+and send Google's parameters.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from xml.etree import ElementTree
 from botocore.exceptions import ClientError
 
 _QUERY: Final = "GoogleQuery"
-"""Our own argument of a call: further parameters of its URL."""
+"""An extra argument for boto3 calls. The hooks remove it, and add its items to the URL's query string."""
 
 
 class StoredObject(NamedTuple):

@@ -18,7 +18,7 @@ _UPLOAD_ARGUMENTS: Final = (
     "ACL",
     "ExpectedBucketOwner",
 )
-"""A customer's own key (SSE-C) is not among them, because the consumers' clients could not read the objects."""
+"""Customer-provided keys (SSE-C) are not supported, because the consumers' clients could not read the objects."""
 
 
 class LargePayloads(SinkOptions):
@@ -59,7 +59,7 @@ class LargePayloads(SinkOptions):
     def _folder(cls, prefix: str) -> str:
         names = [name for name in prefix.strip().split("/") if name]
         folder = "".join([f"{name}/" for name in names])
-        # The URL travels in a header, where a NATS server would take "Nats-" for one of its own.
+        # The URL is sent in a header, where a NATS server would mistake "Nats-" for one of its own headers.
         if not re.fullmatch(r"[A-Za-z0-9_.=/-]{0,500}", folder) or {".", ".."} & {*names} or "Nats-" in folder:
             raise ValueError('a folder such as "outbox/prod", of letters, digits and "_.=-", without "Nats-"')
         return folder

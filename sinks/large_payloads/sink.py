@@ -44,9 +44,9 @@ COLLECT_AFTER_BYTES: Final = 32 * 2**20
 """The bytes of large payloads after which garbage is collected. Python's own trigger counts objects and not bytes, and
 a client's exception can keep a whole batch alive in a cycle."""
 UPLOADS: Final = Capacity(2, 2, has_rivals=True)
-"""The large messages that a sink with whole batches uploads at once. Each is kept in memory meanwhile."""
+"""The number of concurrent uploads for a sink that sends whole batches. Each upload keeps its message in memory."""
 UPLOADS_WITH_SENDS: Final = Capacity(4, 4, has_rivals=True, is_apart=True)
-"""The same for a sink with single calls, where a message keeps its slot until it is sent."""
+"""The number of concurrent uploads for a sink that sends single calls. A message keeps its slot until it is sent."""
 SLOWEST_UPLOAD: Final = 100_000
 """The bytes per second below which an upload counts as stuck."""
 
@@ -57,16 +57,16 @@ class _PreparedBatch(NamedTuple):
     batch: Batch
     """The messages that the sink gets."""
     early_outcomes: list[Outcome | None]
-    """For each message of the original batch: its outcome, or None if the sink gets it."""
+    """The outcome of each message in the original batch, or None if the message is passed on to the sink."""
 
 
 class _Upload(Message):
-    """A large message on its way to the storage."""
+    """A large message, with the state of its upload."""
 
     pending: bytes | None = None
     """The body that is still to be stored."""
     result: Message | Defer
-    """Once nothing is pending: what the sink gets in the message's place, or else its outcome."""
+    """The message to pass on to the sink, or a `Defer`. The value is final once `pending` is None."""
 
 
 def open_storage(options: LargePayloads, sink: str, timeout: float, *, patient: bool = False) -> Storage:
@@ -79,8 +79,10 @@ def open_storage(options: LargePayloads, sink: str, timeout: float, *, patient: 
 
 
 class LargePayloadSink(Sink, Uploading, Examined):
-    """Stands in front of `sink`. To the relay, the storage is one more destination of that sink: while it is down, the
-    large messages and the later ones of their keys wait, and all others go on.
+    """Wraps `sink`, and uploads its large payloads.
+
+    The relay treats the storage as one more destination of that sink. While the storage is down, large messages wait,
+    and so do later messages with the same keys. All other messages are still sent.
 
     Raises `BadOption` if the sink cannot send references.
     """
@@ -100,13 +102,14 @@ class LargePayloadSink(Sink, Uploading, Examined):
         self._url = options.url(sink.config.name)
         self._storage = open_storage(options, sink.config.name, sink.config.send_timeout)
         self._threshold = options.above or min(sink.inline_bytes, sink.largest or sink.inline_bytes)
-        """The size in bytes above which a message is large. It falls when the broker refuses a smaller one."""
+        """The size in bytes above which a message is large. It is lowered if the broker refuses a smaller message."""
         self._batch_in_doubt: _PreparedBatch | None = None
         self._uncollected_bytes = 0
         self._threads = ThreadPool(f"uploads {sink.config.name}")
 
     def send(self, batch: Batch) -> Sequence[Outcome]:
-        # A fence answers a repeated token for the messages that it first saw, so those must stay the same.
+        # For a repeated token, a fence returns the outcomes of the first send. So a repeated send must contain the same
+        # messages.
         prepared = self._batch_in_doubt
         if prepared is None or prepared.batch.token != batch.token:
             prepared = self._prepare(batch)
@@ -116,9 +119,9 @@ class LargePayloadSink(Sink, Uploading, Examined):
         sink_outcomes = self._sink.send(prepared.batch)
         self._batch_in_doubt = None
         if len(sink_outcomes) != len(prepared.batch.messages):
-            return ()  # The sink has lost the claim, or is at fault. The relay tells which.
+            return ()  # The sink has lost the claim or has a bug. The relay distinguishes the two cases.
         remaining_outcomes = iter(sink_outcomes)
-        # All are compared with the size that applied when they were sent.
+        # `_retry_if_too_large` may lower the threshold, so keep the value that applied when the batch was sent.
         threshold = self._threshold
         pairs = zip(batch.messages, prepared.early_outcomes, strict=True)
         return [
@@ -145,7 +148,7 @@ class LargePayloadSink(Sink, Uploading, Examined):
             self._threads.run(partial(call.origin.context.copy().run, self._prepare_call, call), call.fail)
 
     def _prepare_call(self, call: Call) -> Callable[[], None]:
-        """Upload what is large. Return the function that passes the call on to the sink, or else ends it."""
+        """Upload the large messages. Return a function that passes the call on to the sink, or ends the call."""
         if not self.takes_calls:
             self._store(call.messages[0])
             return partial(call.end, [DELIVERED])  # The message is ready for its batch.
@@ -183,7 +186,7 @@ class LargePayloadSink(Sink, Uploading, Examined):
     def plan_upload(self, message: Message) -> _Upload:
         upload = _Upload(*message)
         upload.result = message = _without_references(message)
-        # The sink rejects such a message, after asking its fence whether an earlier claim delivered it.
+        # Leave an unsendable message to the sink, which rejects it unless the fence shows an earlier delivery.
         with suppress(Unsendable, UnicodeError):
             if isinstance(body := self._referring.body_of(message), Defer):
                 upload.result = body
@@ -192,7 +195,7 @@ class LargePayloadSink(Sink, Uploading, Examined):
         return upload
 
     def _store(self, message: Message) -> Message | Defer:
-        """Upload a large message unless that has been tried. Return what the sink gets for it, or else its outcome."""
+        """Upload a large message, unless that was already tried. Return the message for the sink, or a `Defer`."""
         from sinks.large_payloads.storage import StorageError
 
         upload = message if isinstance(message, _Upload) else self.plan_upload(message)
@@ -303,7 +306,7 @@ def _without_references(message: Message) -> Message:
 
 
 def _size(message: Message) -> int:
-    """Return about the bytes that the writer has put into a message."""
+    """Return the approximate size in bytes of a message's payload, kind, key and headers."""
     return len(message.data) + len(message.kind) + len(message.key or "") + len(str(message.headers or ""))
 
 

@@ -31,9 +31,9 @@ from sinks.references import Reference
 from sinks.shared.aws.connections import limit_connection_age
 
 FRESH_S: Final = 3600.0
-"""The age in seconds up to which an object is not written again. An older one is, so that its expiry starts over."""
+"""The age in seconds up to which an object is reused. An older object is uploaded again to restart its expiry."""
 MOST_LISTINGS: Final = 200
-"""The most messages whose objects are looked up one by one. For more, the sink's whole folder is listed."""
+"""The maximum number of messages whose objects are looked up separately. Above it, the whole folder is listed."""
 RETRY_DELAYS_S = (0.25, 0.5, 1.0, 2.0, 4.0)
 """The pauses before a patient `Storage` repeats a request that was throttled, or met an error of the server."""
 
@@ -45,7 +45,7 @@ _CLIENT_KEYS: Final = ("region_name", "endpoint_url", "use_ssl", "verify", "conf
 
 
 class StorageError(Exception):
-    """A failed call. Its text has no payload. `code` is the storage's error code; None if it did not answer."""
+    """A failed call. The text contains no payload. `code` is the storage's error code, or None without a response."""
 
     def __init__(self, reason: str, code: str | None = None, status: int | None = None) -> None:
         super().__init__(reason)
@@ -64,8 +64,8 @@ class Payload(NamedTuple):
 
 
 class Storage:
-    """The objects of the sink named `sink`. It connects at the first call, and `timeout` is in seconds. A
-    `patient` one repeats a request after a transient error, which a command needs.
+    """The stored objects of one sink. The client connects at the first call, and `timeout` is in seconds. Commands set
+    `patient`, which repeats a request after a transient error.
 
     The constructor raises `BadOption` for an invalid option in `client`, and the calls raise `StorageError`.
     """
@@ -92,7 +92,7 @@ class Storage:
         except (TypeError, ValueError, BotoCoreError) as error:
             raise BadOption("large_payloads", f"a client table that boto3 takes ({error})") from None
         self._uses_md5 = getattr(self._config, _CHECKSUMS, None) != "when_supported"
-        """False if the user has asked for boto3's checksum. Some storage refuses a request that has two."""
+        """False if the user has enabled boto3's checksum. Some servers refuse a request with two checksums."""
 
     def put(self, message_id: UUID, body: bytes, label: str = "") -> Reference:
         """Store a message's body, unless that was done lately. The object exists when this returns."""
@@ -109,7 +109,7 @@ class Storage:
         return Reference(f"s3://{self.bucket}/{key}")
 
     def find(self, message_ids: Collection[UUID] | None) -> Iterator[Payload]:
-        """Yield the objects of these messages, or with None of all messages, with all their versions."""
+        """Yield all versions of these messages' objects. None selects all messages."""
         prefixes = [self.folder]
         if message_ids is not None and len(message_ids) <= MOST_LISTINGS:
             prefixes = [f"{self.folder}{message_id}/" for message_id in message_ids]
@@ -124,7 +124,7 @@ class Storage:
             with self._s3_client() as s3:
                 s3.delete_object(Bucket=self.bucket, **stored.arguments())
         except StorageError as error:
-            if error.code not in ("NoSuchKey", "NoSuchVersion"):  # It has expired since it was listed.
+            if error.code not in ("NoSuchKey", "NoSuchVersion"):  # The object may have expired since the listing.
                 raise
 
     def try_put(self) -> None:
@@ -166,14 +166,14 @@ class Storage:
             head = s3.head_object(Bucket=self.bucket, Key=key)
             now = parsedate_to_datetime(head["ResponseMetadata"]["HTTPHeaders"]["date"])
             return bool((now - head["LastModified"]).total_seconds() < FRESH_S)
-        except (ClientError, KeyError, TypeError, ValueError):  # It is missing, may not be read, or has no dates.
+        except (ClientError, KeyError, TypeError, ValueError):  # The object is missing, unreadable or undated.
             return False
 
     @contextmanager
     def _s3_client(self) -> Iterator[Any]:
         """Yield the boto3 client, and convert its errors in the block to `StorageError`."""
         try:
-            # Uploads run side by side, and a failed one drops the client.
+            # Keep the client in a local variable, because a concurrent upload that fails resets `self._client`.
             if (client := self._client) is None:
                 session = boto3.session.Session(**{name: self._client_options.get(name) for name in _SESSION_KEYS})
                 arguments = {name: self._client_options[name] for name in _CLIENT_KEYS if name in self._client_options}

@@ -1,5 +1,7 @@
-"""The contract suite for sinks, ours and yours: `contract.py`, and `fenced.py` for those whose receiver refuses a stale
-sender. Read `contract.py` first. It needs pytest, which this package does not bring."""
+"""The contract suite for built-in and custom sinks. It needs pytest, which you must install separately.
+
+Read `contract.py` first. `fenced.py` adds the tests for sinks whose broker refuses a stale sender.
+"""
 
 from sinks.testing.contract import SinkContract
 from sinks.testing.fenced import FencedSinkContract

@@ -1,4 +1,4 @@
-"""The contract suite: what every sink must do, as pytest tests. It needs pytest, which this package does not bring.
+"""The contract suite: pytest tests that every sink must pass. You must install pytest separately.
 
 Subclass `SinkContract` in a test module of yours, or `FencedSinkContract` if the sink is `fenced`::
 
@@ -33,7 +33,7 @@ from sinks.testing.messages import PAYLOADS, Received, batch, message
 
 PROBES = 20
 PROBING_S = 0.5
-"""The test of a lasting outage sends `PROBES` probes, or as many as start within so many seconds."""
+"""The test of a long outage stops after `PROBES` probes, or after this many seconds."""
 
 
 class SinkContract(ABC):
@@ -46,8 +46,9 @@ class SinkContract(ABC):
     payloads: ClassVar[Sequence[bytes]] = PAYLOADS
     """Payloads that the sink must deliver byte for byte. Leave out only those that its consumers cannot read."""
     one_step: ClassVar[int | None] = None
-    """The most messages that the sink sends between two checks of `Batch.lost`; None if it sends a batch in one
-    step."""
+    """The maximum number of messages that the sink sends between two checks of `Batch.lost`. None if the sink sends a
+    batch in one step.
+    """
     works_long: ClassVar[bool] = False
     """True if the sink spends so long on each message that it checks `Batch.stopping` before each one."""
     _closed: Sequence[Sink] = ()
@@ -70,8 +71,9 @@ class SinkContract(ABC):
         """Return a context manager within which the broker cannot be reached."""
 
     def refused(self, message: Message) -> Message:
-        """Return the message, changed so that the broker refuses it and accepts others. Override it if one message can
-        cause a `Defer` or `SinkUnavailable`. By default it is `unsendable`."""
+        """Return the message, changed so that the broker refuses it and accepts others. Override this method if one
+        message can cause a `Defer` or `SinkUnavailable`. The default calls `unsendable`.
+        """
         return self.unsendable(message)
 
     def identity(self, message: Message) -> str:

@@ -64,7 +64,7 @@ class Command(BaseCommand):
 
 
 def _disconnect() -> None:
-    """Close what the apps have opened at their start. `relay run --processes` forks, and must share none of it."""
+    """Close the connections that the apps opened at start-up, so that `relay run --processes` does not fork them."""
     for connection in connections.all(initialized_only=True):
         connection.close()
         if connection.settings_dict["OPTIONS"].get("pool") and hasattr(connection, "close_pool"):
