@@ -194,42 +194,44 @@ def remove_drained(
     An `apply` must have removed their routes. A sink stays if it has messages, or with `keep_history` a history.
     """
 
-    def messages(sink: str) -> tuple[Any, ...]:
+    def count_pending_and_dead(sink: str) -> tuple[Any, ...]:
         return query_by_scan(database, statement("admin/apply/sink_messages"), {"sink": sink})[0]
 
     changes = difference(database.query, settings)
-    leaving = {old.name for old, new in changes.sinks if old and not new}
+    draining_sinks = {old.name for old, new in changes.sinks if old and not new}
     deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline and any(messages(sink)[0] for sink in leaving):
+    while time.monotonic() < deadline and any(count_pending_and_dead(sink)[0] for sink in draining_sinks):
         time.sleep(DRAIN_POLL_S)
     # A history that was empty has the messages that were delivered meanwhile.
-    kept = {loss.sink for loss in history_losses(database, changes) if keep_history and loss.kept != 0}
-    for sink in sorted(leaving):
-        live, dead = messages(sink)
-        if live or dead:
-            kept.add(sink)
+    kept_sinks = {loss.sink for loss in history_losses(database, changes) if keep_history and loss.kept != 0}
+    for sink in sorted(draining_sinks):
+        pending, dead = count_pending_and_dead(sink)
+        if pending or dead:
+            kept_sinks.add(sink)
             on_notice(
-                f'Warning: sink "{sink}" stays, without routes: it has {counted(live, "pending message")} and '
+                f'Warning: sink "{sink}" stays, without routes: it has {counted(pending, "pending message")} and '
                 f"{counted(dead, 'dead message')}. To deliver them, put the sink back into the file"
             )
     try:
-        return apply(database, settings, on_notice=on_notice, may_remove=changes.removed, keep_history=kept)
+        return apply(database, settings, on_notice=on_notice, may_remove=changes.removed, keep_history=kept_sinks)
     except ActionRequired:
-        on_notice(f"Warning: writers still name one of these sinks, so they stay: {', '.join(sorted(leaving))}")
+        on_notice(f"Warning: writers still name one of these sinks, so they stay: {', '.join(sorted(draining_sinks))}")
         return Difference([], [], changes.wanted, [])
 
 
 def reroute(database: Database) -> Iterator[int]:
     """Route the unrouted messages that now match a route. Yields the number routed by each committed batch."""
     set_identities(database)
-    after: int | None = 0
-    while after is not None:
-        rows = database.query(statement("admin/rerouting/unrouted_ready"), {"after": after, "messages": BATCH_MESSAGES})
-        yield route_again(database, [(place, deduped) for place, deduped, _ in rows], seconds=ISOLATE_TIMEOUT_S)
-        after = rows[-1][2] if rows else None
+    after_id: int | None = 0
+    while after_id is not None:
+        rows = database.query(
+            statement("admin/rerouting/unrouted_ready"), {"after": after_id, "messages": BATCH_MESSAGES}
+        )
+        yield route_again(database, [(ctid, deduped) for ctid, deduped, _ in rows], seconds=ISOLATE_TIMEOUT_S)
+        after_id = rows[-1][2] if rows else None
     table_pages = database.query(statement("admin/reshard/pages"), {"table": "relay.outbox"})[0][0]
-    for first in range(0, table_pages, SCAN_PAGES):
-        page_range = {"first": f"({first},0)", "past": f"({first + SCAN_PAGES},0)"}
+    for first_page in range(0, table_pages, SCAN_PAGES):
+        page_range = {"first": f"({first_page},0)", "past": f"({first_page + SCAN_PAGES},0)"}
         scheduled = database.query(statement("admin/rerouting/unrouted_scheduled"), page_range)
         for start in range(0, len(scheduled), BATCH_MESSAGES):
             yield route_again(database, scheduled[start : start + BATCH_MESSAGES], seconds=ISOLATE_TIMEOUT_S)
@@ -259,7 +261,7 @@ def _apply(
             check_not_replaced(query, settings, changes)
         if may_remove is not None and not changes.removed <= set(may_remove):
             raise RelayError("the database was changed meanwhile; nothing was applied: run it again")
-        if changes.switches or any(_leaves_messages(change.old, change.new) for change in changes.sinks):
+        if changes.switches or any(_can_strand_messages(change.old, change.new) for change in changes.sinks):
             conn.execute(statement("admin/apply/lock_writers"))
             check_no_stranded_messages(query, changes)
         _write(conn, changes)
@@ -269,7 +271,7 @@ def _apply(
     return changes
 
 
-def _leaves_messages(old: Any, new: Any) -> bool:
+def _can_strand_messages(old: Any, new: Any) -> bool:
     return old is not None and (new is None or new.shards != old.shards)
 
 
@@ -284,27 +286,28 @@ def check_no_stranded_messages(query: Query, changes: Difference) -> None:
     """
     problems = []
     for old, new in changes.sinks:
-        if old is None or not _leaves_messages(old, new):
+        if old is None or not _can_strand_messages(old, new):
             continue
-        live, dead = query(statement("admin/apply/sink_messages"), {"sink": old.name})[0]
-        if new is None and (live or dead):
+        pending, dead = query(statement("admin/apply/sink_messages"), {"sink": old.name})[0]
+        if new is None and (pending or dead):
             problems.append(
                 f'sink "{old.name}" is not in the file any more, but has '
-                f"{counted(live, 'pending message')} and {counted(dead, 'dead message')}: put it back "
+                f"{counted(pending, 'pending message')} and {counted(dead, 'dead message')}: put it back "
                 "and remove only its routes, wait until it is drained (relay status) or use relay messages move, "
                 f"and settle what is dead (relay dead requeue or discard --sink {old.name})"
             )
-        if new is not None and live and not new.shards:
+        if new is not None and pending and not new.shards:
             problems.append(
-                f'sink "{old.name}" keeps its order and has {counted(live, "pending message")}, but the file lacks: '
+                f'sink "{old.name}" keeps its order and has {counted(pending, "pending message")}, but the file lacks: '
                 f'order = "key", shards = {old.shards}; add it, or end its order: relay reshard {old.name} 0'
             )
-        elif new is not None and live:
-            back = f"put shards = {old.shards} back" if old.shards else 'remove order = "key"'
-            has = f"in {counted(old.shards, 'shard')}" if old.shards else "without order"
+        elif new is not None and pending:
+            undo_hint = f"put shards = {old.shards} back" if old.shards else 'remove order = "key"'
+            ordering = f"in {counted(old.shards, 'shard')}" if old.shards else "without order"
             problems.append(
-                f'sink "{old.name}" has {counted(live, "pending message")} {has}, so it cannot have {new.shards} now: '
-                f"{back}, or run: relay reshard {old.name} {new.shards}"
+                f'sink "{old.name}" has {counted(pending, "pending message")} {ordering}, '
+                f"so it cannot have {new.shards} now: "
+                f"{undo_hint}, or run: relay reshard {old.name} {new.shards}"
             )
     if problems:
         raise ActionRequired("nothing was applied: " + "; ".join(problems))
@@ -315,18 +318,19 @@ def _write(conn: Connection[Any], changes: Difference) -> None:
 
     Statements without rows are skipped, because each one recompiles the routes.
     """
-    in_order: dict[str, list[Any]] = {
+    rows_by_statement: dict[str, list[Any]] = {
         "write_sinks": [new for _, new in changes.sinks if new],
         "delete_routes": [old for old, new in changes.routes if not new],
         "write_routes": [new for _, new in changes.routes if new],
         "delete_sinks": [old for old, new in changes.sinks if not new],
     }
-    for name, rows in in_order.items():
+    for name, rows in rows_by_statement.items():
         if rows:
             columns = {column: [getattr(row, column) for row in rows] for column in rows[0]._fields}
             conn.execute(statement(f"admin/apply/{name}"), columns)
-    for one in changes.switches:
-        patterns = {"old_kinds": [*map(like, one.old_kinds)], "new_kinds": [*map(like, one.new_kinds)]}
+    for switch in changes.switches:
+        patterns = {"old_kinds": [*map(like, switch.old_kinds)], "new_kinds": [*map(like, switch.new_kinds)]}
         conn.execute(
-            statement("maintenance/sink_switches/begin"), one._asdict() | patterns | {"buckets": sorted(one.buckets)}
+            statement("maintenance/sink_switches/begin"),
+            switch._asdict() | patterns | {"buckets": sorted(switch.buckets)},
         )

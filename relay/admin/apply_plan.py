@@ -99,11 +99,11 @@ class Difference:
         `(kind, sink)` a pair that has no route left. A route whose share only changes is not included.
         `("schedule NAME",)` is a removed schedule.
         """
-        kept = {(route.kind, route.sink) for route in self.wanted}
-        routes = {(old.kind, old.sink) for old, _ in self.routes if old} - kept
-        ended = {(f"{old.name}: its history",) for old, new in self.shortened if new}
+        kept_routes = {(route.kind, route.sink) for route in self.wanted}
+        routes = {(old.kind, old.sink) for old, _ in self.routes if old} - kept_routes
+        histories = {(f"{old.name}: its history",) for old, new in self.shortened if new}
         schedules = {(f"schedule {old.name}",) for old, new in self.schedules if old and not new}
-        return {(old.name,) for old, new in self.sinks if old and not new} | ended | routes | schedules
+        return {(old.name,) for old, new in self.sinks if old and not new} | histories | routes | schedules
 
     @property
     def shortened(self) -> list[tuple[SinkRow, SinkRow | None]]:
@@ -113,13 +113,13 @@ class Difference:
     @property
     def replaced(self) -> list[RouteRow]:
         """The routes that the database had before."""
-        written = {new for _, new in self.routes}
-        return [route for route in self.wanted if route not in written] + [old for old, _ in self.routes if old]
+        new_routes = {new for _, new in self.routes}
+        return [route for route in self.wanted if route not in new_routes] + [old for old, _ in self.routes if old]
 
     @property
     def narrowed(self) -> list[str]:
         """The sinks that lose a route, or a part of its share."""
-        return sorted({sink for (sink, _), lost in _only_in(self.replaced, self.wanted).items() if lost})
+        return sorted({sink for (sink, _), buckets in _only_in(self.replaced, self.wanted).items() if buckets})
 
     def summary(self) -> list[str]:
         """Return a line for each changed sink, route and schedule, for the audit log."""
@@ -139,9 +139,9 @@ def _summary(old: Any, new: Any) -> str:
         return f"{'added' if new else 'removed'} {title}"
     # A schedule's message may hold secrets, so its values are left out.
     fields = [
-        name if isinstance(row, ScheduleRow) else f"{name} {was} -> {now}"
-        for name, was, now in zip(row._fields, old, new, strict=True)
-        if was != now
+        name if isinstance(row, ScheduleRow) else f"{name} {old_value} -> {new_value}"
+        for name, old_value, new_value in zip(row._fields, old, new, strict=True)
+        if old_value != new_value
     ]
     return f"changed {title}: {', '.join(fields)}"
 
@@ -158,8 +158,8 @@ def difference(query: Query, settings: Settings, *, keep_history: Collection[str
     Raises:
         UsageError: the file has a route twice, or no sink at all while the database has some.
     """
-    there = list(map(SinkRow._make, query(statement("admin/apply/configured_sinks"))))
-    if there and not settings.sinks:
+    old_sinks = list(map(SinkRow._make, query(statement("admin/apply/configured_sinks"))))
+    if old_sinks and not settings.sinks:
         raise UsageError("expected sinks in the configuration, got none: is it the right file, and where it should be?")
     sinks = [
         SinkRow(
@@ -177,24 +177,24 @@ def difference(query: Query, settings: Settings, *, keep_history: Collection[str
     routes = [RouteRow(route.kind, route.sink, *route.share, route.shadow) for route in settings.routes]
     schedules = [ScheduleRow.of(name, schedule) for name, schedule in settings.schedules.items()]
     digest = _digest(sinks, routes, schedules)
-    sinks = _with_history_kept(sinks, [sink for sink in there if sink.name in keep_history])
+    sinks = _with_history_kept(sinks, [sink for sink in old_sinks if sink.name in keep_history])
     for (kind, name, low), count in Counter(route.key for route in routes).items():
         if count > 1:
             raise UsageError(f"expected one route for kind {kind}, sink {name} and share from {low}, got several")
     # A sink that is being seeded gets its routes when it joins the live stream.
-    seeded = {name for (name,) in query(statement("history/replay/seeded"))}
-    routes = [route for route in routes if route.sink not in seeded]
-    old = list(map(RouteRow._make, query(statement("admin/apply/configured_routes"))))
+    seeded_sinks = {name for (name,) in query(statement("history/replay/seeded"))}
+    routes = [route for route in routes if route.sink not in seeded_sinks]
+    old_routes = list(map(RouteRow._make, query(statement("admin/apply/configured_routes"))))
     # Removed sinks count too: such a sink is empty, but its buckets may still wait for a third sink.
-    ordered = {name for (name,), sink in _by_key([*there, *sinks]).items() if sink.shards}
-    stored = list(map(ScheduleRow._make, query(statement("admin/schedules/configured"))))
+    ordered_sinks = {name for (name,), sink in _by_key([*old_sinks, *sinks]).items() if sink.shards}
+    old_schedules = list(map(ScheduleRow._make, query(statement("admin/schedules/configured"))))
     return Difference(
-        _changes(there, sinks),
-        _changes(old, routes),
+        _changes(old_sinks, sinks),
+        _changes(old_routes, routes),
         routes,
-        _switches(old, routes, ordered),
-        _changes(stored, schedules),
-        (_digest(there, old, stored), digest),
+        _switches(old_routes, routes, ordered_sinks),
+        _changes(old_schedules, schedules),
+        (_digest(old_sinks, old_routes, old_schedules), digest),
     )
 
 
@@ -211,48 +211,48 @@ def _digest(*tables: Iterable[SinkRow | RouteRow | ScheduleRow]) -> bytes:
     return hashlib.sha256("\n".join(sorted(rows)).encode()).digest()
 
 
-def _with_history_kept(wanted: list[SinkRow], kept: list[SinkRow]) -> list[SinkRow]:
-    sinks = {sink.name: sink for sink in wanted}
-    for old in kept:
+def _with_history_kept(new_sinks: list[SinkRow], kept_sinks: list[SinkRow]) -> list[SinkRow]:
+    sinks = {sink.name: sink for sink in new_sinks}
+    for old in kept_sinks:
         new = sinks.get(old.name, old)
         sinks[old.name] = new._replace(history=max(old.history or 0, new.history or 0) or None)
     return list(sinks.values())
 
 
-def _switches(old: list[RouteRow], new: list[RouteRow], ordered: set[str]) -> list[PlannedSwitch]:
-    lost, gained = _only_in(old, new), _only_in(new, old)
-    found: dict[tuple[str, str], PlannedSwitch] = {}
+def _switches(old_routes: list[RouteRow], new_routes: list[RouteRow], ordered_sinks: set[str]) -> list[PlannedSwitch]:
+    lost, gained = _only_in(old_routes, new_routes), _only_in(new_routes, old_routes)
+    switches: dict[tuple[str, str], PlannedSwitch] = {}
     for (old_sink, old_kinds), (new_sink, new_kinds) in product(lost, gained):
         buckets = lost[old_sink, old_kinds] & gained[new_sink, new_kinds]
-        if buckets and old_sink != new_sink and {old_sink, new_sink} <= ordered and overlap(old_kinds, new_kinds):
-            one = found.setdefault((old_sink, new_sink), PlannedSwitch(old_sink, set(), new_sink, set(), set()))
-            one.old_kinds.add(old_kinds)
-            one.new_kinds.add(new_kinds)
-            one.buckets.update(buckets)
-    return list(found.values())
+        if buckets and old_sink != new_sink and {old_sink, new_sink} <= ordered_sinks and overlap(old_kinds, new_kinds):
+            switch = switches.setdefault((old_sink, new_sink), PlannedSwitch(old_sink, set(), new_sink, set(), set()))
+            switch.old_kinds.add(old_kinds)
+            switch.new_kinds.add(new_kinds)
+            switch.buckets.update(buckets)
+    return list(switches.values())
 
 
-def _only_in(these: list[RouteRow], others: list[RouteRow]) -> dict[tuple[str, str], set[int]]:
+def _only_in(routes: list[RouteRow], other_routes: list[RouteRow]) -> dict[tuple[str, str], set[int]]:
     """Return the buckets that `these` routes cover and `others` do not, by sink and kind pattern."""
     buckets: defaultdict[tuple[str, str], set[int]] = defaultdict(set)
-    for route in these:
+    for route in routes:
         buckets[route.sink, route.kind].update(range(route.lo, route.hi))
-    for route in others:
+    for route in other_routes:
         buckets[route.sink, route.kind].difference_update(range(route.lo, route.hi))
     return buckets
 
 
-def overlap(one: str, other: str) -> bool:
+def overlap(first_pattern: str, second_pattern: str) -> bool:
     """Return whether some kind might match both kind patterns, judged by the text before and after their wildcards.
 
     It may wrongly return True, but never wrongly False. In a sink switch, that only makes keys wait a little.
     """
-    a, b = (re.split(r"[*?]", pattern) for pattern in (one, other))
+    a, b = (re.split(r"[*?]", pattern) for pattern in (first_pattern, second_pattern))
     return (a[0].startswith(b[0]) or b[0].startswith(a[0])) and (a[-1].endswith(b[-1]) or b[-1].endswith(a[-1]))
 
 
-def _changes(there: Iterable[T], wanted: Iterable[T]) -> list[RowChange[T]]:
-    old, new = _by_key(there), _by_key(wanted)
+def _changes(old_rows: Iterable[T], new_rows: Iterable[T]) -> list[RowChange[T]]:
+    old, new = _by_key(old_rows), _by_key(new_rows)
     changes = [RowChange(old.get(key), new.get(key)) for key in sorted({*old, *new})]
     return [change for change in changes if change.old != change.new]
 

@@ -22,24 +22,24 @@ class Attempt(NamedTuple):
     traceback: str | None
 
 
-def failed_attempts(database: Database, id: int, place: str | None, *, with_text: bool) -> list[Attempt]:
+def failed_attempts(database: Database, id: int, ctid: str | None, *, with_text: bool) -> list[Attempt]:
     """Return the stored attempts of a message, oldest first. Raises as `Database.query` does.
 
     Args:
-        place: the ctid of a pending message; None for a dead one.
+        ctid: the ctid of a pending message; None for a dead one.
         with_text: let the tracebacks have the texts of exceptions. It needs the right to read payloads.
     """
 
     def read(column: str) -> list[Attempt]:
-        rows = database.query(statement(f"admin/attempts/{column}"), {"id": id, "place": place})
-        return _parsed(text_of(rows[0][0], database.encoding) if rows else None)
+        rows = database.query(statement(f"admin/attempts/{column}"), {"id": id, "place": ctid})
+        return _parse_attempts(text_of(rows[0][0], database.encoding) if rows else None)
 
     attempts = read("failed_attempts")
-    texts = {one.failed_at: one.traceback for one in read("error_texts")} if with_text else {}
-    return [one._replace(traceback=texts.get(one.failed_at, one.traceback)) for one in attempts]
+    texts = {attempt.failed_at: attempt.traceback for attempt in read("error_texts")} if with_text else {}
+    return [attempt._replace(traceback=texts.get(attempt.failed_at, attempt.traceback)) for attempt in attempts]
 
 
-def _parsed(text: str | None) -> list[Attempt]:
+def _parse_attempts(text: str | None) -> list[Attempt]:
     """Return the attempts in a column. One without a `failure` has failed like the next."""
     attempts: list[Attempt] = []
     failure: dict[str, Any] = {}
@@ -48,6 +48,6 @@ def _parsed(text: str | None) -> list[Attempt]:
         for entry in reversed(json.loads(text or "[]")):
             failure = entry.get("failure", failure)
             traceback = str(failure["traceback"]) if "traceback" in failure else None
-            at = datetime.fromisoformat(entry["at"]).astimezone(UTC)
-            attempts.append(Attempt(int(entry["attempt"]), at, str(failure.get("error", "")), traceback))
+            failed_at = datetime.fromisoformat(entry["at"]).astimezone(UTC)
+            attempts.append(Attempt(int(entry["attempt"]), failed_at, str(failure.get("error", "")), traceback))
     return attempts[::-1]

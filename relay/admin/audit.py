@@ -46,7 +46,7 @@ class AuditRun(NamedTuple):
 @contextmanager
 def acting(
     command: str,
-    chosen: Mapping[str, Any],
+    options: Mapping[str, Any],
     reason: str | None = None,
     *,
     run: UUID | None = None,
@@ -55,19 +55,19 @@ def acting(
     """Set the command, user and reason under which `record` logs changes inside the block. It logs nothing itself.
 
     Args:
-        chosen: the command's arguments and options; they must hold no payload and no secret.
+        options: the command's arguments and options; they must hold no payload and no secret.
         reason: the operator's explanation, from `--reason`.
         run: the id that groups the block's audit rows into one run; default: a random one.
         user: the acting user; default: the user of the operating system.
     """
-    text = json.dumps(chosen, default=_option_text, ensure_ascii=False)
-    before = _action.set(
+    text = json.dumps(options, default=_option_text, ensure_ascii=False)
+    token = _action.set(
         {"run": run or uuid4(), "command": command, "filter": text, "reason": reason, "os_user": user or os_user()}
     )
     try:
         yield
     finally:
-        _action.reset(before)
+        _action.reset(token)
 
 
 def record(conn: Connection[Any], changed: int, **details: Any) -> None:
@@ -114,10 +114,10 @@ def runs(database: Database, *, since: str | None, limit: int) -> list[AuditRun]
 
     `since` is the earliest time, as timestamp text. None means no bound.
     """
-    found = database.query(statement("admin/audit/runs"), {"since": since, "runs": limit})
+    rows = database.query(statement("admin/audit/runs"), {"since": since, "runs": limit})
     return [
-        AuditRun(time_of(at), role, user, host, command, _filter(chosen), int(changed), reason)
-        for at, role, user, host, command, chosen, changed, reason in found
+        AuditRun(time_of(ran_at), role, user, host, command, _parse_filter(options), int(changed), reason)
+        for ran_at, role, user, host, command, options, changed, reason in rows
     ]
 
 
@@ -126,7 +126,7 @@ def _option_text(value: object) -> str:
     return format_duration(value.total_seconds()) if isinstance(value, timedelta) else str(value)
 
 
-def _filter(text: str) -> Mapping[str, Any]:
+def _parse_filter(text: str) -> Mapping[str, Any]:
     """Parse the JSON in an audit row's `filter`. If it is unreadable, return its start under the key `unreadable`.
 
     A worker may have written any JSON, and one bad row must not hide the others.

@@ -25,9 +25,9 @@ MIN_TABLE_TREND_S: Final = 30.0
 """The shortest period of a trend that includes a table, which is counted less often than the outbox."""
 SAMPLE_ROWS: Final = 16_000
 MIN_HOT_MESSAGES: Final = 10
-MOST: Final = 0.7
+DOMINANT_FRACTION: Final = 0.7
 """The fraction of the time, of the slots or of a sample from which one cause dominates."""
-MANY_FAILURES: Final = 0.2
+MAX_FAILURE_FRACTION: Final = 0.2
 """The fraction of failed messages from which no other cause is considered, because retries distort all measurements."""
 BUSY_CPU: Final = 0.6
 """The fraction of a core from which a process is the limit. Even then, it waits for round trips in between."""
@@ -57,69 +57,77 @@ def is_behind(sink: SinkStats) -> bool:
 
 
 def diagnose(
-    database: Database, sink: SinkStats, before: StoredStats | None, floors: Mapping[str, Any]
+    database: Database, sink: SinkStats, previous_stats: StoredStats | None, floors: Mapping[str, Any]
 ) -> Bottleneck | None:
     """Return the sink's bottleneck; None, without a query, if it is not behind. Raises as `Database.query` does."""
     if not is_behind(sink):
         return None
-    loads, top = [], None
+    loads, top_key = [], None
     for (report,) in database.query(statement("telemetry/bottlenecks/loads"), {"sink": sink.name}):
         with suppress(ValidationError):
             loads.append(Load.model_validate_json(report))
     # The keys of a backlog in a broker cannot be sampled.
-    if any(one.keeps_order for one in loads) and not (sink.consume and sink.consume.lag):
+    if any(load.keeps_order for load in loads) and not (sink.consume and sink.consume.lag):
         rows = database.query(
             statement("telemetry/bottlenecks/top_key"), {**floors, "sink": sink.name, "rows": SAMPLE_ROWS}
         )
-        top = TopKey(*rows[0]) if rows else None
-    found = judge(loads, top, read_limit_states(database, [sink.name]).get(sink.name))
+        top_key = TopKey(*rows[0]) if rows else None
+    bottleneck = judge(loads, top_key, read_limit_states(database, [sink.name]).get(sink.name))
     if (backlog := sink.backlog) and backlog.rows:
-        if found.cause == "unknown" and backlog.polling and backlog.polling.cause == "moves":
+        if bottleneck.cause == "unknown" and backlog.polling and backlog.polling.cause == "moves":
             remedy = "Check the table's indexes and triggers, and whether the relays get enough CPU"
-            found = Bottleneck(cause="slow_table", evidence=backlog.polling.text, remedy=remedy)
-        found.evidence += f". The sink has {backlog.text}"
-    if before:
-        _add_trend(found, sink, before)
-    return found
+            bottleneck = Bottleneck(cause="slow_table", evidence=backlog.polling.text, remedy=remedy)
+        bottleneck.evidence += f". The sink has {backlog.text}"
+    if previous_stats:
+        _add_trend(bottleneck, sink, previous_stats)
+    return bottleneck
 
 
-def judge(loads: Sequence[Load], top: TopKey | None, limit: LimitState | None) -> Bottleneck:
+def judge(loads: Sequence[Load], top_key: TopKey | None, limit: LimitState | None) -> Bottleneck:
     """Return the most likely bottleneck, given the load of each relay that works for the sink."""
     if not loads:
         return _unknown("No relay has reported recent work for the sink")
-    total = Load.model_construct(None, **{name: sum(getattr(one, name) for one in loads) for name in Load.model_fields})
-    if total.failed > MANY_FAILURES * total.tried > 0:
+    total = Load.model_construct(
+        None, **{name: sum(getattr(load, name) for load in loads) for name in Load.model_fields}
+    )
+    if total.failed > MAX_FAILURE_FRACTION * total.tried > 0:
         evidence = f"{total.failed / total.tried:.0%} of the recent attempts failed"
         remedy = "Fix these failures first. To see their errors: relay messages list"
         return Bottleneck(cause="failing_sends", evidence=evidence, remedy=remedy)
-    if limited := _rate_limit(total, len(loads), limit):
-        return limited
+    if bottleneck := _rate_limit(total, len(loads), limit):
+        return bottleneck
     cpu, working_s = total.cpu_s / len(loads), total.send_s + total.database_s
     send_s, query_s = total.send_s / (total.sends or 1), total.database_s / (total.queries or 1)
     times = f"A send takes {send_s * 1000:,.0f} ms, and a claim or settle {query_s * 1000:,.0f} ms"
     if total.slots:
         # Calls run alongside the worker's queries, so their times cannot be compared.
         times += f", with {total.busy_slots:,.0f} of {total.slots:,.0f} slots in use"
-        in_sink = total.busy_slots >= MOST * total.slots
-        in_database = not in_sink and total.database_s >= MOST * len(loads)
+        is_sink_bound = total.busy_slots >= DOMINANT_FRACTION * total.slots
+        is_database_bound = not is_sink_bound and total.database_s >= DOMINANT_FRACTION * len(loads)
     else:
-        in_sink, in_database = (part >= max(MOST * working_s, 0.5) for part in (total.send_s, total.database_s))
+        is_sink_bound, is_database_bound = (
+            part >= max(DOMINANT_FRACTION * working_s, 0.5) for part in (total.send_s, total.database_s)
+        )
     # If slots are free, a few busy keys are as much the limit as a single one.
-    hot_share = 0.2 if total.slots and not (in_sink or in_database) else MOST
+    hot_share = 0.2 if total.slots and not (is_sink_bound or is_database_bound) else DOMINANT_FRACTION
     is_busy = max(working_s, total.busy_slots) >= 0.5
-    hot = top if top and is_busy and top.messages >= max(hot_share * top.sampled, MIN_HOT_MESSAGES) else None
+    hot_key = (
+        top_key
+        if top_key and is_busy and top_key.messages >= max(hot_share * top_key.sampled, MIN_HOT_MESSAGES)
+        else None
+    )
     # A busy process inflates every time that it measures, and a hot key keeps its worker busy with any database.
-    slow_s = VERY_SLOW_S if hot or cpu >= BUSY_CPU or total.cpu_s >= STARVED_CPU * working_s else SLOW_S
-    if in_database and total.database_s >= total.queries * slow_s + total.messages * MESSAGE_S:
+    slow_s = VERY_SLOW_S if hot_key or cpu >= BUSY_CPU or total.cpu_s >= STARVED_CPU * working_s else SLOW_S
+    if is_database_bound and total.database_s >= total.queries * slow_s + total.messages * MESSAGE_S:
         remedy = "Check the database's load, locks and commit latency. If it is only distant, raise the sink's workers"
         return Bottleneck(cause="slow_database", evidence=times, remedy=remedy)
-    if hot:
-        return _hot_key(hot, times)
-    if in_sink and total.runs_jobs and cpu < BUSY_CPU:
+    if hot_key:
+        return _hot_key(hot_key, times)
+    if is_sink_bound and total.runs_jobs and cpu < BUSY_CPU:
         evidence = f"Jobs occupy {total.busy_slots:,.0f} of {total.slots:,.0f} slots"
         remedy = "Add relays, or raise the sink's concurrency. To find jobs that hang: relay messages list --running"
         return Bottleneck(cause="too_few_relays", evidence=evidence, remedy=remedy)
-    if in_sink and not total.runs_jobs and total.send_s >= total.sends * slow_s + total.messages * MESSAGE_S:
+    if is_sink_bound and not total.runs_jobs and total.send_s >= total.sends * slow_s + total.messages * MESSAGE_S:
         # The times do not tell latency from a lack of bandwidth, where more concurrency would only cause timeouts.
         remedy = "Check the receiver's load, and the latency and bandwidth of the link: relay docs troubleshooting"
         return Bottleneck(cause="slow_receiver", evidence=times, remedy=remedy)
@@ -135,7 +143,7 @@ def _rate_limit(total: Load, relays: int, limit: LimitState | None) -> Bottlenec
         return None
     # Workers with slow sends never wait for the rate, although it decides the size of their batches.
     is_at_rate = limit.waits and limit.rate and total.messages >= 0.8 * (limit.slowed_to or limit.rate)
-    if not is_at_rate and total.limited_s < (0.2 if limit.waits else MOST) * relays:
+    if not is_at_rate and total.limited_s < (0.2 if limit.waits else DOMINANT_FRACTION) * relays:
         return None
     evidence = (
         f"The sink sends {total.messages:,.1f} messages per second, and {limit.waits or 'mostly waits for its limit'}"
@@ -148,12 +156,14 @@ def _rate_limit(total: Load, relays: int, limit: LimitState | None) -> Bottlenec
     return Bottleneck(cause="rate_limit", evidence=evidence, remedy=remedy)
 
 
-def _hot_key(top: TopKey, times: str) -> Bottleneck:
-    evidence = f"The key has {top.messages:,} of {top.sampled:,} sampled messages, which must be sent in order. {times}"
+def _hot_key(sample: TopKey, times: str) -> Bottleneck:
+    evidence = (
+        f"The key has {sample.messages:,} of {sample.sampled:,} sampled messages, which must be sent in order. {times}"
+    )
     remedy = "More workers or relays will not help. Spread these messages over more keys, or make each send faster"
-    if top.fair_by is None:
+    if sample.fair_by is None:
         remedy += '. To keep other keys from waiting behind it, set fair_by = "{key}" and run relay apply'
-    return Bottleneck(cause="hot_key", evidence=evidence, remedy=remedy, key=top.key)
+    return Bottleneck(cause="hot_key", evidence=evidence, remedy=remedy, key=sample.key)
 
 
 def _unknown(evidence: str) -> Bottleneck:
@@ -166,28 +176,32 @@ def _has_comparable_size(sink: SinkStats) -> bool:
     return not (sink.backlog and (sink.backlog.is_minimum or sink.backlog.is_stale))
 
 
-def _add_trend(found: Bottleneck, sink: SinkStats, before: StoredStats) -> None:
+def _add_trend(bottleneck: Bottleneck, sink: SinkStats, previous_stats: StoredStats) -> None:
     """Compare the backlog with its size up to `TREND_S` ago."""
-    earlier = next((one for one in before.snapshot.sinks if one.name == sink.name), None)
-    if earlier is None or "due" in (*sink.uncounted, *earlier.uncounted):
+    previous_sink = next((stats for stats in previous_stats.snapshot.sinks if stats.name == sink.name), None)
+    if previous_sink is None or "due" in (*sink.uncounted, *previous_sink.uncounted):
         return
     # Due and claimed messages are counted one after the other, so a first claim in between is in neither number.
-    if sink.claimed and not (earlier.claimed or earlier.delivered):
+    if sink.claimed and not (previous_sink.claimed or previous_sink.delivered):
         return
-    if _has_comparable_size(sink) and not _has_comparable_size(earlier):
+    if _has_comparable_size(sink) and not _has_comparable_size(previous_sink):
         return
-    now = before.at + before.age_seconds
-    kept = [one for one in (earlier.bottleneck.sizes if earlier.bottleneck else ()) if one[0] > now - TREND_S]
-    found.sizes = [*kept, (before.at, earlier.backlog_size)]
-    at, size = found.sizes[0]
+    now = previous_stats.at + previous_stats.age_seconds
+    recent_sizes = [
+        sample
+        for sample in (previous_sink.bottleneck.sizes if previous_sink.bottleneck else ())
+        if sample[0] > now - TREND_S
+    ]
+    bottleneck.sizes = [*recent_sizes, (previous_stats.at, previous_sink.backlog_size)]
+    sampled_at, size = bottleneck.sizes[0]
     change = sink.backlog_size - size
     if not _has_comparable_size(sink):
         return
     # Rows that have moved since their table was counted are in both numbers.
     rows, messages = (sink.backlog.rows, sink.backlog.messages) if sink.backlog else (0, 0)
-    if rows and (now - at < MIN_TABLE_TREND_S or abs(change) <= min(rows, messages)):
+    if rows and (now - sampled_at < MIN_TABLE_TREND_S or abs(change) <= min(rows, messages)):
         return
     # A small change of an estimate may be the sample's error.
-    if now > at and (sink.is_exact("due") or abs(change) > 0.02 * size):
-        found.trend = "growing" if change > 0 else "shrinking" if change < 0 else "steady"
-        found.growth_per_second = round(change / (now - at), 2)
+    if now > sampled_at and (sink.is_exact("due") or abs(change) > 0.02 * size):
+        bottleneck.trend = "growing" if change > 0 else "shrinking" if change < 0 else "steady"
+        bottleneck.growth_per_second = round(change / (now - sampled_at), 2)

@@ -19,14 +19,14 @@ SMALLEST_POOL: Final = 6
 def pool_size(settings: Settings) -> int:
     """Return the size of a process's pool. By default, no sink alone has to wait for a connection."""
     return settings.database.pool_size or max(
-        [SMALLEST_POOL, *(_users(one) + RESERVED for one in settings.sinks.values())]
+        [SMALLEST_POOL, *(_pool_threads(sink) + RESERVED for sink in settings.sinks.values())]
     )
 
 
 def most_connections(settings: Settings) -> int:
     """Return the most backends that one process occupies, also during a fault."""
-    pooled = min(pool_size(settings), sum(map(_users, settings.sinks.values())))
-    return OWN_CONNECTIONS + pooled + len(settings.adopt) + SPARES + 1
+    pooled_connections = min(pool_size(settings), sum(map(_pool_threads, settings.sinks.values())))
+    return OWN_CONNECTIONS + pooled_connections + len(settings.adopt) + SPARES + 1
 
 
 def crowding(database: Database, settings: Settings) -> str | None:
@@ -34,20 +34,24 @@ def crowding(database: Database, settings: Settings) -> str | None:
 
     During a rolling deploy they would need twice as many. Behind a pooler, its own limit protects the server.
     """
-    ((allowed, running, other_relays, other_connections),) = database.query(statement("admin/apply/connection_limit"))
-    processes, each = max(running, settings.run.processes), most_connections(settings)
+    ((max_connections, running_relays, other_relays, other_connections),) = database.query(
+        statement("admin/apply/connection_limit")
+    )
+    processes, per_process = max(running_relays, settings.run.processes), most_connections(settings)
     # The configurations of the server's other databases are unknown. Assume that they are like this one.
-    elsewhere = max(other_relays * each, other_connections)
-    if database.pooled or 2 * (processes * each + elsewhere) <= allowed:
+    other_demand = max(other_relays * per_process, other_connections)
+    if database.pooled or 2 * (processes * per_process + other_demand) <= max_connections:
         return None
-    others = f", and the relays of other databases on this server about {elsewhere} more" if elsewhere else ""
+    others_text = (
+        f", and the relays of other databases on this server about {other_demand} more" if other_demand else ""
+    )
     return (
-        f"{counted(processes, 'relay')} with up to {each} connections each could take "
-        f"{processes * each} of the {allowed} that max_connections allows{others}"
+        f"{counted(processes, 'relay')} with up to {per_process} connections each could take "
+        f"{processes * per_process} of the {max_connections} that max_connections allows{others_text}"
     )
 
 
-def _users(sink: SinkSettings) -> int:
+def _pool_threads(sink: SinkSettings) -> int:
     """Return the number of a sink's threads that use the pool."""
     fetchers = 0 if sink.source is None else sink.workers
     return sink.most_workers + fetchers + bool(sink.window) + sink.awaits_consumers

@@ -132,7 +132,9 @@ def count(database: Database, filters: Filters) -> int:
 
 def named(database: Database, filters: Filters) -> list[DeadMessage]:
     """Return the dead messages that `filters` names by id or message_id, unless its other filters exclude them."""
-    return [one for page in pages(database, filters) for one in page] if filters.ids or filters.message_ids else []
+    return (
+        [message for page in pages(database, filters) for message in page] if filters.ids or filters.message_ids else []
+    )
 
 
 def pages(database: Database, filters: Filters, *, after: int = 0) -> Iterator[list[DeadMessage]]:
@@ -147,30 +149,32 @@ def pages(database: Database, filters: Filters, *, after: int = 0) -> Iterator[l
         after = page[-1].id
 
 
-def find(database: Database, message: int, *, payload: bool) -> tuple[DeadMessage, DeadDetails] | None:
+def find(database: Database, id: int, *, payload: bool) -> tuple[DeadMessage, DeadDetails] | None:
     """Return the dead message with the id `message`, or None. Its payload is read only if `payload` is true."""
-    where = {"id": message}
-    rows = database.query(statement("admin/dead/message"), where)
+    params = {"id": id}
+    rows = database.query(statement("admin/dead/message"), params)
     if not rows:
         return None
-    size, encoding = len(DeadMessage._fields), database.encoding
-    max_attempts, dedupe_key, deaths, tokens, past, priority = rows[0][size:]
-    headers = headers_at(database, statement("admin/dead/headers"), where)
-    details = DeadDetails(max_attempts, text_of(dedupe_key, encoding), deaths, tokens, past, headers, priority=priority)
-    details = details._replace(failed_attempts=failed_attempts(database, message, None, with_text=payload))
+    field_count, encoding = len(DeadMessage._fields), database.encoding
+    max_attempts, dedupe_key, deaths, tokens, past_errors, priority = rows[0][field_count:]
+    headers = headers_at(database, statement("admin/dead/headers"), params)
+    details = DeadDetails(
+        max_attempts, text_of(dedupe_key, encoding), deaths, tokens, past_errors, headers, priority=priority
+    )
+    details = details._replace(failed_attempts=failed_attempts(database, id, None, with_text=payload))
     if payload:
-        text, body = database.query(statement("admin/dead/payload"), where)[0]
+        text, body = database.query(statement("admin/dead/payload"), params)[0]
         details = details._replace(payload=text_of(text, encoding), body=body)
-    return _message(rows[0][:size], encoding), details
+    return _message(rows[0][:field_count], encoding), details
 
 
-def headers_at(database: Database, sql: LiteralString, where: dict[str, Any]) -> Mapping[str, Any] | str | None:
+def headers_at(database: Database, sql: LiteralString, params: dict[str, Any]) -> Mapping[str, Any] | str | None:
     """Run `sql` with the parameters `where`, and parse the message headers that it returns as JSON bytes.
 
     Returns None if there is no row or it has no headers, and a string with the reason if they cannot be read.
     """
     try:
-        text = next((text for (text,) in database.query(sql, where)), None)
+        text = next((text for (text,) in database.query(sql, params)), None)
         return None if text is None else headers_of(text.decode(database.encoding, errors="replace").encode())
     except DatabaseUnavailable:
         raise
@@ -192,24 +196,29 @@ def requeue(database: Database, ids: list[int], *, again: bool = False) -> Reque
         rows = conn.execute(statement("admin/dead/requeue"), {"ids": part, "again": again}, binary=True).fetchall()
         audit.record(conn, len(rows))
         return [
-            RequeuedMessage(id, sink, uuid, time_of(died), keyed, not again) for id, sink, uuid, died, keyed in rows
+            RequeuedMessage(id, sink, uuid, time_of(died_at), has_dedupe_key, not again)
+            for id, sink, uuid, died_at, has_dedupe_key in rows
         ]
 
-    moved = [one for piece in in_pieces(database, write, ids, seconds=ISOLATE_TIMEOUT_S) for one in piece]
-    rest = list(set(ids) - {one.id for one in moved})
-    stayed, duplicates = database.query(statement("admin/dead/not_requeued"), {"ids": rest})[0] if rest else (0, 0)
-    return Requeued(len(moved) + stayed, [one.id for one in moved], duplicates, stayed - duplicates, moved)
+    messages = [message for piece in in_pieces(database, write, ids, seconds=ISOLATE_TIMEOUT_S) for message in piece]
+    remaining_ids = list(set(ids) - {message.id for message in messages})
+    dead_count, duplicates = (
+        database.query(statement("admin/dead/not_requeued"), {"ids": remaining_ids})[0] if remaining_ids else (0, 0)
+    )
+    return Requeued(
+        len(messages) + dead_count, [message.id for message in messages], duplicates, dead_count - duplicates, messages
+    )
 
 
 def count_duplicates(database: Database, filters: Filters) -> int:
     """Return how many matching messages a requeue would leave dead now, because a pending message or an earlier one of
     them has their dedupe_key."""
-    duplicates, seen = 0, set[tuple[str, bytes, bytes | None]]()
+    duplicates, seen_keys = 0, set[tuple[str, bytes, bytes | None]]()
     for page in pages(database, filters):
-        ids = [one.id for one in page]
+        ids = [message.id for message in page]
         for sink, key, kind, is_taken in database.query(statement("admin/dead/dedupe_keys"), {"ids": ids}):
-            duplicates += is_taken or (sink, key, kind) in seen
-            seen |= {(sink, key, kind), (sink, key, None)}
+            duplicates += is_taken or (sink, key, kind) in seen_keys
+            seen_keys |= {(sink, key, kind), (sink, key, None)}
     return duplicates
 
 
@@ -234,7 +243,7 @@ def still_pending(database: Database, ids: list[int], sinks: list[str]) -> list[
 
 def unserved(database: Database, sinks: list[str]) -> list[tuple[str, str]]:
     """Return `(sink, text)` for each of `sinks` that no relay delivers now. The text gives the cause and remedy."""
-    return [(sink, what) for sink, what in database.query(statement("admin/dead/unserved"), {"sinks": sinks})]
+    return [(sink, reason) for sink, reason in database.query(statement("admin/dead/unserved"), {"sinks": sinks})]
 
 
 def _message(row: tuple[Any, ...], encoding: str) -> DeadMessage:

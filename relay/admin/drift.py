@@ -40,14 +40,14 @@ class Drift(BaseModel):
 
     def text(self, sinks: Collection[str] = ()) -> str:
         """Describe the differences that concern `sinks`, or all of them, with the remedy. Empty if there are none."""
-        found = [text for sink, text in self.differences if not sinks or sink is None or sink in sinks]
-        more = [f"and {len(found) - MAX_DIFFERENCES:,} more"] * (len(found) > MAX_DIFFERENCES)
-        return f"{'; '.join(found[:MAX_DIFFERENCES] + more)}. {self.remedy}" if found else ""
+        differences = [text for sink, text in self.differences if not sinks or sink is None or sink in sinks]
+        suffix = [f"and {len(differences) - MAX_DIFFERENCES:,} more"] * (len(differences) > MAX_DIFFERENCES)
+        return f"{'; '.join(differences[:MAX_DIFFERENCES] + suffix)}. {self.remedy}" if differences else ""
 
 
-def find_drift(database: Database, loaded: BaseSettings, own_relay: str | None = None) -> Drift:
+def find_drift(database: Database, loaded_settings: BaseSettings, own_relay: str | None = None) -> Drift:
     """Read the configuration again, and compare it with the database. Raises as `Database.query` does."""
-    settings, is_valid = reload_stored(loaded)
+    settings, is_valid = reload_stored(loaded_settings)
     if not settings.sinks:
         return Drift()
     try:
@@ -62,21 +62,21 @@ def find_drift(database: Database, loaded: BaseSettings, own_relay: str | None =
     lacks_sinks = any(new is None for _, new in changes.sinks)
     is_partial = not is_last and (lacks_sinks or not is_valid or bool(changes.routes and not settings.routes))
     # If another relay runs the applied configuration, that one is deployed, and this one is older or a part of it.
-    is_deployed = any(one.is_applied for relay, one in read_reports(database).items() if relay != own_relay)
-    replaced = database.query(statement("admin/apply/replaced"), {"digest": changes.digests[1]})
+    is_deployed = any(report.is_applied for relay, report in read_reports(database).items() if relay != own_relay)
+    replacements = database.query(statement("admin/apply/replaced"), {"digest": changes.digests[1]})
     # No apply has recorded a partial configuration, so it may be an earlier one too.
-    is_rollout = (bool(replaced) or is_partial) and applied_s is not None and applied_s < ROLLOUT_S
-    if replaced and is_rollout and _applies_at_start(settings):
+    is_rollout = (bool(replacements) or is_partial) and applied_s is not None and applied_s < ROLLOUT_S
+    if replacements and is_rollout and _applies_at_start(settings):
         # Such a host runs what it has applied at once. So a later start with the replaced configuration is a revert,
         # whose apply was skipped, unless another relay still has the applied one.
         ((is_rollout,),) = database.query(statement("admin/drift/started_before_apply"), {"relay": own_relay})
-    if is_rollout or (replaced and is_deployed):
+    if is_rollout or (replacements and is_deployed):
         return Drift()
-    found = list(_differences(changes, settings, may_omit=is_partial or is_deployed, is_last=is_last))
-    remedy = DEPLOY if replaced else APPLY_WHOLE if is_partial else APPLY
-    if replaced and _applies_at_start(settings):
+    differences = list(_differences(changes, settings, may_omit=is_partial or is_deployed, is_last=is_last))
+    remedy = DEPLOY if replacements else APPLY_WHOLE if is_partial else APPLY
+    if replacements and _applies_at_start(settings):
         remedy += ", without OUTBOX_RELAY_APPLY_UNLESS_REPLACED"
-    return Drift(differences=found, remedy=remedy, is_applied=is_last and not found, applied_at=applied_at)
+    return Drift(differences=differences, remedy=remedy, is_applied=is_last and not differences, applied_at=applied_at)
 
 
 def read_reports(database: Database) -> dict[str, Drift]:
@@ -93,20 +93,22 @@ def drift_problems(database: Database, settings: BaseSettings | None, sinks: Col
     try:
         ((applied_at, *_),) = database.query(statement("admin/drift/last_apply"), {"digest": b""})
         # A relay takes some seconds to notice an apply, and a deployment may run its check at once.
-        reports = {name: one for name, one in read_reports(database).items() if one.applied_at in (None, applied_at)}
-        own = find_drift(database, settings).text(sinks) if settings else ""
+        reports = {
+            name: report for name, report in read_reports(database).items() if report.applied_at in (None, applied_at)
+        }
+        local_drift = find_drift(database, settings).text(sinks) if settings else ""
     except DatabaseUnavailable:
         raise
     except RelayError as error:
         return [f"could not check for configuration drift: {error}"]
     lines = describe_reports(reports, sinks)
-    is_new = own and not any(line.endswith(own) for line in lines)
-    return [*lines, f"the configuration here is not in effect: {own}"] if is_new else lines
+    is_new = local_drift and not any(line.endswith(local_drift) for line in lines)
+    return [*lines, f"the configuration here is not in effect: {local_drift}"] if is_new else lines
 
 
 def describe_reports(reports: dict[str, Drift], sinks: Collection[str] = ()) -> list[str]:
     """Return a line for each distinct drift. It names one of the relays that report it."""
-    relays = {one.text(sinks): relay for relay, one in reports.items()}
+    relays = {report.text(sinks): relay for relay, report in reports.items()}
     return [f"the configuration of relay {relay} is not in effect: {text}" for text, relay in relays.items() if text]
 
 

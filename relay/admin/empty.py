@@ -26,7 +26,7 @@ def contents(database: Database) -> Contents:
     return Contents(*database.query(statement("admin/empty/contents"))[0])
 
 
-def empty(database: Database, found: Contents, on_notice: NoticeCallback) -> None:
+def empty(database: Database, counts: Contents, on_notice: NoticeCallback) -> None:
     """Delete all messages, and write the number in `found` to the audit log. Raises as `contents` does."""
 
     def work() -> None:
@@ -36,7 +36,7 @@ def empty(database: Database, found: Contents, on_notice: NoticeCallback) -> Non
             conn.execute(statement("database/migrate/end_autovacuum"))
             conn.execute(statement("admin/empty/truncate"))
             conn.execute(statement("admin/empty/renew_ledger"))
-            audit.record(conn, found.pending + found.dead + found.history)
+            audit.record(conn, counts.pending + counts.dead + counts.history)
 
     retry_for_locks(work, database, on_notice)
 

@@ -23,7 +23,7 @@ from psycopg import Connection
 from psycopg.errors import DeadlockDetected
 
 from relay.admin import audit, erase_search
-from relay.admin.erase_search import UNDELIVERED, Found, Place, Progress, Selection, Step
+from relay.admin.erase_search import UNDELIVERED, MessageGroup, Place, Progress, Selection, Step
 from relay.admin.stored_payloads import StoredPayloads
 from relay.basics.statements import statement
 from relay.claims.ctid import Ctids
@@ -73,18 +73,18 @@ def erase(
         # First, because after an interruption nothing would lead from the selection to an object without a label.
         payloads.note(erase_search.find(database, selection, on_progress))
         payloads.delete(everywhere=False)
-    after = 0
+    after_batch = 0
     while True:
         # A selected message in a batch up to this number is pending in the next snapshot, or its batch has committed.
-        ((drawn, _),) = database.query(statement("admin/erase/begin"))
+        ((last_drawn_id, _),) = database.query(statement("admin/erase/begin"))
         with on_progress("erased", None) as advance:
             _erase_all(database, selection, UNDELIVERED, result, wait=wait, advance=advance)
-        before = result.erased.total()
-        for step in erase_search.history_steps(database, selection, on_progress, after):
+        erased_before = result.erased.total()
+        for step in erase_search.history_steps(database, selection, on_progress, after_batch):
             _erase_all(database, selection, step, result, wait=wait)
-        if result.remaining or result.erased.total() == before:
+        if result.remaining or result.erased.total() == erased_before:
             break
-        after = drawn
+        after_batch = last_drawn_id
     if payloads is not None:
         payloads.delete(everywhere=True)
     for sink, key_hash in erase_search.stuck_keys(database, selection):
@@ -100,7 +100,7 @@ def _erase_all(
     result: Erasure,
     *,
     wait: float,
-    advance: Callable[[int], None] = lambda more: None,
+    advance: Callable[[int], None] = lambda count: None,
 ) -> None:
     """Search and erase until a search finds nothing, or nothing could be erased for `wait` seconds."""
     give_up_at = time.monotonic() + wait
@@ -108,71 +108,75 @@ def _erase_all(
         if step == UNDELIVERED:
             database.query(statement("admin/erase/await_replays"))
         groups = erase_search.find_in_step(database, selection, step)
-        before = result.erased.total()
+        erased_before = result.erased.total()
         if result.payloads is not None:
             result.payloads.note(groups)
-        for found in groups:
-            for ids, addresses in _batches(found):
-                erased = _erase_batch(database, found, {"sink": found.sink, "ids": ids, "addresses": addresses}, result)
-                result.erased += Counter({(found.sink, found.place): erased})
-                advance(erased)
-        if result.erased.total() > before:
+        for group in groups:
+            for ids, addresses in _batches(group):
+                erased_count = _erase_batch(
+                    database, group, {"sink": group.sink, "ids": ids, "addresses": addresses}, result
+                )
+                result.erased += Counter({(group.sink, group.place): erased_count})
+                advance(erased_count)
+        if result.erased.total() > erased_before:
             give_up_at = time.monotonic() + wait
         elif groups and time.monotonic() < give_up_at:
             time.sleep(POLL_INTERVAL_S)
         else:
-            result.remaining += sum(found.messages for found in groups)
+            result.remaining += sum(group.messages for group in groups)
             return
 
 
-def _batches(found: Found) -> Iterator[tuple[list[int], list[str | None]]]:
+def _batches(group: MessageGroup) -> Iterator[tuple[list[int], list[str | None]]]:
     """Yield the ids and addresses for each transaction. Each history row is in one of them, and is rewritten once."""
-    if found.place != "history":
-        for start in range(0, len(found.ids), BATCH_MESSAGES):
-            yield found.ids[start : start + BATCH_MESSAGES], found.addresses[start : start + BATCH_MESSAGES]
+    if group.place != "history":
+        for start in range(0, len(group.ids), BATCH_MESSAGES):
+            yield group.ids[start : start + BATCH_MESSAGES], group.addresses[start : start + BATCH_MESSAGES]
         return
-    pairs = sorted(zip(found.addresses, found.ids, strict=True))
+    pairs = sorted(zip(group.addresses, group.ids, strict=True))
     rows = (list(row) for _, row in groupby(pairs, lambda pair: pair[0]))
     while batch := [pair for row in islice(rows, BATCH_ROWS) for pair in row]:
         yield [id for _, id in batch], [address for address, _ in batch]
 
 
-def _erase_batch(database: Database, found: Found, batch: dict[str, Any], result: Erasure) -> int:
+def _erase_batch(database: Database, group: MessageGroup, batch: dict[str, Any], result: Erasure) -> int:
     """Erase one batch, and return its number of messages. After a deadlock that is 0, and the next search finds it."""
     try:
         with database.transaction() as conn:
-            if found.place == "history":
-                erased = sum(
+            if group.place == "history":
+                erased_count = sum(
                     count for (count,) in conn.execute(statement("admin/erase/lock_batches"), batch, prepare=False)
                 )
                 conn.execute(statement("admin/erase/delete_batches"), batch, prepare=False)
                 conn.execute(statement("admin/erase/rewrite_batches"), batch, prepare=False)
             else:
-                erased = _erase_undelivered(conn, found, batch, result)
-            audit.record(conn, erased)
+                erased_count = _erase_undelivered(conn, group, batch, result)
+            audit.record(conn, erased_count)
     except RelayError as error:
         if not isinstance(error.__cause__, DeadlockDetected):
             raise
         return 0
-    return int(erased)
+    return int(erased_count)
 
 
-def _erase_undelivered(conn: Connection[Any], found: Found, batch: dict[str, Any], result: Erasure) -> int:
-    if found.place == "dead":
-        gone = conn.execute(statement("admin/erase/delete_dead"), batch).fetchall()
+def _erase_undelivered(conn: Connection[Any], group: MessageGroup, batch: dict[str, Any], result: Erasure) -> int:
+    if group.place == "dead":
+        deleted_rows = conn.execute(statement("admin/erase/delete_dead"), batch).fetchall()
     else:
-        locked = dict(conn.execute(statement("admin/erase/lock_pending"), batch, binary=True).fetchall())
-        asked = {"ctids": Ctids(locked), "wait": True}
-        free = Ctids(ctid for (ctid,) in conn.execute(statement("admin/messages/unclaimed"), asked, binary=True))
-        result.claimed.update(locked[ctid] for ctid in locked.keys() - set(free))
-        conn.execute(statement("admin/messages/withdraw"), {"ctids": free})
-        gone = conn.execute(statement("admin/erase/delete_pending"), {"ctids": free}).fetchall()
-    if gone:
-        ids, hashes, errors, adoptions = map(list, zip(*gone, strict=True))
+        ids_by_ctid = dict(conn.execute(statement("admin/erase/lock_pending"), batch, binary=True).fetchall())
+        params = {"ctids": Ctids(ids_by_ctid), "wait": True}
+        unclaimed_ctids = Ctids(
+            ctid for (ctid,) in conn.execute(statement("admin/messages/unclaimed"), params, binary=True)
+        )
+        result.claimed.update(ids_by_ctid[ctid] for ctid in ids_by_ctid.keys() - set(unclaimed_ctids))
+        conn.execute(statement("admin/messages/withdraw"), {"ctids": unclaimed_ctids})
+        deleted_rows = conn.execute(statement("admin/erase/delete_pending"), {"ctids": unclaimed_ctids}).fetchall()
+    if deleted_rows:
+        ids, hashes, errors, adoptions = map(list, zip(*deleted_rows, strict=True))
         if any(adoptions):
             conn.execute(statement("admin/erase/record_withdrawn"), {"ids": ids, "adoptions": adoptions})
-        _clean_keys(conn, found.sink, hashes, errors, result)
-    return len(gone)
+        _clean_keys(conn, group.sink, hashes, errors, result)
+    return len(deleted_rows)
 
 
 def _clean_keys(conn: Connection[Any], sink: str, hashes: list[int], errors: list[str], result: Erasure) -> int:
@@ -185,8 +189,10 @@ def _clean_keys(conn: Connection[Any], sink: str, hashes: list[int], errors: lis
     if not is_blocked:
         return 0
     conn.execute(statement("admin/erase/scrub_keys"), keys)
-    deleted = {key_hash for (key_hash,) in conn.execute(statement("admin/erase/delete_keys"), keys, prepare=False)}
-    blocked = {(sink, key_hash) for key_hash, blocks in is_blocked.items() if blocks}
-    result.unblocked |= {key for key in blocked if key[1] in deleted}
-    result.blocked = (result.blocked | blocked) - result.unblocked
-    return len(deleted)
+    deleted_hashes = {
+        key_hash for (key_hash,) in conn.execute(statement("admin/erase/delete_keys"), keys, prepare=False)
+    }
+    blocked_keys = {(sink, key_hash) for key_hash, blocks in is_blocked.items() if blocks}
+    result.unblocked |= {key for key in blocked_keys if key[1] in deleted_hashes}
+    result.blocked = (result.blocked | blocked_keys) - result.unblocked
+    return len(deleted_hashes)

@@ -56,7 +56,7 @@ class Selection:
     began: str = "-infinity"
 
 
-class Found(NamedTuple):
+class MessageGroup(NamedTuple):
     """The selected messages of one sink in one place."""
 
     place: Place
@@ -69,12 +69,12 @@ class Found(NamedTuple):
     message_ids: list[UUID]
 
 
-def silent(what: str, total: int | None) -> AbstractContextManager[Callable[[int], None]]:
-    return nullcontext(lambda more: None)
+def silent(label: str, total: int | None) -> AbstractContextManager[Callable[[int], None]]:
+    return nullcontext(lambda count: None)
 
 
 def select(
-    database: Database, wanted: Selection, ids: list[int] | None = None, on_progress: Progress = silent
+    database: Database, selection: Selection, ids: list[int] | None = None, on_progress: Progress = silent
 ) -> Selection:
     """Return `wanted` without messages that are written from now on.
 
@@ -85,19 +85,22 @@ def select(
     Raises:
         ValueError: there is no message, key or header to select by, so everything would match.
     """
-    if ids is None and wanted.message_ids is None and wanted.key is None and wanted.header is None:
+    if ids is None and selection.message_ids is None and selection.key is None and selection.header is None:
         raise ValueError("expected a message, a key or a header to select by, got none")
     ((last, began),) = database.query(statement("admin/erase/begin"))
-    named = {"ids": ids or [], "jids": jids.prefixes(wanted.message_ids)}
-    if ids is not None or named["jids"]:
-        rows = _query(database, "undelivered_ids", **named)
+    params = {"ids": ids or [], "jids": jids.prefixes(selection.message_ids)}
+    if ids is not None or params["jids"]:
+        rows = _query(database, "undelivered_ids", **params)
         for step in history_steps(database, Selection(), on_progress):
-            rows += _query(database, "delivered_ids", **named, **step._asdict())
-        wanted = replace(wanted, message_ids=[*(wanted.message_ids or ()), *dict.fromkeys(one for (one,) in rows)])
-    return replace(wanted, last=last, began=began)
+            rows += _query(database, "delivered_ids", **params, **step._asdict())
+        selection = replace(
+            selection,
+            message_ids=[*(selection.message_ids or ()), *dict.fromkeys(message_id for (message_id,) in rows)],
+        )
+    return replace(selection, last=last, began=began)
 
 
-def find(database: Database, selection: Selection, on_progress: Progress = silent) -> list[Found]:
+def find(database: Database, selection: Selection, on_progress: Progress = silent) -> list[MessageGroup]:
     """Return the selected messages in groups, each of one sink and place. `selection` is a result of `select`. A
     message that is delivered meanwhile may be in two groups.
     """
@@ -107,7 +110,7 @@ def find(database: Database, selection: Selection, on_progress: Progress = silen
     return groups
 
 
-def named_alone(selection: Selection) -> list[UUID]:
+def unconditional_ids(selection: Selection) -> list[UUID]:
     """Return the message_ids that are selected even if the database has forgotten them: those without conditions."""
     return list(selection.message_ids or ()) if (selection.key, selection.header, selection.kind) == (None,) * 3 else []
 
@@ -142,21 +145,24 @@ def _query(database: Database, name: str, **params: Any) -> list[tuple[Any, ...]
         return conn.execute(statement(f"admin/erase/{name}"), params, binary=True, prepare=False).fetchall()
 
 
-def find_in_step(database: Database, selection: Selection, step: Step) -> list[Found]:
-    return [Found(*row) for row in _query(database, "find", **asdict(selection), **step._asdict(), most=PAGE_MESSAGES)]
+def find_in_step(database: Database, selection: Selection, step: Step) -> list[MessageGroup]:
+    return [
+        MessageGroup(*row)
+        for row in _query(database, "find", **asdict(selection), **step._asdict(), most=PAGE_MESSAGES)
+    ]
 
 
 def history_steps(database: Database, selection: Selection, on_progress: Progress, after: int = 0) -> Iterator[Step]:
     """Yield the steps through the batches behind `after` that exist now, oldest first."""
-    ((upto,),) = _query(database, "last_batch", sink=selection.sink)
-    asked = {**asdict(selection), "upto": upto, "bytes": STEP_BYTES, "batches": STEP_ROWS}
-    first, percent = None, 0
+    ((last_batch,),) = _query(database, "last_batch", sink=selection.sink)
+    params = {**asdict(selection), "upto": last_batch, "bytes": STEP_BYTES, "batches": STEP_ROWS}
+    first_batch, percent = None, 0
     with on_progress("percent of the history searched", 100) as advance:
-        while after < upto:
-            ((lowest, after),) = _query(database, "next_batches", **asked, after=after)
+        while after < last_batch:
+            ((lowest, after),) = _query(database, "next_batches", **params, after=after)
             if lowest is None:
                 return
             yield Step(lowest, after)
-            first = first or lowest
-            before, percent = percent, 100 * (after - first + 1) // (upto - first + 1)
-            advance(percent - before)
+            first_batch = first_batch or lowest
+            previous_percent, percent = percent, 100 * (after - first_batch + 1) // (last_batch - first_batch + 1)
+            advance(percent - previous_percent)

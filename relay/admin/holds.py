@@ -66,18 +66,18 @@ def park(database: Database, hold: int, filters: Filters) -> Iterator[int]:
 
     `filters` is the result of `due`.
     """
-    parking = Operation(partial(park_on_hold, hold=hold), audited=False)
+    operation = Operation(partial(park_on_hold, hold=hold), audited=False)
     # The second pass finds messages that were claimed during the first. It also visits the dead index entries that the
     # first pass left, so PostgreSQL marks them and claims can skip them.
     for _ in range(2):
-        yield from (results["changed"] for results in messages.change(database, filters, parking))
+        yield from (results["changed"] for results in messages.change(database, filters, operation))
 
 
 def listed(database: Database) -> list[ActiveHold]:
     """Return the holds that are in force, oldest first."""
     return [
-        ActiveHold._make([*facts, time_of(since), None if until is None else time_of(until), waiting])
-        for *facts, since, until, waiting in database.query(statement("admin/holds/list"))
+        ActiveHold._make([*columns, time_of(since), None if until is None else time_of(until), waiting])
+        for *columns, since, until, waiting in database.query(statement("admin/holds/list"))
     ]
 
 
@@ -86,8 +86,8 @@ def end(database: Database, ids: list[int] | None) -> list[int]:
 
     If this is interrupted, relays release the rest.
     """
-    ended = [hold for (hold,) in audit.change(database, statement("admin/holds/end"), {"ids": ids})]
-    for hold in ended:
+    ended_ids = [hold for (hold,) in audit.change(database, statement("admin/holds/end"), {"ids": ids})]
+    for hold in ended_ids:
         while release_hold(database, hold):
             pass
-    return sorted(ended)
+    return sorted(ended_ids)

@@ -22,8 +22,8 @@ class Jid(UUID):
 
 def parse(text: str) -> Jid | None:
     """Read a jid, also as Sidekiq's log shows it (`jid=…`, `JID-…`). Returns None for any other text."""
-    found = re.fullmatch(r"(?:jid[-=:] ?)?([0-9a-f]{24})", text, re.IGNORECASE | re.ASCII)
-    return Jid(found[1] + "0" * 8) if found else None
+    match = re.fullmatch(r"(?:jid[-=:] ?)?([0-9a-f]{24})", text, re.IGNORECASE | re.ASCII)
+    return Jid(match[1] + "0" * 8) if match else None
 
 
 def prefix(message_id: UUID) -> bytes:
@@ -33,7 +33,7 @@ def prefix(message_id: UUID) -> bytes:
 
 def prefixes(ids: Sequence[UUID] | None) -> list[bytes]:
     """Return the `prefix` of each jid in `ids`."""
-    return [prefix(one) for one in ids or () if isinstance(one, Jid)]
+    return [prefix(id) for id in ids or () if isinstance(id, Jid)]
 
 
 def to_message_ids(
@@ -49,9 +49,12 @@ def to_message_ids(
     """
     if ids is None or not (jids := prefixes(ids)):
         return ids
-    found = [one for (one,) in database.query(statement(f"admin/jids/{search_in}"), {"jids": jids, "since": since})]
+    message_ids = [id for (id,) in database.query(statement(f"admin/jids/{search_in}"), {"jids": jids, "since": since})]
     return [
-        resolved
-        for one in ids
-        for resolved in [each for each in found if isinstance(one, Jid) and prefix(each) == prefix(one)] or [one]
+        resolved_id
+        for id in ids
+        for resolved_id in [
+            message_id for message_id in message_ids if isinstance(id, Jid) and prefix(message_id) == prefix(id)
+        ]
+        or [id]
     ]

@@ -63,7 +63,7 @@ KINDS: Final = (RUNS_TWICE, QUEUE_MISSING, KEY_UNORDERED, NOT_RUN, OPTION_IGNORE
 
 OUTBOX_OPTIONS: Final = ("priority", "expires_at", "dedupe_key")
 """The options that end when a message reaches a broker."""
-MOST_NAMED: Final = 5
+MAX_LISTED_KINDS: Final = 5
 """The most kinds that one finding lists."""
 
 
@@ -75,7 +75,7 @@ def examine_jobs(settings: BaseSettings, *, with_project: bool = True) -> list[F
     """
     paths = JobPaths(settings.sources)
     try:
-        return list(dict.fromkeys(_Examination(paths, with_project).findings())) if paths.local else []
+        return list(dict.fromkeys(_JobChecker(paths, with_project).findings())) if paths.local else []
     except Exception as error:  # noqa: BLE001 - no source, and no finder of modules, may keep a relay from starting
         return [NOT_CHECKED.found(f"the source of the jobs could not be read ({type(error).__name__})")]
 
@@ -85,34 +85,34 @@ def describe(finding: Finding) -> str:
     return f"{finding.what}. {finding.kind.fix} ({finding.kind.code})"
 
 
-class _Examination:
+class _JobChecker:
     """The checks of one configuration."""
 
     def __init__(self, paths: JobPaths, with_project: bool) -> None:
         reader = SourceReader()
-        self._paths, self._local = paths, paths.local
-        self._sources = {name: reader.sink(one.options) for name, one in paths.local.items()}
+        self._paths, self._local_sinks = paths, paths.local
+        self._sources = {name: reader.sink(sink.options) for name, sink in paths.local.items()}
         self._jobs = {job.function: job for source in self._sources.values() for job in source.jobs.values()}
-        listed = {module for one in paths.local.values() for module in one.options.jobs}
-        self._project = read_project(reader, listed) if with_project and listed else Project()
-        for name in (name for one in paths.local.values() for name in one.options.handlers.values()):
+        modules = {module for sink in paths.local.values() for module in sink.options.jobs}
+        self._project = read_project(reader, modules) if with_project and modules else Project()
+        for name in (name for sink in paths.local.values() for name in sink.options.handlers.values()):
             self._jobs |= {job.function: job for job in reader.named(name)}
         self._reader = reader
         # A running relay ignores routes, so its own file needs none.
         self._needs_routes = with_project or bool(paths.routes)
 
     def findings(self) -> Iterator[Finding]:
-        yield from self._twice()
+        yield from self._check_duplicate_runs()
         for job in (self._jobs | {job.function: job for job in self._project.jobs}).values():
-            yield from self._job(job)
-        for name, sink in self._local.items():
+            yield from self._check_job(job)
+        for name, sink in self._local_sinks.items():
             if self._needs_routes and sink.options.handlers and not (self._paths.routes or sink.options.consume):
                 yield NOT_RUN.found(f'no route leads to the handlers of sink "{name}"')
-            yield from (OPTION_IGNORED.found(f'sink "{name}": {what}') for what in _ignored_keys(sink))
+            yield from (OPTION_IGNORED.found(f'sink "{name}": {problem}') for problem in _ignored_keys(sink))
 
     def _functions(self, sink: str, kind: str) -> set[str]:
         """Return what a sink runs for a kind: one function, or else the modules whose source may hide it."""
-        handlers, source = self._local[sink].options.handlers, self._sources[sink]
+        handlers, source = self._local_sinks[sink].options.handlers, self._sources[sink]
         if kind not in handlers and kind in source.jobs:
             return {source.jobs[kind].function}
         name = handlers.get(kind) or next((name for pattern, name in handlers.items() if matches(pattern, kind)), None)
@@ -122,47 +122,54 @@ class _Examination:
 
     # One function, twice.
 
-    def _twice(self) -> Iterator[Finding]:
-        found: dict[tuple[Path, Path], dict[str, str]] = {}
+    def _check_duplicate_runs(self) -> Iterator[Finding]:
+        duplicates: dict[tuple[Path, Path], dict[str, str]] = {}
         for kind in self._sample_kinds():
-            for one, other in combinations(self._paths.of(kind), 2):
-                meant = (*self._local[one.sink].options.runs_twice, *self._local[other.sink].options.runs_twice)
-                if self._paths.are_both_taken(one, other, kind) and not any(matches(it, kind) for it in meant):
-                    for function in sorted(self._functions(one.sink, kind) & self._functions(other.sink, kind)):
-                        found.setdefault((one, other), {}).setdefault(function, kind)
-        for (one, other), kinds in found.items():
-            functions = _some(f'{function} (kind "{kind}")' for function, kind in kinds.items())
-            yield RUNS_TWICE.found(f"one message runs {functions} twice: in {one}, and in {other}")
+            for path, other_path in combinations(self._paths.of(kind), 2):
+                allowed_kinds = (
+                    *self._local_sinks[path.sink].options.runs_twice,
+                    *self._local_sinks[other_path.sink].options.runs_twice,
+                )
+                if self._paths.are_both_taken(path, other_path, kind) and not any(
+                    matches(pattern, kind) for pattern in allowed_kinds
+                ):
+                    for function in sorted(self._functions(path.sink, kind) & self._functions(other_path.sink, kind)):
+                        duplicates.setdefault((path, other_path), {}).setdefault(function, kind)
+        for (path, other_path), kinds in duplicates.items():
+            functions = _abbreviate(f'{function} (kind "{kind}")' for function, kind in kinds.items())
+            yield RUNS_TWICE.found(f"one message runs {functions} twice: in {path}, and in {other_path}")
 
     def _sample_kinds(self) -> list[str]:
         """Return the known kinds and patterns, and for two patterns that overlap a text that both match."""
         names = [*(job.kind for job in self._jobs.values()), *(route.kind for route in self._paths.routes)]
-        for _, options in self._local.values():
+        for _, options in self._local_sinks.values():
             names += [*options.handlers, *(options.consume.kinds if options.consume else ())]
         patterns = sorted({name for name in names if "*" in name})
-        merged = [(one.replace("*", other, 1), other) for one, other in permutations(patterns, 2)]
-        return list(dict.fromkeys([*names, *(name for name, other in merged if matches(other, name))]))
+        merged_patterns = [(outer.replace("*", inner, 1), inner) for outer, inner in permutations(patterns, 2)]
+        return list(dict.fromkeys([*names, *(name for name, inner in merged_patterns if matches(inner, name))]))
 
     # One job.
 
-    def _job(self, job: SourceJob) -> Iterator[Finding]:
-        named = job.queue or job.declared.get("sink")
-        if named is UNKNOWN:
+    def _check_job(self, job: SourceJob) -> Iterator[Finding]:
+        explicit_sink = job.queue or job.declared.get("sink")
+        if explicit_sink is UNKNOWN:
             return
         paths = [path for path in self._paths.of(job.kind) if path.route or self._may_run(path.sink, job)]
-        sinks = str(named).split(",") if named else list(dict.fromkeys(path.sink for path in paths))
-        if job.queue and job.queue not in self._local:
+        sinks = str(explicit_sink).split(",") if explicit_sink else list(dict.fromkeys(path.sink for path in paths))
+        if job.queue and job.queue not in self._local_sinks:
             if job.function in self._jobs and self._paths.type_of(sinks[0]) != "local":
-                what = f'{job.function} has queue="{job.queue}", which is no local sink'
-                yield QUEUE_MISSING.found(f"{what} ({nearest(sinks[0], self._local)})")
+                problem = f'{job.function} has queue="{job.queue}", which is no local sink'
+                yield QUEUE_MISSING.found(f"{problem} ({nearest(sinks[0], self._local_sinks)})")
             elif job.function not in self._jobs:
                 yield NOT_RUN.found(f"no local sink lists the module of {job.function}")
             return
         if not sinks and self._is_unrouted(job):
             yield NOT_RUN.found(f'no route takes the kind "{job.kind}" of {job.function}')
-        for sink in filter(self._local.__contains__, sinks):
+        for sink in filter(self._local_sinks.__contains__, sinks):
             if self._may_run(sink, job):
-                yield from self._options(job, sink, is_consumed=not named and all(path.broker for path in paths))
+                yield from self._check_options(
+                    job, sink, is_consumed=not explicit_sink and all(path.broker for path in paths)
+                )
             elif job.queue:
                 yield QUEUE_MISSING.found(f'{job.function} has queue="{sink}", but that sink does not list its module')
             elif not (functions := self._functions(sink, job.kind)) and not self._is_mapped(job):
@@ -171,27 +178,29 @@ class _Examination:
                 yield NOT_RUN.found(f'in sink "{sink}", the handler {min(functions)} replaces {job.function}')
 
     def _may_run(self, sink: str, job: SourceJob) -> bool:
-        options, source = self._local[sink].options, self._sources[sink]
+        options, source = self._local_sinks[sink].options, self._sources[sink]
         if job.function in options.handlers.values() or job.function in self._functions(sink, job.kind):
             return True
         return bool(source.opaque) and job.kind not in {*source.jobs, *options.handlers}
 
     def _is_mapped(self, job: SourceJob) -> bool:
         """Return whether `handlers` names a job, which then need not get its own kind."""
-        return any(job.function in one.options.handlers.values() for one in self._local.values())
+        return any(job.function in sink.options.handlers.values() for sink in self._local_sinks.values())
 
     def _is_unrouted(self, job: SourceJob) -> bool:
         is_listed = job.function in self._jobs and not self._is_mapped(job)
-        return is_listed and self._needs_routes and not any(matches(one.kind, job.kind) for one in self._paths.routes)
+        return (
+            is_listed and self._needs_routes and not any(matches(route.kind, job.kind) for route in self._paths.routes)
+        )
 
-    def _options(self, job: SourceJob, sink: str, *, is_consumed: bool) -> Iterator[Finding]:
-        keys, name = self._local[sink].keys, job.function.partition(":")[2]
-        options = {*job.declared, *(option for used, option in self._project.used_options if used == name)}
+    def _check_options(self, job: SourceJob, sink: str, *, is_consumed: bool) -> Iterator[Finding]:
+        keys, name = self._local_sinks[sink].keys, job.function.partition(":")[2]
+        options = {*job.declared, *(option for job_name, option in self._project.used_options if job_name == name)}
         if "key" in options and keys.order != "key" and "{key" not in (keys.fair_by or ""):
             yield KEY_UNORDERED.found(f'{job.function} has a key, but sink "{sink}" is not ordered')
-        if is_consumed and (ended := [option for option in OUTBOX_OPTIONS if option in options]):
-            what = f"{job.function} runs from a broker, which ignores its {' and '.join(ended)}"
-            yield OPTION_IGNORED.found(f"{what}: a queue keeps the job in the outbox")
+        if is_consumed and (ignored_options := [option for option in OUTBOX_OPTIONS if option in options]):
+            problem = f"{job.function} runs from a broker, which ignores its {' and '.join(ignored_options)}"
+            yield OPTION_IGNORED.found(f"{problem}: a queue keeps the job in the outbox")
 
 
 def _ignored_keys(sink: Local) -> Iterator[str]:
@@ -202,7 +211,7 @@ def _ignored_keys(sink: Local) -> Iterator[str]:
         yield f"batch_messages lets only {keys.batch_messages} jobs run at a time, whatever concurrency says"
 
 
-def _some(names: Iterable[str]) -> str:
-    listed = list(names)
-    more = f" and {len(listed) - MOST_NAMED} more" if len(listed) > MOST_NAMED else ""
-    return ", ".join(listed[:MOST_NAMED]) + more
+def _abbreviate(names: Iterable[str]) -> str:
+    all_names = list(names)
+    suffix = f" and {len(all_names) - MAX_LISTED_KINDS} more" if len(all_names) > MAX_LISTED_KINDS else ""
+    return ", ".join(all_names[:MAX_LISTED_KINDS]) + suffix

@@ -47,9 +47,9 @@ def stuck_keys(database: Database, *, sink: str | None, everything: bool) -> Ite
     Args:
         everything: also yield the keys that only wait for their next attempt.
     """
-    after: dict[str, Any] = {"after_sink": "", "after_hash": -(2**63), "after_digest": b""}
+    cursor: dict[str, Any] = {"after_sink": "", "after_hash": -(2**63), "after_digest": b""}
     while True:
-        params = {**after, "sink": sink, "everything": everything, "keys": PAGE_KEYS}
+        params = {**cursor, "sink": sink, "everything": everything, "keys": PAGE_KEYS}
         page = database.query(statement("admin/keys/list"), params)
         for name, key, _, _, upto, retry_at, reason, since, waiting, waits_for in page:
             retry = None if retry_at is None else time_of(retry_at)
@@ -57,7 +57,7 @@ def stuck_keys(database: Database, *, sink: str | None, everything: bool) -> Ite
             yield WaitingKey(name, text, upto, retry, reason, time_of(since), waiting, waits_for)
         if len(page) < PAGE_KEYS:
             return
-        after = dict(zip(after, (page[-1][0], *page[-1][2:4]), strict=True))
+        cursor = dict(zip(cursor, (page[-1][0], *page[-1][2:4]), strict=True))
 
 
 def release(

@@ -24,22 +24,26 @@ TIMEOUT_S = 3.0
 
 def read_lags(database: Database, settings: BaseSettings, sinks: Collection[str]) -> dict[str, SourceStats]:
     """Return the backlog of each of `sinks` that consumes a broker, according to `settings` or to the relays."""
-    stored = read_stats(database)
+    stored_stats = read_stats(database)
     # This command's configuration is newer than the stats of relays that have ended.
-    configured = settings.sources.at("sinks") or ()
-    earlier = {
-        name: one for name, one in (stored.snapshot.sources() if stored else {}).items() if name not in configured
+    configured_sinks = settings.sources.at("sinks") or ()
+    previous_stats = {
+        name: stats
+        for name, stats in (stored_stats.snapshot.sources() if stored_stats else {}).items()
+        if name not in configured_sinks
     }
-    reported = from_reports(database.query(statement("delivery/consuming/reports")), earlier)
-    lags = {name: one for name, one in reported.items() if name in sinks}
-    for one in lags.values():
-        one.reason = one.reason and f"{one.reason}; to ask the broker, name the relays' configuration with --config"
-    for name, own in _ask_brokers(settings, sinks).items():
-        theirs = lags.get(name)
-        if theirs is None or theirs.lag is None or own.lag is not None:
-            lags[name] = own
-        if theirs is not None and own.oldest_seconds is None:
-            own.oldest_seconds = theirs.oldest_seconds
+    reports = from_reports(database.query(statement("delivery/consuming/reports")), previous_stats)
+    lags = {name: stats for name, stats in reports.items() if name in sinks}
+    for stats in lags.values():
+        stats.reason = (
+            stats.reason and f"{stats.reason}; to ask the broker, name the relays' configuration with --config"
+        )
+    for name, measured_stats in _measure_lags(settings, sinks).items():
+        reported_stats = lags.get(name)
+        if reported_stats is None or reported_stats.lag is None or measured_stats.lag is not None:
+            lags[name] = measured_stats
+        if reported_stats is not None and measured_stats.oldest_seconds is None:
+            measured_stats.oldest_seconds = reported_stats.oldest_seconds
     add_losses(database, lags)
     return dict(sorted(lags.items()))
 
@@ -47,23 +51,23 @@ def read_lags(database: Database, settings: BaseSettings, sinks: Collection[str]
 def lag_problems(status: Status, lags: Mapping[str, SourceStats], *, max_age: float) -> Iterator[str]:
     """Yield a line for each problem of these backlogs that needs an operator. `max_age` is in seconds."""
     for sink in status.sinks:
-        if (one := lags.get(sink.name)) is None:
+        if (stats := lags.get(sink.name)) is None:
             continue
-        name, broker = f'sink "{sink.name}"', f'the broker of sink "{one.source}"'
-        if one.lost:
+        name, broker = f'sink "{sink.name}"', f'the broker of sink "{stats.source}"'
+        if stats.lost:
             remedy = "relay docs operations/troubleshooting.md#relaysourcelostmessages"
-            yield f"{name}, messages that {broker} has deleted before they ran: {one.lost:,}: {remedy}"
-        if warning := one.retention_warning(sink.paused_seconds):
+            yield f"{name}, messages that {broker} has deleted before they ran: {stats.lost:,}: {remedy}"
+        if warning := stats.retention_warning(sink.paused_seconds):
             yield f"{name}: {warning}"
         if sink.paused is not None:
             continue
-        if one.lag is None:
-            yield f"{name} has an unknown lag: {one.reason}"
-        elif one.lag and not status.relays:
-            yield f"{name}: no relay runs; messages in {broker}: {one.lag:,}; start one: relay run"
-        if (one.oldest_seconds or 0.0) > max_age:
-            about = "about " * one.is_age_estimated
-            yield f"{name} has a message that waits in {broker} for {about}{one.oldest_seconds:,.0f} seconds"
+        if stats.lag is None:
+            yield f"{name} has an unknown lag: {stats.reason}"
+        elif stats.lag and not status.relays:
+            yield f"{name}: no relay runs; messages in {broker}: {stats.lag:,}; start one: relay run"
+        if (stats.oldest_seconds or 0.0) > max_age:
+            about = "about " * stats.is_age_estimated
+            yield f"{name} has a message that waits in {broker} for {about}{stats.oldest_seconds:,.0f} seconds"
 
 
 def ask_concurrently(ask: Callable[[str], None], sinks: Iterable[str], timeout_s: float) -> None:
@@ -77,24 +81,24 @@ def ask_concurrently(ask: Callable[[str], None], sinks: Iterable[str], timeout_s
         thread.join(deadline - time.monotonic())
 
 
-def _ask_brokers(settings: BaseSettings, sinks: Collection[str]) -> dict[str, SourceStats]:
-    lags, loaded = {}, {}
+def _measure_lags(settings: BaseSettings, sinks: Collection[str]) -> dict[str, SourceStats]:
+    lags, loaded_sinks = {}, {}
     for name in sinks:
         if (source := source_name(settings.sources, name)) is None:
             continue
         try:
-            sink = loaded[name] = reload_sink(settings, name)
+            sink = loaded_sinks[name] = reload_sink(settings, name)
         except ConfigError as error:
             reason = f"this command cannot load the sink: {error.problems[0]}"
             lags[name] = SourceStats(source=source, group=None, reason=reason)
             continue
         reason = f"the broker did not answer within {TIMEOUT_S:g} s"
         lags[name] = SourceStats(source=source, group=sink.subscription.group, reason=reason)
-    ask_concurrently(lambda name: _ask(loaded[name], lags), loaded, TIMEOUT_S)
+    ask_concurrently(lambda name: _measure_lag(loaded_sinks[name], lags), loaded_sinks, TIMEOUT_S)
     return dict(lags)
 
 
-def _ask(sink: SinkSettings, lags: dict[str, SourceStats]) -> None:
+def _measure_lag(sink: SinkSettings, lags: dict[str, SourceStats]) -> None:
     try:
         with closing(open_source(sink)) as source:
             lags[sink.name] = lags[sink.name].model_copy(update={**fields_of(source.measure()), "reason": None})

@@ -35,7 +35,7 @@ PAGE_MESSAGES = 100_000
 
 It is large because each search scans all scheduled and parked messages.
 """
-GROWTH = 10
+PAGE_GROWTH_FACTOR = 10
 """The factor by which each page of search results is larger than the one before, up to `PAGE_MESSAGES`.
 
 Early pages are small, as relays send those messages next.
@@ -188,17 +188,17 @@ def find(database: Database, filters: Filters, *, payload: bool) -> Iterator[dic
     names = ("priority", "max_attempts", "on_duplicate", "deaths", "prior_tokens", "past_errors", "waits_for")
     for page in _pages(database, filters, 0, BATCH_MESSAGES):
         for message in _describe(database, page):
-            where = {"id": message.id, "ctids": Ctids([page[message.id]])}
-            facts = message._asdict()
-            for row in database.query(statement("admin/messages/details"), where):
-                facts |= dict(zip(names, row, strict=True))
-            facts["headers"] = headers_at(database, statement("admin/messages/headers"), where)
-            for text, body in database.query(statement("admin/messages/payload"), where) if payload else ():
-                facts |= {"payload": text_of(text, database.encoding)} if body is None else {"body": body}
-            facts["failed_attempts"] = failed_attempts(
+            params = {"id": message.id, "ctids": Ctids([page[message.id]])}
+            fields = message._asdict()
+            for row in database.query(statement("admin/messages/details"), params):
+                fields |= dict(zip(names, row, strict=True))
+            fields["headers"] = headers_at(database, statement("admin/messages/headers"), params)
+            for text, body in database.query(statement("admin/messages/payload"), params) if payload else ():
+                fields |= {"payload": text_of(text, database.encoding)} if body is None else {"body": body}
+            fields["failed_attempts"] = failed_attempts(
                 database, message.id, text_of_ctid(page[message.id]), with_text=payload
             )
-            yield facts
+            yield fields
 
 
 def change(database: Database, filters: Filters, operation: Operation) -> Iterator[Counter[ChangeResult]]:
@@ -210,52 +210,58 @@ def change(database: Database, filters: Filters, operation: Operation) -> Iterat
     Raises:
         DatabaseUnavailable, RelayError: as `Database.query`.
     """
-    claimed: list[int] = []
-    for page in _pages(database, filters, 0, min(GROWTH * BATCH_MESSAGES, PAGE_MESSAGES)):
-        for tried in range(1, TRIES + 1):
-            missed: list[int] = []
+    claimed_ids: list[int] = []
+    for page in _pages(database, filters, 0, min(PAGE_GROWTH_FACTOR * BATCH_MESSAGES, PAGE_MESSAGES)):
+        for attempt in range(1, TRIES + 1):
+            missed_ids: list[int] = []
             for batch in _batches(page):
-                results = _change(database, batch, operation)
-                missed += batch.keys() - results.keys()
+                results = _change_batch(database, batch, operation)
+                missed_ids += batch.keys() - results.keys()
                 if operation.claim_waits:
-                    claimed += [id for id, result in results.items() if result == "too_late"]
+                    claimed_ids += [id for id, result in results.items() if result == "too_late"]
                     results = {id: result for id, result in results.items() if result != "too_late"}
                 yield Counter(results.values())
-            if not missed:
+            if not missed_ids:
                 break
-            time.sleep(RETRY_S * tried)
-            again = replace(filters, ids=missed, message_ids=None)
-            page = next(_pages(database, again, 0, PAGE_MESSAGES), {}) if tried < TRIES else {}
-            yield Counter({"too_late": len(missed) - len(page)})
-    if claimed:
+            time.sleep(RETRY_S * attempt)
+            retry_filters = replace(filters, ids=missed_ids, message_ids=None)
+            page = next(_pages(database, retry_filters, 0, PAGE_MESSAGES), {}) if attempt < TRIES else {}
+            yield Counter({"too_late": len(missed_ids) - len(page)})
+    if claimed_ids:
         time.sleep(CLAIM_WAIT_S)
-        again = replace(filters, ids=claimed, message_ids=None, states=None)
-        later = sum(change(database, again, replace(operation, claim_waits=operation.claim_waits - 1)), Counter())
-        yield later + Counter({"too_late": len(claimed) - later.total()})
+        retry_filters = replace(filters, ids=claimed_ids, message_ids=None, states=None)
+        retry_counts = sum(
+            change(database, retry_filters, replace(operation, claim_waits=operation.claim_waits - 1)), Counter()
+        )
+        yield retry_counts + Counter({"too_late": len(claimed_ids) - retry_counts.total()})
 
 
 def preview(database: Database, filters: Filters, operation: Operation) -> Counter[ChangeResult]:
     """Return the number of matching messages by the result that `change` would have now. It locks nothing."""
     batches = (batch for page in _pages(database, filters, 0, PAGE_MESSAGES) for batch in _batches(page))
-    rows = (row for batch in batches for row in database.query(statement("admin/messages/preview"), _at(batch)))
-    return Counter(_result(operation, *facts) for facts in rows)
+    rows = (
+        row for batch in batches for row in database.query(statement("admin/messages/preview"), _batch_params(batch))
+    )
+    return Counter(_result(operation, *flags) for flags in rows)
 
 
-def _change(database: Database, batch: CtidsById, operation: Operation) -> dict[int, ChangeResult]:
+def _change_batch(database: Database, batch: CtidsById, operation: Operation) -> dict[int, ChangeResult]:
     """Apply `operation` to one batch, in one transaction. Return the result by id.
 
     Messages that could not be locked, or whose row has moved, are left out of the result; after a deadlock, all are.
     """
     try:
         with database.transaction() as conn:
-            locked = conn.execute(statement("admin/messages/lock"), _at(batch), binary=True).fetchall()
+            locked_rows = conn.execute(statement("admin/messages/lock"), _batch_params(batch), binary=True).fetchall()
             # Skip rows whose ctid has changed: they may not match the filters any more. `change` searches for them
             # again.
-            locked = [row for row in locked if row[0] == batch[row[1]]]
-            asked = {"ctids": Ctids(row[0] for row in locked), "wait": True}
-            free = {ctid for (ctid,) in conn.execute(statement("admin/messages/unclaimed"), asked, binary=True)}
-            results = {id: _result(operation, ctid in free, *facts) for ctid, id, *facts in locked}
-            ctids = Ctids(ctid for ctid, id, *_ in locked if results[id] == "changed")
+            locked_rows = [row for row in locked_rows if row[0] == batch[row[1]]]
+            params = {"ctids": Ctids(row[0] for row in locked_rows), "wait": True}
+            unclaimed_ctids = {
+                ctid for (ctid,) in conn.execute(statement("admin/messages/unclaimed"), params, binary=True)
+            }
+            results = {id: _result(operation, ctid in unclaimed_ctids, *flags) for ctid, id, *flags in locked_rows}
+            ctids = Ctids(ctid for ctid, id, *_ in locked_rows if results[id] == "changed")
             if ctids:
                 operation.write(conn, ctids)
                 audit.record(conn, len(ctids) * operation.audited)
@@ -276,28 +282,30 @@ def _result(operation: Operation, is_free: bool, in_doubt: bool, in_order: bool)
 
 def _pages(database: Database, filters: Filters, after: int, messages: int) -> Iterator[CtidsById]:
     expected = min(messages, BATCH_MESSAGES)  # The filters may match nothing, and then only a scan ends the search.
-    while page := _find(database, filters, after=after, messages=messages, expected=expected):
+    while page := _find_page(database, filters, after=after, messages=messages, expected=expected):
         yield dict(page)
         if len(page) < messages:
             return
         after = page[-1][0]
-        expected = messages = min(GROWTH * messages, PAGE_MESSAGES)
+        expected = messages = min(PAGE_GROWTH_FACTOR * messages, PAGE_MESSAGES)
 
 
-def _find(database: Database, filters: Filters, *, after: int, messages: int, expected: int) -> list[tuple[Any, ...]]:
+def _find_page(
+    database: Database, filters: Filters, *, after: int, messages: int, expected: int
+) -> list[tuple[Any, ...]]:
     """Return the ids and ctids of up to `messages` matching messages behind the id `after`, in id order."""
-    asked = {**asdict(filters), "after": after, "messages": messages, "expected": expected}
+    params = {**asdict(filters), "after": after, "messages": messages, "expected": expected}
     # In one snapshot, or the statements could miss a message that changes its state between them.
     with snapshot(database) as conn:
         # Not prepared: only a plan for these values leaves out the filters that are not given.
-        rows = conn.execute(statement("admin/messages/find_ready"), asked, binary=True, prepare=False).fetchall()
+        rows = conn.execute(statement("admin/messages/find_ready"), params, binary=True, prepare=False).fetchall()
         page = [(id, ctid) for id, ctid, _ in rows if id is not None]
-        asked |= {"read": rows[0][-1], "last": page[-1][0] if len(page) == messages else filters.last}
-        others = scan(conn, statement("admin/messages/find_any"), asked)
-        if len(others) == messages:
+        params |= {"read": rows[0][-1], "last": page[-1][0] if len(page) == messages else filters.last}
+        scanned_rows = scan(conn, statement("admin/messages/find_any"), params)
+        if len(scanned_rows) == messages:
             # They may not be the first ones, but their highest id spares the server the sorting of all later ones.
-            others = scan(conn, statement("admin/messages/find"), asked | {"last": max(others)[0]})
-    return sorted(page + others)[:messages]
+            scanned_rows = scan(conn, statement("admin/messages/find"), params | {"last": max(scanned_rows)[0]})
+    return sorted(page + scanned_rows)[:messages]
 
 
 def _batches(page: CtidsById) -> Iterator[CtidsById]:
@@ -306,12 +314,12 @@ def _batches(page: CtidsById) -> Iterator[CtidsById]:
         yield {id: page[id] for id in ids[start : start + BATCH_MESSAGES]}
 
 
-def _at(batch: CtidsById) -> dict[str, Any]:
+def _batch_params(batch: CtidsById) -> dict[str, Any]:
     return {"ids": Ids(batch), "ctids": Ctids(batch.values())}
 
 
 def _describe(database: Database, batch: CtidsById) -> Iterator[LiveMessage]:
     encoding = database.encoding
-    for row in database.query(statement("admin/messages/describe"), _at(batch)):
+    for row in database.query(statement("admin/messages/describe"), _batch_params(batch)):
         texts = [text_of(value, encoding) if isinstance(value, bytes) else value for value in row[:-3]]
         yield LiveMessage._make([*texts, *(None if value is None else time_of(value) for value in row[-3:])])

@@ -33,11 +33,11 @@ CLAIM_WAIT_S = 5.0
 """Seconds to wait for the claims of the paused sink. The key of a longer job stays."""
 ISOLATE_TIMEOUT_S = 5.0
 """Seconds that a batch may spend on finding the messages whose dedupe_key an open transaction is writing."""
-NAMED_DUPLICATES = 10
+MAX_LISTED_DUPLICATES = 10
 PAUSE_REASON = "relay messages move is running, or was interrupted: run it again"
 
 
-class Found(NamedTuple):
+class Candidate(NamedTuple):
     """A message that the filters have chosen."""
 
     id: int
@@ -75,7 +75,7 @@ class Move:
         from_ordered, to_ordered, _ = database.query(statement("admin/move/sinks"), self._params)[0]
         self._params |= {"as_routed": as_routed, "copies": copies, "force": force}
         self._params["keeps_order"] = from_ordered and to_ordered
-        self._staying_keys: set[int | None] = set()
+        self._skipped_keys: set[int | None] = set()
         self._moved_keys: set[int | None] = set()
         self._duplicates: list[int] = []
         if from_ordered and not to_ordered:
@@ -87,7 +87,7 @@ class Move:
 
     def preview(self) -> Counter[ChangeResult]:
         """Return the number of messages by the result that `run` would have now. It locks nothing."""
-        self._find_staying_keys()
+        self._find_skipped_keys()
         return Counter(self._result(message, verdict) for message, verdict in self._verdicts())
 
     def run(self) -> Iterator[Counter[ChangeResult]]:
@@ -99,18 +99,18 @@ class Move:
             ActionRequired: only a part of a key could be moved.
         """
         set_identities(self._database)
-        if self._keeps_order and not any(map(_keys, self._pages(self._filters))):
+        if self._keeps_order and not any(map(_key_hashes, self._pages(self._filters))):
             self._params["keeps_order"] = False  # Scheduled messages alone are no reason to pause the sink.
         if self._keeps_order:
             self._pause()
-        self._find_staying_keys()
+        self._find_skipped_keys()
         for page in self._pages(self._filters):
             yield from self._move_page(page)
         if self._duplicates:
             self._on_notice(f"ids of messages whose dedupe_key is in use: {', '.join(map(str, self._duplicates))}")
-        if split := self._staying_keys & self._moved_keys:
+        if split_keys := self._skipped_keys & self._moved_keys:
             raise ActionRequired(
-                f"only a part of {counted(len(split), 'key')} was moved, because a writer locked or duplicated a "
+                f"only a part of {counted(len(split_keys), 'key')} was moved, because a writer locked or duplicated a "
                 f'message. Sink "{self._filters.sink}" stays paused to keep the order: run the command again'
             )
         if self._pause_reason() == PAUSE_REASON:
@@ -133,99 +133,111 @@ class Move:
         claimers = self._database.query(statement("admin/reshard/shard_claimers"), self._params)
         return bool(claimers or self._database.query(statement("admin/reshard/sink_claims"), self._params)[0][0])
 
-    def _find_staying_keys(self) -> None:
+    def _find_skipped_keys(self) -> None:
         verdicts = self._verdicts() if self._keeps_order else ()
-        self._staying_keys = _keys(message for message, verdict in verdicts if verdict != "changed")
+        self._skipped_keys = _key_hashes(message for message, verdict in verdicts if verdict != "changed")
 
-    def _verdicts(self) -> Iterator[tuple[Found, ChangeResult]]:
+    def _verdicts(self) -> Iterator[tuple[Candidate, ChangeResult]]:
         """Yield each message with its result, regardless of the others of its key."""
         for page in self._pages(self._filters):
             for batch in _batches(page):
-                rows = self._database.query(statement("admin/move/verdicts"), self._at(batch))
+                rows = self._database.query(statement("admin/move/verdicts"), self._batch_params(batch))
                 verdicts = {id: verdict for id, _, verdict in rows}
                 # A row that a relay has just updated is judged when it is moved.
                 yield from ((message, verdicts.get(message.id, "changed")) for message in batch)
 
-    def _result(self, message: Found, verdict: ChangeResult) -> ChangeResult:
-        return "in_order" if verdict == "changed" and message.key_hash in self._staying_keys else verdict
+    def _result(self, message: Candidate, verdict: ChangeResult) -> ChangeResult:
+        return "in_order" if verdict == "changed" and message.key_hash in self._skipped_keys else verdict
 
-    def _move_page(self, page: list[Found]) -> Iterator[Counter[ChangeResult]]:
+    def _move_page(self, page: list[Candidate]) -> Iterator[Counter[ChangeResult]]:
         """Move a page. A message that is locked or updated meanwhile is tried again, and its key waits for it."""
         idle_tries = 0
         while page and idle_tries < TRIES:
-            missed: list[int] = []
+            missed_ids: list[int] = []
             waiting_keys: set[int | None] = set()
             for batch in _batches(page):
                 results: dict[int, ChangeResult] = {}
                 work = partial(self._move_piece, batch, waiting_keys, results)
                 in_pieces(self._database, work, batch, seconds=ISOLATE_TIMEOUT_S)
-                missed += [message.id for message in batch if message.id not in results]
-                waiting_keys |= _keys(message for message in batch if message.id not in results)
+                missed_ids += [message.id for message in batch if message.id not in results]
+                waiting_keys |= _key_hashes(message for message in batch if message.id not in results)
                 yield Counter(results.values())
-            if not missed:
+            if not missed_ids:
                 return
-            idle_tries = idle_tries + 1 if len(missed) == len(page) else 1
+            idle_tries = idle_tries + 1 if len(missed_ids) == len(page) else 1
             time.sleep(RETRY_S * idle_tries)
-            page = next(self._pages(replace(self._filters, ids=missed, message_ids=None)), [])
-            yield Counter({"too_late": len(missed) - len(page)})
-        self._staying_keys |= _keys(page)
+            page = next(self._pages(replace(self._filters, ids=missed_ids, message_ids=None)), [])
+            yield Counter({"too_late": len(missed_ids) - len(page)})
+        self._skipped_keys |= _key_hashes(page)
         yield Counter({"too_late": len(page)})
 
     def _move_piece(
         self,
-        batch: list[Found],
+        batch: list[Candidate],
         waiting_keys: set[int | None],
         results: dict[int, ChangeResult],
         conn: Connection[Any],
-        piece: list[Found],
+        piece: list[Candidate],
     ) -> None:
         """Move consecutive messages of `batch` in one transaction. Add those that need no further try to `results`."""
-        rows = conn.execute(statement("admin/move/lock"), self._at(piece), binary=True)
-        locked = {(id, ctid): verdict for id, ctid, verdict in rows}
-        asked = {"ctids": Ctids(ctid for _, ctid in locked), "wait": False}
-        free = {ctid for (ctid,) in conn.execute(statement("admin/messages/unclaimed"), asked, binary=True)}
-        waiting = waiting_keys | _keys(one for one in batch if one.id < piece[0].id and one.id not in results)
-        decided: dict[int, ChangeResult] = {}
+        rows = conn.execute(statement("admin/move/lock"), self._batch_params(piece), binary=True)
+        verdicts = {(id, ctid): verdict for id, ctid, verdict in rows}
+        params = {"ctids": Ctids(ctid for _, ctid in verdicts), "wait": False}
+        unclaimed_ctids = {ctid for (ctid,) in conn.execute(statement("admin/messages/unclaimed"), params, binary=True)}
+        delayed_keys = waiting_keys | _key_hashes(
+            message for message in batch if message.id < piece[0].id and message.id not in results
+        )
+        piece_results: dict[int, ChangeResult] = {}
         for message in piece:
-            verdict = locked.get((message.id, message.ctid))
-            if verdict is None or message.key_hash in waiting or (verdict == "changed" and message.ctid not in free):
-                waiting |= _keys([message])
+            verdict = verdicts.get((message.id, message.ctid))
+            if (
+                verdict is None
+                or message.key_hash in delayed_keys
+                or (verdict == "changed" and message.ctid not in unclaimed_ctids)
+            ):
+                delayed_keys |= _key_hashes([message])
                 continue
-            decided[message.id] = self._result(message, verdict)
+            piece_results[message.id] = self._result(message, verdict)
             if verdict != "changed":
-                self._staying_keys |= _keys([message])
-        moving = [message for message in piece if decided.get(message.id) == "changed"]
-        if moving:
-            conn.execute(statement("admin/messages/withdraw"), self._at(moving))
-            moved = {id for (id,) in conn.execute(statement("admin/rerouting/reroute"), self._at(moving))}
-            audit.record(conn, len(moved))
-            refused = [message for message in moving if message.id not in moved]
-            decided |= {message.id: "duplicate" for message in refused}
-            self._staying_keys |= _keys(refused)
-            self._moved_keys |= _keys(message for message in moving if message.id in moved)
-        self._duplicates += [id for id, result in decided.items() if result == "duplicate"]
-        del self._duplicates[NAMED_DUPLICATES:]
-        results |= decided
+                self._skipped_keys |= _key_hashes([message])
+        messages_to_move = [message for message in piece if piece_results.get(message.id) == "changed"]
+        if messages_to_move:
+            conn.execute(statement("admin/messages/withdraw"), self._batch_params(messages_to_move))
+            moved_ids = {
+                id for (id,) in conn.execute(statement("admin/rerouting/reroute"), self._batch_params(messages_to_move))
+            }
+            audit.record(conn, len(moved_ids))
+            duplicates = [message for message in messages_to_move if message.id not in moved_ids]
+            piece_results |= {message.id: "duplicate" for message in duplicates}
+            self._skipped_keys |= _key_hashes(duplicates)
+            self._moved_keys |= _key_hashes(message for message in messages_to_move if message.id in moved_ids)
+        self._duplicates += [id for id, result in piece_results.items() if result == "duplicate"]
+        del self._duplicates[MAX_LISTED_DUPLICATES:]
+        results |= piece_results
 
-    def _pages(self, filters: Filters) -> Iterator[list[Found]]:
-        asked = {**asdict(filters), **self._params, "after": 0, "read": 0, "messages": PAGE_MESSAGES}
+    def _pages(self, filters: Filters) -> Iterator[list[Candidate]]:
+        params = {**asdict(filters), **self._params, "after": 0, "read": 0, "messages": PAGE_MESSAGES}
         while True:
-            page = [*map(Found._make, query_by_scan(self._database, statement("admin/move/page"), asked))]
+            page = [*map(Candidate._make, query_by_scan(self._database, statement("admin/move/page"), params))]
             yield page
             if len(page) < PAGE_MESSAGES:
                 return
-            asked["after"] = page[-1].id
+            params["after"] = page[-1].id
 
-    def _at(self, messages: list[Found]) -> dict[str, Any]:
-        return {**self._params, "ids": Ids(one.id for one in messages), "ctids": Ctids(one.ctid for one in messages)}
+    def _batch_params(self, messages: list[Candidate]) -> dict[str, Any]:
+        return {
+            **self._params,
+            "ids": Ids(message.id for message in messages),
+            "ctids": Ctids(message.ctid for message in messages),
+        }
 
 
-def _keys(messages: Iterable[Found]) -> set[int | None]:
+def _key_hashes(messages: Iterable[Candidate]) -> set[int | None]:
     return {message.key_hash for message in messages} - {None}
 
 
-def _batches(page: list[Found]) -> Iterator[list[Found]]:
-    batch: list[Found] = []
+def _batches(page: list[Candidate]) -> Iterator[list[Candidate]]:
+    batch: list[Candidate] = []
     size_bytes = 0
     for message in page:
         if len(batch) == BATCH_MESSAGES or (batch and size_bytes + message.size_bytes > BATCH_BYTES):

@@ -28,9 +28,9 @@ def prepare(database: Database, on_notice: NoticeCallback) -> None:
 
 
 def _build_index(database: Database, on_notice: NoticeCallback) -> None:
-    if partial := [name for (name,) in database.query(statement("admin/replication/partial_publications"))]:
+    if publications := [name for (name,) in database.query(statement("admin/replication/partial_publications"))]:
         raise ActionRequired(
-            f"publication {', '.join(partial)} has a row filter or a list of columns for relay.outbox, with which "
+            f"publication {', '.join(publications)} has a row filter or a list of columns for relay.outbox, with which "
             "nothing could be delivered. Nothing was changed: remove that, or let it publish inserts only"
         )
     step = ConcurrentStep("create", "outbox_replication", statement("admin/replication/create_index"))

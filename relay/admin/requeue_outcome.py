@@ -25,7 +25,7 @@ REMOVING_COMMANDS: Final = ("relay messages cancel", "relay dead discard", "rela
 MAX_RUNS: Final = 10_000
 """The most runs of commands that are read from the audit log."""
 
-Fate = Literal["delivered", "arrived_before", "dead", "removed", "unknown", "pending"]
+MessageOutcome = Literal["delivered", "arrived_before", "dead", "removed", "unknown", "pending"]
 
 
 class RequeueOutcome(NamedTuple):
@@ -66,59 +66,67 @@ def requeue_outcome(
         by_sink[message.sink].append(message)
     ids = [message.id for message in messages]
     # In the order in which a message moves, so that none is missed on its way.
-    fates: dict[int, Fate] = dict.fromkeys(still_pending(database, ids, list(by_sink)), "pending")
-    fates |= dict(database.query(statement("admin/dead/requeued_fates"), {"ids": ids}))
+    outcomes: dict[int, MessageOutcome] = dict.fromkeys(still_pending(database, ids, list(by_sink)), "pending")
+    outcomes |= dict(database.query(statement("admin/dead/requeued_fates"), {"ids": ids}))
     runs = [run for run in audit.runs(database, since=since, limit=MAX_RUNS) if run.command in REMOVING_COMMANDS]
     maybe_dropped = 0
-    for sink, own in by_sink.items():
-        fates |= _fates_of_gone(database, sink, [one for one in own if one.id not in fates], since, runs)
+    for sink, sink_messages in by_sink.items():
+        outcomes |= _outcomes_of_deleted(
+            database, sink, [message for message in sink_messages if message.id not in outcomes], since, runs
+        )
         if sinks and sink in sinks:
-            maybe_dropped += _maybe_dropped([one for one in own if fates[one.id] == "delivered"], sinks[sink], since)
-    return RequeueOutcome(**{str(fate): n for fate, n in Counter(fates.values()).items()}, maybe_dropped=maybe_dropped)
+            maybe_dropped += _count_maybe_dropped(
+                [message for message in sink_messages if outcomes[message.id] == "delivered"], sinks[sink], since
+            )
+    return RequeueOutcome(
+        **{str(outcome): n for outcome, n in Counter(outcomes.values()).items()}, maybe_dropped=maybe_dropped
+    )
 
 
-def _fates_of_gone(
-    database: Database, sink: str, gone: Sequence[RequeuedMessage], since: str, runs: Iterable[AuditRun]
-) -> dict[int, Fate]:
+def _outcomes_of_deleted(
+    database: Database, sink: str, messages: Sequence[RequeuedMessage], since: str, runs: Iterable[AuditRun]
+) -> dict[int, MessageOutcome]:
     """Return, by id, the fate of one sink's messages that are neither pending nor dead.
 
     `runs` are the commands that have removed any messages since the requeue.
     """
-    if not gone:
+    if not messages:
         return {}
-    asked = {"sink": sink, "since": since, "ids": [one.id for one in gone]}
-    ((may_read_history, was_paused, is_served),) = database.query(statement("admin/dead/requeued_sink"), asked)
+    params = {"sink": sink, "since": since, "ids": [message.id for message in messages]}
+    ((may_read_history, was_paused, is_served),) = database.query(statement("admin/dead/requeued_sink"), params)
     if may_read_history:
-        delivered = {id for (id,) in database.query(statement("admin/dead/requeued_in_history"), asked)}
-        return {one.id: "delivered" if one.id in delivered else "removed" for one in gone}
+        delivered_ids = {id for (id,) in database.query(statement("admin/dead/requeued_in_history"), params)}
+        return {message.id: "delivered" if message.id in delivered_ids else "removed" for message in messages}
     if was_paused:
-        return {one.id: "removed" for one in gone}
-    removed, suspected, all_suspected = set[str](), set[str](), False
+        return {message.id: "removed" for message in messages}
+    removed_ids, suspected_ids, all_suspected = set[str](), set[str](), False
     for run in runs:
         if run.filter.get("sink", sink) != sink:
             continue
-        given = run.filter.get("ids")
-        named = set(map(str, given)) if isinstance(given, list) else set()
-        all_suspected |= not named
-        suspected |= named
+        filter_ids = run.filter.get("ids")
+        named_ids = set(map(str, filter_ids)) if isinstance(filter_ids, list) else set()
+        all_suspected |= not named_ids
+        suspected_ids |= named_ids
         # A message_id may stand for several copies, so only row ids can be compared with the number of changes.
-        if run.changed >= len(named) and all(name.isdigit() for name in named):
-            removed |= named
+        if run.changed >= len(named_ids) and all(name.isdigit() for name in named_ids):
+            removed_ids |= named_ids
 
-    def fate(one: RequeuedMessage) -> Fate:
-        if str(one.id) in removed:
+    def outcome_of(message: RequeuedMessage) -> MessageOutcome:
+        if str(message.id) in removed_ids:
             return "removed"
         # An application can cancel a message by its dedupe_key, which leaves no audit row.
-        is_suspect = all_suspected or (one.has_dedupe_key and not is_served)
-        return "unknown" if is_suspect or {str(one.id), str(one.message_id)} & suspected else "delivered"
+        is_suspect = all_suspected or (message.has_dedupe_key and not is_served)
+        return "unknown" if is_suspect or {str(message.id), str(message.message_id)} & suspected_ids else "delivered"
 
-    return {one.id: fate(one) for one in gone}
+    return {message.id: outcome_of(message) for message in messages}
 
 
-def _maybe_dropped(delivered: Sequence[RequeuedMessage], sink: SinkSettings, since: str) -> int:
+def _count_maybe_dropped(delivered: Sequence[RequeuedMessage], sink: SinkSettings, since: str) -> int:
     """Count the messages that kept their message_id, and died within the time in which the broker drops duplicates."""
     seconds = sink.sink_class.deduplication_s(sink.options)
     if seconds is None:
         return 0
     requeued_at = datetime.fromisoformat(since)
-    return sum(one.is_same_id and (requeued_at - one.died_at).total_seconds() < seconds for one in delivered)
+    return sum(
+        message.is_same_id and (requeued_at - message.died_at).total_seconds() < seconds for message in delivered
+    )

@@ -41,8 +41,8 @@ def shards_and_messages(database: Database, sink: str) -> tuple[int, int] | None
     shards = {name: shards for name, shards, *_ in database.query(statement("admin/apply/configured_sinks"))}
     if sink not in shards:
         return None
-    live, dead = query_by_scan(database, statement("admin/apply/sink_messages"), {"sink": sink})[0]
-    return shards[sink], live + dead
+    pending, dead = query_by_scan(database, statement("admin/apply/sink_messages"), {"sink": sink})[0]
+    return shards[sink], pending + dead
 
 
 def begin(database: Database, sink: str, shards: int, *, on_notice: NoticeCallback, audited: bool = True) -> int | None:
@@ -76,21 +76,23 @@ def wait(database: Database, sink: str, *, on_notice: NoticeCallback, writers: b
         on_notice: called every few seconds with what is being waited for.
         writers: also wait for the open transactions that have written to the outbox.
     """
-    waiting = _open_transactions(database, sink, writers)
+    blockers = _open_transactions(database, sink, writers)
     pause = _Waiter(on_notice)
-    while waiting:
-        processes = ", ".join("a prepared transaction" if pid is None else f"process {pid}" for pid in waiting.values())
+    while blockers:
+        processes = ", ".join(
+            "a prepared transaction" if pid is None else f"process {pid}" for pid in blockers.values()
+        )
         pause(f"waiting for transactions that have written or claimed messages: {processes}")
-        there = _open_transactions(database, sink, writers)
-        waiting = {transaction: pid for transaction, pid in waiting.items() if transaction in there}
+        open_transactions = _open_transactions(database, sink, writers)
+        blockers = {transaction: pid for transaction, pid in blockers.items() if transaction in open_transactions}
     while True:
         while reap(database):
             pass
         claims, seconds = database.query(statement("admin/reshard/sink_claims"), {"sink": sink})[0]
         if claims == 0:
             return
-        left = f"should their relay be gone, they end in {max(seconds, 0):.0f} s"
-        pause(f"waiting for {counted(claims, 'claim')} that a relay is sending; {left}")
+        expiry_hint = f"should their relay be gone, they end in {max(seconds, 0):.0f} s"
+        pause(f"waiting for {counted(claims, 'claim')} that a relay is sending; {expiry_hint}")
 
 
 def _open_transactions(database: Database, sink: str, writers: bool) -> dict[str, int | None]:
@@ -100,8 +102,8 @@ def _open_transactions(database: Database, sink: str, writers: bool) -> dict[str
     transaction has the pid None.
     """
     tables = {"tables": ["relay.claims", "relay.stuck_keys", *(["relay.outbox"] if writers else [])]}
-    claiming = database.query(statement("admin/reshard/shard_claimers"), {"sink": sink})
-    return dict([*database.query(statement("claims/claims/writers"), tables), *claiming])
+    claimers = database.query(statement("admin/reshard/shard_claimers"), {"sink": sink})
+    return dict([*database.query(statement("claims/claims/writers"), tables), *claimers])
 
 
 def pages(database: Database) -> int:
@@ -115,10 +117,10 @@ def move(database: Database, sink: str) -> Iterator[tuple[int, int]]:
     Yields `(table pages read, messages moved)` after each statement. If the sink becomes unordered, it also releases
     the messages of its stuck keys.
     """
-    for table, change in TABLES.items():
-        for first in range(0, _pages(database, table), PAGES):
-            where = {"sink": sink, "first": f"({first},0)", "past": f"({first + PAGES},0)"}
-            yield PAGES, database.run(statement(change), where)
+    for table, statement_name in TABLES.items():
+        for first_page in range(0, _pages(database, table), PAGES):
+            params = {"sink": sink, "first": f"({first_page},0)", "past": f"({first_page + PAGES},0)"}
+            yield PAGES, database.run(statement(statement_name), params)
     # If the sink becomes unordered, the messages of its stuck keys become ready.
     while database.run(statement("admin/reshard/move_waiting"), {"sink": sink, "messages": MESSAGES}):
         yield 0, 0

@@ -16,8 +16,8 @@ REPAIRS = {
 
 def find_problems(database: Database) -> list[str]:
     """Return a description of each problem left by a restore: uncompiled routes, or sequences that are behind."""
-    wrong = database.query(statement("admin/restore/find_problems"))[0]
-    return [problem for problem, is_wrong in zip(REPAIRS, wrong, strict=True) if is_wrong]
+    flags = database.query(statement("admin/restore/find_problems"))[0]
+    return [problem for problem, is_wrong in zip(REPAIRS, flags, strict=True) if is_wrong]
 
 
 def repair(database: Database, *, on_notice: NoticeCallback) -> list[str]:
@@ -28,11 +28,11 @@ def repair(database: Database, *, on_notice: NoticeCallback) -> list[str]:
     """
 
     def work() -> list[str]:
-        found = find_problems(database)
+        problems = find_problems(database)
         with database.transaction() as conn:
             conn.execute(statement("admin/apply/begin"))
-            for problem in found:
+            for problem in problems:
                 conn.execute(statement(REPAIRS[problem]))
-        return found
+        return problems
 
     return retry_for_locks(work, database, on_notice) if find_problems(database) else []

@@ -81,16 +81,18 @@ def read_schedules(database: Database) -> list[ScheduleStatus]:
 
 def _status(row: tuple[Any, ...]) -> ScheduleStatus:
     name, cron, zone, kind, next_s, last_s, *rest = row
-    next_tick, last_tick = (None if at is None else datetime.fromtimestamp(at, UTC) for at in (next_s, last_s))
+    next_tick, last_tick = (
+        None if seconds is None else datetime.fromtimestamp(seconds, UTC) for seconds in (next_s, last_s)
+    )
     return ScheduleStatus(name, cron, zone, kind, next_tick, last_tick, *rest)
 
 
 def pause(database: Database, name: str, reason: str) -> None:
     """Stop a schedule's ticks, or change the reason of its pause. Raises `UsageError` for an unknown name."""
     with database.transaction() as conn:
-        _take(conn, name)
+        _lock_schedule(conn, name)
         changed = conn.execute(statement("admin/schedules/pause"), {"name": name, "reason": reason}).rowcount
-        _take(conn, name)  # The update lets the trigger put its next tick out of every relay's reach.
+        _lock_schedule(conn, name)  # The update lets the trigger put its next tick out of every relay's reach.
         audit.record(conn, changed)
 
 
@@ -100,21 +102,21 @@ def resume(database: Database, name: str) -> tuple[str, float] | None:
     Raises `UsageError` for an unknown name.
     """
     with database.transaction() as conn:
-        cron, timezone, start_s = _take(conn, name)
-        ended: tuple[str, float] | None = conn.execute(
+        cron, timezone, start_s = _lock_schedule(conn, name)
+        ended_pause: tuple[str, float] | None = conn.execute(
             statement("admin/schedules/end_pauses"), {"names": [name]}
         ).fetchone()
-        if ended:
+        if ended_pause:
             position = _position(Timetable(cron, timezone), datetime.fromtimestamp(start_s, UTC))
             conn.execute(statement("admin/schedules/move"), {"name": name, **position})
             audit.record(conn, 1)
-    return ended
+    return ended_pause
 
 
 def run_now(database: Database, name: str) -> ManualRun:
     """Write a schedule's message once, also during a pause. Its ticks stay. Raises `UsageError` for an unknown name."""
     with database.transaction() as conn:
-        cron, timezone, _ = _take(conn, name)
+        cron, timezone, _ = _lock_schedule(conn, name)
         tick = Timetable(cron, timezone).local(_now(conn).replace(microsecond=0))
         ((outcome, message_id),) = conn.execute(
             statement("admin/schedules/run_now"), {"name": name, "tick": tick}
@@ -123,14 +125,14 @@ def run_now(database: Database, name: str) -> ManualRun:
     return ManualRun(outcome, message_id, tick)
 
 
-def _take(conn: Connection[Any], name: str) -> tuple[Any, ...]:
+def _lock_schedule(conn: Connection[Any], name: str) -> tuple[Any, ...]:
     """Lock a schedule. Return its cron, its zone, and the later of now and its last tick, in seconds since 1970."""
     row: tuple[Any, ...] | None = conn.execute(
         statement("admin/schedules/take"), {"name": name}, binary=True
     ).fetchone()
     if row is None:
-        meant = nearest(name, [known for known, *_ in conn.execute(statement("admin/schedules/status"))])
-        raise UsageError(f'expected a schedule that "relay apply" has written ({meant}), got "{name}"')
+        suggestion = nearest(name, [known_name for known_name, *_ in conn.execute(statement("admin/schedules/status"))])
+        raise UsageError(f'expected a schedule that "relay apply" has written ({suggestion}), got "{name}"')
     return row
 
 
@@ -162,18 +164,18 @@ def store(conn: Connection[Any], changes: Sequence[tuple[ScheduleRow | None, Sch
         if new is None:
             continue
         start, last_tick = now, None
-        if earlier := old or _renamed_from(new, removed):
-            position = positions[earlier.name]
+        if predecessor := old or _renamed_from(new, removed):
+            position = positions[predecessor.name]
             start = min(now, position.next_tick - SECOND) if position.next_tick else now
             last_tick = position.last_tick
-            conn.execute(statement("admin/schedules/rename_pause"), {"old": earlier.name, "new": new.name})
+            conn.execute(statement("admin/schedules/rename_pause"), {"old": predecessor.name, "new": new.name})
         # The clock may have been set back since the last tick.
-        following = _position(Timetable(new.cron, new.timezone), max(start, last_tick or start))
-        conn.execute(statement("admin/schedules/store"), new._asdict() | following | {"last_tick": last_tick})
+        next_position = _position(Timetable(new.cron, new.timezone), max(start, last_tick or start))
+        conn.execute(statement("admin/schedules/store"), new._asdict() | next_position | {"last_tick": last_tick})
     conn.execute(statement("admin/schedules/end_pauses"), {"names": [old.name for old in removed]})
 
 
 def _renamed_from(new: ScheduleRow, removed: Sequence[ScheduleRow]) -> ScheduleRow | None:
     """Return the most similar of the `removed` schedules that have the kind and payload of `new`."""
-    alike = (old for old in removed if (old.kind, old.payload) == (new.kind, new.payload))
-    return max(alike, key=lambda old: sum(a == b for a, b in zip(old, new, strict=True)), default=None)
+    candidates = (old for old in removed if (old.kind, old.payload) == (new.kind, new.payload))
+    return max(candidates, key=lambda old: sum(a == b for a, b in zip(old, new, strict=True)), default=None)

@@ -22,36 +22,36 @@ def shared_groups(
     database: Database, settings: BaseSettings, sinks: Collection[str], timeout_s: float = TIMEOUT_S
 ) -> dict[str, str | None]:
     """Return a description for each of `sinks` whose group is shared, and None for each that could not be checked."""
-    if not (configured := {name for name in sinks if source_name(settings.sources, name)}):
+    if not (consuming_sinks := {name for name in sinks if source_name(settings.sources, name)}):
         return {}
     names = [
-        name for (name,) in database.query(statement("delivery/consuming/ordered_consumers")) if name in configured
+        name for (name,) in database.query(statement("delivery/consuming/ordered_consumers")) if name in consuming_sinks
     ]
     # Read the registrations before and after, because a relay may stop or start in between.
-    own = _own_relay_ids(database)
-    members = _ask_brokers(settings, names, timeout_s)
-    own |= _own_relay_ids(database)
-    found: dict[str, str | None] = dict.fromkeys(name for name in names if name not in members)
+    registered_ids = _registered_relay_ids(database)
+    members = _read_group_members(settings, names, timeout_s)
+    registered_ids |= _registered_relay_ids(database)
+    problems: dict[str, str | None] = dict.fromkeys(name for name in names if name not in members)
     for name, relay_ids in members.items():
-        if foreign := sorted(relay_ids - own):
-            found[name] = (
+        if foreign_ids := sorted(relay_ids - registered_ids):
+            problems[name] = (
                 "its consumer group is shared with another database, so jobs can run out of order. "
-                f"The names of that database's relays end in: {', '.join(foreign)}"
+                f"The names of that database's relays end in: {', '.join(foreign_ids)}"
             )
-    return found
+    return problems
 
 
 def shared_group_problems(database: Database, settings: BaseSettings, sinks: Collection[str]) -> list[str]:
     """Return the lines for `relay status --check`, which reports an unreachable broker through its lag."""
-    found = shared_groups(database, settings, sinks)
-    return [f'sink "{name}": {text}; see: relay docs consumer_group_shared' for name, text in found.items() if text]
+    problems = shared_groups(database, settings, sinks)
+    return [f'sink "{name}": {text}; see: relay docs consumer_group_shared' for name, text in problems.items() if text]
 
 
-def _own_relay_ids(database: Database) -> set[str]:
+def _registered_relay_ids(database: Database) -> set[str]:
     return {relay_id for (relay_id,) in database.query(statement("delivery/consuming/relay_ids"))}
 
 
-def _ask_brokers(settings: BaseSettings, sinks: Collection[str], timeout_s: float) -> dict[str, set[str]]:
+def _read_group_members(settings: BaseSettings, sinks: Collection[str], timeout_s: float) -> dict[str, set[str]]:
     """Return the ids of the relays in each sink's group. A sink is missing if its broker has not answered."""
     members = {}
 

@@ -22,19 +22,22 @@ def note_triggers(database: Database) -> None:
 
 def tables_with_copies(database: Database, sources: Sources) -> list[str]:
     """Return the application's tables that may hold sent or unsent messages, even if no relay has read them yet."""
-    configured, unresolved = [], []
+    configured_tables, invalid_sections = [], []
     for name in sources.at("adopt") or ():
         try:
-            configured.append(".".join(usable_adoption(sources.copy(), name).adapter.table))
+            configured_tables.append(".".join(usable_adoption(sources.copy(), name).adapter.table))
         except ConfigError:
-            unresolved.append(f"[adopt.{name}]")
+            invalid_sections.append(f"[adopt.{name}]")
     try:
-        found = [
-            name for (name,) in database.query(statement("admin/source_tables/with_copies"), {"configured": configured})
+        tables = [
+            name
+            for (name,) in database.query(
+                statement("admin/source_tables/with_copies"), {"configured": configured_tables}
+            )
         ]
     except ActionRequired:  # Grants that were made by hand may not cover the list.
-        found = configured
-    return [*found, *unresolved]
+        tables = configured_tables
+    return [*tables, *invalid_sections]
 
 
 def forget(database: Database, table: str) -> str:
@@ -44,15 +47,21 @@ def forget(database: Database, table: str) -> str:
         UsageError: no watched table has this name, or tables in several schemas have it.
         ActionRequired: the table still has its trigger, or a running relay has its adoption.
     """
-    known: list[str] = [name for (name,) in database.query(statement("admin/source_tables/names"))]
-    given = table.replace('"', "")
-    found = [name for name in known if given in (plain := name.replace('"', ""), plain.partition(".")[2])]
+    watched_tables: list[str] = [name for (name,) in database.query(statement("admin/source_tables/names"))]
+    requested_name = table.replace('"', "")
+    matches = [
+        name
+        for name in watched_tables
+        if requested_name in (unquoted_name := name.replace('"', ""), unquoted_name.partition(".")[2])
+    ]
     # A name with capitals is stored with quotes for a trigger, and without them for an adoption.
-    if len({name.replace('"', "") for name in found}) != 1:
-        raise UsageError(f'expected one source table ({nearest(table, found or known)}), got "{table}"')
-    forgotten = [audit.change(database, statement("admin/source_tables/forget"), {"table": name}) for name in found]
-    if not any(forgotten):
+    if len({name.replace('"', "") for name in matches}) != 1:
+        raise UsageError(f'expected one source table ({nearest(table, matches or watched_tables)}), got "{table}"')
+    deleted_rows = [
+        audit.change(database, statement("admin/source_tables/forget"), {"table": name}) for name in matches
+    ]
+    if not any(deleted_rows):
         raise ActionRequired(
-            f"{found[0]} is still in use: drop its trigger, or restart the relays without its adoption"
+            f"{matches[0]} is still in use: drop its trigger, or restart the relays without its adoption"
         )
-    return found[0]
+    return matches[0]

@@ -118,43 +118,46 @@ class Status:
             max_age: seconds that a due message of a sink that is not paused may wait.
             max_dead: the number of dead messages that each sink may have.
         """
-        found = []
+        problems = []
         if self.unrouted:
-            found.append(f"messages that no route matches: {self.unrouted:,}; add one, then: relay apply")
+            problems.append(f"messages that no route matches: {self.unrouted:,}; add one, then: relay apply")
         due = sum(sink.due for sink in self.sinks if sink.waiting)
         if due and not self.relays:
-            found.append(f"no relay runs; messages that are due: {due:,}; start one: relay run")
+            problems.append(f"no relay runs; messages that are due: {due:,}; start one: relay run")
         if not any(sink.known for sink in self.sinks):
-            found.append(
+            problems.append(
                 "the database has no sinks, so nothing is delivered: relay apply writes those of the configuration"
             )
         for sink in self.sinks:
             if not sink.known:
-                found.append(_unknown_sink_problem(sink))
+                problems.append(_unknown_sink_problem(sink))
             if sink.circuit_reason is not None:
-                found.append(f'sink "{sink.name}" is unavailable: {sink.circuit_reason}')
+                problems.append(f'sink "{sink.name}" is unavailable: {sink.circuit_reason}')
             if sink.dead > max_dead:
-                found.append(f'sink "{sink.name}", dead messages: {sink.dead:,}: relay dead list --sink {sink.name}')
+                problems.append(f'sink "{sink.name}", dead messages: {sink.dead:,}: relay dead list --sink {sink.name}')
             if sink.waiting and sink.oldest_due_seconds is not None and sink.oldest_due_seconds > max_age:
-                late = f'sink "{sink.name}" has a message that has been due for {sink.oldest_due_seconds:,.0f} seconds'
-                late += f" ({reason})" if (reason := self.limit_reason(sink)) else ""
-                found.append(f"{late}. {why.text}" if (why := self.bottleneck(sink)) else late)
-        for one in self.unavailable:
-            found.append(
-                f'sink "{one.sink}", destination "{one.name}" is unavailable for {one.seconds:,.0f} seconds,'
-                f" messages that wait: {one.waiting:,}: {one.reason}"
+                problem = (
+                    f'sink "{sink.name}" has a message that has been due for {sink.oldest_due_seconds:,.0f} seconds'
+                )
+                problem += f" ({reason})" if (reason := self.limit_reason(sink)) else ""
+                problems.append(f"{problem}. {bottleneck.text}" if (bottleneck := self.bottleneck(sink)) else problem)
+        for destination in self.unavailable:
+            problems.append(
+                f'sink "{destination.sink}", destination "{destination.name}" is unavailable '
+                f"for {destination.seconds:,.0f} seconds,"
+                f" messages that wait: {destination.waiting:,}: {destination.reason}"
             )
-        return found
+        return problems
 
 
 def _unknown_sink_problem(sink: SinkStatus) -> str:
     """Describe the problem of a sink that messages name but that is not configured, with the remedies."""
-    live = sink.due + sink.scheduled + sink.claimed
-    everything = live + sink.dead + sink.expired
-    delete = f"relay {'messages cancel' if live else 'dead discard'} --sink {shlex.quote(sink.name)}"
+    pending = sink.due + sink.scheduled + sink.claimed
+    total = pending + sink.dead + sink.expired
+    delete_command = f"relay {'messages cancel' if pending else 'dead discard'} --sink {shlex.quote(sink.name)}"
     return (
-        f'sink "{sink.name}" is not configured, messages that name it: {everything:,}; configure it, then: relay '
-        f"apply; or delete them: {delete}"
+        f'sink "{sink.name}" is not configured, messages that name it: {total:,}; configure it, then: relay '
+        f"apply; or delete them: {delete_command}"
     )
 
 
@@ -206,15 +209,17 @@ def read_status(database: Database) -> Status:
     """
     with snapshot(database) as conn:
         ((totals,),) = scan(conn, statement("admin/status/totals"), is_index_only=True)
-        ((troubled,),) = scan(conn, statement("admin/status/troubled"))
-        found = conn.execute(statement("admin/status/sinks"), {"counts": [totals, troubled]}, binary=True).fetchall()
-        unsure = [row[0] for row in found if row[-3]]
-        ages = dict(scan(conn, statement("admin/status/oldest"), {"sinks": unsure})) if unsure else {}
-    rows = [_aged(SinkStatus(*row[:-3]), ages) for row in found]
+        ((troubled_counts,),) = scan(conn, statement("admin/status/troubled"))
+        sink_rows = conn.execute(
+            statement("admin/status/sinks"), {"counts": [totals, troubled_counts]}, binary=True
+        ).fetchall()
+        sinks_to_scan = [row[0] for row in sink_rows if row[-3]]
+        ages = dict(scan(conn, statement("admin/status/oldest"), {"sinks": sinks_to_scan})) if sinks_to_scan else {}
+    rows = [_with_oldest_age(SinkStatus(*row[:-3]), ages) for row in sink_rows]
     unrouted = next(row for row in rows if row.name == UNROUTED)
     relays = read_relays(database)
     sinks = [row for row in rows if row.name != UNROUTED]
-    standings = read_limit_states(database, [sink.name for sink in sinks])
+    limits = read_limit_states(database, [sink.name for sink in sinks])
     unavailable = count_waiting(database, messages=None, ready={sink.name: sink.due + sink.claimed for sink in sinks})
     return Status(
         sinks,
@@ -222,10 +227,10 @@ def read_status(database: Database) -> Status:
         len(relays),
         unavailable,
         relays,
-        {name: standing for name, standing in standings.items() if standing.is_recent},
+        {name: limit for name, limit in limits.items() if limit.is_recent},
         holds.listed(database),
-        unlisted_sinks=found[0][-1],
-        unlisted_destinations=max(sum(row[-2] for row in found) - len(unavailable), 0),
+        unlisted_sinks=sink_rows[0][-1],
+        unlisted_destinations=max(sum(row[-2] for row in sink_rows) - len(unavailable), 0),
         unrouted_dead=unrouted.dead + unrouted.expired,
         version_warnings=read_version_warnings(database),
         schedules=read_schedules(database),
@@ -233,7 +238,7 @@ def read_status(database: Database) -> Status:
     )
 
 
-def _aged(sink: SinkStatus, ages: Mapping[str, float]) -> SinkStatus:
+def _with_oldest_age(sink: SinkStatus, ages: Mapping[str, float]) -> SinkStatus:
     """Return `sink` with the seconds that `ages` has for it, if they exceed those of its oldest due message."""
     if sink.name not in ages:
         return sink
@@ -251,11 +256,21 @@ def read_relays(database: Database) -> list[RelayStatus]:
 
 
 def _relay(row: tuple[Any, ...]) -> RelayStatus:
-    worker, host, version, up, seen, sinks, adoptions, schema_version = row
-    reasons = {name: one["waits"] for name, one in sorted(json.loads(sinks or "{}").items())}
+    worker, host, version, up_seconds, seen_seconds, sinks, adoptions, schema_version = row
+    reasons = {name: report["waits"] for name, report in sorted(json.loads(sinks or "{}").items())}
     waits = {name: reason for name, reason in reasons.items() if reason is not None}
-    served = [name for name in reasons if name not in waits]
-    return RelayStatus(worker, host, version, up, seen, served, waits, json.loads(adoptions or "{}"), schema_version)
+    served_sinks = [name for name in reasons if name not in waits]
+    return RelayStatus(
+        worker,
+        host,
+        version,
+        up_seconds,
+        seen_seconds,
+        served_sinks,
+        waits,
+        json.loads(adoptions or "{}"),
+        schema_version,
+    )
 
 
 def read_traffic(database: Database) -> Traffic:
@@ -268,12 +283,12 @@ def find_problems(database: Database) -> list[str]:
 
     Raises `DatabaseUnavailable` if the database cannot be reached.
     """
-    found: list[str] = []
+    problems: list[str] = []
     for name in statement_names("admin/status_checks"):
         try:
-            found += [": ".join(row).removesuffix(";") for row in database.query(statement(name))]
+            problems += [": ".join(row).removesuffix(";") for row in database.query(statement(name))]
         except DatabaseUnavailable:
             raise
         except RelayError as error:
-            found.append(f"could not check for {name.rpartition('/')[2].replace('_', ' ')}: {error}")
-    return found
+            problems.append(f"could not check for {name.rpartition('/')[2].replace('_', ' ')}: {error}")
+    return problems

@@ -14,7 +14,7 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
-from relay.admin.erase_search import Found, Selection, named_alone, owners
+from relay.admin.erase_search import MessageGroup, Selection, owners, unconditional_ids
 from relay.basics.installation import install_command
 from relay.basics.statements import statement
 from relay.config.settings import BaseSettings
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from sinks.large_payloads.storage import Payload, Storage
 
 TIMEOUT_S: Final = 30.0
-_AGAIN: Final = bytes.fromhex("4a6aa1")
+_REQUEUE_MARKER: Final = bytes.fromhex("4a6aa1")
 """Bytes 6 to 8 of a message_id from `relay dead requeue --again`; see the statement `admin/dead/next_message_id`."""
 
 
@@ -42,13 +42,13 @@ class StoredPayloads:
         self._database = database
         self._selection = selection
         ((self._began_us,),) = database.query(statement("admin/erase/microseconds"), {"began": selection.began})
-        self._named = {*named_alone(selection)}
-        self._message_ids = {*self._named}
+        self._unconditional_ids = {*unconditional_ids(selection)}
+        self._message_ids = {*self._unconditional_ids}
         """The message_ids that a selected message is known to have."""
         self._verdicts: dict[str, bool | None] = {}
-        """By URL, the results of `_ask_database`. They cannot be had again once the messages are erased."""
-        self._left: dict[str, set[str]] = {}
-        self._silent: set[str] = set()
+        """By URL, the results of `_match_by_messages`. They cannot be had again once the messages are erased."""
+        self._remaining_urls: dict[str, set[str]] = {}
+        self._unavailable_sinks: set[str] = set()
         """The sinks whose storage is down. Each further call might cost a time-out."""
         self.found: set[str] = set()
         """The URLs of the selected objects."""
@@ -65,11 +65,11 @@ class StoredPayloads:
     @property
     def left(self) -> set[str]:
         """The URLs of the objects that `delete` has left, and of the folders that it could not search."""
-        return self.shared.union(*self._left.values()) if self._left else set()
+        return self.shared.union(*self._remaining_urls.values()) if self._remaining_urls else set()
 
-    def note(self, groups: Iterable[Found]) -> None:
+    def note(self, groups: Iterable[MessageGroup]) -> None:
         """Remember these selected messages."""
-        self._message_ids.update(*(found.message_ids for found in groups))
+        self._message_ids.update(*(group.message_ids for group in groups))
 
     def search(self) -> None:
         """Fill `found`."""
@@ -79,7 +79,7 @@ class StoredPayloads:
     def delete(self, *, everywhere: bool) -> None:
         """Delete the objects of the noted messages, and with `everywhere` those of forgotten messages too."""
         for sink in self._storages:
-            self._left[sink] = self._visit(sink, everywhere=everywhere, delete=True)
+            self._remaining_urls[sink] = self._visit(sink, everywhere=everywhere, delete=True)
 
     def _visit(self, sink: str, *, everywhere: bool, delete: bool) -> set[str]:
         """Return the URLs of the objects that are not deleted, or else of the folders that could not be searched."""
@@ -87,61 +87,69 @@ class StoredPayloads:
 
         storage = self._storages[sink]
         folder = f"s3://{storage.bucket}/{storage.folder}"
-        left = {f"{folder}{message_id}/" for message_id in self._message_ids} or {folder}
-        if sink in self._silent:
-            return left
+        remaining_urls = {f"{folder}{message_id}/" for message_id in self._message_ids} or {folder}
+        if sink in self._unavailable_sinks:
+            return remaining_urls
         try:
-            objects = self._selected(sink, everywhere=everywhere)
-            left = {self._url(sink, one) for one in objects}
-            self.found |= left
+            objects = self._find_selected(sink, everywhere=everywhere)
+            remaining_urls = {self._url(sink, payload) for payload in objects}
+            self.found |= remaining_urls
             if delete:
                 self._delete(sink, objects)
                 # A storage may confirm a delete, and keep the object as an old version.
-                left &= {self._url(sink, one) for one in storage.find({one.message_id for one in objects})}
+                remaining_urls &= {
+                    self._url(sink, payload) for payload in storage.find({payload.message_id for payload in objects})
+                }
         except StorageError as error:
             self.errors.setdefault(sink, str(error))
             if error.is_outage:
-                self._silent.add(sink)
-        return left
+                self._unavailable_sinks.add(sink)
+        return remaining_urls
 
     def _delete(self, sink: str, objects: list[Payload]) -> None:
         from sinks.large_payloads.storage import StorageError
 
-        kept: set[str] = set()
+        undeleted_keys: set[str] = set()
         # Markers go last. Without its marker, a version that cannot be deleted would become visible again.
-        for stored in sorted((one.stored for one in objects), key=lambda stored: stored.is_marker):
+        for version in sorted((payload.stored for payload in objects), key=lambda version: version.is_marker):
             try:
-                if not (stored.is_marker and stored.key in kept):
-                    self._storages[sink].delete(stored)
+                if not (version.is_marker and version.key in undeleted_keys):
+                    self._storages[sink].delete(version)
             except StorageError as error:  # One locked object must not keep the others.
                 if error.is_outage:
                     raise
-                kept.add(stored.key)
+                undeleted_keys.add(version.key)
                 self.errors.setdefault(sink, str(error))
 
-    def _selected(self, sink: str, *, everywhere: bool) -> list[Payload]:
-        wanted = None if self._selection.message_ids is None else {*self._selection.message_ids}
-        origins = {_origin(sink, one) for one in wanted or self._message_ids if one.bytes[6:9] == _AGAIN}
-        selected, doubtful = [], []
-        for one in self._storages[sink].find(None if origins else wanted if everywhere else self._message_ids):
-            verdict = self._ask_label(one)
+    def _find_selected(self, sink: str, *, everywhere: bool) -> list[Payload]:
+        requested_ids = None if self._selection.message_ids is None else {*self._selection.message_ids}
+        origins = {
+            _origin_hash(sink, message_id)
+            for message_id in requested_ids or self._message_ids
+            if message_id.bytes[6:9] == _REQUEUE_MARKER
+        }
+        matches, candidates = [], []
+        for payload in self._storages[sink].find(
+            None if origins else requested_ids if everywhere else self._message_ids
+        ):
+            verdict = self._match_by_label(payload)
             if verdict is False:
                 continue
-            is_wanted = wanted is None or one.message_id in wanted
-            if verdict and is_wanted:
-                selected.append(one)
-            elif one.message_id in self._message_ids or _origin(sink, one.message_id) in origins:
-                doubtful.append(one)
-            elif is_wanted and not one.stored.is_marker:
-                self.unlabelled.add(self._url(sink, one))
-        if new := [one for one in doubtful if self._url(sink, one) not in self._verdicts]:
-            self._ask_database(sink, new)
-        return selected + [one for one in doubtful if self._verdicts[self._url(sink, one)]]
+            is_requested = requested_ids is None or payload.message_id in requested_ids
+            if verdict and is_requested:
+                matches.append(payload)
+            elif payload.message_id in self._message_ids or _origin_hash(sink, payload.message_id) in origins:
+                candidates.append(payload)
+            elif is_requested and not payload.stored.is_marker:
+                self.unlabelled.add(self._url(sink, payload))
+        if unchecked_objects := [payload for payload in candidates if self._url(sink, payload) not in self._verdicts]:
+            self._match_by_messages(sink, unchecked_objects)
+        return matches + [payload for payload in candidates if self._verdicts[self._url(sink, payload)]]
 
-    def _ask_label(self, one: Payload) -> bool | None:
+    def _match_by_label(self, payload: Payload) -> bool | None:
         """Return whether an object meets the conditions other than the message_id; None if its name cannot tell."""
-        label, selection = one.label, self._selection
-        if one.message_id in self._named:
+        label, selection = payload.label, self._selection
+        if payload.message_id in self._unconditional_ids:
             return True
         if label is None:
             return None
@@ -152,35 +160,37 @@ class StoredPayloads:
             selection.kind is None or label.has_kind(selection.kind),
         }
         if label.created_us >= self._began_us:  # It is new, unless its writer has set created_at.
-            answers.add(None if one.message_id in self._message_ids else False)
+            answers.add(None if payload.message_id in self._message_ids else False)
         return False if False in answers else None if None in answers else True
 
-    def _ask_database(self, sink: str, objects: list[Payload]) -> None:
+    def _match_by_messages(self, sink: str, objects: list[Payload]) -> None:
         """Set the verdicts of these objects. If a message_id is shared, only an object's hash can tell its message, and
         only if the object has no envelope or encoding."""
-        ours, others = defaultdict[UUID, set[str]](set), defaultdict[UUID, set[str]](set)
-        ids = list({one.message_id for one in objects})
-        for its_sink, message_id, is_selected, digest in owners(self._database, self._selection, ids):
-            if its_sink == sink:
-                (ours if is_selected else others)[message_id].add(digest)
-        recognized = {one.message_id for one in objects if one.sha256 in ours[one.message_id]}
-        for one in objects:
-            is_shared = others[one.message_id] or one.message_id in recognized
+        selected_digests, other_digests = defaultdict[UUID, set[str]](set), defaultdict[UUID, set[str]](set)
+        ids = list({payload.message_id for payload in objects})
+        for message_sink, message_id, is_selected, digest in owners(self._database, self._selection, ids):
+            if message_sink == sink:
+                (selected_digests if is_selected else other_digests)[message_id].add(digest)
+        recognized_ids = {
+            payload.message_id for payload in objects if payload.sha256 in selected_digests[payload.message_id]
+        }
+        for payload in objects:
+            is_shared = other_digests[payload.message_id] or payload.message_id in recognized_ids
             verdict = None
-            if one.sha256 in others[one.message_id]:
+            if payload.sha256 in other_digests[payload.message_id]:
                 verdict = False
-            elif one.sha256 in ours[one.message_id] or not is_shared:
+            elif payload.sha256 in selected_digests[payload.message_id] or not is_shared:
                 verdict = True
-            self._verdicts[self._url(sink, one)] = verdict
+            self._verdicts[self._url(sink, payload)] = verdict
 
-    def _url(self, sink: str, one: Payload) -> str:
-        return f"s3://{self._storages[sink].bucket}/{one.stored.key}"
+    def _url(self, sink: str, payload: Payload) -> str:
+        return f"s3://{self._storages[sink].bucket}/{payload.stored.key}"
 
 
-def _origin(sink: str, message_id: UUID) -> bytes:
+def _origin_hash(sink: str, message_id: UUID) -> bytes:
     """Return the hash that all message_ids of one message have in common, however often it was requeued."""
     data = message_id.bytes
-    return data[9:] if data[6:9] == _AGAIN else sha256(sink.encode() + data).digest()[:7]
+    return data[9:] if data[6:9] == _REQUEUE_MARKER else sha256(sink.encode() + data).digest()[:7]
 
 
 @contextmanager
@@ -192,8 +202,8 @@ def open_storages(settings: BaseSettings, sink: str | None) -> Iterator[dict[str
     """
     names = [name for name in settings.shards if settings.sources.at("sinks", name, "large_payloads")]
     with ExitStack() as stack:
-        chosen = (name for name in names if sink in (None, name))
-        yield {name: stack.enter_context(closing(_storage(settings, name))) for name in chosen}
+        selected_sinks = (name for name in names if sink in (None, name))
+        yield {name: stack.enter_context(closing(_storage(settings, name))) for name in selected_sinks}
 
 
 def _storage(settings: BaseSettings, sink: str) -> Storage:

@@ -59,8 +59,8 @@ class Adoptions:
         floors: Callable[[], Mapping[str, Any]] = lambda: NO_FLOORS,
         health: Callable[[str], SinkHealth] = lambda _: SinkHealth.WORKING,
     ) -> None:
-        self._broken = settings.broken_adoptions
-        self._database = database
+        self._config_problems = settings.broken_adoptions
+        self._new_database = database
         self._wait = wait
         self._sinks = settings.sinks
         self._with_trigger: set[str] = set()
@@ -82,14 +82,14 @@ class Adoptions:
             if not only or adoption.sink in only
         }
         self._backlogs = {name: BacklogWatch(mover) for name, mover in self._movers.items()}
-        for name, problems in self._broken.items():
+        for name, problems in self._config_problems.items():
             log.error("jobs are not moved", code="adoption_failed", adoption=name, reason="; ".join(problems))
 
     def threads(self) -> Iterator[tuple[str, Callable[[], None]]]:
         """Yield the name and the function of each thread that the process must start."""
         yield from ((f"adopt {name}", mover.run) for name, mover in self._movers.items())
         if self._movers:
-            yield "skipped jobs", self._count
+            yield "skipped jobs", self._run_counts
 
     def notified(self, tables: Collection[str], *, may_miss_some: bool) -> None:
         """Wake the movers of the tables with these names, which have new rows.
@@ -113,25 +113,29 @@ class Adoptions:
             if mover.mode.may_return and mover.adoption.head_start:
                 mover.ended.wait(max(deadline - time.monotonic(), 0.0))
 
-    def _count(self) -> None:
+    def _run_counts(self) -> None:
         """Periodically count each adoption's skipped jobs and its backlog, and sample cut-overs.
 
         This has its own thread, because a count can take longer than a head start lasts. Its connection is open only
         during a count.
         """
-        pause_s, inspection, skipped = FIRST_COUNT_S, Interval(SAMPLE_INTERVAL_S), Interval(MIN_COUNT_INTERVAL_S)
+        pause_s, inspection_timer, skipped_timer = (
+            FIRST_COUNT_S,
+            Interval(SAMPLE_INTERVAL_S),
+            Interval(MIN_COUNT_INTERVAL_S),
+        )
         while not self._wait(pause_s):
-            with closing(self._database("skipped jobs", brief=True)) as database:
+            with closing(self._new_database("skipped jobs", brief=True)) as database:
                 for watch in self._backlogs.values():
                     if watch.timer.is_due():
                         watch.count(database)
                 # This reads payloads, so its pause can last for minutes, and must not apply to the backlogs.
-                if inspection.is_due():
+                if inspection_timer.is_due():
                     started = time.monotonic()
-                    self._inspect(database, count_skipped=skipped.fire())
+                    self._inspect(database, count_skipped=skipped_timer.fire())
                     took_s = time.monotonic() - started
-                    inspection.restart(period_s(took_s, COUNT_TIME_FRACTION, shortest_s=SAMPLE_INTERVAL_S))
-            pause_s = min(inspection.remaining, *(watch.timer.remaining for watch in self._backlogs.values()))
+                    inspection_timer.restart(period_s(took_s, COUNT_TIME_FRACTION, shortest_s=SAMPLE_INTERVAL_S))
+            pause_s = min(inspection_timer.remaining, *(watch.timer.remaining for watch in self._backlogs.values()))
 
     def _inspect(self, database: Database, *, count_skipped: bool) -> None:
         for mover in self._movers.values():
@@ -149,11 +153,11 @@ class Adoptions:
 
         `relay run --drain` calls this at its end.
         """
-        failed = [
-            *self._broken,
+        failed_names = [
+            *self._config_problems,
             *(name for name, mover in self._movers.items() if mover.last_round.outcome is Outcome.FAILED),
         ]
-        if reasons := [f'adoption "{name}": {self.waits()[name]}' for name in failed]:
+        if reasons := [f'adoption "{name}": {self.waits()[name]}' for name in failed_names]:
             raise ActionRequired(f"the queue is drained, but not every adoption could move: {'; '.join(reasons)}")
 
     @property
@@ -163,13 +167,13 @@ class Adoptions:
 
     def waits(self) -> Mapping[str, str | None]:
         """Return, by adoption name, the reason why no jobs move, or None if nothing prevents it."""
-        broken = {name: "; ".join(problems) for name, problems in self._broken.items()}
-        return {**broken, **{name: mover.last_round.problem for name, mover in self._movers.items()}}
+        invalid_adoptions = {name: "; ".join(problems) for name, problems in self._config_problems.items()}
+        return {**invalid_adoptions, **{name: mover.last_round.problem for name, mover in self._movers.items()}}
 
     def shown(self) -> Mapping[str, Mapping[str, Any]]:
         """Return the fields that `relay status` shows, by adoption name."""
-        broken = {name: {"waits": "; ".join(problems)} for name, problems in self._broken.items()}
+        invalid_adoptions = {name: {"waits": "; ".join(problems)} for name, problems in self._config_problems.items()}
         return {
-            **broken,
+            **invalid_adoptions,
             **{name: {**mover.shown(), **self._backlogs[name].shown()} for name, mover in self._movers.items()},
         }

@@ -35,9 +35,9 @@ if TYPE_CHECKING:
 TITLES: Final = (
     *("SINK", "DUE", "LATER", "RETRYING", "HELD", "KEYS", "CLAIMED", "DEAD", "OLDEST DUE", "PAUSED", "CIRCUIT"),
 )
-WAITING: Final = ("LATER", "RETRYING", "HELD", "KEYS")
+WAITING_COLUMNS: Final = ("LATER", "RETRYING", "HELD", "KEYS")
 """The columns whose sum is `SinkStatus.scheduled`."""
-MAY_BE_LEFT_OUT: Final = (*WAITING, "SCHEDULED", "PAUSED")
+OPTIONAL_COLUMNS: Final = (*WAITING_COLUMNS, "SCHEDULED", "PAUSED")
 """The columns that a narrow table omits when they are empty for every sink."""
 LAG_INTERVAL_S: Final = 10.0
 """Seconds between two reads of the lags with `--watch`. Each read opens connections to the brokers."""
@@ -94,39 +94,56 @@ def status(
 
     if watch and (as_json or check):
         raise UsageError("expected --watch alone, got it with --json or --check")
-    _warn_if_ignored("interval", needs="watch", given=watch)
-    _warn_if_ignored("max_age", needs="check", given=check)
-    _warn_if_ignored("max_dead", needs="check", given=check)
+    _warn_if_ignored("interval", needs="watch", has_flag=watch)
+    _warn_if_ignored("max_age", needs="check", has_flag=check)
+    _warn_if_ignored("max_dead", needs="check", has_flag=check)
     with database_of(options, "relay status") as (database, settings):
         if watch:
             _watch(database, settings, interval, sinks)
             return
-        tables = _of_sinks(_source_tables(database, settings), sinks)
-        now, backlogs = _read(database, sinks, tables)
-        lags = read_lags(database, settings, [sink.name for sink in now.sinks])
-        found = [one for one in find_problems(database) if _concerns(one, sinks)] if check else []
+        tables = _tables_for_sinks(_source_tables(database, settings), sinks)
+        snapshot, backlogs = _read(database, sinks, tables)
+        lags = read_lags(database, settings, [sink.name for sink in snapshot.sinks])
+        check_problems = [problem for problem in find_problems(database) if _concerns(problem, sinks)] if check else []
         if check:
             # Imported here because only a check needs the adapters of job libraries.
             from relay.adopt.cutover.faults import problem_lines
 
-            found += problem_lines(database, settings, sinks)
-            if any(sink.known for sink in now.sinks):
-                found += drift_problems(database, settings, sinks)
+            check_problems += problem_lines(database, settings, sinks)
+            if any(sink.known for sink in snapshot.sinks):
+                check_problems += drift_problems(database, settings, sinks)
             # Other checks may have given the cause already.
-            unexplained = [one for one in tables if not (one.problem and any(one.problem in line for line in found))]
-            found += filter(None, (one.fault(max_age) for one in unexplained))
-            found += shared_group_problems(database, settings, [name for name in lags if lags[name].lag is not None])
-    jobs = [one for one in examine_jobs(settings, with_project=False) if one.kind.level == "problem"]
-    warnings = [{"code": one.kind.code, "text": describe(one)} for one in jobs if _concerns(one.what, sinks)]
+            unexplained_tables = [
+                table
+                for table in tables
+                if not (table.problem and any(table.problem in line for line in check_problems))
+            ]
+            check_problems += filter(None, (table.fault(max_age) for table in unexplained_tables))
+            check_problems += shared_group_problems(
+                database, settings, [name for name in lags if lags[name].lag is not None]
+            )
+    job_findings = [
+        finding for finding in examine_jobs(settings, with_project=False) if finding.kind.level == "problem"
+    ]
+    warnings = [
+        {"code": finding.kind.code, "text": describe(finding)}
+        for finding in job_findings
+        if _concerns(finding.what, sinks)
+    ]
     if as_json:
-        more = {"job_warnings": warnings, "source_tables": [one.model_dump() | {"state": one.state} for one in tables]}
-        print_json(_document(now, lags, backlogs) | {name: part for name, part in more.items() if part})
+        extra_fields = {
+            "job_warnings": warnings,
+            "source_tables": [table.model_dump() | {"state": table.state} for table in tables],
+        }
+        print_json(
+            _json_document(snapshot, lags, backlogs) | {name: part for name, part in extra_fields.items() if part}
+        )
     else:
-        _print(now, lags, _table_lines(tables, backlogs))
+        _print(snapshot, lags, _table_lines(tables, backlogs))
         _print_lines(*(warning["text"] for warning in warnings))
-    checked = replace(now, unrouted=0) if sinks else now
-    problems = [*checked.problems(max_age=max_age, max_dead=max_dead), *found] if check else []
-    problems += lag_problems(now, lags, max_age=max_age) if check else ()
+    checked_snapshot = replace(snapshot, unrouted=0) if sinks else snapshot
+    problems = [*checked_snapshot.problems(max_age=max_age, max_dead=max_dead), *check_problems] if check else []
+    problems += lag_problems(snapshot, lags, max_age=max_age) if check else ()
     if problems:
         raise CheckFailed("\n".join(" ".join(problem.splitlines()) for problem in problems))
 
@@ -141,27 +158,27 @@ def _read(
     from relay.admin.status import read_status
     from relay.telemetry.source_tables import TotalBacklog
 
-    now = read_status(database)
-    messages = {sink.name: sink.due + sink.claimed for sink in now.sinks if sink.known}
+    snapshot = read_status(database)
+    messages = {sink.name: sink.due + sink.claimed for sink in snapshot.sinks if sink.known}
     backlogs = {
         name: backlog
         for name in sinks or messages
         if (backlog := TotalBacklog.of(name, messages.get(name, 0), tables, is_only_sink=[name] == list(messages)))
     }
     if not sinks:
-        return now, backlogs
-    if unknown := set(sinks) - {sink.name for sink in now.sinks}:
+        return snapshot, backlogs
+    if unknown := set(sinks) - {sink.name for sink in snapshot.sinks}:
         raise unknown_sink(database, min(unknown))
     return replace(
-        now,
-        sinks=[sink for sink in now.sinks if sink.name in sinks],
-        unavailable=[one for one in now.unavailable if one.sink in sinks],
-        limits={name: one for name, one in now.limits.items() if name in sinks},
-        holds=[hold for hold in now.holds if hold.sink in (None, *sinks)],
+        snapshot,
+        sinks=[sink for sink in snapshot.sinks if sink.name in sinks],
+        unavailable=[destination for destination in snapshot.unavailable if destination.sink in sinks],
+        limits={name: limit for name, limit in snapshot.limits.items() if name in sinks},
+        holds=[hold for hold in snapshot.holds if hold.sink in (None, *sinks)],
     ), backlogs
 
 
-def _of_sinks(tables: Sequence[SourceTable], sinks: Sequence[str]) -> list[SourceTable]:
+def _tables_for_sinks(tables: Sequence[SourceTable], sinks: Sequence[str]) -> list[SourceTable]:
     return [table for table in tables if not sinks or table.sink in (None, *sinks)]
 
 
@@ -178,72 +195,78 @@ def _source_tables(database: Database, settings: BaseSettings) -> list[SourceTab
 
 def _concerns(problem: str, sinks: Sequence[str]) -> bool:
     """Return False for a line of `find_problems` that is only about other sinks than `sinks`, if any are given."""
-    named = re.findall(r'\bsink "([^"]+)"', problem)
-    return not sinks or not named or any(name in sinks for name in named)
+    named_sinks = re.findall(r'\bsink "([^"]+)"', problem)
+    return not sinks or not named_sinks or any(name in sinks for name in named_sinks)
 
 
-def _warn_if_ignored(option: str, *, needs: str, given: bool) -> None:
+def _warn_if_ignored(option: str, *, needs: str, has_flag: bool) -> None:
     """Print a warning if the user passed `option` without the flag `needs`. `given` is whether that flag is set."""
-    if not given and click.get_current_context().get_parameter_source(option) is not ParameterSource.DEFAULT:
+    if not has_flag and click.get_current_context().get_parameter_source(option) is not ParameterSource.DEFAULT:
         print_notice(f"Warning: --{option.replace('_', '-')} without --{needs} is deprecated: it has no effect")
 
 
-def _print(now: Status, lags: Mapping[str, SourceStats], table_lines: Sequence[str]) -> None:
+def _print(snapshot: Status, lags: Mapping[str, SourceStats], table_lines: Sequence[str]) -> None:
     if sys.stdout.isatty():
-        print_table(*_narrow_table(now.sinks))
-        _print_lines(*_reason_lines(now.sinks))
+        print_table(*_narrow_table(snapshot.sinks))
+        _print_lines(*_reason_lines(snapshot.sinks))
     else:
-        print_table(TITLES, [_cells(sink) for sink in now.sinks])
-    _print_lines(*_lag_lines(lags), *table_lines, *_bottleneck_lines(now))
-    for one in now.unavailable:
+        print_table(TITLES, [_cells(sink) for sink in snapshot.sinks])
+    _print_lines(*_lag_lines(lags), *table_lines, *_bottleneck_lines(snapshot))
+    for destination in snapshot.unavailable:
         _print_lines(
-            f'{one.sink}: destination "{one.name}" is unavailable for {age(one.seconds)}, '
-            f"{counted(one.waiting, 'message')} waiting: {one.reason}"
+            f'{destination.sink}: destination "{destination.name}" is unavailable for {age(destination.seconds)}, '
+            f"{counted(destination.waiting, 'message')} waiting: {destination.reason}"
         )
-    _print_lines(*(f"{sink.name} waits: {reason}" for sink in now.sinks if (reason := now.limit_reason(sink))))
+    _print_lines(
+        *(f"{sink.name} waits: {reason}" for sink in snapshot.sinks if (reason := snapshot.limit_reason(sink)))
+    )
     _print_lines(
         *(
-            f"{name}: its window limits nothing, as the broker cannot be read: {one.failure}"
-            for name, one in now.limits.items()
-            if one.blind
+            f"{name}: its window limits nothing, as the broker cannot be read: {limit.failure}"
+            for name, limit in snapshot.limits.items()
+            if limit.blind
         )
     )
-    for sink in now.sinks:
+    for sink in snapshot.sinks:
         if sink.expired:
             _print_lines(f"{sink.name}: {counted(sink.expired, 'message')} expired: relay dead list --expired")
-    _print_lines(*now.remarks())
-    for hold in now.holds:
+    _print_lines(*snapshot.remarks())
+    for hold in snapshot.holds:
         _print_lines(
             f"hold {hold.id} on {describe_hold(hold)}, {counted(hold.waiting, 'message')} waiting: {hold.reason}"
         )
-    _print_lines(*map(_schedule_line, now.schedules))
-    for relay in now.inventory:
+    _print_lines(*map(_schedule_line, snapshot.schedules))
+    for relay in snapshot.inventory:
         waits = "".join(f"; not {name}: {reason}" for name, reason in relay.waits.items())
-        served = ", ".join(relay.sinks) or "nothing"
+        served_sinks = ", ".join(relay.sinks) or "nothing"
         _print_lines(
-            f"relay {relay.worker}, {relay.version or '?'}, for {age(relay.up_seconds)}, serves {served}{waits}"
+            f"relay {relay.worker}, {relay.version or '?'}, for {age(relay.up_seconds)}, serves {served_sinks}{waits}"
         )
         for name, adoption in relay.adoptions.items():
             _print_lines(f"  adoption {name}: {_adoption_line(adoption)}")
-    _print_lines(*(warning.text for warning in now.version_warnings))
-    if not any(sink.known for sink in now.sinks):
+    _print_lines(*(warning.text for warning in snapshot.version_warnings))
+    if not any(sink.known for sink in snapshot.sinks):
         _print_lines("no sinks: relay apply writes the configured sinks to the database")
-    click.echo(f"{counted(now.relays, 'relay')}, {counted(now.unrouted, 'message')} without a route")
+    click.echo(f"{counted(snapshot.relays, 'relay')}, {counted(snapshot.unrouted, 'message')} without a route")
 
 
-def _bottleneck_lines(now: Status) -> list[str]:
-    return [one_line(f"{sink.name} is behind. {why.text}") for sink in now.sinks if (why := now.bottleneck(sink))]
+def _bottleneck_lines(snapshot: Status) -> list[str]:
+    return [
+        one_line(f"{sink.name} is behind. {bottleneck.text}")
+        for sink in snapshot.sinks
+        if (bottleneck := snapshot.bottleneck(sink))
+    ]
 
 
 def _lag_lines(lags: Mapping[str, SourceStats]) -> Iterator[str]:
-    for name, one in lags.items():
-        group = f'group "{one.group}"' if one.group else "its group"
-        lag = f"an unknown lag: {one.reason}" if one.lag is None else f"a lag of {counted(one.lag, 'message')}"
-        if one.lag and one.oldest_seconds is not None:
-            lag += f", the oldest {'about ' * one.is_age_estimated}{age(one.oldest_seconds)} old"
-        if one.lost:
-            lag += f"; the broker has deleted {counted(one.lost, 'message')} unread"
-        yield one_line(f'{name}: {group} of sink "{one.source}" has {lag}')
+    for name, stats in lags.items():
+        group = f'group "{stats.group}"' if stats.group else "its group"
+        lag = f"an unknown lag: {stats.reason}" if stats.lag is None else f"a lag of {counted(stats.lag, 'message')}"
+        if stats.lag and stats.oldest_seconds is not None:
+            lag += f", the oldest {'about ' * stats.is_age_estimated}{age(stats.oldest_seconds)} old"
+        if stats.lost:
+            lag += f"; the broker has deleted {counted(stats.lost, 'message')} unread"
+        yield one_line(f'{name}: {group} of sink "{stats.source}" has {lag}')
 
 
 def _table_lines(tables: Sequence[SourceTable], backlogs: Mapping[str, TotalBacklog]) -> list[str]:
@@ -251,19 +274,23 @@ def _table_lines(tables: Sequence[SourceTable], backlogs: Mapping[str, TotalBack
     return [one_line(line) for line in (*map(_table_line, tables), *totals)]
 
 
-def _table_line(one: SourceTable) -> str:
-    backlog = "" if one.backlog is None else f", {one.backlog_text} due"
-    oldest = f", the oldest for {age(one.oldest_seconds)}" if one.oldest_seconds else ""
-    return f"{one.title}: {one.state}{backlog}{oldest}" + (f": {one.reasons}" if one.reasons else "")
+def _table_line(table: SourceTable) -> str:
+    backlog = "" if table.backlog is None else f", {table.backlog_text} due"
+    oldest = f", the oldest for {age(table.oldest_seconds)}" if table.oldest_seconds else ""
+    return f"{table.title}: {table.state}{backlog}{oldest}" + (f": {table.reasons}" if table.reasons else "")
 
 
-def _schedule_line(one: ScheduleStatus) -> str:
-    title = f"schedule {one.name} ({one.cron}, {one.timezone})"
-    if one.next_tick is None or one.due_in_seconds is None:
-        return f"{title}: paused for {age(one.paused_seconds)}: {one_line(one.paused or '')}"
-    when = f"in {age(one.due_in_seconds)}" if one.due_in_seconds >= 0 else f"{age(-one.due_in_seconds)} late"
-    line = f"{title}: next run {timestamp(one.next_tick)}, {when}"
-    return f"{line}: {one.error}" if one.error else line
+def _schedule_line(schedule: ScheduleStatus) -> str:
+    title = f"schedule {schedule.name} ({schedule.cron}, {schedule.timezone})"
+    if schedule.next_tick is None or schedule.due_in_seconds is None:
+        return f"{title}: paused for {age(schedule.paused_seconds)}: {one_line(schedule.paused or '')}"
+    when = (
+        f"in {age(schedule.due_in_seconds)}"
+        if schedule.due_in_seconds >= 0
+        else f"{age(-schedule.due_in_seconds)} late"
+    )
+    line = f"{title}: next run {timestamp(schedule.next_tick)}, {when}"
+    return f"{line}: {schedule.error}" if schedule.error else line
 
 
 def _adoption_line(report: dict[str, Any]) -> str:
@@ -273,7 +300,9 @@ def _adoption_line(report: dict[str, Any]) -> str:
     parts = [f"{counted(report['moved'], 'job')} of {report['library']} moved from {report['table']}"]
     if rate := report.get("shared_rate"):
         parts.append(f"throttled for existing workers: at most {counted(rate, 'job')} per second (shared_rate)")
-    parts += [f"{counted(one['jobs'], 'job')} of {one['kind']} left: {one['reason']}" for one in report["staying"]]
+    parts += [
+        f"{counted(group['jobs'], 'job')} of {group['kind']} left: {group['reason']}" for group in report["staying"]
+    ]
     return "; ".join([*parts, *([f"waits: {report['waits']}"] if report["waits"] else [])])
 
 
@@ -282,35 +311,47 @@ def _print_lines(*lines: str) -> None:
         click.echo(one_line(line))
 
 
-def _document(now: Status, lags: Mapping[str, SourceStats], backlogs: Mapping[str, TotalBacklog]) -> dict[str, Any]:
+def _json_document(
+    snapshot: Status, lags: Mapping[str, SourceStats], backlogs: Mapping[str, TotalBacklog]
+) -> dict[str, Any]:
     sinks: dict[str, dict[str, Any]] = {}
-    for sink in now.sinks:
+    for sink in snapshot.sinks:
         unknown = {} if sink.known else {"unknown": True}
         sinks[sink.name] = {**_json_fields(sink, "name", "known", "served"), "circuit": sink.circuit, **unknown}
     for name, lag in lags.items():
         sinks[name]["consume"] = lag.model_dump()
     for name, backlog in backlogs.items():
         sinks[name]["backlog"] = backlog.model_dump(exclude={"polling"})
-    for one in now.unavailable:
-        facts = {"reason": one.reason, "seconds": round(one.seconds, 3), "waiting": one.waiting}
-        sinks[one.sink].setdefault("unavailable", {})[one.name] = facts
-    for sink in now.sinks:
-        if why := now.bottleneck(sink):
-            sinks[sink.name]["bottleneck"] = why.model_dump(exclude={"sizes"})
-        if sink.name in now.limits:
-            sinks[sink.name]["pace"] = {"waits": now.limit_reason(sink), **now.limits[sink.name].facts()}
-    relays = [_json_fields(relay) if relay.adoptions else _json_fields(relay, "adoptions") for relay in now.inventory]
-    more = {name: getattr(now, name) for name in ("unlisted_sinks", "unlisted_destinations", "unrouted_dead")}
-    more["version_warnings"] = [warning._asdict() for warning in now.version_warnings]
-    more["schedules"] = {one.name: _json_fields(one, "name") for one in now.schedules}
-    return {"sinks": sinks, "unrouted": now.unrouted, "relays": relays} | {name: n for name, n in more.items() if n}
+    for destination in snapshot.unavailable:
+        fields = {
+            "reason": destination.reason,
+            "seconds": round(destination.seconds, 3),
+            "waiting": destination.waiting,
+        }
+        sinks[destination.sink].setdefault("unavailable", {})[destination.name] = fields
+    for sink in snapshot.sinks:
+        if bottleneck := snapshot.bottleneck(sink):
+            sinks[sink.name]["bottleneck"] = bottleneck.model_dump(exclude={"sizes"})
+        if sink.name in snapshot.limits:
+            sinks[sink.name]["pace"] = {"waits": snapshot.limit_reason(sink), **snapshot.limits[sink.name].facts()}
+    relays = [
+        _json_fields(relay) if relay.adoptions else _json_fields(relay, "adoptions") for relay in snapshot.inventory
+    ]
+    extra_fields = {
+        name: getattr(snapshot, name) for name in ("unlisted_sinks", "unlisted_destinations", "unrouted_dead")
+    }
+    extra_fields["version_warnings"] = [warning._asdict() for warning in snapshot.version_warnings]
+    extra_fields["schedules"] = {schedule.name: _json_fields(schedule, "name") for schedule in snapshot.schedules}
+    return {"sinks": sinks, "unrouted": snapshot.unrouted, "relays": relays} | {
+        name: n for name, n in extra_fields.items() if n
+    }
 
 
 def _json_fields(row: SinkStatus | RelayStatus | ScheduleStatus, *left_out: str) -> dict[str, Any]:
     """Return the fields of `row` except `left_out`, with seconds rounded to milliseconds, and times as text."""
-    facts = {name: value for name, value in row._asdict().items() if name not in left_out}
-    facts |= {name: timestamp(value) for name, value in facts.items() if isinstance(value, datetime)}
-    return {name: round(value, 3) if isinstance(value, float) else value for name, value in facts.items()}
+    fields = {name: value for name, value in row._asdict().items() if name not in left_out}
+    fields |= {name: timestamp(value) for name, value in fields.items() if isinstance(value, datetime)}
+    return {name: round(value, 3) if isinstance(value, float) else value for name, value in fields.items()}
 
 
 def _cells(sink: SinkStatus) -> tuple[str, ...]:
@@ -319,13 +360,13 @@ def _cells(sink: SinkStatus) -> tuple[str, ...]:
     numbers = (f"{number:,}" for number in counts)
     name = sink.name if sink.known else f"{sink.name} (not configured)"
     circuit = sink.circuit if sink.circuit_reason is None else f"open: {one_line(sink.circuit_reason)}"
-    return (name, *numbers, age(sink.oldest_due_seconds), _paused(sink), circuit)
+    return (name, *numbers, age(sink.oldest_due_seconds), _paused_cell(sink), circuit)
 
 
 def _narrow_table(sinks: Sequence[SinkStatus], *, summed: bool = False) -> tuple[list[str], list[list[str]]]:
     """Return the titles and rows of the status table, compact enough for a terminal of 80 columns.
 
-    The columns of `MAY_BE_LEFT_OUT` are omitted if they are empty. So are the reasons for a pause or an open circuit,
+    The columns of `OPTIONAL_COLUMNS` are omitted if they are empty. So are the reasons for a pause or an open circuit,
     which `_reason_lines` gives.
 
     Args:
@@ -335,10 +376,12 @@ def _narrow_table(sinks: Sequence[SinkStatus], *, summed: bool = False) -> tuple
     for row, sink in zip(rows, sinks, strict=True):
         row |= {"CIRCUIT": sink.circuit, "PAUSED": "-" if sink.paused is None else age(sink.paused_seconds or 0.0)}
         row |= {"SINK": sink.name, "SCHEDULED": f"{sink.scheduled:,}"}
-    waiting = ("SCHEDULED",) if summed else WAITING
+    waiting = ("SCHEDULED",) if summed else WAITING_COLUMNS
     titles = ["SINK", "DUE", *waiting, "CLAIMED", "DEAD", "OLDEST DUE", "PAUSED", "CIRCUIT"]
-    shown = [title for title in titles if title not in MAY_BE_LEFT_OUT or any(row[title] not in "0-" for row in rows)]
-    return shown, [[row[title] for title in shown] for row in rows]
+    visible_titles = [
+        title for title in titles if title not in OPTIONAL_COLUMNS or any(row[title] not in "0-" for row in rows)
+    ]
+    return visible_titles, [[row[title] for title in visible_titles] for row in rows]
 
 
 def _reason_lines(sinks: Sequence[SinkStatus]) -> Iterator[str]:
@@ -352,7 +395,7 @@ def _reason_lines(sinks: Sequence[SinkStatus]) -> Iterator[str]:
             yield f"{sink.name} is unavailable: {one_line(sink.circuit_reason)}"
 
 
-def _paused(sink: SinkStatus) -> str:
+def _paused_cell(sink: SinkStatus) -> str:
     """Return the PAUSED cell: the reason and the duration of the pause, or `-`."""
     if sink.paused is None:
         return "-"
@@ -395,38 +438,38 @@ def _samples(
     from relay.admin.status import read_traffic
     from relay.telemetry.source_tables import read_adopted
 
-    before, lags, lag_timer = None, {}, Interval(LAG_INTERVAL_S)
+    previous_reading, lags, lag_timer = None, {}, Interval(LAG_INTERVAL_S)
     while True:
         try:
             tables = []
             with suppress(ActionRequired):  # Grants that were made by hand may not cover the list of tables.
-                tables = _of_sinks(read_adopted(database), sinks)
-            current, backlogs = _read(database, sinks, tables)
-            now = current, read_traffic(database)
+                tables = _tables_for_sinks(read_adopted(database), sinks)
+            snapshot, backlogs = _read(database, sinks, tables)
+            reading = snapshot, read_traffic(database)
             if lag_timer.fire():
-                lags = read_lags(database, settings, [sink.name for sink in now[0].sinks])
+                lags = read_lags(database, settings, [sink.name for sink in reading[0].sinks])
         except DatabaseUnavailable as error:
-            before = None
+            previous_reading = None
             yield f"the database is unavailable: {error}"
         else:
-            sample = _compare(*now, before)
+            sample = _compare(*reading, previous_reading)
             # The outbox does not show the growth of a backlog that is mostly in a table.
             sample.growth.update({name: "-" for name, backlog in backlogs.items() if backlog.rows > backlog.messages})
             yield sample._replace(lags=lags, table_lines=_table_lines(tables, backlogs))
-            before = now
+            previous_reading = reading
         time.sleep(interval)
 
 
-def _compare(status: Status, traffic: Traffic, before: tuple[Status, Traffic] | None) -> WatchSample:
-    old_status, old = before or (status, traffic)
+def _compare(status: Status, traffic: Traffic, previous_reading: tuple[Status, Traffic] | None) -> WatchSample:
+    old_status, old_traffic = previous_reading or (status, traffic)
 
-    def rate(more: int, sign: str = "") -> str:
-        return f"{more / max(traffic.now - old.now, 0.001):{sign},.0f}/s" if before else "-"
+    def rate(change: int, sign: str = "") -> str:
+        return f"{change / max(traffic.now - old_traffic.now, 0.001):{sign},.0f}/s" if previous_reading else "-"
 
     due = {sink.name: sink.due for sink in old_status.sinks}
     growth = {sink.name: rate(sink.due - due.get(sink.name, 0), "+") for sink in status.sinks}
     summary = (
-        f"written {rate(traffic.written - old.written)}, gone {rate(traffic.gone - old.gone)}, "
+        f"written {rate(traffic.written - old_traffic.written)}, gone {rate(traffic.gone - old_traffic.gone)}, "
         f"{counted(status.relays, 'relay')}, {counted(status.unrouted, 'message')} without a route"
     )
     return WatchSample(status, datetime.fromtimestamp(traffic.now, UTC), summary, growth)
@@ -436,8 +479,8 @@ def _sample_lines(sample: WatchSample) -> Iterator[str]:
     yield f"{timestamp(sample.at)} {sample.summary}"
     names = [title.lower().replace(" ", "_") for title in TITLES]
     for sink in sample.status.sinks:
-        facts = " ".join(f"{name}={value}" for name, value in zip(names, _cells(sink), strict=True))
-        yield f"{timestamp(sample.at)} {facts} growth={sample.growth[sink.name]}"
+        fields = " ".join(f"{name}={value}" for name, value in zip(names, _cells(sink), strict=True))
+        yield f"{timestamp(sample.at)} {fields} growth={sample.growth[sink.name]}"
     yield from (
         f"{timestamp(sample.at)} {line}"
         for line in (*_lag_lines(sample.lags), *sample.table_lines, *_bottleneck_lines(sample.status))

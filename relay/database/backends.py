@@ -50,7 +50,7 @@ class Backends:
     """The backends of the lost connections of one process. Thread-safe."""
 
     def __init__(self) -> None:
-        self._checking = threading.Lock()
+        self._check_lock = threading.Lock()
         self._lost: dict[str, Backend] = {}
         """Those without a successor, by the name of their connection."""
         self._replaced: set[Backend] = set()
@@ -77,29 +77,29 @@ class Backends:
             DatabaseUnavailable: its earlier backend is still there.
         """
         if name in self._lost:
-            with self._turn(timeout):
+            with self._exclusive_check(timeout):
                 if name in self._lost:
                     return self._replace(name, connect)
         return connect()
 
     def check_lost(self, name: str, conn: psycopg.Connection[Any], timeout: float) -> None:
         """Check on the backend of the lost connection `name` through another one. Raises as `connect` does."""
-        with self._turn(timeout):
+        with self._exclusive_check(timeout):
             if name in self._lost:
                 self._check(conn)
             if (backend := self._lost.get(name)) is not None:
                 raise DatabaseUnavailable(f"the backend {backend.pid} of a lost connection has not ended")
 
     @contextmanager
-    def _turn(self, timeout: float) -> Iterator[None]:
+    def _exclusive_check(self, timeout: float) -> Iterator[None]:
         # One check at a time, because a check needs a backend too.
         expect_progress_within(timeout)
-        if not self._checking.acquire(timeout=timeout):
+        if not self._check_lock.acquire(timeout=timeout):
             raise DatabaseUnavailable("the server did not answer another connection in time")
         try:
             yield
         finally:
-            self._checking.release()
+            self._check_lock.release()
 
     def _replace(self, name: str, connect: Callable[[], C]) -> C:
         backend = self._lost[name]
@@ -127,19 +127,19 @@ class Backends:
 
     def _check(self, conn: psycopg.Connection[Any]) -> None:
         """Forget the backends that are not on this server, and terminate those that wait for no standby."""
-        lost = self._lost.copy()
-        backends = [*lost.values(), *self._replaced]
+        lost_backends = self._lost.copy()
+        backends = [*lost_backends.values(), *self._replaced]
         columns = dict(zip(Backend._fields, map(list, zip(*backends, strict=True)), strict=True))
-        found: dict[Backend, bool] = {}
+        live_backends: dict[Backend, bool] = {}
         # A role that may not see its sessions must still be able to reconnect.
         with suppress(InsufficientPrivilege), conn.transaction():
             conn.execute(statement("database/database/as_login_role"), prepare=False)
             rows = conn.execute(statement("database/database/lost_backends"), columns, prepare=False)
-            found = {backends[nth - 1]: awaits_standby for nth, awaits_standby in rows}
-            if pids := [backend.pid for backend, awaits_standby in found.items() if not awaits_standby]:
+            live_backends = {backends[position - 1]: awaits_standby for position, awaits_standby in rows}
+            if pids := [backend.pid for backend, awaits_standby in live_backends.items() if not awaits_standby]:
                 conn.execute(statement("database/database/terminate"), {"pids": pids}, prepare=False)
-        self._awaits_standby, self._checked_at = found, time.monotonic()
-        self._replaced &= found.keys()
-        for name, backend in lost.items():
-            if backend not in found:
+        self._awaits_standby, self._checked_at = live_backends, time.monotonic()
+        self._replaced &= live_backends.keys()
+        for name, backend in lost_backends.items():
+            if backend not in live_backends:
                 del self._lost[name]

@@ -38,8 +38,8 @@ def finish(conn: Any, query_apart: Query, on_notice: Callable[[str], None] = lam
     with only_builder(conn, query_apart, on_notice):
         for step in unfinished(query):
             _run(query, step, on_notice)
-        if left := unfinished(query):
-            raise ActionRequired(f"{left[0]} was interrupted by another session; run: relay migrate")
+        if remaining_steps := unfinished(query):
+            raise ActionRequired(f"{remaining_steps[0]} was interrupted by another session; run: relay migrate")
 
 
 def run(conn: Any, query_apart: Query, step: ConcurrentStep, on_notice: Callable[[str], None]) -> None:
@@ -64,9 +64,9 @@ def _run(query: Query, step: ConcurrentStep, on_notice: Callable[[str], None]) -
 
 
 def _progress(query: Query, step: ConcurrentStep) -> str:
-    older = [] if step.action == "validate" else query(statement("database/migrate/long_transactions"))
-    waits = ", ".join(f"process {pid} ({name}, open for {seconds} s)" for pid, name, seconds in older)
-    return f"{step}; writers go on" + (f". It waits for the end of these transactions: {waits}" if waits else "")
+    transactions = [] if step.action == "validate" else query(statement("database/migrate/long_transactions"))
+    blockers = ", ".join(f"process {pid} ({name}, open for {seconds} s)" for pid, name, seconds in transactions)
+    return f"{step}; writers go on" + (f". It waits for the end of these transactions: {blockers}" if blockers else "")
 
 
 def _has_own_session(conn: Any, query_apart: Query) -> bool:
@@ -88,18 +88,20 @@ def only_builder(conn: Any, query_apart: Query, on_notice: Callable[[str], None]
     query = partial(_query, conn)
     # Behind a pooler in transaction mode, a session's lock and settings would stay with other clients.
     is_own_session = _has_own_session(conn, query_apart)
-    is_free = statement("database/migrate/try_lock_builds" if is_own_session else "database/migrate/nobody_builds")
-    if not query(is_free)[0][0]:
+    may_build_sql = statement(
+        "database/migrate/try_lock_builds" if is_own_session else "database/migrate/nobody_builds"
+    )
+    if not query(may_build_sql)[0][0]:
         on_notice("waiting for another session, which builds an index")
-        while not query(is_free)[0][0]:
+        while not query(may_build_sql)[0][0]:
             time.sleep(POLL_S)
     if not is_own_session:
         yield
         return
-    [(before,)] = query(statement("database/migrate/begin_builds"))
+    [(old_settings,)] = query(statement("database/migrate/begin_builds"))
     try:
         yield
     finally:
         # If the connection is lost, so are its lock and its settings, and the first error is the one to report.
         with suppress(Exception):
-            query(statement("database/migrate/end_builds").format(before=before))
+            query(statement("database/migrate/end_builds").format(before=old_settings))

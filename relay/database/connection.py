@@ -48,20 +48,20 @@ class Connection(psycopg.Connection[Any]):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         # The handler must not refer to the connection, or only the garbage collector could free that.
-        self._warned = warned = set[str | None]()
-        self.add_notice_handler(lambda notice: warned.add(notice.source_function))
+        self._notice_sources = notice_sources = set[str | None]()
+        self.add_notice_handler(lambda notice: notice_sources.add(notice.source_function))
 
     def wait(self, gen: Any, *args: Any, **kwargs: Any) -> Any:
         expect_progress_within(self.deadline_s)
         try:
-            result = super().wait(_until(gen, time.monotonic() + self.deadline_s), *args, **kwargs)
+            result = super().wait(_with_deadline(gen, time.monotonic() + self.deadline_s), *args, **kwargs)
         except TooLate:
             # The connection is unusable now, even for a rollback.
             self.close()
             raise
-        if STANDBY_WAIT in self._warned:
+        if STANDBY_WAIT in self._notice_sources:
             # The server reports such a commit as a success.
-            self._warned.clear()
+            self._notice_sources.clear()
             raise psycopg.OperationalError("committed on the primary, but the wait for its standby was cancelled")
         return result
 
@@ -74,15 +74,15 @@ class Connection(psycopg.Connection[Any]):
         self.backend = Backend(pid, server_started, now, pooled)
 
 
-def _until(gen: Generator[Any, Any, Any], deadline: float) -> Generator[Any, Any, Any]:
+def _with_deadline(gen: Generator[Any, Any, Any], deadline: float) -> Generator[Any, Any, Any]:
     try:
-        wanted = next(gen)
+        wait_event = next(gen)
         while True:
-            ready = yield wanted
+            ready = yield wait_event
             if not ready and time.monotonic() > deadline:
                 gen.close()
                 raise TooLate("the server did not answer in time")
-            wanted = gen.send(ready)
+            wait_event = gen.send(ready)
     except StopIteration as stop:
         return stop.value
 
@@ -123,7 +123,7 @@ class Database:
         self._url = url
         self._origin = origin
         self._brief = brief
-        self._needs = needs
+        self._required_role = needs
         self.timeout = timeout
         self._name = name
         self._identity = f"{name} {id(self)}" if is_shared else name
@@ -145,9 +145,9 @@ class Database:
 
     def query_apart(self, sql: LiteralString) -> list[tuple[Any, ...]]:
         """Run one statement as `query` does, but on a new connection to the same address."""
-        other = Database(self._url, timeout=self.timeout, name=self._name, pooled=self.pooled, origin=self._origin)
-        with closing(other):
-            return other.query(sql)
+        database = Database(self._url, timeout=self.timeout, name=self._name, pooled=self.pooled, origin=self._origin)
+        with closing(database):
+            return database.query(sql)
 
     def run(self, sql: LiteralString, params: dict[str, Any] | None = None) -> int:
         """Run one statement in its own transaction; return how many rows it changed. Raises as `query` does."""
@@ -157,7 +157,7 @@ class Database:
     @contextmanager
     def transaction(self) -> Iterator[psycopg.Connection[Any]]:
         """A transaction around several statements. Raises as `query` does."""
-        with self._translated() as conn:
+        with self._translate_errors() as conn:
             try:
                 with conn.transaction():
                     if self.pooled:
@@ -170,7 +170,7 @@ class Database:
     @contextmanager
     def _one_statement(self) -> Iterator[psycopg.Connection[Any]]:
         # Connecting finds out whether a pooler is in between.
-        with self._translated() as conn, self.transaction() if self.pooled else nullcontext():
+        with self._translate_errors() as conn, self.transaction() if self.pooled else nullcontext():
             yield conn
 
     def pinned(self) -> AbstractContextManager[Database]:
@@ -189,13 +189,13 @@ class Database:
 
     def check_lost(self, other: Database) -> None:
         """Raise `DatabaseUnavailable` unless the lost backend of another connection of this process has ended."""
-        with self._translated() as conn:
+        with self._translate_errors() as conn:
             self._backends.check_lost(other._identity, conn, self.timeout)
 
     def rename(self, name: str) -> None:
         """Change the session's `application_name`, unless the URL sets it. Raises as `query` does."""
-        former, self._name = self._name, name
-        if former != name and self._conn is not None and not (self.pooled or self._conn.closed):
+        old_name, self._name = self._name, name
+        if old_name != name and self._conn is not None and not (self.pooled or self._conn.closed):
             self.query(statement("database/database/rename"), {"name": name})
 
     def close(self) -> None:
@@ -231,7 +231,7 @@ class Database:
             try:
                 self._conn = self._backends.connect(self._identity, self._connect, self.timeout)
             except psycopg.Error as error:
-                raise not_connected(error, self._needs, self._origin) from error
+                raise not_connected(error, self._required_role, self._origin) from error
             self.connections += 1
         return self._conn
 
@@ -268,23 +268,23 @@ class Database:
         """Set the session's time-outs and settings. Return False, and set nothing, behind a pooler."""
         try:
             row = conn.execute(statement("database/database/backend_pid"), prepare=False).fetchone()
-            direct = row is not None and row[0] == conn.info.backend_pid
-            if direct:
+            is_direct = row is not None and row[0] == conn.info.backend_pid
+            if is_direct:
                 conn.begin(pooled=False)
         except psycopg.Error:
             conn.close()
             raise
-        return direct
+        return is_direct
 
     @contextmanager
-    def _translated(self) -> Iterator[Connection]:
+    def _translate_errors(self) -> Iterator[Connection]:
         try:
             yield self.connection()
         except psycopg.Error as error:
             if not isinstance(error, pg.SerializationFailure | pg.DeadlockDetected | pg.LockNotAvailable):
                 # Whatever else went wrong, a new connection starts from a known state.
                 self.close()
-            raise translated(error, self._needs) from error
+            raise translated(error, self._required_role) from error
 
 
 def us_since_1970(binary: int) -> int:

@@ -37,20 +37,20 @@ def headers_of(binary: bytes) -> Mapping[str, Any]:
     if len(text) > DEEPEST and text.count(b"{") + text.count(b"[") > DEEPEST and depth_of(text) > DEEPEST:
         raise Unreadable(f"its headers are nested deeper than {DEEPEST} levels")
     try:
-        found = read_headers(text)
+        headers = read_headers(text)
     except UnicodeDecodeError as error:
         raise Unreadable("its headers are not valid UTF-8") from error
     except ValueError as error:
         # PostgreSQL has checked that it is JSON: what is left is the number of digits.
         raise Unreadable("its headers hold a number with more digits than can be read") from error
-    if not isinstance(found, dict):
+    if not isinstance(headers, dict):
         raise Unreadable("its headers are not a JSON object")
-    return found
+    return headers
 
 
 def depth_of(text: bytes) -> int:
     """Return the deepest nesting of lists and objects in JSON text."""
-    depth = deepest = 0
+    depth = max_depth = 0
     in_string = escaped = False
     for byte in text:
         if in_string:
@@ -60,10 +60,10 @@ def depth_of(text: bytes) -> int:
             in_string = True
         elif byte in b"[{":
             depth += 1
-            deepest = max(deepest, depth)
+            max_depth = max(max_depth, depth)
         elif byte in b"]}":
             depth -= 1
-    return deepest
+    return max_depth
 
 
 def text_of(raw: bytes | None, encoding: str) -> str | None:

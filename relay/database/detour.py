@@ -14,22 +14,22 @@ class Detour(Database):
     The application or its jobs can take all connections that a pooler has to the server. A direct one still works then.
     """
 
-    def __init__(self, usual: Database, direct: Database) -> None:
-        super().__init__("", timeout=usual.timeout)
-        self._ways = [usual, direct]
+    def __init__(self, preferred: Database, direct: Database) -> None:
+        super().__init__("", timeout=preferred.timeout)
+        self._connections = [preferred, direct]
 
     def query(self, sql: LiteralString, params: dict[str, Any] | None = None) -> list[tuple[Any, ...]]:
         try:
-            return self._ways[0].query(sql, params)
+            return self._connections[0].query(sql, params)
         except RelayError:
-            self._ways.reverse()
+            self._connections.reverse()
             raise
 
     def set_timeout(self, seconds: float) -> None:
         self.timeout = seconds
-        for way in self._ways:
-            way.set_timeout(seconds)
+        for database in self._connections:
+            database.set_timeout(seconds)
 
     def close(self) -> None:
-        for way in self._ways:
-            way.close()
+        for database in self._connections:
+            database.close()

@@ -23,11 +23,11 @@ ROW_CLASSES = ("21", "22", "23", "2F", "38", "39", "54", "P0")
 Role = Literal["relay_writer", "relay_worker", "relay_viewer", "relay_operator", "owner"]
 """The role that a statement needs: one of the group roles, or the owner of the schema."""
 
-_OWNER: Final = (
+_OWNER_REMEDY: Final = (
     "nothing was changed; run it as the owner of the schema, or of the database where there is none yet, or give "
     "whoever that is the script: relay migrate --sql"
 )
-_MEMBER: Final = (
+_MEMBER_REMEDY: Final = (
     "grant {0} to the role that is connected here. If it is a member already, {0} may have been created after the "
     "schema, and lack its privileges: run relay migrate as the owner of the schema"
 )
@@ -37,7 +37,9 @@ _BAD_VALUE: Final = re.compile(
     r'invalid "?(\w+)"? value: |invalid integer value .* for connection option "(\w+)"|bad value for (\w+): '
 )
 # The refusals of PostgreSQL and PgBouncer at a limit of connections. A failed attempt to connect has no SQLSTATE.
-_FULL: Final = re.compile(r"too many (connections|clients)|remaining connection slots|no more connections allowed")
+_CONNECTION_LIMIT: Final = re.compile(
+    r"too many (connections|clients)|remaining connection slots|no more connections allowed"
+)
 _TLS: Final = re.compile(r"SSL error|support SSL|certificate |private key ")
 _NO_SERVER: Final = re.compile(r"Connection refused|No such file or directory")
 # A trigger's function has no arguments. A line of an error's context names it with its schema, in any language.
@@ -64,16 +66,16 @@ def translated(error: psycopg.Error, needs: Role = "relay_worker") -> RelayError
     if isinstance(error, TooLate) or state == "57014":
         return DatabaseTooSlow(f"{text} ({state or 'no answer'})")
     if state is None:
-        lost = isinstance(error, psycopg.OperationalError | psycopg.InterfaceError)
-        return DatabaseUnavailable(text) if lost else ActionRequired(text)
+        is_disconnected = isinstance(error, psycopg.OperationalError | psycopg.InterfaceError)
+        return DatabaseUnavailable(text) if is_disconnected else ActionRequired(text)
     if state in PUBLISHED_CODES and error.diag.source_function in (PUBLISHED_SOURCE, None):
         return DatabaseUnavailable(f"{text} ({state}): relays set that within seconds; where none runs: relay migrate")
     if state.startswith(TRANSIENT_CLASSES) or state in TRANSIENT_CODES:
         return DatabaseUnavailable(f"{text} ({state})")
-    if state.startswith(("42", "3F", "23", "P0")) and (found := _FOREIGN_TRIGGER.search(error.diag.context or "")):
-        return ActionRequired(f"{text} ({state}), in {found[1]}, which a trigger or an event trigger of yours calls")
+    if state.startswith(("42", "3F", "23", "P0")) and (match := _FOREIGN_TRIGGER.search(error.diag.context or "")):
+        return ActionRequired(f"{text} ({state}), in {match[1]}, which a trigger or an event trigger of yours calls")
     if state == "42501":
-        remedy = _OWNER if needs == "owner" else _MEMBER.format(needs)
+        remedy = _OWNER_REMEDY if needs == "owner" else _MEMBER_REMEDY.format(needs)
         return ActionRequired(f"{text} ({state}): {remedy}")
     if state in ("3F000", "42P01", "42703", "42883"):
         remedy = "if it is newer than this release, upgrade the relay, else run: relay migrate"
@@ -91,15 +93,17 @@ def not_connected(error: psycopg.Error, needs: Role, origin: str | None) -> Rela
     Args:
         origin: the file and key, or the variable, that the address came from. With None there is no advice.
     """
-    found = translated(error, needs)
-    text = str(found)
-    if bad := _BAD_VALUE.search(text):
-        name = "".join(bad.groups(""))
-        return type(found)(f'the parameter "{name}" has an invalid value; correct {origin or "the connection string"}')
-    if _FULL.search(text):
+    relay_error = translated(error, needs)
+    text = str(relay_error)
+    if match := _BAD_VALUE.search(text):
+        name = "".join(match.groups(""))
+        return type(relay_error)(
+            f'the parameter "{name}" has an invalid value; correct {origin or "the connection string"}'
+        )
+    if _CONNECTION_LIMIT.search(text):
         return DatabaseFull(f"{text}; raise that limit, or let other clients take fewer connections")
     if origin is None:
-        return found
+        return relay_error
     if "no password supplied" in text:
         remedy = f"set PGPASSWORD, or add the password to {origin}"
     elif "FATAL" not in text and _TLS.search(text):
@@ -112,4 +116,4 @@ def not_connected(error: psycopg.Error, needs: Role, origin: str | None) -> Rela
         remedy = f"correct the user or the password in {origin}, or what the server allows"
     else:
         remedy = f"the address is from {origin}"
-    return type(found)(f"{text}; {remedy}")
+    return type(relay_error)(f"{text}; {remedy}")

@@ -75,16 +75,16 @@ def read_horizon(primary: Database, standbys: Mapping[str, Database] | None = No
         DatabaseUnavailable, ActionRequired: the primary cannot be read.
     """
     ((_, sees_all),) = primary.query(statement("database/database/horizon_server"))
-    found, unread = holders(primary), {}
+    all_holders, errors = holders(primary), {}
     for name, standby in (standbys or {}).items():
         try:
             if is_standby(standby):
-                found += holders(standby, name)
+                all_holders += holders(standby, name)
             else:
-                unread[name] = NO_STANDBY
+                errors[name] = NO_STANDBY
         except RelayError as error:
-            unread[name] = str(error)
-    return Horizon(sorted(found, key=_oldest_first), unread, sees_all)
+            errors[name] = str(error)
+    return Horizon(sorted(all_holders, key=_oldest_first), errors, sees_all)
 
 
 def holders(database: Database, server: str = PRIMARY) -> list[Holder]:

@@ -62,12 +62,12 @@ def retry_for_locks(
 
     def pause_s(state: RetryCallState) -> float:
         blocked_s = time.monotonic() - attempt_began - harmless_s()
-        wanted_s = period_s(blocked_s, SHARE, shortest_s=PAUSE_S) * random.uniform(1.0, 1.25)
+        backoff_s = period_s(blocked_s, SHARE, shortest_s=PAUSE_S) * random.uniform(1.0, 1.25)
         # The last attempt comes at the time limit.
-        return min(wanted_s, max(time_limit - (state.seconds_since_start or 0.0), PAUSE_S))
+        return min(backoff_s, max(time_limit - (state.seconds_since_start or 0.0), PAUSE_S))
 
     attempts = Retrying(
-        retry=retry_if_exception(_met_a_lock),
+        retry=retry_if_exception(_is_lock_conflict),
         wait=pause_s,
         stop=stop_after_delay(time_limit),
         before=begin,
@@ -96,12 +96,12 @@ def in_pieces(
         The result of `work` for each piece that succeeded.
     """
 
-    def briefly(piece: list[T]) -> R:
+    def run_piece(piece: list[T]) -> R:
         with database.transaction() as conn:
             conn.execute(statement("database/database/brief_lock_wait"))
             return work(conn, piece)
 
-    return bisect_batch(rows, briefly, _met_a_lock, seconds).results
+    return bisect_batch(rows, run_piece, _is_lock_conflict, seconds).results
 
 
 def holders(database: Database, schema: str = "relay") -> str:
@@ -110,5 +110,5 @@ def holders(database: Database, schema: str = "relay") -> str:
     return ", ".join(f"process {pid} ({name}, {state})" for pid, name, state in rows) or "nobody any more"
 
 
-def _met_a_lock(error: BaseException) -> bool:
+def _is_lock_conflict(error: BaseException) -> bool:
     return isinstance(error.__cause__, pg.LockNotAvailable | pg.DeadlockDetected)

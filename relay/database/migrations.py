@@ -61,7 +61,7 @@ CONCURRENT: Final = re.compile(
     re.MULTILINE | re.VERBOSE,
 )
 """The forms of a concurrent step in a migration file. Each group is an action, and holds an object's name."""
-CREATED: Final = re.compile(r"create (?:or replace )?(?:table|view|sequence|type|function) relay\.(\w+)")
+CREATE_STATEMENT: Final = re.compile(r"create (?:or replace )?(?:table|view|sequence|type|function) relay\.(\w+)")
 """A statement that makes an object with an owner of its own. The group is its name."""
 
 Query = Callable[[LiteralString], list[tuple[Any, ...]]]
@@ -77,8 +77,8 @@ class ConcurrentStep:
     text: str
 
     def __str__(self) -> str:
-        doing = {"create": "building index", "drop": "dropping index", "validate": "validating constraint"}
-        return f"{doing[self.action]} {self.name}"
+        labels = {"create": "building index", "drop": "dropping index", "validate": "validating constraint"}
+        return f"{labels[self.action]} {self.name}"
 
     def blocking(self) -> str:
         """Return its form for a transaction. It blocks writers, and does nothing if the step is done."""
@@ -103,8 +103,8 @@ class Migration:
 
     @cached_property
     def concurrent_steps(self) -> list[ConcurrentStep]:
-        found = [(str(match.lastgroup), match) for match in CONCURRENT.finditer(self.text)]
-        return [ConcurrentStep(action, match[action], match[0]) for action, match in found]
+        matches = [(str(match.lastgroup), match) for match in CONCURRENT.finditer(self.text)]
+        return [ConcurrentStep(action, match[action], match[0]) for action, match in matches]
 
 
 def _files() -> list[tuple[int, Path]]:
@@ -142,10 +142,10 @@ def applied_versions(query: Query, *, only_reads: bool = False) -> set[int]:
     if not refuse_foreign(query, only_reads=only_reads):
         return set()
     rows = query(statement("database/migrate/applied_migrations"))
-    known = newest_version()
-    if unknown := [version for version, is_listed in rows if is_listed and version > known]:
+    newest = newest_version()
+    if unknown := [version for version, is_listed in rows if is_listed and version > newest]:
         raise SchemaMismatch(
-            f'schema "relay" is at version {max(unknown)}, newer than this release, which knows {known}; '
+            f'schema "relay" is at version {max(unknown)}, newer than this release, which knows {newest}; '
             "upgrade the relay from a newer checkout: pip install --upgrade '.[relay]'"
         )
     return {version for version, _ in rows}
@@ -153,8 +153,8 @@ def applied_versions(query: Query, *, only_reads: bool = False) -> set[int]:
 
 def missing(query: Query, *, only_reads: bool = False) -> list[Migration]:
     """Return the migrations that a database lacks. Arguments and errors are those of `applied_versions`."""
-    there = applied_versions(query, only_reads=only_reads)
-    return [migration for migration in migrations() if migration.version not in there]
+    database_versions = applied_versions(query, only_reads=only_reads)
+    return [migration for migration in migrations() if migration.version not in database_versions]
 
 
 def concurrent_steps() -> list[ConcurrentStep]:
@@ -189,9 +189,9 @@ def refuse_foreign(query: Query, *, only_reads: bool) -> bool:
     Raises:
         ActionRequired: the schema belongs to somebody else, or holds something in place of what belongs there.
     """
-    has_migrations, foreign_owners, matters_to_readers, odd, others = query(statement("database/migrate/schema_state"))[
-        0
-    ]
+    has_migrations, foreign_owners, matters_to_readers, unsafe_features, other_objects = query(
+        statement("database/migrate/schema_state")
+    )[0]
     if foreign_owners and (matters_to_readers or not only_reads):
         raise ActionRequired(
             f"{foreign_owners}: expected the connected role, a member of it, a superuser, the owner of the database, "
@@ -199,15 +199,17 @@ def refuse_foreign(query: Query, *, only_reads: bool) -> bool:
             "read: connect as another role, give the schema another owner, or drop it if nobody made it on purpose, "
             "and run: relay migrate"
         )
-    if odd:
+    if unsafe_features:
         raise ActionRequired(
-            f"relay.migrations: expected an ordinary table without rules, triggers, children and policies, got {odd}, "
+            f"relay.migrations: expected an ordinary table without rules, triggers, children and policies, "
+            f"got {unsafe_features}, "
             "whose code could run with your rights. It was not read: remove them, or drop the schema if nobody made "
             "it on purpose, and run: relay migrate"
         )
-    if others and not only_reads:
+    if other_objects and not only_reads:
         raise ActionRequired(
-            f"schema relay has no relay.migrations: expected it to be empty, got {others}. Nothing was changed: move "
+            f"schema relay has no relay.migrations: expected it to be empty, "
+            f"got {other_objects}. Nothing was changed: move "
             "or drop what is there, then run: relay migrate"
         )
     return bool(has_migrations)
@@ -255,7 +257,7 @@ def _lock_outbox(with_tables: bool) -> str:
 def repair_owners() -> str:
     """Return the SQL that gives the schema's owner all objects that the migrations have made."""
     texts = [read_sql(folder() / "database" / "migrate.sql"), *(file.text for file in migrations())]
-    names = {name for text in texts for name in CREATED.findall(text)}
+    names = {name for text in texts for name in CREATE_STATEMENT.findall(text)}
     return statement("database/migrate/repair_owners").format(names=",".join(sorted(names)))
 
 
@@ -294,11 +296,11 @@ def script(files: Sequence[Migration], *, concurrently: bool = False) -> str:
         concurrently: leave out the concurrent steps. The caller commits, and then calls `concurrent.finish`.
     """
     parts = steps(files) | ({} if concurrently else blocking_steps()) | renewals()
-    executed = "\n".join(f"execute ${name}$\n{text}${name}$;\n" for name, text in parts.items())
+    steps_sql = "\n".join(f"execute ${name}$\n{text}${name}$;\n" for name, text in parts.items())
     begin = statement("database/migrate/begin_migration").strip()
     state = statement("database/migrate/schema_state").strip()
     warning = f"-- {BLOCKING_WARNING}\n" if blocks_writers(files) and not concurrently else ""
-    return warning + statement("database/migrate/migration_script").format(begin=begin, state=state, steps=executed)
+    return warning + statement("database/migrate/migration_script").format(begin=begin, state=state, steps=steps_sql)
 
 
 def comments() -> LiteralString:

@@ -44,7 +44,7 @@ class _Request:
     user: PooledDatabase
     granted: threading.Event = field(default_factory=threading.Event)
     database: Database | None = None
-    is_patient: bool = True
+    waits_for_preferred: bool = True
 
 
 class Pool:
@@ -58,7 +58,7 @@ class Pool:
     def __init__(self, new: Callable[[], Database], size: int) -> None:
         self.size = size
         """It may be raised at any time."""
-        self._new = new
+        self._create_database = new
         self._lock = threading.Lock()
         self._shared: set[Database] = set()
         self._owned: set[Database] = set()
@@ -79,13 +79,13 @@ class Pool:
     def take(self, user: PooledDatabase) -> Database:
         """Return a connection for this user alone. Raises `DatabaseUnavailable` if none becomes free in time."""
         with self._lock:
-            if (database := self._take(user, is_patient=True)) is not None:
+            if (database := self._take(user, waits_for_preferred=True)) is not None:
                 return database
             self._waiting.append(request := _Request(user))
         expect_progress_within(user.timeout)
         if user.own is not None and not request.granted.wait(min(PATIENCE_S, user.timeout / 4)):
             with self._lock:
-                request.is_patient = False
+                request.waits_for_preferred = False
                 self._grant()
         request.granted.wait(user.timeout)
         with self._lock:
@@ -95,17 +95,17 @@ class Pool:
             limit = "the server allows no further one" if self._must_borrow() else "database.pool_size"
         raise DatabaseUnavailable(f"no connection became free within {user.timeout:g} s ({limit})")
 
-    def give_back(self, user: PooledDatabase, database: Database) -> None:
+    def release(self, user: PooledDatabase, database: Database) -> None:
         with self._lock:
             self._idle[database] = user
-            self._count(user, -1)
+            self._adjust_busy_count(user, -1)
             self._grant()
 
     def _grant(self) -> None:
         for request in self._waiting[:]:
-            if (free := self._take(request.user, is_patient=request.is_patient)) is not None:
+            if (database := self._take(request.user, waits_for_preferred=request.waits_for_preferred)) is not None:
                 self._waiting.remove(request)
-                request.database = free
+                request.database = database
                 request.granted.set()
 
     def note_refusal(self, error: DatabaseFull) -> bool:
@@ -113,61 +113,78 @@ class Pool:
         with self._lock:
             self._refused_at = time.monotonic()
             can_borrow = self._must_borrow()
-            is_news = can_borrow and self._log_timer.fire()
-        if is_news:
+            should_log = can_borrow and self._log_timer.fire()
+        if should_log:
             log.warning("threads take turns on the open connections", code="connections_scarce", reason=str(error))
         return can_borrow
 
     def close_last(self, user: PooledDatabase) -> None:
         """Close the free connections that this user was the last to use, unless others have to borrow them."""
         with self._lock:
-            for database in [one for one, last in self._idle.items() if last is user and one is not user.host]:
+            for database in [
+                connection
+                for connection, last_user in self._idle.items()
+                if last_user is user and connection is not user.host
+            ]:
                 if not self._must_borrow():
                     database.close()
                 self._idle[database] = None
 
     def _must_borrow(self) -> bool:
         is_full = time.monotonic() < self._refused_at + BORROW_S
-        return is_full and any(one.is_open for one in (*self._shared, *self._owned))
+        return is_full and any(connection.is_open for connection in (*self._shared, *self._owned))
 
-    def _take(self, user: PooledDatabase, *, is_patient: bool) -> Database | None:
+    def _take(self, user: PooledDatabase, *, waits_for_preferred: bool) -> Database | None:
         if user.own is None and self._busy >= self.size - (RESERVED if self._busy_by_sink[user.sink] else 0):
             return None
         # On another connection, the user would overtake its own lost statement, such as a claim that it must release.
-        database = user.lost or self._host_of(user, is_patient=is_patient) or user.own or self._shared_for(user)
-        if database not in self._idle and (is_patient or database is user.lost):
+        database = (
+            user.lost
+            or self._host_of(user, waits_for_preferred=waits_for_preferred)
+            or user.own
+            or self._shared_for(user)
+        )
+        if database not in self._idle and (waits_for_preferred or database is user.lost):
             return None
         if database not in self._idle or (not database.is_open and self._must_borrow()):
             # Those with a short time limit come last. They suit no worker, and so remain for the heartbeat.
-            database = max((one for one in self._idle if one.is_open), key=lambda one: one.timeout, default=None)
+            database = max(
+                (connection for connection in self._idle if connection.is_open),
+                key=lambda connection: connection.timeout,
+                default=None,
+            )
         if database is not None:
             del self._idle[database]
-            self._count(user, 1)
+            self._adjust_busy_count(user, 1)
         return database
 
-    def _host_of(self, user: PooledDatabase, *, is_patient: bool) -> Database | None:
-        host, own = user.host, user.own
-        if host is None or own is None or not host.is_open:
+    def _host_of(self, user: PooledDatabase, *, waits_for_preferred: bool) -> Database | None:
+        host, dedicated_connection = user.host, user.own
+        if host is None or dedicated_connection is None or not host.is_open:
             return None
         if host not in self._idle:
-            return host if is_patient and not own.is_open else None
-        if own in self._idle and not self._must_borrow():
-            own.close()
+            return host if waits_for_preferred and not dedicated_connection.is_open else None
+        if dedicated_connection in self._idle and not self._must_borrow():
+            dedicated_connection.close()
         return host
 
     def _shared_for(self, user: PooledDatabase) -> Database | None:
         if user.last in self._idle and user.last in self._shared:
             return user.last
-        free = [one for one in self._idle if one in self._shared]
-        if (unused := next((one for one in free if self._idle[one] is None), None)) is not None:
-            return unused
+        idle_connections = [connection for connection in self._idle if connection in self._shared]
+        if (
+            database_without_user := next(
+                (connection for connection in idle_connections if self._idle[connection] is None), None
+            )
+        ) is not None:
+            return database_without_user
         if len(self._shared) >= self.size:
-            return next(iter(free), None)
-        self._shared.add(database := self._new())
+            return next(iter(idle_connections), None)
+        self._shared.add(database := self._create_database())
         self._idle[database] = None
         return database
 
-    def _count(self, user: PooledDatabase, change: int) -> None:
+    def _adjust_busy_count(self, user: PooledDatabase, change: int) -> None:
         if user.own is None:
             self._busy += change
             self._busy_by_sink[user.sink] += change
@@ -193,7 +210,7 @@ class PooledDatabase(Database):
         self._has_failed = False
         self._pool = pool
         self._pinned: Database | None = None
-        self._seen: dict[Database, int] = {}
+        self._connect_counts: dict[Database, int] = {}
         """The count `connections` of each connection, when this user last had it."""
         if own is not None:
             pool.add_owned(own)
@@ -213,7 +230,7 @@ class PooledDatabase(Database):
             yield database
         finally:
             self._pinned, self._has_failed = None, database.has_lost_backend
-            self._pool.give_back(self, database)
+            self._pool.release(self, database)
 
     def _take_open(self) -> Database:
         while True:
@@ -222,15 +239,15 @@ class PooledDatabase(Database):
                 self._prepare(database)
             except BaseException as error:
                 self._has_failed = self._has_failed or database.has_lost_backend
-                self._pool.give_back(self, database)
+                self._pool.release(self, database)
                 if not (isinstance(error, DatabaseFull) and self._pool.note_refusal(error)):
                     raise
             else:
                 return database
 
     def _prepare(self, database: Database) -> None:
-        if (lost := self.lost) is not None and lost is not database:
-            database.check_lost(lost)
+        if (lost_connection := self.lost) is not None and lost_connection is not database:
+            database.check_lost(lost_connection)
         self.last = database
         if database is self.own:
             database.set_timeout(self.timeout)
@@ -240,8 +257,8 @@ class PooledDatabase(Database):
 
     def _connect_counted(self, database: Database) -> Connection:
         conn = database.connection()
-        if self._seen.get(database) != database.connections:
-            self._seen[database] = database.connections
+        if self._connect_counts.get(database) != database.connections:
+            self._connect_counts[database] = database.connections
             self.connections += 1
         return conn
 

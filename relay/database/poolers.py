@@ -25,6 +25,6 @@ def keeps_backend(query: Query, query_apart: Query) -> bool:
         query: runs a statement on the connection.
         query_apart: runs a statement on a new connection to the same address.
     """
-    ask = statement("database/database/backend_pid")
-    first = query(ask)
-    return all(query_apart(ask) != first and query(ask) == first for _ in range(CONNECTIONS))
+    pid_sql = statement("database/database/backend_pid")
+    first_pid = query(pid_sql)
+    return all(query_apart(pid_sql) != first_pid and query(pid_sql) == first_pid for _ in range(CONNECTIONS))

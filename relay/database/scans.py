@@ -27,13 +27,13 @@ NO_FLOORS: Final[Mapping[str, Any]] = {
 def snapshot(database: Database) -> Iterator[psycopg.Connection[Any]]:
     """A transaction whose statements all see the same rows. Raises as `Database.query` does."""
     session = database.connection()
-    usual, session.isolation_level = session.isolation_level, psycopg.IsolationLevel.REPEATABLE_READ
+    previous_level, session.isolation_level = session.isolation_level, psycopg.IsolationLevel.REPEATABLE_READ
     try:
         with database.transaction() as conn:
             yield conn
     finally:
         if not session.closed:
-            session.isolation_level = usual
+            session.isolation_level = previous_level
 
 
 def scan(

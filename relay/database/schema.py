@@ -53,14 +53,20 @@ def check_version(database: Database) -> None:
         ActionRequired: row security hides it from this role, or it may run somebody else's code.
     """
     _refuse_hidden(database)
-    todo = missing(database.query, only_reads=True)
-    if not todo:
-        if left := unfinished(database.query):
-            raise SchemaMismatch(f'the migration of schema "relay" has not finished {left[0]}; run: relay migrate')
+    pending_migrations = missing(database.query, only_reads=True)
+    if not pending_migrations:
+        if remaining_steps := unfinished(database.query):
+            raise SchemaMismatch(
+                f'the migration of schema "relay" has not finished {remaining_steps[0]}; run: relay migrate'
+            )
         return
-    newest, at = migrations()[-1].version, todo[0].version - 1
-    has = f'schema "relay" is at version {at}, this release needs {newest}' if at else 'there is no schema "relay"'
-    raise SchemaMismatch(f"{has}; run: relay migrate")
+    required_version, version = migrations()[-1].version, pending_migrations[0].version - 1
+    problem = (
+        f'schema "relay" is at version {version}, this release needs {required_version}'
+        if version
+        else 'there is no schema "relay"'
+    )
+    raise SchemaMismatch(f"{problem}; run: relay migrate")
 
 
 def migrate(
@@ -83,23 +89,23 @@ def migrate(
         ActionRequired: the schema could run another role's code, or could stop Debezium.
         RelayError: a migration failed. Nothing was changed, or the next call continues it.
     """
-    there = applied_versions(database.query)
-    ours = {migration.version for migration in migrations()}
-    if there > ours:
+    database_versions = applied_versions(database.query)
+    release_versions = {migration.version for migration in migrations()}
+    if database_versions > release_versions:
         # This release's grants would take back what the newer one gave to PUBLIC.
         return []
     applied: list[Migration] = []
-    if ours - there or _owns_schema(database.query):
-        part_s: dict[str, float] = {}
-        work = partial(_apply_pending, database, on_notice, part_s, beside_debezium=beside_debezium)
+    if release_versions - database_versions or _owns_schema(database.query):
+        seconds_by_part: dict[str, float] = {}
+        work = partial(_apply_pending, database, on_notice, seconds_by_part, beside_debezium=beside_debezium)
         applied = retry_for_locks(
             work,
             database,
             on_notice,
             time_limit,
-            harmless_s=lambda: max(sum(part_s.pop(one, 0.0) for one in FIRST_PARTS) - OUTBOX_WAIT_S, 0.0),
+            harmless_s=lambda: max(sum(seconds_by_part.pop(part, 0.0) for part in FIRST_PARTS) - OUTBOX_WAIT_S, 0.0),
         )
-    retry_for_locks(lambda: _finish(database, on_notice), database, on_notice, time_limit)
+    retry_for_locks(lambda: _run_concurrent_steps(database, on_notice), database, on_notice, time_limit)
     if _owns_schema(database.query):
         if not set_identities(database, back=True):
             on_notice(
@@ -109,7 +115,7 @@ def migrate(
     return applied
 
 
-def _finish(database: Database, on_notice: NoticeCallback) -> None:
+def _run_concurrent_steps(database: Database, on_notice: NoticeCallback) -> None:
     try:
         concurrent.finish(database.connection(), database.query_apart, on_notice)
     except Error as error:
@@ -126,7 +132,7 @@ def invalid_indexes(database: Database) -> list[str]:
 
 
 def _apply_pending(
-    database: Database, on_notice: NoticeCallback, part_s: dict[str, float], *, beside_debezium: bool
+    database: Database, on_notice: NoticeCallback, seconds_by_part: dict[str, float], *, beside_debezium: bool
 ) -> list[Migration]:
     """Apply the missing migrations in one transaction. `part_s` gets the seconds of each part, also if that fails."""
     with _migrating(database, on_notice) as conn:
@@ -136,47 +142,47 @@ def _apply_pending(
 
         if beside_debezium:
             conn.execute(statement("database/migrate/allow_debezium"))
-        todo = missing(query)
+        pending_migrations = missing(query)
         # As bytes and without parameters: a part holds many statements, and "%" means itself.
         # A new schema has no rows, and so is made whole or not at all.
-        is_new = bool(todo) and todo[0].version == 1
-        for name, text in (steps(todo) | (blocking_steps() if is_new else {})).items():
-            began = time.monotonic()
+        is_new = bool(pending_migrations) and pending_migrations[0].version == 1
+        for name, text in (steps(pending_migrations) | (blocking_steps() if is_new else {})).items():
+            started_at = time.monotonic()
             try:
                 conn.execute(text.encode(), prepare=False)
             finally:
-                part_s[name] = time.monotonic() - began
+                seconds_by_part[name] = time.monotonic() - started_at
         # Somebody may have made the schema since the first look.
         refuse_foreign(query, only_reads=False)
         for text in renewals().values() if _owns_schema(query) else ():
             conn.execute(text.encode(), prepare=False)
-    return todo
+    return pending_migrations
 
 
 @contextmanager
 def _migrating(database: Database, on_notice: NoticeCallback) -> Iterator[Connection[Any]]:
     """Open the migration transaction, of which only one runs at a time. `on_notice` receives the server's notices."""
 
-    def pass_on(remark: Diagnostic) -> None:
-        on_notice(remark.message_primary or "")
+    def forward_notice(notice: Diagnostic) -> None:
+        on_notice(notice.message_primary or "")
 
     with database.transaction() as conn:
-        conn.add_notice_handler(pass_on)
+        conn.add_notice_handler(forward_notice)
         try:
             conn.execute(statement("database/migrate/begin_migration"))
             yield conn
         finally:
-            conn.remove_notice_handler(pass_on)
+            conn.remove_notice_handler(forward_notice)
 
 
 def _refuse_hidden(database: Database) -> None:
     """Raise `ActionRequired` if row security hides rows from this role: it would miss messages."""
-    hidden = [
+    tables = [
         f"relay.{name}" for name, is_hidden in database.query(statement("database/database/row_security")) if is_hidden
     ]
-    if hidden:
+    if tables:
         raise ActionRequired(
-            f"row security hides rows of {', '.join(hidden)}, so messages would stay: switch it off there, or give the"
+            f"row security hides rows of {', '.join(tables)}, so messages would stay: switch it off there, or give the"
             " relay's role BYPASSRLS"
         )
 
@@ -201,10 +207,10 @@ def set_identities(database: Database, *, back: bool = False) -> bool:
         RelayError: this role lacks the privilege.
     """
     give_up_at = time.monotonic() + IDENTITY_WAIT_S
-    for done in identity_attempts(database, back=back):
-        if done is None and time.monotonic() < give_up_at:
+    for was_set in identity_attempts(database, back=back):
+        if was_set is None and time.monotonic() < give_up_at:
             time.sleep(0.05)
-        elif not done:
+        elif not was_set:
             return False
     return True
 

@@ -41,8 +41,8 @@ def conninfo(url: str, *, timeout: float, name: str, pooled: bool, brief: bool) 
     """Return `url` as a connection string, with the relay's defaults and options. The arguments are those of
     `Database`.
     """
-    given = conninfo_to_dict(url)
-    ours: dict[str, Any] = {
+    url_params = conninfo_to_dict(url)
+    defaults: dict[str, Any] = {
         "application_name": name,
         # Whatever the role or the database prefers: payloads leave as UTF-8.
         "client_encoding": "UTF8",
@@ -52,9 +52,11 @@ def conninfo(url: str, *, timeout: float, name: str, pooled: bool, brief: bool) 
         "keepalives_count": 3,
     }
     if not pooled:
-        theirs = str(given.pop("options")) if "options" in given else _default_options(given.get("service"))
-        ours["options"] = " ".join(filter(None, [theirs, *OPTIONS, "" if brief else PLANNED_ONCE]))
-    return make_conninfo("", **{**ours, **given})
+        user_options = (
+            str(url_params.pop("options")) if "options" in url_params else _default_options(url_params.get("service"))
+        )
+        defaults["options"] = " ".join(filter(None, [user_options, *OPTIONS, "" if brief else PLANNED_ONCE]))
+    return make_conninfo("", **{**defaults, **url_params})
 
 
 def _default_options(service: str | int | None) -> str:
@@ -62,7 +64,7 @@ def _default_options(service: str | int | None) -> str:
     # Only an attempt to connect makes libpq read them. The invalid sslmode ends it before any socket is opened.
     attempt = PGconn.connect_start(make_conninfo(service=service, sslmode="invalid").encode())
     try:
-        return next(one.val or b"" for one in attempt.info if one.keyword == b"options").decode()
+        return next(option.val or b"" for option in attempt.info if option.keyword == b"options").decode()
     finally:
         attempt.finish()
 
@@ -76,27 +78,27 @@ def replace_unencodable_characters(conn: psycopg.Connection[Any]) -> None:
         conn.adapters.register_dumper(str, _text_dumper(codec))
 
 
-def _fitting(codec: str | None, text: str) -> str:
+def _encodable(codec: str | None, text: str) -> str:
     return text if codec is None else text.encode(codec, "replace").decode(codec)
 
 
-def _fitting_json(codec: str | None, value: Any) -> str:
+def _encodable_json(codec: str | None, value: Any) -> str:
     # Not as "\\u20ac": a database in any other encoding than UTF-8 refuses that.
-    return _fitting(codec, json.dumps(value, ensure_ascii=False))
+    return _encodable(codec, json.dumps(value, ensure_ascii=False))
 
 
 @cache
 def _json_function(codec: str | None) -> Callable[[Any], str]:
-    return partial(_fitting_json, codec)
+    return partial(_encodable_json, codec)
 
 
 @cache
 def _text_dumper(codec: str) -> type[StrDumper]:
-    class FittingDumper(StrDumper):
+    class ReplacingDumper(StrDumper):
         def dump(self, obj: str) -> Buffer | None:
-            return super().dump(_fitting(codec, obj))
+            return super().dump(_encodable(codec, obj))
 
-    return FittingDumper
+    return ReplacingDumper
 
 
 def codec_of(conn: psycopg.Connection[Any]) -> str | None:

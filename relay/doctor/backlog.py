@@ -17,19 +17,22 @@ from sinks.doctor import Backlog
 def read_backlog(database: Database, sink: Sink) -> Backlog:
     """Estimate the count, bytes, age and destinations of the sink's due messages from a sample, without fetching
     payloads. The destinations also include those that the database already knows for the sink."""
-    name = {"sink": sink.config.name}
-    first = database.query(statement("doctor/common/first_in_line"), name)
-    ((messages,),) = database.query(statement("doctor/common/estimate_due"), name)
-    known = database.query(statement("doctor/common/destinations"), name)
-    sizes = [size for *_, size, _ in first] or [0]
-    examples = [(kind, key, headers) for kind, key, headers, *_ in first]
-    examples += [(kind, None, b"{}") for kind, _ in known if kind]
-    destinations = [*(held for _, held in known if held and held not in POOLS), *_destinations(sink, examples)]
+    params = {"sink": sink.config.name}
+    sample = database.query(statement("doctor/common/first_in_line"), params)
+    ((messages,),) = database.query(statement("doctor/common/estimate_due"), params)
+    known_rows = database.query(statement("doctor/common/destinations"), params)
+    sizes = [size for *_, size, _ in sample] or [0]
+    examples = [(kind, key, headers) for kind, key, headers, *_ in sample]
+    examples += [(kind, None, b"{}") for kind, _ in known_rows if kind]
+    destinations = [
+        *(destination for _, destination in known_rows if destination and destination not in POOLS),
+        *_destinations(sink, examples),
+    ]
     return Backlog(
         messages=messages,
         size=messages * sum(sizes) // len(sizes),
         largest=max(sizes),
-        age=max((age for *_, age in first), default=0.0),
+        age=max((age for *_, age in sample), default=0.0),
         destinations=tuple(dict.fromkeys(destinations)),
     )
 

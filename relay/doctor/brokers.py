@@ -65,40 +65,42 @@ class _BrokerCheck(threading.Thread):
         self._timeout_s = timeout_s
         self._sink = settings.new_sink()
         self.backlog = Backlog()
-        self._found: list[Finding] = []
+        self._findings: list[Finding] = []
 
     def prepare(self, examination: Examination) -> Iterator[Finding]:
         if isinstance(self._sink, Examined):
             self.backlog = read_backlog(examination.database, self._sink)
         if not self._sink.sole_destination and len(self.backlog.destinations) > MAX_DESTINATIONS:
-            what = f"destinations beyond the first {MAX_DESTINATIONS}"
-            yield NOT_CHECKED.found(what)._replace(sink=self.name)
+            description = f"destinations beyond the first {MAX_DESTINATIONS}"
+            yield NOT_CHECKED.found(description)._replace(sink=self.name)
 
     def run(self) -> None:
         try:
             with closing(self._sink):
                 # Append one by one, to keep the findings from before a timeout.
                 for finding in self._examine():
-                    self._found.append(finding)
+                    self._findings.append(finding)
         except SinkUnavailable as error:
-            self._found.append(_unreachable(error.reason))
+            self._findings.append(_unreachable(error.reason))
         except Exception as error:  # noqa: BLE001 - a plug-in can raise anything
-            what = mask_url(f"could not check its broker: {type(error).__name__}: {error}")
-            self._found.append(KINDS["check_failed"].found(what))
+            description = mask_url(f"could not check its broker: {type(error).__name__}: {error}")
+            self._findings.append(KINDS["check_failed"].found(description))
 
     def result(self, deadline: float) -> list[Finding]:
         self.join(max(0.0, deadline - time.monotonic()))
-        late = [_unreachable(f"no complete answer within {self._timeout_s:g} s")] if self.is_alive() else []
-        return [*self._found, *late]
+        timeout_findings = [_unreachable(f"no complete answer within {self._timeout_s:g} s")] if self.is_alive() else []
+        return [*self._findings, *timeout_findings]
 
     def _examine(self) -> Iterator[Finding]:
         if not isinstance(self._sink, Examined):
-            answered = " beyond a sign of life" if self._sink.ask() else ""
-            yield NOT_CHECKED.found(f'its broker{answered}: type "{self._settings.type}" has no checks')
+            qualifier = " beyond a sign of life" if self._sink.ask() else ""
+            yield NOT_CHECKED.found(f'its broker{qualifier}: type "{self._settings.type}" has no checks')
             return
-        sole = self._sink.sole_destination
-        destinations = (sole,) if sole else self.backlog.destinations[:MAX_DESTINATIONS]
-        consumed = tuple(name for one in self._subscriptions for name in one.destinations or destinations)
+        sole_destination = self._sink.sole_destination
+        destinations = (sole_destination,) if sole_destination else self.backlog.destinations[:MAX_DESTINATIONS]
+        consumed = tuple(
+            name for subscription in self._subscriptions for name in subscription.destinations or destinations
+        )
         # With `for_handlers` alone, the consumer is in another configuration.
         consumed = consumed or (destinations if self._settings.for_handlers else ())
         backlog = self.backlog._replace(

@@ -49,7 +49,7 @@ class Examination:
         """Test the connection and the schema's version, set `reachable` and `has_schema`, and add a finding for a
         failure."""
         if self._ping():
-            self.run("the schema's version", self._schema)
+            self.run("the schema's version", self._check_schema)
 
     def run(self, name: str, check: Check) -> None:
         """Run `check` and add its results to `findings`; do nothing if the database is not `reachable`. An exception
@@ -59,24 +59,28 @@ class Examination:
         try:
             self.findings.extend(check())
         except Exception as error:  # noqa: BLE001 - a plug-in can raise anything
-            longer = "relay doctor --timeout 1m" if isinstance(error, DatabaseUnavailable) else None
+            retry_command = "relay doctor --timeout 1m" if isinstance(error, DatabaseUnavailable) else None
             reason = str(error) if isinstance(error, RelayError) else f"{type(error).__name__}: {error}"
-            self.findings.append(KINDS["check_failed"].found(f"could not check {name}: {mask_url(reason)}", longer))
+            self.findings.append(
+                KINDS["check_failed"].found(f"could not check {name}: {mask_url(reason)}", retry_command)
+            )
             # Otherwise every later check would wait for a server that is down.
             self._ping()
 
     def run_statements(self, names: Iterable[str]) -> None:
         for name in names:
-            self.run(name.rpartition("/")[2].replace("_", " "), partial(self._rows, name))
+            self.run(name.rpartition("/")[2].replace("_", " "), partial(self._run_statement, name))
 
-    def _rows(self, name: str) -> Iterator[Finding]:
+    def _run_statement(self, name: str) -> Iterator[Finding]:
         kind = KINDS.get(name.rpartition("/")[2])
-        for what, *more in self.database.query(statement(name)):
+        for description, *columns in self.database.query(statement(name)):
             if kind is None:
-                yield KINDS["status_check"].found(": ".join(filter(None, [what, *more])), "relay status --check")
+                yield KINDS["status_check"].found(
+                    ": ".join(filter(None, [description, *columns])), "relay status --check"
+                )
             else:
-                command, code, sink = [*more, None, None][:3]
-                yield (KINDS[code] if code else kind).found(what, command)._replace(sink=sink)
+                command, code, sink = [*columns, None, None][:3]
+                yield (KINDS[code] if code else kind).found(description, command)._replace(sink=sink)
 
     def _ping(self) -> bool:
         try:
@@ -86,12 +90,12 @@ class Examination:
             self.reachable = self.has_schema = False
         return self.reachable
 
-    def _schema(self) -> Iterator[Finding]:
+    def _check_schema(self) -> Iterator[Finding]:
         try:
             check_version(self.database)
         except SchemaMismatch as error:
-            what, _, command = str(error).rpartition("; ")
-            yield KINDS["schema_version"].found(what, command.rpartition(": ")[2])
+            description, _, command = str(error).rpartition("; ")
+            yield KINDS["schema_version"].found(description, command.rpartition(": ")[2])
         except ActionRequired as error:
             yield KINDS["schema_unusable"].found(str(error))
         else:
@@ -118,8 +122,8 @@ def examine_database(
     examination.run("indexes", partial(_indexes, database))
     examination.run_statements([*_statements(*CATALOG_TOPICS), ROW_SECURITY])
     if examination.has_schema:
-        shared = [name for name in statement_names("admin/status_checks") if name != ROW_SECURITY]
-        examination.run_statements([*_statements(TABLE_TOPIC), *shared, "admin/status/relays_differ"])
+        status_checks = [name for name in statement_names("admin/status_checks") if name != ROW_SECURITY]
+        examination.run_statements([*_statements(TABLE_TOPIC), *status_checks, "admin/status/relays_differ"])
         examination.run("sinks that are behind", partial(_bottlenecks, database))
     return examination
 
@@ -129,8 +133,8 @@ def _statements(*topics: str) -> list[str]:
 
 
 def _bottlenecks(database: Database) -> Iterator[Finding]:
-    for name, one in read_bottlenecks(database).items():
-        yield KINDS["sink_behind"].found(f'sink "{name}" is behind. {one.text}', "relay status --watch")
+    for name, bottleneck in read_bottlenecks(database).items():
+        yield KINDS["sink_behind"].found(f'sink "{name}" is behind. {bottleneck.text}', "relay status --watch")
 
 
 def _indexes(database: Database) -> Iterator[Finding]:

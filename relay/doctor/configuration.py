@@ -35,8 +35,8 @@ SAMPLE_JOBS: Final = 1000
 def invalid(settings: Settings) -> Iterator[Finding]:
     """Yield a finding for each sink or adoption whose configuration is invalid."""
     for name, problems in settings.broken.items():
-        what = f"its broker was not checked: {'; '.join(problems)}"
-        yield KINDS["configuration_invalid"].found(what, CHECK)._replace(sink=name)
+        description = f"its broker was not checked: {'; '.join(problems)}"
+        yield KINDS["configuration_invalid"].found(description, CHECK)._replace(sink=name)
     for name, problems in settings.broken_adoptions.items():
         yield KINDS["configuration_invalid"].found(f'adoption "{name}": {"; ".join(problems)}', CHECK)
 
@@ -61,8 +61,10 @@ def adopted_tables(database: Database, settings: Settings) -> Iterator[Finding]:
             sinks = [sink for sink in settings.sinks.values() if adoption.sink in (None, sink.name)]
             for warning in filter(None, (dropped_headers_warning(table, sink) for sink in sinks)):
                 yield KINDS["adoption_drops_headers"].found(f'adoption "{name}": {warning}')
-            if (doubt := table.order_doubt) and any(sink.ordered for sink in sinks):
-                yield KINDS["adoption_unordered"].found(f'adoption "{name}": {doubt}', f"relay adopt plan {name}")
+            if (order_warning := table.order_doubt) and any(sink.ordered for sink in sinks):
+                yield KINDS["adoption_unordered"].found(
+                    f'adoption "{name}": {order_warning}', f"relay adopt plan {name}"
+                )
 
 
 def cutovers(database: Database, settings: Settings) -> Iterator[Finding]:
@@ -73,21 +75,23 @@ def cutovers(database: Database, settings: Settings) -> Iterator[Finding]:
             database, settings.adopt[name], reading_jobs=False
         ):
             yield KINDS[fault.code].found(f'cut-over "{name}": {fault.text()}', fault.command)
-    configured = {"configured": list(settings.sources.at("cutover") or ())}
-    for trigger, table, removal in database.query(statement("adopt/cutover/faults/unused_triggers"), configured):
+    params = {"configured": list(settings.sources.at("cutover") or ())}
+    for trigger, table, removal in database.query(statement("adopt/cutover/faults/unused_triggers"), params):
         yield KINDS["cutover_trigger_unused"].found(f"nothing uses the trigger {trigger} on {table}", removal)
 
 
-def source_tables(database: Database, settings: Settings, known: Sequence[Finding]) -> Iterator[Finding]:
+def source_tables(database: Database, settings: Settings, earlier_findings: Sequence[Finding]) -> Iterator[Finding]:
     """Yield a finding for each table that is late or has stopped, unless one of `known` has the cause."""
-    for one in current_source_tables(database, settings, thorough=True):
-        if (fault := one.fault(LATE_S)) and not (one.problem and any(one.problem in other.what for other in known)):
-            yield KINDS["source_table_stopped" if one.problem or one.abandoned else "source_table_late"].found(
+    for table in current_source_tables(database, settings, thorough=True):
+        if (fault := table.fault(LATE_S)) and not (
+            table.problem and any(table.problem in finding.what for finding in earlier_findings)
+        ):
+            yield KINDS["source_table_stopped" if table.problem or table.abandoned else "source_table_late"].found(
                 fault, "relay status"
             )
-        if one.notice:
+        if table.notice:
             yield KINDS["cutover_not_started"].found(
-                f"{one.title}: {one.notice}", f"relay cutover start {one.adoption}"
+                f"{table.title}: {table.notice}", f"relay cutover start {table.adoption}"
             )
 
 
@@ -101,14 +105,14 @@ def names(database: Database, settings: Settings) -> Iterator[Finding]:
             ]
             for warning in name_warnings(sink.options, [*sink.options.names, *(kind for kind, *_ in rows if kind)]):
                 yield NOT_A_CLASS.found(warning)._replace(sink=name)
-            for adoption in (one for one in settings.adopt.values() if one.sink == name):
+            for adoption in (candidate for candidate in settings.adopt.values() if candidate.sink == name):
                 with suppress(ActionRequired):
                     for warning in kind_warnings(adoption, sink, read_kinds(database, adoption, SAMPLE_JOBS)):
-                        what, command = (
+                        description, command = (
                             f'adoption "{adoption.name}": {warning}',
                             f"relay adopt inventory {adoption.name}",
                         )
-                        yield NOT_A_CLASS.found(what, command)._replace(sink=name)
+                        yield NOT_A_CLASS.found(description, command)._replace(sink=name)
 
 
 def applied(database: Database, read: Callable[[], Settings]) -> Iterator[Finding]:
@@ -133,8 +137,8 @@ def applied(database: Database, read: Callable[[], Settings]) -> Iterator[Findin
     sinks = {row.name for change in changes.sinks for row in change if row}
     routes = {f"{row.kind} → {row.sink}" for change in changes.routes for row in change if row}
     schedules = {row.name for change in changes.schedules for row in change if row}
-    differing = {"sink": sinks, "route": routes, "schedule": schedules}
-    if names := [f"{noun} {name}" for noun, found in differing.items() for name in sorted(found)]:
+    names_by_type = {"sink": sinks, "route": routes, "schedule": schedules}
+    if names := [f"{noun} {name}" for noun, row_names in names_by_type.items() for name in sorted(row_names)]:
         yield KINDS["configuration_differs"].found(f"the file and the database differ in: {', '.join(names)}", DRY_RUN)
 
 
@@ -159,10 +163,12 @@ def other_relays(database: Database, settings: Settings) -> Iterator[Finding]:
     for name, destination, hosts in database.query(statement("doctor/common/serving")):
         if name in settings.sinks:
             with closing(settings.sinks[name].sink_class(settings.sinks[name].config)) as sink:
-                ours = sink.fingerprint()
-            if destination not in (None, ours):
-                what = f'relays on {hosts} deliver sink "{name}" to {destination}; this configuration says {ours}'
-                yield KINDS["two_configurations"].found(what, "relay status")
+                fingerprint = sink.fingerprint()
+            if destination not in (None, fingerprint):
+                description = (
+                    f'relays on {hosts} deliver sink "{name}" to {destination}; this configuration says {fingerprint}'
+                )
+                yield KINDS["two_configurations"].found(description, "relay status")
         elif name not in settings.broken:
-            what = f'relays on {hosts} have a sink "{name}", which this configuration lacks'
-            yield KINDS["two_configurations"].found(what, "relay audit")
+            description = f'relays on {hosts} have a sink "{name}", which this configuration lacks'
+            yield KINDS["two_configurations"].found(description, "relay audit")

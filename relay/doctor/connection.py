@@ -30,21 +30,21 @@ def unreachable(error: RelayError) -> Finding:
     behind a pooler in statement mode."""
     # The text of PgBouncer's error.
     if "statement pooling mode" in str(error):
-        what = "the URL leads through a pooler in statement mode, so nothing else in the database was checked"
-        return KINDS["pooler_statement_mode"].found(what, SHOW_URLS)
+        description = "the URL leads through a pooler in statement mode, so nothing else in the database was checked"
+        return KINDS["pooler_statement_mode"].found(description, SHOW_URLS)
     return KINDS["database_unreachable"].found(mask_url(str(error)), SHOW_URLS)
 
 
 def clock(database: Database) -> Iterator[Finding]:
     """Yield a finding if this host's clock and the database server's differ by more than `MAX_SKEW_S` seconds. The
     round-trip time does not count as skew."""
-    before = time.time()
-    ((_, theirs),) = database.query(statement("doctor/common/whoami"))
-    after = time.time()
-    for skew, side in ((before - theirs, "ahead of"), (theirs - after, "behind")):
+    sent_at = time.time()
+    ((_, server_time),) = database.query(statement("doctor/common/whoami"))
+    received_at = time.time()
+    for skew, side in ((sent_at - server_time, "ahead of"), (server_time - received_at, "behind")):
         if skew > MAX_SKEW_S:
-            what = f"the clock of this host is {about_duration(skew)} {side} the database's"
-            yield KINDS["clock_skew"].found(what, "timedatectl set-ntp true")
+            description = f"the clock of this host is {about_duration(skew)} {side} the database's"
+            yield KINDS["clock_skew"].found(description, "timedatectl set-ntp true")
 
 
 def crowding(database: Database, settings: Settings) -> Iterator[Finding]:

@@ -33,8 +33,8 @@ def examine(
         timeout: the time limit for each statement and each broker, in seconds.
         only: the sinks whose brokers and jobs are checked; empty: all. Other relays have the code of the others.
     """
-    ours = [sink for sink in settings.sinks.values() if not only or sink.name in only]
-    others = {*settings.sinks, *settings.broken}.difference(only) if only else set()
+    selected_sinks = [sink for sink in settings.sinks.values() if not only or sink.name in only]
+    excluded_sinks = {*settings.sinks, *settings.broken}.difference(only) if only else set()
     with ExitStack() as stack:
 
         def connect(url: Callable[[], str], **options: Any) -> Database:
@@ -46,7 +46,7 @@ def examine(
         standbys = {name: connect(url) for name, url in settings.standby_urls().items()}
         examination = examine_database(database, standbys, limits)
         if only:
-            examination.findings = [one for one in examination.findings if one.sink in (None, *only)]
+            examination.findings = [finding for finding in examination.findings if finding.sink in (None, *only)]
         if settings.database.notify:
             listener = connect(partial(settings.database_url, listen=True))
             origin = settings.database_origin(listen=True)
@@ -56,15 +56,15 @@ def examine(
             examination.run("the relays' configurations", partial(configuration.drifting_relays, database))
             examination.run("adopted tables", partial(configuration.adopted_tables, database, settings))
             examination.run("cut-overs", partial(configuration.cutovers, database, settings))
-            known = list(examination.findings)
-            examination.run("source tables", partial(configuration.source_tables, database, settings, known))
+            earlier_findings = list(examination.findings)
+            examination.run("source tables", partial(configuration.source_tables, database, settings, earlier_findings))
             examination.run("the names of kinds", partial(configuration.names, database, settings))
             examination.run("the number of connections", partial(connection.crowding, database, settings))
             examination.run("other relays", partial(configuration.other_relays, database, settings))
             examination.run("consumed brokers", partial(sources.retention, database, settings))
-            names = [sink.name for sink in ours]
+            names = [sink.name for sink in selected_sinks]
             examination.run("consumer groups", partial(sources.groups, database, settings, names, timeout))
-        brokers = examine_brokers(examination, ours, timeout, settings.sinks.values())
-    invalid = [one for one in configuration.invalid(settings) if one.sink not in others]
-    jobs = examine_jobs(settings) if not only or any(sink.runs_jobs for sink in ours) else []
-    return [*examination.findings, *invalid, *jobs, *brokers]
+        broker_findings = examine_brokers(examination, selected_sinks, timeout, settings.sinks.values())
+    config_findings = [finding for finding in configuration.invalid(settings) if finding.sink not in excluded_sinks]
+    job_findings = examine_jobs(settings) if not only or any(sink.runs_jobs for sink in selected_sinks) else []
+    return [*examination.findings, *config_findings, *job_findings, *broker_findings]

@@ -42,14 +42,14 @@ def holders(
             yield _finding(holder._replace(seconds=server.oldest_snapshot_seconds))
     for name, reason in horizon.unread.items():
         yield KINDS["check_failed"].found(f"could not check standby {name}: {mask_url(reason)}")
-    feeding = [one.name for one in horizon.holders if one.server == PRIMARY and _is_feedback(one)]
-    if len(feeding) > len(standbys):
-        what = f"sessions on standbys: database.standbys lists {len(standbys)}, and feedback comes from: "
-        yield NOT_CHECKED.found(what + ", ".join(feeding))
+    feedback_names = [holder.name for holder in horizon.holders if holder.server == PRIMARY and _is_feedback(holder)]
+    if len(feedback_names) > len(standbys):
+        description = f"sessions on standbys: database.standbys lists {len(standbys)}, and feedback comes from: "
+        yield NOT_CHECKED.found(description + ", ".join(feedback_names))
     if not horizon.sees_all:
         role = Identifier(database.query(statement("doctor/common/whoami"))[0][0])
-        what = "since when the sessions of other roles hold vacuum back: that needs pg_read_all_stats"
-        yield NOT_CHECKED.found(what, _sql("grant_statistics", role=role))
+        description = "since when the sessions of other roles hold vacuum back: that needs pg_read_all_stats"
+        yield NOT_CHECKED.found(description, _sql("grant_statistics", role=role))
 
 
 def _server_stats(database: Database) -> ServerStats | None:
@@ -61,7 +61,7 @@ def _server_stats(database: Database) -> ServerStats | None:
 
 def _was_observed(holder: Holder, horizon: Horizon, server: ServerStats) -> bool:
     """Return whether a holder of unknown age has the old snapshot whose age the relays have measured."""
-    if holder.seconds is not None or holder.xid is None or _follows(holder, horizon):
+    if holder.seconds is not None or holder.xid is None or _inherits_age(holder, horizon):
         return False
     # A holder's transaction id has 32 bits, and wraps around.
     return 0 < (server.mark[0] - int(holder.xid)) % 2**32 < 2**31
@@ -76,37 +76,41 @@ def _is_old(holder: Holder, horizon: Horizon, limits: Limits) -> bool:
         return holder.seconds >= limits.seconds
     if holder.kind == "slot" and holder.state == "inactive":
         return True
-    return holder.xid_age >= limits.xids and not _follows(holder, horizon)
+    return holder.xid_age >= limits.xids and not _inherits_age(holder, horizon)
 
 
-def _follows(holder: Holder, horizon: Horizon) -> bool:
+def _inherits_age(holder: Holder, horizon: Horizon) -> bool:
     # While a transaction with an id is open, every snapshot is as old as that id. Only the cause is a finding.
-    return not holder.writes and any(one.writes and one.xid_age == holder.xid_age for one in horizon.holders)
+    return not holder.writes and any(
+        other_holder.writes and other_holder.xid_age == holder.xid_age for other_holder in horizon.holders
+    )
 
 
 def _finding(holder: Holder) -> Finding:
-    since = f"{holder.xid_age:,} transaction ids"
+    age = f"{holder.xid_age:,} transaction ids"
     if holder.seconds is not None:
-        since = f"{about_duration(holder.seconds)} ({since})"
-    held = f"has held vacuum back for {since}: {_describe(holder)}"
+        age = f"{about_duration(holder.seconds)} ({age})"
+    description = f"has held vacuum back for {age}: {_describe(holder)}"
     if holder.kind == "prepared":
         command = _sql("rollback_prepared", gid=Literal(holder.name))
-        return KINDS["prepared_transaction"].found(f'prepared transaction "{holder.name}" {held}', command)
+        return KINDS["prepared_transaction"].found(f'prepared transaction "{holder.name}" {description}', command)
     if _is_feedback(holder):
-        return KINDS["standby_feedback"].found(f'{holder.kind} "{holder.name}" {held}', _sql("oldest_sessions"))
+        return KINDS["standby_feedback"].found(f'{holder.kind} "{holder.name}" {description}', _sql("oldest_sessions"))
     if holder.kind == "slot":
         command = _sql("drop_slot", slot=Literal(holder.name))
-        return KINDS["replication_slot"].found(f'slot "{holder.name}" {held}', command)
+        return KINDS["replication_slot"].found(f'slot "{holder.name}" {description}', command)
     command = _sql("end_session", pid=Literal(holder.pid), xids=Literal(holder.xid_age))
     if holder.server == PRIMARY:
-        return KINDS["old_transaction"].found(f"session {holder.pid} {held}", command)
-    return KINDS["old_standby_transaction"].found(f"session {holder.pid} on standby {holder.server} {held}", command)
+        return KINDS["old_transaction"].found(f"session {holder.pid} {description}", command)
+    return KINDS["old_standby_transaction"].found(
+        f"session {holder.pid} on standby {holder.server} {description}", command
+    )
 
 
 def _describe(holder: Holder) -> str:
-    facts = {"role": holder.role, "application": holder.application, "database": holder.database}
-    named = [f'{name} "{value}"' for name, value in facts.items() if value]
-    return ", ".join(filter(None, [*named, holder.client and f"client {holder.client}", holder.state]))
+    metadata = {"role": holder.role, "application": holder.application, "database": holder.database}
+    labels = [f'{name} "{value}"' for name, value in metadata.items() if value]
+    return ", ".join(filter(None, [*labels, holder.client and f"client {holder.client}", holder.state]))
 
 
 def _sql(name: str, **values: Composable) -> str:

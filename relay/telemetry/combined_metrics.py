@@ -28,19 +28,22 @@ class CombinedMetrics(Collector):
     """
 
     def __init__(self, own: Collector, others: Callable[[], Iterable[Metric]]) -> None:
-        self._own = own
-        self._others = others
+        self._parent = own
+        self._child_metrics = others
 
     def collect(self) -> Iterator[Metric]:
         families: dict[str, Metric] = {}
         series: dict[str, dict[object, Sample]] = {}
-        for family in (*self._own.collect(), *(one for one in self._others() if one.name not in PARENT_ONLY)):
+        for family in (
+            *self._parent.collect(),
+            *(metric for metric in self._child_metrics() if metric.name not in PARENT_ONLY),
+        ):
             families.setdefault(family.name, Metric(family.name, family.documentation, family.type, family.unit))
             samples = series.setdefault(family.name, {})
             for sample in family.samples:
                 key = (sample.name, frozenset(sample.labels.items()))
-                if before := samples.get(key):
-                    sample = sample._replace(value=_combine(family, sample)(before.value, sample.value))
+                if earlier_sample := samples.get(key):
+                    sample = sample._replace(value=_combine(family, sample)(earlier_sample.value, sample.value))
                 samples[key] = sample
         for name, family in families.items():
             family.samples = list(series[name].values())

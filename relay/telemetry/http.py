@@ -39,7 +39,7 @@ class _Server(ThreadingMixIn, WSGIServer):
     request_queue_size = 128
 
     def __init__(self, address: tuple[str, int], handler: type[WSGIRequestHandler]) -> None:
-        self._open: dict[socket.socket, float] = {}
+        self._accepted_at: dict[socket.socket, float] = {}
         self._lock = threading.Lock()
         super().__init__(address, handler)
 
@@ -53,25 +53,25 @@ class _Server(ThreadingMixIn, WSGIServer):
 
     def process_request(self, request: Any, client_address: Any) -> None:
         with self._lock:
-            if len(self._open) >= MAX_CONNECTIONS:
+            if len(self._accepted_at) >= MAX_CONNECTIONS:
                 # Drop the oldest connection, so that a quick client, such as a health check, is still served.
-                oldest = next(iter(self._open))
-                del self._open[oldest]
-                _hang_up(oldest)
-            self._open[request] = time.monotonic()
+                oldest_request = next(iter(self._accepted_at))
+                del self._accepted_at[oldest_request]
+                _hang_up(oldest_request)
+            self._accepted_at[request] = time.monotonic()
         super().process_request(request, client_address)
 
     def service_actions(self) -> None:
         """Close connections older than `REQUEST_TIMEOUT_S`. `serve_forever` calls this at least twice a second."""
-        before = time.monotonic() - REQUEST_TIMEOUT_S
+        cutoff = time.monotonic() - REQUEST_TIMEOUT_S
         with self._lock:
-            for request, since in self._open.items():
-                if since < before:
+            for request, accepted_at in self._accepted_at.items():
+                if accepted_at < cutoff:
                     _hang_up(request)
 
     def shutdown_request(self, request: Any) -> None:
         with self._lock:
-            self._open.pop(request, None)
+            self._accepted_at.pop(request, None)
         super().shutdown_request(request)
 
     def handle_error(self, request: Any, client_address: Any) -> None:
@@ -123,12 +123,12 @@ class HttpServer:
             if path == "/metrics":
                 return metrics(environ, start_response)
             if path in checks:
-                good, detail = checks[path]()
-                status = "200 OK" if good else "503 Service Unavailable"
+                is_healthy, detail = checks[path]()
+                status = "200 OK" if is_healthy else "503 Service Unavailable"
             else:
-                status, good, detail = "404 Not Found", False, {"paths": [*checks, "/metrics"]}
+                status, is_healthy, detail = "404 Not Found", False, {"paths": [*checks, "/metrics"]}
             start_response(status, [("Content-Type", "application/json"), ("Cache-Control", "no-store")])
-            return [json.dumps({"ok": good, **detail}).encode() + b"\n"]
+            return [json.dumps({"ok": is_healthy, **detail}).encode() + b"\n"]
 
         try:
             host, port = split_address(address)

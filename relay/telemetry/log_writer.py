@@ -73,10 +73,10 @@ class LogWriter:
                 self._changed.notify_all()
                 if self._lines:
                     continue
-                lost, self._unreported, self._is_stalled = self._unreported, 0, False
-            if lost:
+                dropped_lines, self._unreported, self._is_stalled = self._unreported, 0, False
+            if dropped_lines:
                 # The report is a line too, for which this thread must be free.
-                threading.Thread(target=self.on_dropped, args=(lost,), name="log report", daemon=True).start()
+                threading.Thread(target=self.on_dropped, args=(dropped_lines,), name="log report", daemon=True).start()
 
     def _write_all(self, line: bytes) -> bool:
         """Write a line, however long that takes. Return False if the descriptor refuses it."""

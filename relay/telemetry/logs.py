@@ -51,18 +51,18 @@ def configure(settings: LogSettings, *, with_pid: bool = False) -> None:
     """Send all logs of the process to standard error, in `settings.format`, replacing the root logger's handlers.
     `settings.level` applies to the relay and its sinks; libraries log only warnings and errors. `with_pid` adds the
     field `pid` to every line. Under `manage.py`, the root logger keeps what the project's `LOGGING` gave it."""
-    shared: list[structlog.typing.Processor] = [
+    shared_processors: list[structlog.typing.Processor] = [
         structlog.stdlib.add_log_level,
         structlog.processors.TimeStamper(fmt="iso", utc=True),
     ]
     if with_pid:
-        shared.append(lambda _logger, _name, event: {"pid": os.getpid(), **event})
+        shared_processors.append(lambda _logger, _name, event: {"pid": os.getpid(), **event})
     renderer: structlog.typing.Processor
     if settings.format == "json":
-        shared.append(structlog.processors.format_exc_info)
+        shared_processors.append(structlog.processors.format_exc_info)
         renderer = structlog.processors.JSONRenderer()
     else:
-        shared.append(_on_one_line)
+        shared_processors.append(_on_one_line)
         # The default tracebacks show local variables, and so payloads.
         renderer = structlog.dev.ConsoleRenderer(
             colors=sys.stderr.isatty() and not os.environ.get("NO_COLOR"),
@@ -72,20 +72,24 @@ def configure(settings: LogSettings, *, with_pid: bool = False) -> None:
     def new_handler(fields: Sequence[str] | None) -> logging.Handler:
         # A stream that stands in for standard error, as in a test, is no file that could stall.
         handler = logging.StreamHandler(STANDARD_ERROR if sys.stderr is sys.__stderr__ else sys.stderr)
-        foreign: list[structlog.typing.Processor] = [structlog.stdlib.ExtraAdder(fields), *shared]
-        handler.setFormatter(structlog.stdlib.ProcessorFormatter(processor=renderer, foreign_pre_chain=foreign))
+        pre_chain: list[structlog.typing.Processor] = [structlog.stdlib.ExtraAdder(fields), *shared_processors]
+        handler.setFormatter(structlog.stdlib.ProcessorFormatter(processor=renderer, foreign_pre_chain=pre_chain))
         return handler
 
     # Not `getLogger`: `dictConfig` disables the loggers that `logging` knows, and takes their handlers.
-    own = Events.relay_logger = logging.Logger("relay", settings.level.upper())
-    own.addHandler(new_handler(None))
-    processors = [structlog.stdlib.filter_by_level, *shared, structlog.stdlib.ProcessorFormatter.wrap_for_formatter]
-    log.target = structlog.stdlib.BoundLogger(own, processors, {})
+    relay_logger = Events.relay_logger = logging.Logger("relay", settings.level.upper())
+    relay_logger.addHandler(new_handler(None))
+    processors = [
+        structlog.stdlib.filter_by_level,
+        *shared_processors,
+        structlog.stdlib.ProcessorFormatter.wrap_for_formatter,
+    ]
+    log.target = structlog.stdlib.BoundLogger(relay_logger, processors, {})
     STANDARD_ERROR.on_dropped = _log_dropped
     log.is_debug = settings.level == "debug"
     root = logging.getLogger()
     if os.environ.get("DJANGO_SETTINGS_MODULE") and "django.utils.log" in sys.modules:
-        root.handlers[:] = [one for one in root.handlers if one.name != RELAY_HANDLER]
+        root.handlers[:] = [handler for handler in root.handlers if handler.name != RELAY_HANDLER]
     else:
         root.handlers.clear()
         root.setLevel(logging.WARNING)
@@ -93,8 +97,8 @@ def configure(settings: LogSettings, *, with_pid: bool = False) -> None:
         root.addHandler(fallback := new_handler(["code"]))
         fallback.name = RELAY_HANDLER
         fallback.addFilter(_is_not_printed)
-    for ours in ("relay", "sinks"):
-        logging.getLogger(ours).setLevel(settings.level.upper())
+    for package in ("relay", "sinks"):
+        logging.getLogger(package).setLevel(settings.level.upper())
 
 
 def _log_dropped(lines: int) -> None:
@@ -108,10 +112,12 @@ def log_settlement(sink: str, settlement: Settlement, destinations: Destinations
     if log.is_debug:
         for row in settlement.delivered:
             log.debug("message delivered", code="message_delivered", sink=sink, **_identity(row), attempts=row.attempts)
-    for one in settlement.dead:
-        if not one.row.expired:
-            log.warning("message is dead", code="message_dead", sink=sink, **_identity(one.row), reason=one.reason)
-    if expired := sum(bool(one.row.expired) for one in settlement.dead):
+    for failure in settlement.dead:
+        if not failure.row.expired:
+            log.warning(
+                "message is dead", code="message_dead", sink=sink, **_identity(failure.row), reason=failure.reason
+            )
+    if expired := sum(bool(failure.row.expired) for failure in settlement.dead):
         log_expired(sink, expired)
     for name, finding in settlement.destinations.items():
         if finding.news and finding.works:
@@ -133,15 +139,15 @@ def log_settlement(sink: str, settlement: Settlement, destinations: Destinations
             count=len(settlement.arrived),
             first_id=row.id,
         )
-    log_failed(sink, [(one.row.id, one.row.kind, one.reason) for one in settlement.failed()])
+    log_failed(sink, [(failure.row.id, failure.row.kind, failure.reason) for failure in settlement.failed()])
 
 
 def log_failed(sink: str, failed: Sequence[tuple[int | None, str, str]]) -> None:
     """Log one line for each kind and reason. Each failure is its message's id, if it has one, its kind and a reason."""
     groups: defaultdict[tuple[str | None, str], list[int | None]] = defaultdict(list)
-    for number, kind, reason in failed:
-        is_apart = (kind, reason) in groups or len(groups) < MOST_FAILURE_LINES - 1
-        groups[(kind, reason) if is_apart else (None, "other kinds or reasons")].append(number)
+    for row_id, kind, reason in failed:
+        has_own_line = (kind, reason) in groups or len(groups) < MOST_FAILURE_LINES - 1
+        groups[(kind, reason) if has_own_line else (None, "other kinds or reasons")].append(row_id)
     for group, ids in groups.items():
         fields = {"sink": sink, "kind": group[0], "count": len(ids), "first_id": ids[0], "reason": group[1]}
         log.info("messages failed", code="messages_failed", **fields)

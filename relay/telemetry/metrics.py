@@ -97,7 +97,7 @@ class Metrics:
             "relay_stuck_threads", "Threads that have overrun their time limit, which makes /livez fail."
         )
         self.registry.register(_DroppedLines())
-        self._success = gauge(
+        self._last_delivery_time = gauge(
             "relay_last_delivery_timestamp_seconds", "When a message was last delivered, in seconds since 1970.", sink
         )
         Info("relay_build", "Release of this relay.", registry=self.registry).info({"version": version("outbox-relay")})
@@ -182,7 +182,7 @@ class Metrics:
         held = sum(map(len, settlement.uncounted.values())) + sum(not key.counted for key in settlement.stuck_keys)
         held += sum(len(finding.rows) for finding in settlement.destinations.values())
         held += sum(map(len, settlement.on_hold.values()))
-        expired = sum(bool(one.row.expired) for one in settlement.dead)
+        expired = sum(bool(failure.row.expired) for failure in settlement.dead)
         counts = {
             "delivered": len(settlement.delivered) - len(settlement.arrived),
             "arrived_before": len(settlement.arrived),
@@ -200,7 +200,7 @@ class Metrics:
         `ended_us`.
         """
         if began_us:
-            self._success.labels(sink).set_to_current_time()
+            self._last_delivery_time.labels(sink).set_to_current_time()
         for outcome, count in counts.items():
             if count:
                 self._messages.labels(sink, outcome).inc(count)

@@ -42,70 +42,73 @@ class SourceStats(BaseModel):
 
     def retention_used(self, paused_seconds: float | None) -> float | None:
         """Return how near the broker is to deleting a message or the group, from 0 to 1. None without a known limit."""
-        return max(self._parts_used(paused_seconds), default=(None,))[0]
+        return max(self._retention_fractions(paused_seconds), default=(None,))[0]
 
     def retention_warning(self, paused_seconds: float | None) -> str | None:
         """Return what the broker is about to delete, if more than `RETENTION_LIMIT` of the time is used up."""
-        part, text = max(self._parts_used(paused_seconds), default=(0.0, ""))
-        return f"{text}, and {min(part, 1):.0%} of that time has passed" if part > RETENTION_LIMIT else None
+        fraction, text = max(self._retention_fractions(paused_seconds), default=(0.0, ""))
+        return f"{text}, and {min(fraction, 1):.0%} of that time has passed" if fraction > RETENTION_LIMIT else None
 
-    def _parts_used(self, paused_seconds: float | None) -> Iterable[tuple[float, str]]:
+    def _retention_fractions(self, paused_seconds: float | None) -> Iterable[tuple[float, str]]:
         broker = f'the broker of sink "{self.source}"'
-        if kept_s := self.retention_seconds:
+        if retention_s := self.retention_seconds:
             age_s = self.oldest_seconds or 0.0
             if self.lag and self.is_age_estimated:
                 # An estimate begins again with each relay, and the length of a pause does not.
                 age_s = max(age_s, paused_seconds or 0.0)
-            yield age_s / kept_s, f"{broker} deletes a message after {kept_s:,.0f} seconds"
-        if kept_s := self.group_retention_seconds:
-            yield (paused_seconds or 0.0) / kept_s, f"{broker} forgets a paused group after {kept_s:,.0f} seconds"
+            yield age_s / retention_s, f"{broker} deletes a message after {retention_s:,.0f} seconds"
+        if retention_s := self.group_retention_seconds:
+            yield (
+                (paused_seconds or 0.0) / retention_s,
+                f"{broker} forgets a paused group after {retention_s:,.0f} seconds",
+            )
 
 
-def fields_of(found: Measurement) -> dict[str, Any]:
+def fields_of(measurement: Measurement) -> dict[str, Any]:
     """Return a measurement as fields of `SourceStats`."""
-    age_s = found.oldest_seconds
+    age_s = measurement.oldest_seconds
     return {
-        "lag": found.messages,
+        "lag": measurement.messages,
         "oldest_seconds": age_s and round(age_s, 3),
         "is_age_estimated": age_s is None,
-        "lost": found.lost,
-        "retention_seconds": found.retention_seconds,
-        "group_retention_seconds": found.group_retention_seconds,
+        "lost": measurement.lost,
+        "retention_seconds": measurement.retention_seconds,
+        "group_retention_seconds": measurement.group_retention_seconds,
     }
 
 
-def from_reports(rows: Iterable[tuple[Any, ...]], earlier: Mapping[str, SourceStats]) -> dict[str, SourceStats]:
+def from_reports(rows: Iterable[tuple[Any, ...]], previous_stats: Mapping[str, SourceStats]) -> dict[str, SourceStats]:
     """Return the stats by sink, without the losses of `add_losses`. Of several measurements, the first good one counts.
 
     Args:
         rows: those of `delivery/consuming/reports`.
-        earlier: the stats that were stored last. A sink that no relay serves still has its backlog in the broker.
+        previous_stats: the stats that were stored last. A sink that no relay serves still has its backlog in the broker.
     """
-    found = {
-        name: SourceStats(source=one.source, group=one.group, reason="no relay serves the sink")
-        for name, one in earlier.items()
+    unserved_stats = {
+        name: SourceStats(source=stats.source, group=stats.group, reason="no relay serves the sink")
+        for name, stats in previous_stats.items()
     }
-    reported: dict[str, SourceStats] = {}
+    reported_stats: dict[str, SourceStats] = {}
     received_s: dict[str, list[float]] = {}
-    for name, source, group, measured, seconds in rows:
+    for name, source, group, measurement_json, seconds in rows:
         if source is None:
-            found.pop(name, None)
+            unserved_stats.pop(name, None)
             continue
-        fields = json.loads(measured or "null") or {"reason": "no relay has measured it yet"}
-        best = reported.get(name)
-        if best is None or (best.lag is None and measured):
-            reported[name] = SourceStats(source=source, group=group, **fields)
+        fields = json.loads(measurement_json or "null") or {"reason": "no relay has measured it yet"}
+        best_stats = reported_stats.get(name)
+        if best_stats is None or (best_stats.lag is None and measurement_json):
+            reported_stats[name] = SourceStats(source=source, group=group, **fields)
         received_s.setdefault(name, []).extend(() if seconds is None else (seconds,))
-    for name, one in reported.items():
-        if one.is_age_estimated and one.oldest_seconds:
+    for name, stats in reported_stats.items():
+        if stats.is_age_estimated and stats.oldest_seconds:
             # The measuring relay may hang while others go on.
-            one.oldest_seconds = round(min([one.oldest_seconds, *received_s[name]]), 3)
-    return found | reported
+            stats.oldest_seconds = round(min([stats.oldest_seconds, *received_s[name]]), 3)
+    return unserved_stats | reported_stats
 
 
 def add_losses(database: Database, sources: Mapping[str, SourceStats]) -> None:
     """Add the losses that consumers have reported lately. Raises as `Database.query` does."""
     if sources:
-        asked = {"sinks": list(sources), "seconds": LOSS_SHOWN_S}
-        for name, messages in database.query(statement("telemetry/stats/losses"), asked):
+        params = {"sinks": list(sources), "seconds": LOSS_SHOWN_S}
+        for name, messages in database.query(statement("telemetry/stats/losses"), params):
             sources[name].lost += messages

@@ -57,9 +57,11 @@ class Polling(BaseModel):
             return "Polls pass over the first row: it is locked or skipped, or waits for other jobs"
         if self.cause is None:
             return "No batch has finished recently"
-        busy = f"{min(self.busy_fraction, 1):.0%} of the time" + ", including the table's triggers" * self.runs_triggers
+        busy_text = (
+            f"{min(self.busy_fraction, 1):.0%} of the time" + ", including the table's triggers" * self.runs_triggers
+        )
         index = ". The table lacks an index, which relay doctor prints" * self.lacks_index
-        return f"Relays move {self.rows_per_second:,.1f} rows per second, which takes {busy}{index}"
+        return f"Relays move {self.rows_per_second:,.1f} rows per second, which takes {busy_text}{index}"
 
 
 class SourceTable(BaseModel):
@@ -93,7 +95,7 @@ class SourceTable(BaseModel):
 
     @classmethod
     def without_relay(cls, name: str, adoption: str, sink: str | None, is_paused: bool) -> Self:
-        problem = f"no relay runs with [adopt.{adoption}]; start one{_or_forget(name)}"
+        problem = f"no relay runs with [adopt.{adoption}]; start one{_forget_hint(name)}"
         return cls(name=name, adoption=adoption, sink=sink, is_paused=is_paused, problem=None if is_paused else problem)
 
     @property
@@ -102,8 +104,8 @@ class SourceTable(BaseModel):
 
     @property
     def title(self) -> str:
-        way = "trigger" if self.adoption is None else f'adoption "{self.adoption}"'
-        return f"table {self.name} ({way})"
+        method = "trigger" if self.adoption is None else f'adoption "{self.adoption}"'
+        return f"table {self.name} ({method})"
 
     @property
     def reasons(self) -> str:
@@ -130,8 +132,8 @@ class SourceTable(BaseModel):
         if self.abandoned:
             return f"{self.title}: {self.abandoned}"
         if not self.is_paused and (self.oldest_seconds or 0.0) > max_age:
-            late = f"{self.title} has a row that has been due for {self.oldest_seconds:,.0f} seconds{rows}"
-            return f"{late}. {self.polling.text}" if self.polling else late
+            problem = f"{self.title} has a row that has been due for {self.oldest_seconds:,.0f} seconds{rows}"
+            return f"{problem}. {self.polling.text}" if self.polling else problem
         return None
 
 
@@ -150,20 +152,22 @@ class TotalBacklog(BaseModel):
     @classmethod
     def of(cls, sink: str, messages: int, tables: Sequence[SourceTable], *, is_only_sink: bool) -> Self | None:
         """Return None if no adopted table can feed the sink."""
-        feeding = [table for table in tables if table.adoption and (is_only_sink or table.sink in (sink, None))]
+        feeding_tables = [table for table in tables if table.adoption and (is_only_sink or table.sink in (sink, None))]
         # A cut-over with a share of 0 has no count, and no rows for the sink.
-        if not (feeding := [table for table in feeding if table.backlog is not None or not table.is_paused]):
+        if not (
+            feeding_tables := [table for table in feeding_tables if table.backlog is not None or not table.is_paused]
+        ):
             return None
-        waiting = [table for table in feeding if table.backlog != 0]
+        backlogged_tables = [table for table in feeding_tables if table.backlog != 0]
         # The rows of an adoption that uses routes have no sink yet, unless there is only one.
-        own = [table for table in waiting if table.backlog and (table.sink or is_only_sink)]
+        sink_tables = [table for table in backlogged_tables if table.backlog and (table.sink or is_only_sink)]
         return cls(
-            rows=sum(table.backlog or 0 for table in own),
+            rows=sum(table.backlog or 0 for table in sink_tables),
             messages=messages,
-            is_minimum=own != waiting or any(table.is_capped for table in own),
-            is_stale=any(table.is_stale for table in feeding),
-            oldest_row_seconds=max((table.oldest_seconds or 0.0 for table in own), default=0.0),
-            polling=max(own, key=lambda table: table.backlog or 0).polling if own else None,
+            is_minimum=sink_tables != backlogged_tables or any(table.is_capped for table in sink_tables),
+            is_stale=any(table.is_stale for table in feeding_tables),
+            oldest_row_seconds=max((table.oldest_seconds or 0.0 for table in sink_tables), default=0.0),
+            polling=max(sink_tables, key=lambda table: table.backlog or 0).polling if sink_tables else None,
         )
 
     @property
@@ -182,7 +186,7 @@ def read_source_tables(database: Database) -> list[SourceTable]:
 
 def read_adopted(database: Database) -> list[SourceTable]:
     """Return the tables that a relay adopts or has adopted, as the running relays report them."""
-    return [_adopted(*row) for row in database.query(statement("admin/source_tables/adoptions"))]
+    return [_table_from_reports(*row) for row in database.query(statement("admin/source_tables/adoptions"))]
 
 
 def read_triggered(database: Database) -> Iterator[SourceTable]:
@@ -190,9 +194,11 @@ def read_triggered(database: Database) -> Iterator[SourceTable]:
     for name, relid, fires, wrong_columns in database.query(statement("admin/source_tables/triggers")):
         problem: str | None
         if relid is None:
-            problem = f"the table is gone{_or_forget(name)}"
+            problem = f"the table is gone{_forget_hint(name)}"
         elif fires is None:
-            problem = f"it has lost the trigger relay.capture (or relay.accept_debezium); recreate it{_or_forget(name)}"
+            problem = (
+                f"it has lost the trigger relay.capture (or relay.accept_debezium); recreate it{_forget_hint(name)}"
+            )
         elif not fires:
             problem = "its trigger does not fire at each insert; enable it, also on each partition"
         else:
@@ -203,25 +209,25 @@ def read_triggered(database: Database) -> Iterator[SourceTable]:
         )
 
 
-def _adopted(name: str, adoption: str, sink: str | None, is_paused: bool, reports_json: str) -> SourceTable:
+def _table_from_reports(name: str, adoption: str, sink: str | None, is_paused: bool, reports_json: str) -> SourceTable:
     if not (reports := json.loads(reports_json)):
         return SourceTable.without_relay(name, adoption, sink, is_paused)
     for report in reports:
         report["count_age_seconds"] = round(report.get("count_age_seconds", 0) + report["report_age_seconds"], 3)
     # One relay that works is enough. Those of earlier releases report no backlog, or not whether it is capped.
-    best = min(
+    best_report = min(
         reports, key=lambda report: (bool(report.get("waits")), "backlog" not in report, report["count_age_seconds"])
     )
-    best.setdefault("is_capped", best.get("backlog", 0) >= MOST_COUNTED)
-    counts = {field: best[field] for field in _COUNT_FIELDS if field in best and best.get("share")}
+    best_report.setdefault("is_capped", best_report.get("backlog", 0) >= MOST_COUNTED)
+    counts = {field: best_report[field] for field in _COUNT_FIELDS if field in best_report and best_report.get("share")}
     if "backlog" not in counts:
         counts["count_age_seconds"] = None
     elif relays := [Polling(**report["polling"]) for report in reports if report.get("polling")]:
         counts["polling"] = Polling.total(relays)
-    is_paused = is_paused or best.get("share") == 0
-    problem = best.get("waits")
+    is_paused = is_paused or best_report.get("share") == 0
+    problem = best_report.get("waits")
     return SourceTable(name=name, adoption=adoption, sink=sink, is_paused=is_paused, problem=problem, **counts)
 
 
-def _or_forget(name: str) -> str:
+def _forget_hint(name: str) -> str:
     return f"; or, if that is intended: relay adopt forget {shlex.quote(name)}"

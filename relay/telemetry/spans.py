@@ -39,14 +39,14 @@ class Spans(Traces):
             kind=SpanKind.PRODUCER,
             attributes={"relay.sink": claim.sink, "messaging.batch.message_count": len(claim.messages)},
             links=_links(claim.messages),
-            start_time=_ago(time.monotonic() - began),
+            start_time=_timestamp_ns_ago(time.monotonic() - began),
             # The text of an exception may quote a payload.
             record_exception=False,
             set_status_on_exception=False,
         )
 
     def step(self, name: str, seconds: float, ago_s: float = 0.0) -> None:
-        self._tracer.start_span(name, start_time=_ago(seconds + ago_s)).end(_ago(ago_s))
+        self._tracer.start_span(name, start_time=_timestamp_ns_ago(seconds + ago_s)).end(_timestamp_ns_ago(ago_s))
 
     def settled(self, outcomes: Mapping[str, int]) -> None:
         get_current_span().set_attributes({f"relay.messages.{name}": n for name, n in outcomes.items() if n})
@@ -58,7 +58,7 @@ class Spans(Traces):
         trace_export.close(self._provider)
 
 
-def _ago(seconds: float) -> int:
+def _timestamp_ns_ago(seconds: float) -> int:
     return time.time_ns() - round(seconds * 1e9)
 
 

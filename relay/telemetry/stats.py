@@ -265,10 +265,10 @@ class Point(NamedTuple):
 def read_stats(database: Database) -> StoredStats | None:
     """Return the newest stored snapshot, even a stale one; None if there is none, or if this release cannot parse it.
     Raises as `Database.query` does."""
-    for at, age, worker, snapshot in database.query(statement("telemetry/stats/newest")):
+    for stored_at, age, worker, snapshot in database.query(statement("telemetry/stats/newest")):
         # Not an error: the collector reads the old snapshot before it can replace it.
         with suppress(ValidationError):
-            return StoredStats(at, age, worker, Snapshot.model_validate_json(snapshot))
+            return StoredStats(stored_at, age, worker, Snapshot.model_validate_json(snapshot))
     return None
 
 
@@ -286,8 +286,8 @@ def read_points(database: Database, sink: str = ALL, hours: float = 6.0) -> list
 
     Raises as `Database.query` does.
     """
-    asked = {"sink": sink, "seconds": hours * 3600, "step": minutes_per_point(hours)}
-    return sorted(map(Point._make, database.query(statement("telemetry/stats/minutes"), asked)))
+    params = {"sink": sink, "seconds": hours * 3600, "step": minutes_per_point(hours)}
+    return sorted(map(Point._make, database.query(statement("telemetry/stats/minutes"), params)))
 
 
 def minutes_per_point(hours: float) -> int:

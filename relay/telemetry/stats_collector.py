@@ -69,9 +69,9 @@ SAMPLE_PAGES: Final = 2000
 MAX_TEXT_LENGTH: Final = 200
 RATE_PERIOD_S: Final = 60.0
 """The seconds over which delivery rates are averaged. Must equal the period that `telemetry/stats/tallies` reads."""
-_NUMBERS: Final = (*STATES, "stuck_keys", "blocked_keys")
+_COUNT_FIELDS: Final = (*STATES, "stuck_keys", "blocked_keys")
 _SCHEDULED: Final = ("later", "retrying")
-_FIELD_OF: Final = {
+_FIELD_BY_STATE: Final = {
     **{state: state for state in ("due", *_SCHEDULED, "held", "dead", "expired", "stuck_keys", "blocked_keys")},
     "keyed_held": "held",
     "held_keys": "stuck_keys",
@@ -80,7 +80,7 @@ _FIELD_OF: Final = {
     "keyed_surplus": "due",
 }
 """The field of `SinkStats` that each state of `telemetry/stats/counts` adds to."""
-_NOT_OFFERED: Final = ("55000", "0A000", "42501")
+_UNSUPPORTED_CODES: Final = ("55000", "0A000", "42501")
 """The SQLSTATEs with which managed servers refuse a function: wrong settings, not supported, not permitted."""
 
 
@@ -123,14 +123,14 @@ class StatsCollector:
         self._diagnose = diagnose
         self._floors = floors
         self._database = database
-        self._shared = self._usual = shared or database
+        self._shared = self._active_database = shared or database
         self._worker = worker
         self._exported = exported
         self._counters = counters
         self._stored_counters: Mapping[str, Counters] = {}
         self._losses = losses
         self._stored_losses: Counter[str] = Counter()
-        self._own: StoredStats | None = None
+        self._latest_stats: StoredStats | None = None
         self._collected_at = self._due_at = 0.0
         self._logged_problems: set[str] = set()
         self._behind_timers: dict[tuple[str, str], Interval] = {}
@@ -138,8 +138,8 @@ class StatsCollector:
     def current(self) -> StoredStats | None:
         """Return the last snapshot that this process took, for its gauges; None if it is stale, if another relay was
         elected since, or if the last `tick` failed. Runs no query. Thread-safe."""
-        own = self._own
-        return own if time.monotonic() - self._collected_at < STALE_S else None
+        stats = self._latest_stats
+        return stats if time.monotonic() - self._collected_at < STALE_S else None
 
     def run(self, began: Callable[[], bool], wait: Callable[[float], bool]) -> None:
         """Call `tick` every `INTERVAL_S` until the process stops, then store the last counters and disconnect.
@@ -168,22 +168,22 @@ class StatsCollector:
         try:
             self._store_counters()
             params = {"worker": self._worker, "exported": self._exported, "stale": STALE_S}
-            ((is_elected,),) = self._usual.query(statement("telemetry/stats/elect"), params)
-            self._use(self._database if is_elected else self._shared)
+            ((is_elected,),) = self._active_database.query(statement("telemetry/stats/elect"), params)
+            self._switch_database(self._database if is_elected else self._shared)
             if not is_elected:
-                self._own = None
+                self._latest_stats = None
             elif time.monotonic() >= self._due_at:
                 snapshot = self.collect()
                 self._log_problems(snapshot.problems)
                 self._log_bottlenecks(snapshot)
         except RelayError as error:
-            self._own = None
+            self._latest_stats = None
             self._log_problems({"all": str(error)})
 
-    def _use(self, database: Database) -> None:
-        if database is not self._usual:
-            self._usual.close()
-            self._usual = database
+    def _switch_database(self, database: Database) -> None:
+        if database is not self._active_database:
+            self._active_database.close()
+            self._active_database = database
 
     def collect(self) -> Snapshot:
         """Take, store and return a snapshot, whether or not this process is elected. Raises as `Database.query`
@@ -197,45 +197,51 @@ class StatsCollector:
             {"sink": sink.name, **{name: getattr(sink, name) for name in Point._fields[1:]}}
             for sink in (*snapshot.sinks, snapshot.total)
         ]
-        stored = {"reading": snapshot.model_dump_json(), "points": json.dumps(points)}
-        ((at,),) = self._database.query(
-            statement("telemetry/stats/store"), {"worker": self._worker, "exported": self._exported, **stored}
+        params = {"reading": snapshot.model_dump_json(), "points": json.dumps(points)}
+        ((stored_at,),) = self._database.query(
+            statement("telemetry/stats/store"), {"worker": self._worker, "exported": self._exported, **params}
         )
-        self._own, self._collected_at = StoredStats(at, 0.0, self._worker, snapshot), time.monotonic()
+        self._latest_stats, self._collected_at = StoredStats(stored_at, 0.0, self._worker, snapshot), time.monotonic()
         return snapshot
 
     def _store_counters(self) -> None:
-        now = self._counters()
+        totals = self._counters()
         increases = {
-            sink: counters.minus(self._stored_counters.get(sink, Counters())) for sink, counters in now.items()
+            sink: counters.minus(self._stored_counters.get(sink, Counters())) for sink, counters in totals.items()
         }
         # Even if the insert fails: counts that are stored late, or twice, would look like a burst.
-        self._stored_counters = now
-        if rows := [{"sink": sink, **new.to_row()} for sink, new in increases.items() if new.delivered or new.failed]:
-            self._usual.run(
+        self._stored_counters = totals
+        if rows := [
+            {"sink": sink, **increase.to_row()}
+            for sink, increase in increases.items()
+            if increase.delivered or increase.failed
+        ]:
+            self._active_database.run(
                 statement("telemetry/stats/add_counters"), {"worker": self._worker, "tallies": json.dumps(rows)}
             )
-        if lost := Counter(self._losses()) - self._stored_losses:
-            self._usual.run(statement("telemetry/stats/add_losses"), {"sinks": [*lost], "messages": [*lost.values()]})
-            self._stored_losses += lost
+        if new_losses := Counter(self._losses()) - self._stored_losses:
+            self._active_database.run(
+                statement("telemetry/stats/add_losses"), {"sinks": [*new_losses], "messages": [*new_losses.values()]}
+            )
+            self._stored_losses += new_losses
 
     def _log_bottlenecks(self, snapshot: Snapshot) -> None:
         for sink in snapshot.sinks:
-            if (found := sink.bottleneck) is None or not found.sizes:
+            if (bottleneck := sink.bottleneck) is None or not bottleneck.sizes:
                 continue
             # The measurements of a relay that has just met a backlog take some seconds to arrive.
-            if found.cause == "unknown" and found.sizes[-1][0] - found.sizes[0][0] < UNEXPLAINED_S:
+            if bottleneck.cause == "unknown" and bottleneck.sizes[-1][0] - bottleneck.sizes[0][0] < UNEXPLAINED_S:
                 continue
-            if self._behind_timers.setdefault((sink.name, found.cause), Interval(BEHIND_LOG_INTERVAL_S)).fire():
+            if self._behind_timers.setdefault((sink.name, bottleneck.cause), Interval(BEHIND_LOG_INTERVAL_S)).fire():
                 log.warning(
                     "sink is behind",
                     code="sink_behind",
                     sink=sink.name,
                     messages=sink.due,
-                    trend=found.trend,
-                    cause=found.cause,
-                    evidence=found.evidence,
-                    remedy=found.remedy,
+                    trend=bottleneck.trend,
+                    cause=bottleneck.cause,
+                    evidence=bottleneck.evidence,
+                    remedy=bottleneck.remedy,
                 )
 
     def _log_problems(self, problems: Mapping[str, str]) -> None:
@@ -273,39 +279,39 @@ class SnapshotBuilder:
         self._count()
         self._add_sources()
         unrouted = self._sinks.pop(UNROUTED)
-        if not any(getattr(self._sinks[UNKNOWN], name) for name in _NUMBERS):
+        if not any(getattr(self._sinks[UNKNOWN], name) for name in _COUNT_FIELDS):
             del self._sinks[UNKNOWN]
         total = self._total(unrouted)
         self._add_rates(total)
-        has = Present(*(self._rows("present") or [()])[0])
-        source_tables = self._part("source_tables", lambda: self._source_tables(has)) or []
-        configured = [sink for sink in self._sinks.values() if sink.name != UNKNOWN]
-        for sink in (*configured, total):
-            is_only_sink = sink is total or len(configured) == 1
+        features = Present(*(self._rows("present") or [()])[0])
+        source_tables = self._read_part("source_tables", lambda: self._source_tables(features)) or []
+        configured_sinks = [sink for sink in self._sinks.values() if sink.name != UNKNOWN]
+        for sink in (*configured_sinks, total):
+            is_only_sink = sink is total or len(configured_sinks) == 1
             sink.backlog = TotalBacklog.of(sink.name, sink.due + sink.claimed, source_tables, is_only_sink=is_only_sink)
         if diagnose:
-            self._part("bottlenecks", lambda: self._add_bottlenecks(diagnose))
+            self._read_part("bottlenecks", lambda: self._add_bottlenecks(diagnose))
         ((holds, oldest_hold_seconds),) = self._rows("holds") or [(None, None)]
-        ((rewound_at,),) = (self._rows("rewinds") or [(None,)]) if has.rewinds else [(0.0,)]
+        ((rewound_at,),) = (self._rows("rewinds") or [(None,)]) if features.rewinds else [(0.0,)]
         return Snapshot(
             sinks=list(self._sinks.values()),
             total=total,
             unrouted=unrouted.due + unrouted.waiting,
             without_route=unrouted,
-            destinations=self._part("destinations", self._destinations) or [],
+            destinations=self._read_part("destinations", self._destinations) or [],
             destination_limit=MAX_ROWS,
             holds=holds,
             oldest_hold_seconds=oldest_hold_seconds,
             rewound_at=rewound_at,
-            ramps=(self._part("ramps", self._ramps) or []) if has.cutovers else [],
+            ramps=(self._read_part("ramps", self._ramps) or []) if features.cutovers else [],
             source_tables=source_tables,
             tables=[TableStats(*row) for row in self._rows("tables") or ()],
-            server=self._part("server", self._server),
+            server=self._read_part("server", self._server),
             problems=self._problems,
             seconds=time.monotonic() - started,
         )
 
-    def _part(self, name: str, read: Callable[[], T]) -> T | None:
+    def _read_part(self, name: str, read: Callable[[], T]) -> T | None:
         try:
             return read()
         except (DatabaseUnavailable, ActionRequired) as error:
@@ -316,44 +322,44 @@ class SnapshotBuilder:
             return None
 
     def _rows(self, name: str, **params: Any) -> list[tuple[Any, ...]] | None:
-        return self._part(
+        return self._read_part(
             name, lambda: self._database.query(statement(f"telemetry/stats/{name}"), {**self._floors, **params})
         )
 
     def _list_sinks(self) -> None:
-        since = {sink.name: sink.circuit_since for sink in self._previous.snapshot.sinks} if self._previous else {}
+        open_since = {sink.name: sink.circuit_since for sink in self._previous.snapshot.sinks} if self._previous else {}
         rows = self._database.query(statement("telemetry/stats/sinks"), dict(self._floors))
-        for name, paused, paused_seconds, circuit, relays, working, claimed, destinations, now in rows:
+        for name, paused, paused_seconds, circuit, relays, working_relays, claimed, destinations, now in rows:
             self._sinks[name] = SinkStats(
                 name=name,
                 paused=paused and paused[:MAX_TEXT_LENGTH],
                 paused_seconds=paused_seconds,
                 circuit=circuit and circuit[:MAX_TEXT_LENGTH],
-                circuit_since=None if circuit is None else since.get(name) or now,
+                circuit_since=None if circuit is None else open_since.get(name) or now,
                 relays=relays,
-                working_relays=working,
+                working_relays=working_relays,
                 claimed=claimed,
                 unavailable_destinations=destinations,
             )
         self._sinks |= {name: SinkStats(name=name) for name in (UNROUTED, UNKNOWN)}
 
-    def _name(self, sink: str | None) -> str:
+    def _reported_name(self, sink: str | None) -> str:
         return sink if sink is not None and sink in self._sinks else UNKNOWN
 
     def _count(self) -> None:
         """Fill in each sink's numbers and `oldest_due_seconds`: counted where that is possible, else estimated."""
-        counted = self._count_up_to(MAX_ROWS) or self._count_up_to(min(FEW_ROWS, MAX_ROWS))
-        if not counted:
-            self._inexact.update({name: set(_NUMBERS) - {"claimed"} for name in self._sinks})
+        was_counted = self._count_up_to(MAX_ROWS) or self._count_up_to(min(FEW_ROWS, MAX_ROWS))
+        if not was_counted:
+            self._inexact.update({name: set(_COUNT_FIELDS) - {"claimed"} for name in self._sinks})
         oldest = self._rows("oldest")
         for name, seconds, is_exact in oldest or ():
-            self._sinks[self._name(name)].oldest_due_seconds = seconds
+            self._sinks[self._reported_name(name)].oldest_due_seconds = seconds
             if not is_exact:
-                self._inexact[self._name(name)].add("oldest_due_seconds")
+                self._inexact[self._reported_name(name)].add("oldest_due_seconds")
         if oldest is None:
             for name in self._sinks:
                 self._inexact[name].add("oldest_due_seconds")
-        if any(self._inexact.values()) and not self._estimate() and (not counted or oldest is None):
+        if any(self._inexact.values()) and not self._estimate() and (not was_counted or oldest is None):
             # Zeros would look like an empty queue.
             raise DatabaseTooSlow(f"neither counted nor estimated: {self._problems['estimates']}")
         for name, sink in self._sinks.items():
@@ -365,42 +371,44 @@ class SnapshotBuilder:
             if not sink.due and "due" not in sink.inexact and "oldest_due_seconds" in sink.uncounted:
                 sink.uncounted.remove("oldest_due_seconds")
 
-    def _count_up_to(self, most: int) -> bool:
+    def _count_up_to(self, max_rows: int) -> bool:
         """Count each state of each sink up to `most` rows, and note where a count stopped. Return False, and change
         nothing, if the counts failed."""
-        limits = {state: min(most, MAX_SCHEDULED) if state in _SCHEDULED else most for state in _FIELD_OF}
+        limits = {state: min(max_rows, MAX_SCHEDULED) if state in _SCHEDULED else max_rows for state in _FIELD_BY_STATE}
         rows = self._rows("counts", states=list(limits), most=list(limits.values()))
         # Few messages that wait for a key are split by a subtraction. Many must be searched key by key.
-        if rows and any(state == "keyed" and number == most for _, state, number in rows):
-            more = self._rows("counts", states=["keys"], most=[most])
-            rows = more and rows + more
+        if rows and any(state == "keyed" and number == max_rows for _, state, number in rows):
+            key_rows = self._rows("counts", states=["keys"], most=[max_rows])
+            rows = key_rows and rows + key_rows
         if rows is None:
             return False
-        found: defaultdict[str, Counter[str]] = defaultdict(Counter)
-        stopped: defaultdict[str, set[str]] = defaultdict(set)
+        counts_by_sink: defaultdict[str, Counter[str]] = defaultdict(Counter)
+        capped_states: defaultdict[str, set[str]] = defaultdict(set)
         for sink, state, number in rows:
-            found[self._name(sink)][state] += number
-            if number == limits.get(state, most):
-                stopped[self._name(sink)].add(state)
-        for name, numbers in found.items():
-            for state, field in _FIELD_OF.items():
+            counts_by_sink[self._reported_name(sink)][state] += number
+            if number == limits.get(state, max_rows):
+                capped_states[self._reported_name(sink)].add(state)
+        for name, numbers in counts_by_sink.items():
+            for state, field in _FIELD_BY_STATE.items():
                 self._numbers[name][field] += numbers[state]
-            rest = max(numbers["keyed"] - numbers["keyed_held"], 0)
-            if "keyed" in stopped[name] and "keyed_held" in stopped[name]:
-                rest = 0
-            self._numbers[name]["keys"] = max(rest, numbers["keys"]) if "keyed" in stopped[name] else rest
-            if "keys" not in stopped[name] and numbers["keys"] >= rest:
-                stopped[name].discard("keyed")
+            unheld_keyed = max(numbers["keyed"] - numbers["keyed_held"], 0)
+            if "keyed" in capped_states[name] and "keyed_held" in capped_states[name]:
+                unheld_keyed = 0
+            self._numbers[name]["keys"] = (
+                max(unheld_keyed, numbers["keys"]) if "keyed" in capped_states[name] else unheld_keyed
+            )
+            if "keys" not in capped_states[name] and numbers["keys"] >= unheld_keyed:
+                capped_states[name].discard("keyed")
             for field, state in (("held", "surplus"), ("keys", "keyed_surplus")):
                 self._numbers[name][field] = max(self._numbers[name][field] - numbers[state], 0)
-            self._inexact[name] = {_FIELD_OF.get(state, state) for state in stopped[name]}
+            self._inexact[name] = {_FIELD_BY_STATE.get(state, state) for state in capped_states[name]}
         return True
 
     def _estimate(self) -> bool:
         """Raise each inexact number to its estimate from a sample. Return False if the sample failed."""
         rows = self._rows("estimates", pages=SAMPLE_PAGES)
         for sink, state, number, seconds in rows or ():
-            name = self._name(sink)
+            name = self._reported_name(sink)
             if state in self._inexact[name]:
                 claimed = self._sinks[name].claimed if state == "due" else 0
                 self._numbers[name][state] = max(self._numbers[name][state], number - claimed)
@@ -410,24 +418,24 @@ class SnapshotBuilder:
 
     def _add_sources(self) -> None:
         """Add the backlog in each consumed broker to its sink's due messages, for every alert, plot and autoscaler."""
-        reported = from_reports(self._rows("reports") or (), self._earlier_sources)
-        sources = {name: one for name, one in reported.items() if name in self._sinks}
-        self._part("losses", lambda: add_losses(self._database, sources))
-        for name, one in sources.items():
+        reports = from_reports(self._rows("reports") or (), self._earlier_sources)
+        sources = {name: source for name, source in reports.items() if name in self._sinks}
+        self._read_part("losses", lambda: add_losses(self._database, sources))
+        for name, source in sources.items():
             sink = self._sinks[name]
-            sink.consume = one
-            sink.due += one.lag or 0
-            sink.oldest_due_seconds = max(sink.oldest_due_seconds, one.oldest_seconds or 0.0)
-            unknown = {"due", "oldest_due_seconds"} if one.lag is None else set()
-            sink.inexact = sorted({*sink.inexact, *unknown, *["oldest_due_seconds"] * one.is_age_estimated})
+            sink.consume = source
+            sink.due += source.lag or 0
+            sink.oldest_due_seconds = max(sink.oldest_due_seconds, source.oldest_seconds or 0.0)
+            unknown_fields = {"due", "oldest_due_seconds"} if source.lag is None else set()
+            sink.inexact = sorted({*sink.inexact, *unknown_fields, *["oldest_due_seconds"] * source.is_age_estimated})
             sink.estimated = bool(sink.inexact)
-            sink.uncounted = sorted(field for field in {*sink.uncounted, *unknown} if not getattr(sink, field))
+            sink.uncounted = sorted(field for field in {*sink.uncounted, *unknown_fields} if not getattr(sink, field))
 
     def _total(self, unrouted: SinkStats) -> SinkStats:
         sinks = self._sinks.values()
         total = SinkStats(name=ALL, oldest_due_seconds=max((sink.oldest_due_seconds for sink in sinks), default=0.0))
         inexact = {field for sink in sinks for field in sink.inexact}
-        for field in (*_NUMBERS, "unavailable_destinations"):
+        for field in (*_COUNT_FIELDS, "unavailable_destinations"):
             setattr(total, field, sum(getattr(sink, field) for sink in sinks))
         # `Snapshot.unrouted` has only pending messages, so these would be in no number.
         total.dead += unrouted.dead
@@ -442,9 +450,9 @@ class SnapshotBuilder:
         by_sink: defaultdict[str, Counters] = defaultdict(Counters)
         for name, *values in self._rows("tallies") or ():
             by_sink[name] = by_sink[name].plus(Counters.from_row(*values))
-        everything: Mapping[str, Counters] = {**by_sink, ALL: reduce(Counters.plus, by_sink.values(), Counters())}
+        with_total: Mapping[str, Counters] = {**by_sink, ALL: reduce(Counters.plus, by_sink.values(), Counters())}
         for sink in (*self._sinks.values(), total):
-            counters = everything.get(sink.name, Counters())
+            counters = with_total.get(sink.name, Counters())
             sink.delivered, sink.failed = counters.delivered / RATE_PERIOD_S, counters.failed / RATE_PERIOD_S
             sink.latency_p50, sink.latency_p99 = counters.latency(0.5), counters.latency(0.99)
 
@@ -453,39 +461,44 @@ class SnapshotBuilder:
             sink.bottleneck = diagnose(self._database, sink, self._previous, self._floors)
 
     def _destinations(self) -> list[Unavailable]:
-        found = count_waiting(self._database, messages=MAX_ROWS)
-        return [one._replace(name=one.name[:MAX_TEXT_LENGTH], reason=one.reason[:MAX_TEXT_LENGTH]) for one in found]
+        destinations = count_waiting(self._database, messages=MAX_ROWS)
+        return [
+            destination._replace(name=destination.name[:MAX_TEXT_LENGTH], reason=destination.reason[:MAX_TEXT_LENGTH])
+            for destination in destinations
+        ]
 
     def _ramps(self) -> list[tuple[str, str, str]]:
-        found = self._database.query(statement("adopt/cutover/ramp/ramps"), {"adoption": None})
-        return [(name, state, checks) for name, _, state, _, checks in found]
+        rows = self._database.query(statement("adopt/cutover/ramp/ramps"), {"adoption": None})
+        return [(name, state, checks) for name, _, state, _, checks in rows]
 
-    def _source_tables(self, has: Present) -> list[SourceTable]:
-        triggered = read_triggered(self._database) if has.triggers else ()
-        return [*triggered, *(read_adopted(self._database) if has.adoptions else ())]
+    def _source_tables(self, features: Present) -> list[SourceTable]:
+        captured_tables = read_triggered(self._database) if features.triggers else ()
+        return [*captured_tables, *(read_adopted(self._database) if features.adoptions else ())]
 
     def _server(self) -> ServerStats:
-        before = self._previous.snapshot.server if self._previous else None
-        refused_at = before.wal_refused_at if before else None
-        asks = before is None or refused_at is None or not 0 <= before.at - refused_at < WAL_RETRY_S
-        wal = self._part("wal", self._wal_position) if asks else None
+        previous_stats = self._previous.snapshot.server if self._previous else None
+        refused_at = previous_stats.wal_refused_at if previous_stats else None
+        should_read_wal = (
+            previous_stats is None or refused_at is None or not 0 <= previous_stats.at - refused_at < WAL_RETRY_S
+        )
+        wal = self._read_part("wal", self._wal_position) if should_read_wal else None
         server = ServerStats.model_validate_json(
             self._database.query(statement("telemetry/stats/server"), {"wal": wal})[0][0]
         )
         if wal is None:
-            server.wal_refused_at = server.at if asks else refused_at
+            server.wal_refused_at = server.at if should_read_wal else refused_at
         horizon = read_horizon(self._database)
         server.sees_all = horizon.sees_all
-        server.oldest_snapshot_xids = max((one.xid_age for one in horizon.holders), default=0)
-        server.oldest_transaction_seconds = max((one.seconds or 0.0 for one in horizon.holders), default=0.0)
+        server.oldest_snapshot_xids = max((holder.xid_age for holder in horizon.holders), default=0)
+        server.oldest_transaction_seconds = max((holder.seconds or 0.0 for holder in horizon.holders), default=0.0)
         server.mark = (server.next_xid, server.at)
-        if before and server.at > before.at:
+        if previous_stats and server.at > previous_stats.at:
             # PostgreSQL does not record when a snapshot was taken, but it predates any transaction id it cannot see.
-            if horizon.holders and server.next_xid - server.oldest_snapshot_xids < before.mark[0]:
-                server.mark = before.mark
+            if horizon.holders and server.next_xid - server.oldest_snapshot_xids < previous_stats.mark[0]:
+                server.mark = previous_stats.mark
             server.oldest_snapshot_seconds = server.at - server.mark[1]
             if wal is not None and refused_at is None:
-                server.wal_bytes_per_second = max(wal - before.wal_bytes, 0) / (server.at - before.at)
+                server.wal_bytes_per_second = max(wal - previous_stats.wal_bytes, 0) / (server.at - previous_stats.at)
         return server
 
     def _wal_position(self) -> int | None:
@@ -493,7 +506,7 @@ class SnapshotBuilder:
         try:
             position: int | None = self._database.query(statement("telemetry/stats/wal"))[0][0]
         except RelayError as error:
-            if _sqlstate(error) not in _NOT_OFFERED:
+            if _sqlstate(error) not in _UNSUPPORTED_CODES:
                 raise
             return None
         return position

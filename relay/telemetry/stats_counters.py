@@ -37,7 +37,9 @@ class Counters(NamedTuple):
         return Counters(self.delivered + other.delivered, self.failed + other.failed, latencies, rounded)
 
     def minus(self, other: Counters) -> Counters:
-        rounded = {us: more for us, messages in self.rounded.items() if (more := messages - other.rounded.get(us, 0))}
+        rounded = {
+            us: increase for us, messages in self.rounded.items() if (increase := messages - other.rounded.get(us, 0))
+        }
         latencies = tuple(map(sub, self.latencies, other.latencies))
         return Counters(self.delivered - other.delivered, self.failed - other.failed, latencies, rounded)
 
@@ -46,8 +48,8 @@ class Counters(NamedTuple):
         if not self.rounded:
             return None
         latencies = sorted(self.rounded)
-        up_to = list(accumulate(self.rounded[latency] for latency in latencies))
-        return latencies[bisect_left(up_to, quantile * up_to[-1])] / 1e6
+        cumulative_counts = list(accumulate(self.rounded[latency] for latency in latencies))
+        return latencies[bisect_left(cumulative_counts, quantile * cumulative_counts[-1])] / 1e6
 
     def to_row(self) -> dict[str, Any]:
         """Return the columns of `relay.figures_tallies`. In `latencies`, the pairs of `rounded` follow the buckets,
@@ -74,18 +76,18 @@ def count_batch(began_us: list[int], acknowledged_us: int, failed: int) -> Count
     """
     began_us.sort()
     delivered = len(began_us)
-    slower = [delivered, *[bisect_left(began_us, acknowledged_us - bound) for bound in _BOUNDS_US], 0]
-    buckets = [more - fewer for more, fewer in pairwise(slower)]
+    counts_above = [delivered, *[bisect_left(began_us, acknowledged_us - bound) for bound in _BOUNDS_US], 0]
+    buckets = [above_lower - above_upper for above_lower, above_upper in pairwise(counts_above)]
     return Counters(delivered, failed, buckets, _rounded(began_us, acknowledged_us))
 
 
 def _rounded(began_us: list[int], acknowledged_us: int) -> dict[int, int]:
     """Return `Counters.rounded` for the sorted start times `began_us`."""
-    counts, first = {}, 0
-    while first < len(began_us):
-        latency = max(acknowledged_us - began_us[first], 0)
-        dropped = max(latency.bit_length() - SIGNIFICANT_BITS, 0)
-        latency = latency >> dropped << dropped
-        end = bisect_left(began_us, acknowledged_us - latency + 1, first) if latency else len(began_us)
-        counts[latency], first = end - first, end
+    counts, start = {}, 0
+    while start < len(began_us):
+        latency = max(acknowledged_us - began_us[start], 0)
+        dropped_bits = max(latency.bit_length() - SIGNIFICANT_BITS, 0)
+        latency = latency >> dropped_bits << dropped_bits
+        end = bisect_left(began_us, acknowledged_us - latency + 1, start) if latency else len(began_us)
+        counts[latency], start = end - start, end
     return counts

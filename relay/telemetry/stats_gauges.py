@@ -155,15 +155,18 @@ class Gauges(Collector):
 
     def _destination_samples(self, stats: StoredStats) -> Iterator[Sample]:
         destinations = stats.snapshot.destinations
-        hidden = set(filter(self._names_by_key, {one.sink for one in destinations}))
+        keyed_sinks = set(filter(self._names_by_key, {destination.sink for destination in destinations}))
         series = defaultdict(list)
-        for one in destinations:
-            series[one.sink, BY_KEY if one.sink in hidden and one.name not in POOLS else one.name].append(one)
+        for destination in destinations:
+            series[
+                destination.sink,
+                BY_KEY if destination.sink in keyed_sinks and destination.name not in POOLS else destination.name,
+            ].append(destination)
         for labels, members in series.items():
-            waiting = [one.waiting for one in members]
-            yield "relay_destination_waiting_messages", labels, sum(waiting)
-            yield "relay_destination_waiting_capped", labels, max(waiting) >= stats.snapshot.destination_limit
-            yield "relay_destination_unavailable_seconds", labels, max(one.seconds for one in members)
+            waiting_counts = [destination.waiting for destination in members]
+            yield "relay_destination_waiting_messages", labels, sum(waiting_counts)
+            yield "relay_destination_waiting_capped", labels, max(waiting_counts) >= stats.snapshot.destination_limit
+            yield "relay_destination_unavailable_seconds", labels, max(destination.seconds for destination in members)
 
 
 def _samples(stats: StoredStats) -> Iterator[Sample]:
@@ -184,7 +187,9 @@ def _samples(stats: StoredStats) -> Iterator[Sample]:
         yield from _sink_samples(sink, stats.at)
         # The rows of an adoption that uses routes have no sink yet, unless there is only one.
         names = {sink.name, None} if len(snapshot.sinks) == 1 else {sink.name}
-        rows = [one.backlog or 0 for one in snapshot.source_tables if one.sink in names and one.state == "feeding"]
+        rows = [
+            table.backlog or 0 for table in snapshot.source_tables if table.sink in names and table.state == "feeding"
+        ]
         yield "relay_sink_source_table_rows", (sink.name,), sum(rows) if rows else None
     for ramp in snapshot.ramps:
         yield "relay_ramp_state", ramp, 1

@@ -70,9 +70,9 @@ def check_files(options: Mapping[str, Any], names: Iterable[str]) -> None:
         BadClient: an option of one of these names is the path of a file that cannot be read.
     """
     paths = {name: options.get(name) for name in names}
-    missing = [name for name, path in paths.items() if isinstance(path, str) and not os.access(path, os.R_OK)]
-    if missing:
-        raise BadClient({name: f"a file that can be read at {paths[name]}" for name in missing})
+    unreadable_names = [name for name, path in paths.items() if isinstance(path, str) and not os.access(path, os.R_OK)]
+    if unreadable_names:
+        raise BadClient({name: f"a file that can be read at {paths[name]}" for name in unreadable_names})
 
 
 def tls_context(ca_file: str | None, cert_file: str | None, key_file: str | None) -> ssl.SSLContext:

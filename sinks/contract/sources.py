@@ -270,8 +270,8 @@ class ForHandlers:
             job["key"] = message.key
         if message.body is not None:
             job["body"] = True
-        if typed := [name for name, value in message.headers.items() if not isinstance(value, str)]:
-            job["json"] = typed
+        if json_headers := [name for name, value in message.headers.items() if not isinstance(value, str)]:
+            job["json"] = json_headers
         if not job and JOB not in message.headers:
             return message
         return message._replace(headers={**message.headers, JOB: json.dumps(job, separators=(",", ":"))})

@@ -22,7 +22,7 @@ class Position(NamedTuple):
     """A row is sent after another if all its ranks are higher. Rows with equal ranks are sent in any order."""
 
     def may_follow(self, other: Position) -> bool:
-        is_later = all(mine > theirs for mine, theirs in zip(self.ranks, other.ranks, strict=True))
+        is_later = all(rank > other_rank for rank, other_rank in zip(self.ranks, other.ranks, strict=True))
         return self.group == other.group and (is_later or self.ranks == other.ranks)
 
 

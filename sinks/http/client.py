@@ -45,52 +45,52 @@ class HttpClient:
     def __init__(self, config: SinkConfig[HttpOptions], *, tls: bool, hosts: int = 1) -> None:
         self._options = options = config.options
         self._timeout = config.send_timeout
-        self._loaded = self._file_times()
+        self._loaded_file_times = self._file_times()
         try:
             context = tls_context(options.ca_file, options.cert_file, options.key_file) if tls else True
         except BadOption as error:
             raise SinkUnavailable(str(error), unknown=False) from None
-        self._events = EventLoop(f"http {config.name}")
+        self._event_loop = EventLoop(f"http {config.name}")
         # A thread for each host, so that names that take long to fail delay no other. Threads start only when needed.
-        self._events.loop.set_default_executor(ThreadPoolExecutor(hosts + 1, f"dns {config.name}"))
+        self._event_loop.loop.set_default_executor(ThreadPoolExecutor(hosts + 1, f"dns {config.name}"))
         self._running: dict[Call, asyncio.Task[None]] = {}
-        self._events.call(partial(self._open_session, context))
+        self._event_loop.call(partial(self._open_session, context))
 
     @property
     def is_outdated(self) -> bool:
         """True if a TLS file has changed since it was loaded."""
-        return self._file_times() != self._loaded
+        return self._file_times() != self._loaded_file_times
 
     def start(self, call: Call, send: Callable[[Call, HttpClient], Coroutine[Any, Any, Result]]) -> None:
         """Run `send` as a task, and end the call with its result. Any thread may do this, but not after `close`."""
-        self._events.call(partial(self._begin, call, send))
+        self._event_loop.call(partial(self._begin, call, send))
 
     async def post(self, request: Request, *, path_varies: bool) -> Failure | None:
         """Send a request within `send_timeout`. Return None if the response is 2xx."""
         exchange = Exchange(request.body)
         try:
-            status, wait = await self._response(request, exchange)
+            status, retry_header = await self._response(request, exchange)
         except (HttpProcessingError, aiohttp.ClientError, OSError) as error:
             if isinstance(error, aiohttp.ClientResponseError) and exchange.tap is not None:
                 self._pool.distrust()
             # After a timeout, a status that came early does not prove that the body has arrived.
             if exchange.status is None or isinstance(error, TimeoutError):
                 return failure_of_error(error, self._timeout)
-            status, wait = exchange.status, None
+            status, retry_header = exchange.status, None
         finally:
             exchange.end()
         if 200 <= status < 300:
             return None
-        dead, disables = self._options.dead_statuses, self._options.gone == "disable"
-        after = retry_after(wait, time.time())
-        return failure_of_status(status, after, dead, path_varies=path_varies, disables=disables)
+        dead_statuses, disables = self._options.dead_statuses, self._options.gone == "disable"
+        retry_after_s = retry_after(retry_header, time.time())
+        return failure_of_status(status, retry_after_s, dead_statuses, path_varies=path_varies, disables=disables)
 
     def close(self) -> None:
         """Close the connections as soon as the running requests have ended, without waiting for them."""
         is_idle = not self._running
-        self._events.submit(self._close())
+        self._event_loop.submit(self._close())
         if is_idle:
-            self._events.join(BODY_WAIT_S)
+            self._event_loop.join(BODY_WAIT_S)
 
     async def _response(self, request: Request, body: Exchange) -> tuple[int, str | None]:
         """Return the status and the header `Retry-After`."""
@@ -100,7 +100,9 @@ class HttpClient:
                 data=body,
                 headers=request.headers,
                 allow_redirects=False,
-                middlewares=[partial(_keep_trace, request.headers)] if "traceparent" in request.headers else None,
+                middlewares=[partial(_restore_trace_headers, request.headers)]
+                if "traceparent" in request.headers
+                else None,
             )
         try:
             if not response.content.is_eof():
@@ -110,7 +112,9 @@ class HttpClient:
         return response.status, response.headers.get("Retry-After")
 
     def _begin(self, call: Call, send: Callable[[Call, HttpClient], Coroutine[Any, Any, Result]]) -> None:
-        self._running[call] = self._events.loop.create_task(self._run(call, send), context=call.origin.context.copy())
+        self._running[call] = self._event_loop.loop.create_task(
+            self._run(call, send), context=call.origin.context.copy()
+        )
 
     async def _run(self, call: Call, send: Callable[[Call, HttpClient], Coroutine[Any, Any, Result]]) -> None:
         try:
@@ -124,7 +128,7 @@ class HttpClient:
         if self._running:
             await asyncio.wait(self._running.values())
         await self._session.close()
-        self._events.close()
+        self._event_loop.close()
 
     def _open_session(self, context: ssl.SSLContext | bool) -> None:
         self._pool = Pool(limit=0, ssl=context, keepalive_timeout=IDLE_S, ttl_dns_cache=DNS_CACHE_S)
@@ -146,12 +150,12 @@ class HttpClient:
             return []
 
 
-async def _keep_trace(
-    own: Mapping[str, str], request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
+async def _restore_trace_headers(
+    message_headers: Mapping[str, str], request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
 ) -> aiohttp.ClientResponse:
     """Put a message's trace headers back. A tracer that instruments aiohttp has replaced them with its own."""
     request.headers.popall("tracestate", None)
-    request.headers.update(own)
+    request.headers.update(message_headers)
     return await send(request)
 
 

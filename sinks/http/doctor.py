@@ -19,7 +19,7 @@ from sinks.http.errors import describe
 from sinks.http.options import Endpoint, HttpOptions
 from sinks.http.url import UrlTemplate
 
-MOST_CONNECTIONS: Final = 64
+MAX_CONNECTIONS: Final = 64
 
 _kind: Final = partial(BuiltInKind.on_page, "http")
 
@@ -76,7 +76,7 @@ def examine_endpoints(
         yield NOT_CHECKED.found("the connections to the endpoints: they go through a proxy")
         return
     context = tls_context(options.ca_file, options.cert_file, options.key_file)
-    with ThreadPoolExecutor(MOST_CONNECTIONS) as pool:
+    with ThreadPoolExecutor(MAX_CONNECTIONS) as pool:
         errors = {origin: pool.submit(_connect, origin, context, seconds / 2) for origin in set(origins.values())}
         for name, origin in origins.items():
             if error := errors[origin].result():

@@ -41,8 +41,8 @@ class EndpointState:
 
     def disabled(self, path: str) -> Failure | None:
         """Return the failure of a request to `path` if the endpoint is disabled; else None."""
-        until, gone = self._disabled
-        if path == gone and time.monotonic() < until:
+        until, disabled_path = self._disabled
+        if path == disabled_path and time.monotonic() < until:
             return Failure(Cause.DEAD, "not sent: the endpoint is disabled, because it answered HTTP 410 Gone")
         return None
 

@@ -53,10 +53,10 @@ class Failure(NamedTuple):
     """True if the receiver may have processed the request."""
 
 
-_ENDPOINT: Final = frozenset({401, 407, 421, 426, 429, 503, 505, 511})
-_OF_PATH: Final = frozenset({403, 404, 405, 410})
-_SUSPECT: Final = frozenset({402, 408, 501, 502, 504})
-_LATER: Final = frozenset({409, 423, 425})
+_ENDPOINT_STATUSES: Final = frozenset({401, 407, 421, 426, 429, 503, 505, 511})
+_PATH_STATUSES: Final = frozenset({403, 404, 405, 410})
+_SUSPECT_STATUSES: Final = frozenset({402, 408, 501, 502, 504})
+_LATER_STATUSES: Final = frozenset({409, 423, 425})
 _PHRASES: Final = {status.value: status.phrase for status in HTTPStatus}
 
 
@@ -66,29 +66,29 @@ def failure_of_status(
     """Classify a response other than 2xx. `dead` is the option `dead_statuses`, and `after` the `Retry-After`.
     `disables` is True if 410 disables the endpoint."""
     reason = f"HTTP {status} {_PHRASES.get(status, '')}".strip()
-    redirect = 300 <= status < 400
+    is_redirect = 300 <= status < 400
     if status == HTTPStatus.GONE and disables:
         cause = Cause.DEAD if path_varies else Cause.GONE
     elif status in dead:
         cause = Cause.DEAD
-    elif status in _ENDPOINT:
+    elif status in _ENDPOINT_STATUSES:
         cause = Cause.ENDPOINT
-    elif status in _OF_PATH or redirect:
+    elif status in _PATH_STATUSES or is_redirect:
         cause = Cause.LATER if path_varies else Cause.SUSPECT
-    elif status in _LATER:
+    elif status in _LATER_STATUSES:
         cause = Cause.LATER
-    elif status in _SUSPECT or not 400 <= status <= 500:
+    elif status in _SUSPECT_STATUSES or not 400 <= status <= 500:
         cause = Cause.SUSPECT
     else:
         cause = Cause.REFUSED
-    return Failure(cause, f"{reason}: redirects are not followed" if redirect else reason, after, status >= 500)
+    return Failure(cause, f"{reason}: redirects are not followed" if is_redirect else reason, after, status >= 500)
 
 
 def failure_of_error(error: Exception, timeout: float) -> Failure:
     """Classify a request without a response. `timeout` is its time limit in seconds."""
     if isinstance(error, aiohttp.ClientConnectorError):
-        to = " to the proxy" if isinstance(error, aiohttp.ClientProxyConnectionError) else ""
-        return Failure(Cause.ENDPOINT, f"no connection{to}: {describe(error.__cause__ or error)}")
+        target = " to the proxy" if isinstance(error, aiohttp.ClientProxyConnectionError) else ""
+        return Failure(Cause.ENDPOINT, f"no connection{target}: {describe(error.__cause__ or error)}")
     if isinstance(error, aiohttp.ClientHttpProxyError):
         return Failure(Cause.ENDPOINT, f"the proxy answered HTTP {error.status}")
     if isinstance(error, TimeoutError):

@@ -41,7 +41,7 @@ class Exchange(aiohttp.Payload):
         super().__init__(body)
         self._body = body
         self._is_sent = False
-        self._start = b""
+        self._response_head = b""
         self._passed_bytes = 0
         self._is_early = False
         self.status: int | None = None
@@ -58,7 +58,7 @@ class Exchange(aiohttp.Payload):
         if self.status is None or self._is_early or not self._is_sent:
             return False
         if self.status == 204:
-            return not _DECLARES_BODY.search(self._start)
+            return not _DECLARES_BODY.search(self._response_head)
         return self.status < 300 or self.size <= LARGEST_UNREAD
 
     def decode(self, encoding: str = "utf-8", errors: str = "strict") -> str:
@@ -72,14 +72,14 @@ class Exchange(aiohttp.Payload):
             await writer.write(self._body[start : start + LARGEST_WRITE])
         self._is_sent = True
         if self._is_early and self.tap is not None:
-            self.tap.inner.data_received(self._start[self._passed_bytes :])
+            self.tap.inner.data_received(self._response_head[self._passed_bytes :])
 
     def may_pass(self, data: bytes) -> bool:
         """Note bytes of the response. Return False for an acceptance that comes before the whole body is sent."""
         if self.status is None:
-            self._passed_bytes = len(self._start)
-            self._start += data[: LARGEST_HEAD - len(self._start)]
-            self.status = _final_status(self._start)
+            self._passed_bytes = len(self._response_head)
+            self._response_head += data[: LARGEST_HEAD - len(self._response_head)]
+            self.status = _final_status(self._response_head)
             self._is_early = not self._is_sent and self.status is not None and self.status < 300
         return not self._is_early
 
@@ -144,11 +144,11 @@ class Pool(aiohttp.TCPConnector):
             return connection
 
 
-def _final_status(start: bytes) -> int | None:
+def _final_status(data: bytes) -> int | None:
     """Return the status of a response that begins with these bytes, skipping 1xx. None unless its headers end there."""
-    at = 0
-    while head := _HEAD.match(start, at):
+    offset = 0
+    while head := _HEAD.match(data, offset):
         if (status := int(head[1])) >= 200:
             return status
-        at = head.end()
+        offset = head.end()
     return None

@@ -51,9 +51,9 @@ def _check_secrets(text: str) -> str:
     return text
 
 
-def _as_list(given: Any) -> Any:
+def _as_list(value: Any) -> Any:
     # Checked here too, so that the error is about the key as it was written.
-    return [_check_secrets(given)] if isinstance(given, str) else given
+    return [_check_secrets(value)] if isinstance(value, str) else value
 
 
 def _check_headers(headers: Mapping[str, Template | str]) -> Mapping[str, Template | str]:
@@ -194,8 +194,10 @@ def endpoints_of(config: SinkConfig[HttpOptions]) -> dict[str, Endpoint]:
     for name in ("signing_secrets", "secret_headers"):
         if getattr(options, name):
             raise BadOption(name, "this key in each of the endpoints: one receiver must not get another's secret")
-    chosen = options.endpoint.example(config.name)
-    if not ENDPOINT_NAME.fullmatch(chosen) or (options.endpoint.constant and chosen not in options.endpoints):
+    example_name = options.endpoint.example(config.name)
+    if not ENDPOINT_NAME.fullmatch(example_name) or (
+        options.endpoint.constant and example_name not in options.endpoints
+    ):
         raise BadOption("endpoint", "a template that gives the name of one of the endpoints")
     return {
         name: endpoint.model_copy(update={"headers": options.headers | endpoint.headers})

@@ -54,12 +54,12 @@ class RequestMaker:
         options = config.options
         self.url = UrlTemplate(endpoint.url)
         self._sink = config.name
-        self._keys = [signing_key(secret) for text in endpoint.signing_secrets for secret in text.split()]
+        self._signing_keys = [signing_key(secret) for text in endpoint.signing_secrets for secret in text.split()]
         self._templates = {name.lower(): template for name, template in endpoint.headers.items()}
-        self._secret = {name.lower(): value for name, value in endpoint.secret_headers.items()}
+        self._secret_headers = {name.lower(): value for name, value in endpoint.secret_headers.items()}
         if self.url.login:
             login = base64.b64encode(":".join(self.url.login).encode()).decode()
-            self._secret.setdefault("authorization", f"Basic {login}")
+            self._secret_headers.setdefault("authorization", f"Basic {login}")
         self._quote = '"' if options.idempotency_key == "quoted" else ""
         self._hyphens = options.header_names == "hyphens"
         structured = options.envelope == "cloudevents-structured"
@@ -79,18 +79,20 @@ class RequestMaker:
             headers["outbox-shadow"] = escaped(header_text(message.headers[SHADOW]))
         for name, template in self._templates.items():
             pieces = template.pieces(message, self._sink)
-            headers[name] = "".join([escaped(text) if filled else text for text, filled in pieces])
+            headers[name] = "".join([escaped(text) if is_placeholder else text for text, is_placeholder in pieces])
         size = sum(map(len, headers)) + sum(map(len, headers.values())) + 4 * len(headers)
         if size > LARGEST_HEADERS:
             raise Unsendable(f"headers: {size} bytes, limit {LARGEST_HEADERS}")
-        return Request(request_id, self.url.render(message, self._sink), headers | self._secret, body)
+        return Request(request_id, self.url.render(message, self._sink), headers | self._secret_headers, body)
 
     def sign(self, request: Request, now: float) -> None:
         """Add the headers `webhook-timestamp`, from `now` in seconds since 1970, and `webhook-signature`."""
         request.headers["webhook-timestamp"] = timestamp = str(int(now))
-        if self._keys:
-            signed = f"{request.id}.{timestamp}.".encode() + request.body
-            signatures = [base64.b64encode(hmac.digest(key, signed, "sha256")).decode() for key in self._keys]
+        if self._signing_keys:
+            signed_content = f"{request.id}.{timestamp}.".encode() + request.body
+            signatures = [
+                base64.b64encode(hmac.digest(key, signed_content, "sha256")).decode() for key in self._signing_keys
+            ]
             request.headers["webhook-signature"] = " ".join([f"v1,{signature}" for signature in signatures])
 
     def _content(self, message: Message) -> tuple[bytes, dict[str, str]]:
@@ -107,20 +109,20 @@ class RequestMaker:
             headers["outbox-key"] = escaped(message.key)
         for name, value in message.headers.items():
             if name.lower() != CONTENT_TYPE:
-                _add_own(headers, name, header_text(value), self._hyphens)
+                _add_message_header(headers, name, header_text(value), self._hyphens)
         return message.data, headers
 
 
-def _headers(of_event: Iterable[tuple[str, str]], hyphens: bool) -> dict[str, str]:
+def _headers(event_headers: Iterable[tuple[str, str]], hyphens: bool) -> dict[str, str]:
     """Translate the headers of a CloudEvent. Its envelope has removed the writer's `content-type` and `ce_…`."""
     headers: dict[str, str] = {}
-    for name, text in of_event:
+    for name, text in event_headers:
         if name == CONTENT_TYPE:
             headers[name] = _media_type(text)
         elif name.startswith("ce_"):
             headers[f"ce-{name[3:]}"] = escaped(text)
         else:
-            _add_own(headers, name, text, hyphens)
+            _add_message_header(headers, name, text, hyphens)
     return headers
 
 
@@ -129,7 +131,7 @@ def _media_type(text: str) -> str:
     return " ".join(text.split())
 
 
-def _add_own(headers: dict[str, str], name: str, text: str, hyphens: bool) -> None:
+def _add_message_header(headers: dict[str, str], name: str, text: str, hyphens: bool) -> None:
     """Add one of the message's own headers. Values that end up with the same name are joined by a comma."""
     if name in TRACE and _IS_PRINTABLE(text):
         headers[name] = text

@@ -73,8 +73,8 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
         origins = " ".join(f"{name}={target.maker.url.origin}" for name, target in sorted(self._targets.items()))
         if self.sole_destination:
             return f"http {origins}"
-        hashed = sha256(origins.encode()).hexdigest()[:12]
-        return f"http {len(self._targets)} endpoints {hashed} by {self.config.options.endpoint}"
+        origins_hash = sha256(origins.encode()).hexdigest()[:12]
+        return f"http {len(self._targets)} endpoints {origins_hash} by {self.config.options.endpoint}"
 
     @property
     def sole_destination(self) -> str | None:
@@ -113,7 +113,10 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
         if self._client is not None and self._client.is_outdated:
             self.close()
         if self._client is None:
-            urls = [self.config.options.proxy or "", *(str(one.maker.url.origin) for one in self._targets.values())]
+            urls = [
+                self.config.options.proxy or "",
+                *(str(target.maker.url.origin) for target in self._targets.values()),
+            ]
             tls = any(url.strip().startswith("https:") for url in urls)
             self._client = HttpClient(self.config, tls=tls, hosts=len(self._targets))
         return self._client
@@ -127,11 +130,11 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
             request = target.maker.make(message)
         except Unsendable as error:
             return Reject(str(error))
-        if paused := target.state.paused():
-            return Defer(paused, name)
+        if pause_reason := target.state.paused():
+            return Defer(pause_reason, name)
         target.maker.sign(request, time.time())
-        disabled = self.config.options.gone == "disable" and target.state.disabled(request.url.raw_path)
-        if failure := disabled or await client.post(request, path_varies=target.maker.url.varies):
+        disabled_failure = self.config.options.gone == "disable" and target.state.disabled(request.url.raw_path)
+        if failure := disabled_failure or await client.post(request, path_varies=target.maker.url.varies):
             if failure.in_doubt and receipts is not None:
                 receipts.in_doubt.add(message.id)
             return self._result_of(failure, target, request)

@@ -60,9 +60,13 @@ class UrlTemplate:
         # Escaping does not help here: servers and proxies decode "%2E" and "%2F" before they resolve a path.
         if ("", True) in pieces or _DOT_SEGMENT.search(unquote(path)):
             # Only the values at fault: the rest of the path may be a secret.
-            bad = [text for text, filled in pieces if filled and (not text or _DOT_SEGMENT.search(f"/{text}"))]
-            named = f": {quoted(bad[0])}" if bad else ""
-            raise Unsendable(f'url: a value in the path is empty, or has a segment "." or ".."{named}')
+            invalid_values = [
+                text
+                for text, is_placeholder in pieces
+                if is_placeholder and (not text or _DOT_SEGMENT.search(f"/{text}"))
+            ]
+            detail = f": {quoted(invalid_values[0])}" if invalid_values else ""
+            raise Unsendable(f'url: a value in the path is empty, or has a segment "." or ".."{detail}')
         target = path + (_join(self._query.pieces(message, sink)) if self._query else "")
         if len(target) > LONGEST_TARGET and not self._is_fixed:
             raise Unsendable(f"url: the path and query have {len(target)} bytes, limit {LONGEST_TARGET}")
@@ -72,4 +76,6 @@ class UrlTemplate:
 
 
 def _join(pieces: list[tuple[str, bool]]) -> str:
-    return "".join([quote(text, "" if filled else _SYNTAX, errors="surrogatepass") for text, filled in pieces])
+    return "".join(
+        [quote(text, "" if is_placeholder else _SYNTAX, errors="surrogatepass") for text, is_placeholder in pieces]
+    )

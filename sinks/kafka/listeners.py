@@ -15,7 +15,7 @@ from sinks.base import SinkUnavailable
 from sinks.kafka.errors import library_log
 from sinks.kafka.oauth import TokenCallback
 
-_VAGUE: Final = re.compile(r"\((_TIMED_OUT|_MSG_TIMED_OUT|_TRANSPORT|_RESOLVE|_ALL_BROKERS_DOWN)\)|no answer")
+_VAGUE_REASON: Final = re.compile(r"\((_TIMED_OUT|_MSG_TIMED_OUT|_TRANSPORT|_RESOLVE|_ALL_BROKERS_DOWN)\)|no answer")
 _UNREACHABLE: Final = re.compile(
     r"(?P<address>[^\s/]+:\d+)(?:/\d+)?: "
     r"(?P<cause>(?:Connect to|Failed to resolve|Connection setup timed out).*?) \(after "
@@ -46,12 +46,12 @@ def naming_unreachable_listener(options: Mapping[str, Any]) -> Iterator[None]:
 
 def _explain(reason: str, options: Mapping[str, Any]) -> str:
     # Without a token, logins fail with errors that look like a wrong protocol.
-    if isinstance(tokens := options.get("oauth_cb"), TokenCallback) and (cause := tokens.failure):
+    if isinstance(token_callback := options.get("oauth_cb"), TokenCallback) and (cause := token_callback.failure):
         return reason if cause in reason else f"{cause}; {reason}"
-    if _VAGUE.search(reason) and (failure := library_log.last_failure(str(options["client.id"]))):
-        found = _UNREACHABLE.search(failure)
-        if found and found["address"] not in bootstrap_addresses(options):
-            return f"cannot reach {found['address']}, which a broker has in advertised.listeners: {found['cause']}"
+    if _VAGUE_REASON.search(reason) and (failure := library_log.last_failure(str(options["client.id"]))):
+        match = _UNREACHABLE.search(failure)
+        if match and match["address"] not in bootstrap_addresses(options):
+            return f"cannot reach {match['address']}, which a broker has in advertised.listeners: {match['cause']}"
         if " in state " not in reason:  # Otherwise the reason is a connection error itself.
             reason += "; last connection error: " + " ".join(re.sub(r"^\[thrd:\S+ ", "", failure).split())
     return next((f"{reason}; {remedy}" for symptom, remedy in _REMEDIES.items() if re.search(symptom, reason)), reason)
@@ -59,5 +59,5 @@ def _explain(reason: str, options: Mapping[str, Any]) -> str:
 
 def bootstrap_addresses(options: Mapping[str, Any]) -> set[str]:
     """Return them as librdkafka's log has them: without a protocol, and with a port."""
-    addresses = (one.rpartition("/")[2] for one in re.split(r"[,\s]+", str(options.get("bootstrap.servers"))))
-    return {one if re.search(r":\d+$", one) else f"{one}:9092" for one in addresses}
+    addresses = (address.rpartition("/")[2] for address in re.split(r"[,\s]+", str(options.get("bootstrap.servers"))))
+    return {address if re.search(r":\d+$", address) else f"{address}:9092" for address in addresses}

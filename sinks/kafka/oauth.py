@@ -22,12 +22,12 @@ class TokenCallback:
     def __init__(self, fetch: Callable[[Any], Any], config: str | None) -> None:
         self._fetch = fetch
         self._config = config
-        self._works = False
+        self._last_fetch_succeeded = False
         self.failure: str | None = None
         """The error of the last fetch; None if it succeeded."""
 
     def __call__(self, config: str | None) -> Any:
-        self._works = False
+        self._last_fetch_succeeded = False
         try:
             token = self._fetch(config)
         except Exception as error:  # The function is the operator's, and may raise anything.
@@ -35,7 +35,7 @@ class TokenCallback:
             raise SinkUnavailable(reason, unknown=False) from error
         match token:
             case tuple((str(), int() | float(), *_)):
-                self._works, self.failure = True, None
+                self._last_fetch_succeeded, self.failure = True, None
                 return token
             case _:
                 expected = "a tuple of the token as text and its expiry in seconds since 1970"
@@ -44,5 +44,5 @@ class TokenCallback:
 
     def load(self) -> None:
         """Fetch a token unless the last fetch succeeded. Raises `SinkUnavailable` with the function's error."""
-        if not self._works:
+        if not self._last_fetch_succeeded:
             self(self._config)

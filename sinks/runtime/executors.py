@@ -73,20 +73,20 @@ class ThreadPool:
     def close(self, wait_s: float = 0.0) -> None:
         """End the idle threads, and wait so long for each. The others end after their work. The pool stays usable."""
         self._generation += 1
-        ending = []
+        idle_threads = []
         while True:
             try:
                 inbox, thread = self._idle.pop()
             except IndexError:
                 break
             inbox.put(None)
-            ending.append(thread)
-        for thread in ending:
+            idle_threads.append(thread)
+        for thread in idle_threads:
             if thread is not threading.current_thread():
                 thread.join(wait_s)
 
     def _serve(self, inbox: SimpleQueue[_Task | None], generation: int) -> None:
-        this = (inbox, threading.current_thread())
+        idle_entry = (inbox, threading.current_thread())
         try:
             while (task := inbox.get()) is not None:
                 work, on_error = task
@@ -94,8 +94,8 @@ class ThreadPool:
                     report = work()
                 except BaseException as error:  # noqa: BLE001 - without a report, its claim would be renewed for ever
                     report = partial(on_error, error)
-                if is_kept := generation == self._generation and this[1] not in self._retired:
-                    self._idle.append(this)
+                if is_kept := generation == self._generation and idle_entry[1] not in self._retired:
+                    self._idle.append(idle_entry)
                 try:
                     report()
                 except BaseException:  # noqa: BLE001 - the next work may already be in this thread's inbox
@@ -104,7 +104,7 @@ class ThreadPool:
                 if not is_kept:
                     return
         finally:
-            self._retired.discard(this[1])
+            self._retired.discard(idle_entry[1])
             self._on_exit()
 
 

@@ -39,8 +39,8 @@ def new_provider(env: Mapping[str, str]) -> TracerProvider | None:
     from opentelemetry.sdk.trace.export import BatchSpanProcessor
 
     try:
-        ours = Resource.create({"service.name": NAME, "service.version": version(NAME)})
-        provider = TracerProvider(resource=ours.merge(OTELResourceDetector().detect()), shutdown_on_exit=False)
+        resource = Resource.create({"service.name": NAME, "service.version": version(NAME)})
+        provider = TracerProvider(resource=resource.merge(OTELResourceDetector().detect()), shutdown_on_exit=False)
         provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter()))
     except ValueError as error:
         raise ValueError(f"an OTEL_ variable has a wrong value: {error}") from error

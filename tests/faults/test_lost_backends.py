@@ -186,7 +186,7 @@ def test_a_claim_that_commits_late_is_released_although_the_pool_has_other_conne
         (sharer,) = (other for other in others if other.last is ours.last)
         taken = pool.take(sharer)
         engine.run_once()
-        pool.give_back(sharer, taken)
+        pool.release(sharer, taken)
     wait_until(lambda: engine.run_once() == 0.0, what="the next claim")
     assert [(one.id, one.attempts) for batch in broker.batches for one in batch.messages] == [(*ids, 1)]
 

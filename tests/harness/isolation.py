@@ -37,7 +37,7 @@ REGISTERS = (
     jobs._first_definitions,
     memory._delivered,
     memory._hooks,
-    signals._ours,
+    signals._relay_handlers,
     VitalThread.dead,
     vars(log),
 )

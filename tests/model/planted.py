@@ -206,8 +206,8 @@ PLANTS: Mapping[str, Plant] = {
         [
             (
                 SCHEDULER,
-                "self._most_messages - self._running\n",
-                "self._most_messages - self._running - len(self._stuck_calls)\n",
+                "self._max_jobs - self._running_jobs\n",
+                "self._max_jobs - self._running_jobs - len(self._stuck_calls)\n",
             )
         ],
         frozenset({"no progress"}),

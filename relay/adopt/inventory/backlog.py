@@ -124,7 +124,7 @@ class BacklogWatch:
         self._first_seen_at: dict[str | None, float] = {}
         """By id, the monotonic time of the first count that had a row whose own time is unknown."""
         self._abandoned: Abandoned | None = None
-        self._search = Interval(0.0)
+        self._search_timer = Interval(0.0)
 
     def count(self, database: Database) -> None:
         """Count again, and restart `timer`."""
@@ -153,21 +153,21 @@ class BacklogWatch:
             is_checked=bool(self._report) and not self._mover.last_round.problem,
         )
         # No statement reads the rows for which an expression fails, so they have no time either.
-        unread = [] if has_workers else adoption.adapter.waiting_left_out()
+        unreadable_ids = [] if has_workers else adoption.adapter.waiting_left_out()
         # Abandoned rows count as due, so that they grow old and raise the alert for a late table.
-        abandoned = self._abandoned.rows if self._abandoned else 0
-        without_time = [*unread, None] if abandoned else [*unread]
+        abandoned_count = self._abandoned.rows if self._abandoned else 0
+        untimed_ids = [*unreadable_ids, None] if abandoned_count else [*unreadable_ids]
         if backlog.oldest_seconds is None:
-            without_time += [*backlog.tracked_ids, backlog.first_id, backlog.last_id][:MAX_TRACKED]
+            untimed_ids += [*backlog.tracked_ids, backlog.first_id, backlog.last_id][:MAX_TRACKED]
         now = time.monotonic()
-        self._first_seen_at = {row_id: self._first_seen_at.get(row_id, now) for row_id in without_time}
+        self._first_seen_at = {row_id: self._first_seen_at.get(row_id, now) for row_id in untimed_ids}
         seen_s = now - min(self._first_seen_at.values(), default=now)
         polling = self._measure_polling(backlog.first_id, now - self._counted_at)
         self._counted_at = now
         return {
-            "backlog": backlog.rows + len(unread) + abandoned,
+            "backlog": backlog.rows + len(unreadable_ids) + abandoned_count,
             "oldest_seconds": round(max(backlog.oldest_seconds or 0.0, seen_s), 3),
-            "is_capped": backlog.is_capped or abandoned >= MOST_COUNTED,
+            "is_capped": backlog.is_capped or abandoned_count >= MOST_COUNTED,
             "polling": polling.model_dump() if backlog.rows else None,
         }
 
@@ -187,13 +187,13 @@ class BacklogWatch:
         return polling
 
     def _search_abandoned(self, database: Database, share: int) -> None:
-        if self._search.is_due():
-            started, before = time.monotonic(), self._abandoned
+        if self._search_timer.is_due():
+            started, previously_abandoned = time.monotonic(), self._abandoned
             with suppress(RelayError):
                 self._abandoned = search_abandoned(database, self._adoption, share)
             fraction = COUNT_TIME_FRACTION if self._abandoned else SEARCH_TIME_FRACTION
-            self._search.restart(period_s(time.monotonic() - started, fraction))
-            if self._abandoned and not before:
+            self._search_timer.restart(period_s(time.monotonic() - started, fraction))
+            if self._abandoned and not previously_abandoned:
                 name, reason = self._adoption.name, self._abandoned.text
                 log.warning("unfinished rows are not sent", code="rows_abandoned", adoption=name, reason=reason)
 
@@ -212,12 +212,12 @@ def current_source_tables(database: Database, settings: BaseSettings, *, thoroug
     Args:
         thorough: also search large tables for abandoned rows. Otherwise, the relays' last search counts for those.
     """
-    found = {(one.name, one.adoption): one for one in read_source_tables(database)}
+    tables = {(table.name, table.adoption): table for table in read_source_tables(database)}
     for adoption in _valid_adoptions(settings):
         name = ".".join(adoption.adapter.table)
-        if counted := _counted(database, adoption, found.get((name, adoption.name)), thorough=thorough):
-            found[name, adoption.name] = counted
-    return sorted(found.values(), key=lambda one: (one.name, one.adoption or ""))
+        if counted_table := _count_table(database, adoption, tables.get((name, adoption.name)), thorough=thorough):
+            tables[name, adoption.name] = counted_table
+    return sorted(tables.values(), key=lambda table: (table.name, table.adoption or ""))
 
 
 def _valid_adoptions(settings: BaseSettings) -> Iterator[AdoptionSettings]:
@@ -227,36 +227,36 @@ def _valid_adoptions(settings: BaseSettings) -> Iterator[AdoptionSettings]:
             yield usable_adoption(settings.sources.copy(), name)
 
 
-def _counted(
-    database: Database, adoption: AdoptionSettings, known: SourceTable | None, *, thorough: bool
+def _count_table(
+    database: Database, adoption: AdoptionSettings, reported_table: SourceTable | None, *, thorough: bool
 ) -> SourceTable | None:
     """Return the adoption's table with a count of its backlog; None if relays are not meant to take its rows."""
     schema, name = adoption.adapter.table
-    asked = {"adoption": adoption.name, "sink": adoption.sink, "schema": schema, "table": name}
-    ((share, is_paused, has_relays, exists),) = database.query(statement("admin/source_tables/share"), asked)
+    params = {"adoption": adoption.name, "sink": adoption.sink, "schema": schema, "table": name}
+    ((share, is_paused, has_relays, exists),) = database.query(statement("admin/source_tables/share"), params)
     if share is None and adoption.cutover is not None:
-        table = known or SourceTable(
+        table = reported_table or SourceTable(
             name=f"{schema}.{name}", adoption=adoption.name, sink=adoption.sink, is_paused=True
         )
         return table.model_copy(update={"notice": not_started_notice(adoption.name)})
     share = 100 if share is None else share
     if not share:
         return None
-    table = known or SourceTable.without_relay(f"{schema}.{name}", adoption.name, adoption.sink, is_paused)
+    table = reported_table or SourceTable.without_relay(f"{schema}.{name}", adoption.name, adoption.sink, is_paused)
     if adoption.native_workers == "none" and share < 100:
         with suppress(RelayError):
-            if (whole := count_backlog(database, adoption, 100)).rows:
-                return _with_count(table, whole, partial_share_warning(adoption.name, share))
+            if (full_backlog := count_backlog(database, adoption, 100)).rows:
+                return _with_count(table, full_backlog, partial_share_warning(adoption.name, share))
     if table.backlog is not None and adoption.has_native_workers(share):
         return table  # Only a relay knows which jobs it has skipped.
     try:
         backlog = count_backlog(database, adoption, share)
     except RelayError:
         # This role need not be one that may read the table, and a migration may have locked it.
-        wrong = table_checks.wrong_keys(database, adoption)
+        problems = table_checks.wrong_keys(database, adoption)
         if table.problem and not (exists or has_relays):
-            wrong = [f"the table does not exist; create it, or correct [adopt.{adoption.name}]"]
-        return table.model_copy(update={"problem": "; ".join(wrong) or table.problem})
+            problems = [f"the table does not exist; create it, or correct [adopt.{adoption.name}]"]
+        return table.model_copy(update={"problem": "; ".join(problems) or table.problem})
     with suppress(RelayError):
         abandoned = search_abandoned(database, adoption, share, only_if_small=not thorough)
         table.abandoned_rows, table.abandoned = abandoned or (0, None)

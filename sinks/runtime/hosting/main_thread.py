@@ -53,39 +53,39 @@ class MainThread:
 
     def call(self, function: Callable[[], T]) -> T:
         """Call a function in the main thread, and return its result."""
-        result: Future[T] = Future()
+        future: Future[T] = Future()
         with self._lock:
             if (wake := self._wake) is not None:
-                self._pending.append((function, result))
+                self._pending.append((function, future))
         if wake is None:
             return Context().run(function)
         wake()
-        return result.result()
+        return future.result()
 
     def run_pending(self) -> None:
         """Run the calls that wait. Only the main thread may call this."""
         while self._pending:
-            function, result = self._pending.popleft()
+            function, future = self._pending.popleft()
             if not self.has_application:  # Only once, because the application may set its own.
                 self.has_application = True
                 gc.set_threshold(APPLICATION_THRESHOLD)
             try:
-                result.set_result(self._run(function))
+                future.set_result(self._run(function))
             except BaseException as error:  # noqa: BLE001 - passed on through the future
-                result.set_exception(error)
+                future.set_exception(error)
 
     def _run(self, function: Callable[[], T]) -> T:
         handlers = {number: signal.getsignal(number) for number in self._signals}
         # `logging.basicConfig` does nothing while the root logger has a handler.
         root = logging.getLogger()
-        ours = [one for one in root.handlers if one.name == RELAY_HANDLER]
-        root.handlers = [one for one in root.handlers if one not in ours]
+        relay_handlers = [log_handler for log_handler in root.handlers if log_handler.name == RELAY_HANDLER]
+        root.handlers = [log_handler for log_handler in root.handlers if log_handler not in relay_handlers]
         try:
             self.is_lent = True
             return Context().run(function)
         finally:
             self.is_lent = False
-            root.handlers = root.handlers or ours
+            root.handlers = root.handlers or relay_handlers
             for number, handler in handlers.items():
                 signal.signal(number, handler)
 

@@ -72,7 +72,7 @@ class Watcher:
         """The `now` of the check before the current one."""
         self._deadlines: dict[Callable[[], None], float] = {}
         """The `time.monotonic()` at which each function of `time_limit` is due."""
-        self._logged: set[str] = set()
+        self._logged_tracebacks: set[str] = set()
         self._phase = Phase.RUNNING
         self._thread: threading.Thread | None = None
         self._finished = threading.Event()
@@ -105,16 +105,16 @@ class Watcher:
 
     def stuck_places(self, after: float) -> list[str]:
         """Return the names of the places that have too many stuck jobs. See `Watched.stuck_place`."""
-        counts = Counter(filter(None, (run.stuck_place(after) for run in self._all())))
-        return sorted(name for (name, bearable), count in counts.items() if count > bearable)
+        counts = Counter(filter(None, (run.stuck_place(after) for run in self._running_jobs())))
+        return sorted(name for (name, limit), count in counts.items() if count > limit)
 
     def kill(self) -> None:
         """Kill the processes of the remaining jobs, before their messages are given back."""
         deadline = time.monotonic() + KILL_DELAY_S
         with self._guard():
-            while sum(run.end_queries() for run in self._all()) and time.monotonic() < deadline:
+            while sum(run.end_queries() for run in self._running_jobs()) and time.monotonic() < deadline:
                 time.sleep(TICK_S / 10)
-        for run in self._all():
+        for run in self._running_jobs():
             with self._guard():
                 run.kill()
 
@@ -128,7 +128,7 @@ class Watcher:
             thread.join(max(0.0, deadline - time.monotonic()))
         self._finished.set()
 
-    def _all(self) -> list[Watched]:
+    def _running_jobs(self) -> list[Watched]:
         return list(self.runs.values())
 
     @contextmanager
@@ -137,17 +137,19 @@ class Watcher:
         try:
             yield
         except Exception as error:  # noqa: BLE001 - without the watcher, no job would time out
-            if (trace := "".join([*format_tb(error.__traceback__), type(error).__name__])) not in self._logged:
-                self._logged.add(trace)
+            if (
+                trace := "".join([*format_tb(error.__traceback__), type(error).__name__])
+            ) not in self._logged_tracebacks:
+                self._logged_tracebacks.add(trace)
                 log.error("a step of a job's stop failed", code="job_stop_failed", exception=trace)
 
     def _check(self) -> None:
         with self._lock:
             now = time.monotonic()
-            for run in self._all():
+            for run in self._running_jobs():
                 with self._guard():
                     run.check(now, self._phase)
-            for expire in [one for one, deadline in self._deadlines.copy().items() if deadline <= now]:
+            for expire in [callback for callback, deadline in self._deadlines.copy().items() if deadline <= now]:
                 with suppress(RuntimeError):  # It gets a thread, because it may block.
                     threading.Thread(target=expire, name="time limit", daemon=True).start()
                     self._deadlines.pop(expire, None)

@@ -37,24 +37,31 @@ class ScheduledSink(Sink[OptionsT_co], Concurrent):
         jobs = jobs_of(
             self, batch.messages, Origin(batch.claimed_us, batch.receipts, cancellation, copy_context(), math.inf)
         )
-        is_due, left = threading.Event(), len(jobs)
-        scheduler = Scheduler(lambda: self, self._judge, max(left, self.capacity().calls), math.inf)
+        is_due, remaining_jobs = threading.Event(), len(jobs)
+        scheduler = Scheduler(lambda: self, self._judge, max(remaining_jobs, self.capacity().calls), math.inf)
         feed = scheduler.new_feed(is_due.set)
         scheduler.add(feed, link_lanes(self, jobs, ordered=self.config.ordered))
-        while left:
+        while remaining_jobs:
             is_due.wait(min(scheduler.until_due(feed), RECENT_S))
             is_due.clear()
-            left -= len(scheduler.collect(feed))
+            remaining_jobs -= len(scheduler.collect(feed))
         outcomes = [job.outcome or job.cause or NOT_STARTED for job in jobs]
-        for error in (one.error for one in outcomes if isinstance(one, Failed) and one.error is not None):
+        for error in (
+            outcome.error for outcome in outcomes if isinstance(outcome, Failed) and outcome.error is not None
+        ):
             if not isinstance(error, SinkUnavailable):
                 raise error
         if outages := [
-            one.error for one in outcomes if isinstance(one, Failed) and isinstance(one.error, SinkUnavailable)
+            outcome.error
+            for outcome in outcomes
+            if isinstance(outcome, Failed) and isinstance(outcome.error, SinkUnavailable)
         ]:
-            if all(isinstance(one, Defer) or (isinstance(one, Retry) and not one.counted) for one in outcomes):
+            if all(
+                isinstance(outcome, Defer) or (isinstance(outcome, Retry) and not outcome.counted)
+                for outcome in outcomes
+            ):
                 raise max(outages, key=lambda error: error.unknown)
-            return [Defer(one.reason) if isinstance(one, Failed) else one for one in outcomes]
+            return [Defer(outcome.reason) if isinstance(outcome, Failed) else outcome for outcome in outcomes]
         return outcomes
 
     @cached_property

@@ -48,9 +48,9 @@ class ScheduledJob:
         """Yield this job, and those that wait behind it."""
         job: ScheduledJob | None = self
         while job is not None:
-            following = job.next
+            next_job = job.next
             yield job
-            job = following
+            job = next_job
 
 
 @dataclass(slots=True, eq=False)
@@ -95,8 +95,8 @@ class Feed:
 
     def due_at(self) -> float:
         """Return the time of the next collection. It is later while enough jobs wait, so that more share a settle."""
-        gathered = self.first_end + (BACKLOG_GATHER_S if self.waiting > self.low_water else GATHER_S)
-        return gathered if gathered < self.collect_at else self.collect_at
+        gathered_at = self.first_end + (BACKLOG_GATHER_S if self.waiting > self.low_water else GATHER_S)
+        return gathered_at if gathered_at < self.collect_at else self.collect_at
 
     def return_now(self, job: ScheduledJob) -> None:
         """Have the owner collect a job without delay."""
@@ -105,9 +105,9 @@ class Feed:
 
 
 def jobs_of(sink: Sink, messages: Sequence[Message], origin: Origin) -> list[ScheduledJob]:
-    sole = sink.sole_destination
-    if (sole and not isinstance(sink, Uploading)) or type(sink).destination is Sink.destination:
-        return [ScheduledJob(message, origin, sole) for message in messages]
+    sole_destination = sink.sole_destination
+    if (sole_destination and not isinstance(sink, Uploading)) or type(sink).destination is Sink.destination:
+        return [ScheduledJob(message, origin, sole_destination) for message in messages]
     return [ScheduledJob(message, origin, _destination_of(sink, message)) for message in messages]
 
 
@@ -115,15 +115,15 @@ def link_lanes(sink: Sink, jobs: Sequence[ScheduledJob], *, ordered: bool) -> Se
     """Put each job behind the one that it must follow, and return the first job of each lane."""
     if not ordered and not (isinstance(sink, Concurrent) and type(sink).lane is not Concurrent.lane):
         return jobs
-    heads, last = [], dict[str, ScheduledJob]()
+    heads, tails = [], dict[str, ScheduledJob]()
     for job in jobs:
         name = job.message.key if ordered else _lane_of(cast(Concurrent, sink), job)
-        if name in last:
-            last[name].next = job
+        if name in tails:
+            tails[name].next = job
         else:
             heads.append(job)
         if name is not None:
-            last[name] = job
+            tails[name] = job
     return heads
 
 

@@ -78,30 +78,36 @@ class Judge:
             return Defer(result.reason, destination)  # The broker has accepted a later call, so it is not down.
         return result
 
-    def _resolve(self, doubt: Doubt, message_id: int, recent: RecentCalls, started: float) -> Outcome:
-        now, before = time.monotonic(), self._failures.get(message_id)
-        is_singled_out = before is not None and recent.accepted_start > before.last
+    def _resolve(self, failure: Doubt, message_id: int, recent: RecentCalls, started: float) -> Outcome:
+        now, previous_failure = time.monotonic(), self._failures.get(message_id)
+        is_singled_out = previous_failure is not None and recent.accepted_start > previous_failure.last
         is_down = recent.failures >= FAILURES_IN_A_ROW or recent.accepted_end < max(
             started - RECENT_S, self.recent_from
         )
-        first = None
-        if doubt.outage is not None and is_down and not is_singled_out:
-            outcome: Outcome = doubt.outage
-        elif doubt.may_count and is_singled_out:
-            outcome = Retry(doubt.reason, doubt.after)
+        first_failed_at = None
+        if failure.outage is not None and is_down and not is_singled_out:
+            outcome: Outcome = failure.outage
+        elif failure.may_count and is_singled_out:
+            outcome = Retry(failure.reason, failure.after)
         else:
-            first = self._first_failure(before, now)
-            outcome = Retry(doubt.reason, max(min((now - first) / 10, LONGEST_DELAY_S), doubt.after), counted=False)
-        _remember(self._failures, message_id, _FailureTimes(first, now))
+            first_failed_at = self._first_failure(previous_failure, now)
+            outcome = Retry(
+                failure.reason, max(min((now - first_failed_at) / 10, LONGEST_DELAY_S), failure.after), counted=False
+            )
+        _remember(self._failures, message_id, _FailureTimes(first_failed_at, now))
         return outcome
 
-    def _first_failure(self, before: _FailureTimes | None, now: float) -> float:
-        if before is None and len(self._failures) >= REMEMBERED:
+    def _first_failure(self, previous_failure: _FailureTimes | None, now: float) -> float:
+        if previous_failure is None and len(self._failures) >= REMEMBERED:
             # This message may have been forgotten. Go by the oldest entry, so that its retries still slow down.
-            before = next(iter(self._failures.values()))
-        if before is None or before.first is None or now - before.last > 2 * LONGEST_DELAY_S:
+            previous_failure = next(iter(self._failures.values()))
+        if (
+            previous_failure is None
+            or previous_failure.first is None
+            or now - previous_failure.last > 2 * LONGEST_DELAY_S
+        ):
             return now
-        return before.first
+        return previous_failure.first
 
 
 def _remember(entries: dict[K, V], key: K, value: V) -> V:

@@ -65,14 +65,14 @@ class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, Client
         return super().takes_calls and not self._keeps_order(self.sole_destination)
 
     def capacity(self, destination: str | None = None) -> Capacity:
-        in_flight, has_rivals = self.config.options.in_flight, self._has_rivals
-        reserved = (in_flight + 2) // 4 if has_rivals else 0
+        in_flight, has_contention = self.config.options.in_flight, self._has_contention
+        reserved = (in_flight + 2) // 4 if has_contention else 0
         calls_each, call_bytes = in_flight - reserved, sys.maxsize
         if destination is not None and (client := self._client) is not None:
             limit = client.concurrency.get(destination)
             calls_each = min(calls_each, limit.calls if limit else in_flight)
             call_bytes = client.call_limit(destination)
-        limits = (in_flight, calls_each, MAX_ENTRIES, call_bytes, reserved, has_rivals)
+        limits = (in_flight, calls_each, MAX_ENTRIES, call_bytes, reserved, has_contention)
         return Capacity(*limits, keeps_order=self._keeps_order(destination), timeout_s=self.config.send_timeout)
 
     @property
@@ -81,7 +81,7 @@ class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, Client
         return urlsplit(str(self.config.client.get("endpoint_url", ""))).netloc.rpartition("@")[2]
 
     @cached_property
-    def _has_rivals(self) -> bool:
+    def _has_contention(self) -> bool:
         return self.sole_destination is None
 
     def lane(self, message: Message, destination: str | None) -> str | None:

@@ -8,7 +8,7 @@ from uuid import uuid4
 import pytest
 
 from relay.admin.dead import RequeuedMessage
-from relay.admin.requeue_outcome import _maybe_dropped
+from relay.admin.requeue_outcome import _count_maybe_dropped
 from relay.config.load import load
 from sinks.base import Reject, Unsendable
 from sinks.testing.messages import batch, message
@@ -69,4 +69,4 @@ def test_requeued_messages_that_the_broker_may_drop(keys, count):
     now = datetime.now(UTC)
     ages = [timedelta(minutes=1), timedelta(hours=1), timedelta(days=90)]
     requeued = [RequeuedMessage(1, "a", uuid4(), now - age, False, same) for age in ages for same in (True, False)]
-    assert _maybe_dropped(requeued, configured(keys), now.isoformat()) == count
+    assert _count_maybe_dropped(requeued, configured(keys), now.isoformat()) == count
