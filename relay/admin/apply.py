@@ -42,7 +42,7 @@ Query = Callable[[LiteralString, dict[str, Any]], list[tuple[Any, ...]]]
 
 
 class HistoryLoss(NamedTuple):
-    """What an apply takes from one sink's history. The numbers of messages are None if counting timed out."""
+    """The messages that an apply removes from a sink's history. The counts are None if counting timed out."""
 
     sink: str
     old_seconds: float
@@ -52,7 +52,7 @@ class HistoryLoss(NamedTuple):
     kept: int | None
     """The number of messages in the history now."""
     messages: int | None
-    """The number of them that are older than the new retention. Relays delete these within a day."""
+    """The number of messages that are older than the new retention. Relays delete them within a day."""
 
 
 def history_losses(database: Database, changes: Difference) -> list[HistoryLoss]:
@@ -83,10 +83,10 @@ class LeftBehind(NamedTuple):
     messages: int | None = None
     """The number of pending messages."""
     scheduled: int | None = None
-    """The number of them that wait for their time."""
+    """The number of pending messages that are not due yet."""
     dead: int | None = None
     command: str | None = None
-    """The command line that moves the pending ones."""
+    """The command line that moves the pending messages."""
 
 
 def left_behind(database: Database, changes: Difference) -> Iterator[LeftBehind]:
@@ -107,13 +107,13 @@ def left_behind(database: Database, changes: Difference) -> Iterator[LeftBehind]
 
 
 class FileReplaced(RelayError):
-    """A later apply has replaced the configuration, and its file was not modified since."""
+    """The configuration file is outdated: a later apply has replaced it, and nobody has edited it since."""
 
 
 def check_not_replaced(query: Query, settings: Settings, changes: Difference) -> None:
     """Raise `FileReplaced` if `changes` would go back to an earlier configuration, as an old host's file does.
 
-    A file that was modified after it was replaced is no old one: somebody has taken a change back.
+    A file that was edited after the later apply is accepted, because the edit is a deliberate revert.
     """
     if not changes or not (rows := query(statement("admin/apply/replaced"), {"digest": changes.digests[1]})):
         return
@@ -160,7 +160,8 @@ def apply(
 def add_missing(database: Database, settings: Settings, sinks: Collection[str], on_notice: NoticeCallback) -> None:
     """Apply `settings` to a database without sinks. Any other database only gets those of `sinks` that it lacks.
 
-    Nothing is changed or removed. Nor is a route added to others, because an outdated one would duplicate messages.
+    Existing rows are never changed or removed. Routes are added only to a database without sinks, because an outdated
+    route next to the current routes would duplicate messages.
     """
 
     def additions(query: Callable[[LiteralString], Iterable[tuple[Any, ...]]]) -> Difference:
@@ -191,7 +192,8 @@ def remove_drained(
 ) -> Difference:
     """Remove the sinks that `settings` lacks and that relays empty within `seconds`. Return the changes.
 
-    An `apply` must have removed their routes. A sink stays if it has messages, or with `keep_history` a history.
+    An earlier `apply` must have removed the routes to these sinks. A sink is kept if it still has messages, or if
+    `keep_history` is true and its history is not empty.
     """
 
     def count_pending_and_dead(sink: str) -> tuple[Any, ...]:
@@ -202,7 +204,7 @@ def remove_drained(
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline and any(count_pending_and_dead(sink)[0] for sink in draining_sinks):
         time.sleep(DRAIN_POLL_S)
-    # A history that was empty has the messages that were delivered meanwhile.
+    # Count the histories after the wait, because draining may have added messages to an empty history.
     kept_sinks = {loss.sink for loss in history_losses(database, changes) if keep_history and loss.kept != 0}
     for sink in sorted(draining_sinks):
         pending, dead = count_pending_and_dead(sink)

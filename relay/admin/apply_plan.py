@@ -1,4 +1,4 @@
-"""The plan of `relay apply`: the difference between the configuration and what the database has of it."""
+"""The plan of `relay apply`: the difference between the configuration file and the applied configuration."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class SinkRow(NamedTuple):
     shards: int
     max_attempts: int
     hand_over: int | None
-    """Seconds before their time at which the broker gets scheduled messages. None: they wait in the outbox."""
+    """Seconds before `run_at` at which scheduled messages go to the broker. With None, they wait in the outbox."""
     strict: bool
     awaits_consumers: bool = False
     history: float | None = None
@@ -153,7 +153,7 @@ def difference(query: Query, settings: Settings, *, keep_history: Collection[str
 
     Args:
         query: runs a statement and gives its rows.
-        keep_history: the sinks whose history must not get shorter. They stay, also if `settings` lacks them.
+        keep_history: the sinks whose history must not get shorter. They are kept even if `settings` lacks them.
 
     Raises:
         UsageError: the file has a route twice, or no sink at all while the database has some.
@@ -199,7 +199,10 @@ def difference(query: Query, settings: Settings, *, keep_history: Collection[str
 
 
 def _digest(*tables: Iterable[SinkRow | RouteRow | ScheduleRow]) -> bytes:
-    """Return a hash of rows in any order. Unset columns are left out, so that a release's new column changes none."""
+    """Return a hash of the rows that does not depend on their order.
+
+    Unset columns are left out, so that a column added by a new release does not change the hash.
+    """
     rows = [
         json.dumps(
             {name: float(value) if isinstance(value, int) else value for name, value in row._asdict().items() if value},
@@ -233,7 +236,7 @@ def _switches(old_routes: list[RouteRow], new_routes: list[RouteRow], ordered_si
 
 
 def _only_in(routes: list[RouteRow], other_routes: list[RouteRow]) -> dict[tuple[str, str], set[int]]:
-    """Return the buckets that `these` routes cover and `others` do not, by sink and kind pattern."""
+    """Return the buckets that `routes` cover and `other_routes` do not, by sink and kind pattern."""
     buckets: defaultdict[tuple[str, str], set[int]] = defaultdict(set)
     for route in routes:
         buckets[route.sink, route.kind].update(range(route.lo, route.hi))

@@ -16,7 +16,7 @@ class Attempt(NamedTuple):
     """A failed attempt of a message."""
 
     attempt: int
-    """Its number, which begins at 1 again after a requeue."""
+    """The attempt's number, which starts at 1 again after a requeue."""
     failed_at: datetime
     error: str
     traceback: str | None
@@ -27,7 +27,7 @@ def failed_attempts(database: Database, id: int, ctid: str | None, *, with_text:
 
     Args:
         ctid: the ctid of a pending message; None for a dead one.
-        with_text: let the tracebacks have the texts of exceptions. It needs the right to read payloads.
+        with_text: include the exceptions' messages in the tracebacks. This needs the privilege to read payloads.
     """
 
     def read(column: str) -> list[Attempt]:
@@ -40,7 +40,7 @@ def failed_attempts(database: Database, id: int, ctid: str | None, *, with_text:
 
 
 def _parse_attempts(text: str | None) -> list[Attempt]:
-    """Return the attempts in a column. One without a `failure` has failed like the next."""
+    """Parse a column's JSON. An entry without a `failure` has the same failure as the next entry."""
     attempts: list[Attempt] = []
     failure: dict[str, Any] = {}
     # A value that was changed by hand must not hide the rest of its message.

@@ -76,7 +76,7 @@ def record(conn: Connection[Any], changed: int, **details: Any) -> None:
     Does nothing if `changed` is 0, or outside an `acting` block, which names the command.
 
     Args:
-        details: what the command's options do not tell. It is stored with them, and must hold no secret.
+        details: further metadata to store with the command's options. It must contain no secret.
     """
     if changed and (action := _action.get()):
         row = {**action, "host": socket.gethostname(), "changed": changed}

@@ -26,11 +26,14 @@ MIN_TABLE_TREND_S: Final = 30.0
 SAMPLE_ROWS: Final = 16_000
 MIN_HOT_MESSAGES: Final = 10
 DOMINANT_FRACTION: Final = 0.7
-"""The fraction of the time, of the slots or of a sample from which one cause dominates."""
+"""A cause dominates once it accounts for this fraction of the time, of the slots or of a sample."""
 MAX_FAILURE_FRACTION: Final = 0.2
-"""The fraction of failed messages from which no other cause is considered, because retries distort all measurements."""
+"""If a larger fraction of messages fails, no other cause is considered, because retries distort all measurements."""
 BUSY_CPU: Final = 0.6
-"""The fraction of a core from which a process is the limit. Even then, it waits for round trips in between."""
+"""A process counts as CPU-bound at this fraction of a core.
+
+The value is well below 1, because even a CPU-bound process waits for round trips.
+"""
 STARVED_CPU: Final = 0.2
 """If this fraction of the workers' time is CPU time, the rest may be spent waiting for a core."""
 SLOW_S, VERY_SLOW_S, MESSAGE_S = 0.02, 0.25, 0.0002
@@ -108,7 +111,7 @@ def judge(loads: Sequence[Load], top_key: TopKey | None, limit: LimitState | Non
         is_sink_bound, is_database_bound = (
             part >= max(DOMINANT_FRACTION * working_s, 0.5) for part in (total.send_s, total.database_s)
         )
-    # If slots are free, a few busy keys are as much the limit as a single one.
+    # While slots are free, a few busy keys can limit throughput together, so a smaller share counts as hot.
     hot_share = 0.2 if total.slots and not (is_sink_bound or is_database_bound) else DOMINANT_FRACTION
     is_busy = max(working_s, total.busy_slots) >= 0.5
     hot_key = (

@@ -12,19 +12,19 @@ from relay.database.pool import RESERVED
 from relay.runtime.terminal import counted
 
 OWN_CONNECTIONS: Final = 5
-"""The most connections that a process has outside its pool, apart from those of adoptions."""
+"""The maximum number of connections that a process has outside its pool, not counting adoptions."""
 SMALLEST_POOL: Final = 6
 
 
 def pool_size(settings: Settings) -> int:
-    """Return the size of a process's pool. By default, no sink alone has to wait for a connection."""
+    """Return the size of a process's pool. The default is large enough for all threads of any single sink."""
     return settings.database.pool_size or max(
         [SMALLEST_POOL, *(_pool_threads(sink) + RESERVED for sink in settings.sinks.values())]
     )
 
 
 def most_connections(settings: Settings) -> int:
-    """Return the most backends that one process occupies, also during a fault."""
+    """Return the maximum number of backends that one process occupies, even during a fault."""
     pooled_connections = min(pool_size(settings), sum(map(_pool_threads, settings.sinks.values())))
     return OWN_CONNECTIONS + pooled_connections + len(settings.adopt) + SPARES + 1
 
@@ -32,7 +32,8 @@ def most_connections(settings: Settings) -> int:
 def crowding(database: Database, settings: Settings) -> str | None:
     """Return a warning if the running relays, or one `relay run`, could take over half of the server's connections.
 
-    During a rolling deploy they would need twice as many. Behind a pooler, its own limit protects the server.
+    A rolling deployment doubles the number of relays. There is no warning behind a pooler, because the pooler's limit
+    protects the server.
     """
     ((max_connections, running_relays, other_relays, other_connections),) = database.query(
         statement("admin/apply/connection_limit")

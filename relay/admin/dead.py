@@ -70,7 +70,7 @@ class DeadDetails(NamedTuple):
     max_attempts: int | None
     dedupe_key: str | None
     deaths: int
-    """The number of the message's claims that ended because their relay died."""
+    """The number of relay crashes while the message was claimed."""
     prior_tokens: list[UUID]
     past_errors: list[str]
     """The errors of earlier attempts, including those before a requeue, oldest first."""
@@ -80,11 +80,11 @@ class DeadDetails(NamedTuple):
     body: bytes | None = None
     priority: str = "normal"
     failed_attempts: Sequence[Attempt] = ()
-    """Their tracebacks have the texts of exceptions only if the payload is read too."""
+    """The tracebacks include the exceptions' messages only if the payload is read too."""
 
 
 class RequeuedMessage(NamedTuple):
-    """The facts about a requeued message from which `requeue_outcome.py` later finds what became of it."""
+    """The metadata that `requeue_outcome.py` needs to determine a requeued message's outcome."""
 
     id: int
     sink: str
@@ -92,7 +92,7 @@ class RequeuedMessage(NamedTuple):
     died_at: datetime
     has_dedupe_key: bool
     is_same_id: bool
-    """False if the requeue gave it a new message_id."""
+    """False if the requeue assigned a new message_id."""
 
 
 class Requeued(NamedTuple):
@@ -150,7 +150,7 @@ def pages(database: Database, filters: Filters, *, after: int = 0) -> Iterator[l
 
 
 def find(database: Database, id: int, *, payload: bool) -> tuple[DeadMessage, DeadDetails] | None:
-    """Return the dead message with the id `message`, or None. Its payload is read only if `payload` is true."""
+    """Return the dead message with this id, or None. Its payload is read only if `payload` is true."""
     params = {"id": id}
     rows = database.query(statement("admin/dead/message"), params)
     if not rows:
@@ -169,7 +169,7 @@ def find(database: Database, id: int, *, payload: bool) -> tuple[DeadMessage, De
 
 
 def headers_at(database: Database, sql: LiteralString, params: dict[str, Any]) -> Mapping[str, Any] | str | None:
-    """Run `sql` with the parameters `where`, and parse the message headers that it returns as JSON bytes.
+    """Run `sql` with the parameters `params`, and parse the message headers that it returns as JSON bytes.
 
     Returns None if there is no row or it has no headers, and a string with the reason if they cannot be read.
     """

@@ -1,7 +1,7 @@
-"""Finds configuration drift: what a deployed configuration says, but the database does not have in effect.
+"""Finds configuration drift: settings that are deployed, but not applied to the database.
 
-The comparison is that of `relay apply`, without the differences that are normal: what a partial configuration omits,
-and what an old relay still has during a rolling deployment.
+The comparison is the same as in `relay apply`, but ignores two normal differences: the settings that a partial
+configuration omits, and an old relay's configuration during a rolling deployment.
 """
 
 from __future__ import annotations
@@ -61,14 +61,15 @@ def find_drift(database: Database, loaded_settings: BaseSettings, own_relay: str
     )
     lacks_sinks = any(new is None for _, new in changes.sinks)
     is_partial = not is_last and (lacks_sinks or not is_valid or bool(changes.routes and not settings.routes))
-    # If another relay runs the applied configuration, that one is deployed, and this one is older or a part of it.
+    # If another relay runs the applied configuration, then this configuration is only older or partial.
     is_deployed = any(report.is_applied for relay, report in read_reports(database).items() if relay != own_relay)
     replacements = database.query(statement("admin/apply/replaced"), {"digest": changes.digests[1]})
-    # No apply has recorded a partial configuration, so it may be an earlier one too.
+    # Applies record only complete configurations, so a partial configuration may be outdated without a record.
     is_rollout = (bool(replacements) or is_partial) and applied_s is not None and applied_s < ROLLOUT_S
     if replacements and is_rollout and _applies_at_start(settings):
-        # Such a host runs what it has applied at once. So a later start with the replaced configuration is a revert,
-        # whose apply was skipped, unless another relay still has the applied one.
+        # A host that applies at start runs the new configuration immediately. A relay that starts later with the
+        # replaced configuration therefore indicates a revert whose apply was skipped, unless another relay still runs
+        # the applied configuration.
         ((is_rollout,),) = database.query(statement("admin/drift/started_before_apply"), {"relay": own_relay})
     if is_rollout or (replacements and is_deployed):
         return Drift()
@@ -138,7 +139,7 @@ def _differences(
         if old is None:
             yield sink, f"{title} is missing from the database"
         elif new is None:
-            # `apply --drain` may keep a sink. Another check reports one that no relay serves.
+            # `apply --drain` may keep a sink. Another check reports a sink that no relay serves.
             if not (may_omit or isinstance(row, SinkRow)):
                 yield sink, f"{title} is only in the database"
         else:
@@ -147,6 +148,6 @@ def _differences(
             if isinstance(row, SinkRow) and may_omit:
                 fields &= settings.sources.at("sinks", row.name).keys()
             if "history" in fields and is_last and (old.history or 0) > (new.history or 0):
-                fields.remove("history")  # That is what `apply --keep-history` is for.
+                fields.remove("history")  # `apply --keep-history` leaves the longer retention on purpose.
             if fields := fields - {"shadow"}:
                 yield sink, f"{title} differs in {', '.join(sorted(fields))}"

@@ -27,7 +27,7 @@ def contents(database: Database) -> Contents:
 
 
 def empty(database: Database, counts: Contents, on_notice: NoticeCallback) -> None:
-    """Delete all messages, and write the number in `found` to the audit log. Raises as `contents` does."""
+    """Delete all messages, and write the total of `counts` to the audit log. Raises as `contents` does."""
 
     def work() -> None:
         _refuse_running(database)

@@ -32,7 +32,7 @@ from relay.errors import RelayError
 
 BATCH_MESSAGES = 1000
 BATCH_ROWS = 20
-"""The most history rows that one transaction rewrites. Each has all the payloads of one settle."""
+"""The maximum number of history rows that one transaction rewrites. A row has all the payloads of one settle."""
 POLL_INTERVAL_S = 0.25
 
 
@@ -70,7 +70,8 @@ def erase(
     """
     result = Erasure(payloads=payloads)
     if payloads is not None:
-        # First, because after an interruption nothing would lead from the selection to an object without a label.
+        # Delete the objects first. An unlabelled object can be found only through its message, so an interruption
+        # between the two deletes would otherwise leave the object behind.
         payloads.note(erase_search.find(database, selection, on_progress))
         payloads.delete(everywhere=False)
     after_batch = 0
@@ -140,7 +141,10 @@ def _batches(group: MessageGroup) -> Iterator[tuple[list[int], list[str | None]]
 
 
 def _erase_batch(database: Database, group: MessageGroup, batch: dict[str, Any], result: Erasure) -> int:
-    """Erase one batch, and return its number of messages. After a deadlock that is 0, and the next search finds it."""
+    """Erase one batch, and return the number of erased messages.
+
+    After a deadlock, the result is 0, and the next search finds the messages again.
+    """
     try:
         with database.transaction() as conn:
             if group.place == "history":
@@ -180,7 +184,7 @@ def _erase_undelivered(conn: Connection[Any], group: MessageGroup, batch: dict[s
 
 
 def _clean_keys(conn: Connection[Any], sink: str, hashes: list[int], errors: list[str], result: Erasure) -> int:
-    """Remove what `relay.stuck_keys` has of erased messages, and return the number of deleted keys.
+    """Remove the erased messages' data from `relay.stuck_keys`, and return the number of deleted keys.
 
     `hashes` are those of the messages' keys, and `errors` the MD5 digests of their errors.
     """

@@ -20,11 +20,11 @@ Place = Literal["pending", "dead", "history"]
 PLACES: Final[tuple[Place, ...]] = ("pending", "dead", "history")
 
 PAGE_MESSAGES = 100_000
-"""The most messages of one sink and place that one search returns."""
+"""The maximum number of messages that one search returns for each sink and `Place`."""
 STEP_BYTES = 1_000_000
 """The stored size of the message_ids, keys and headers that one step reads from the history."""
 STEP_ROWS = 2000
-"""The most history rows that one step reads."""
+"""The maximum number of history rows that one step reads."""
 
 Progress = Callable[[str, int | None], AbstractContextManager[Callable[[int], None]]]
 """A reporter of progress, such as `relay.runtime.terminal.progress`."""
@@ -57,7 +57,7 @@ class Selection:
 
 
 class MessageGroup(NamedTuple):
-    """The selected messages of one sink in one place."""
+    """The selected messages of one sink that are all pending, all dead, or all in the history."""
 
     place: Place
     sink: str
@@ -76,11 +76,11 @@ def silent(label: str, total: int | None) -> AbstractContextManager[Callable[[in
 def select(
     database: Database, selection: Selection, ids: list[int] | None = None, on_progress: Progress = silent
 ) -> Selection:
-    """Return `wanted` without messages that are written from now on.
+    """Return a copy of `selection` that excludes the messages written from now on.
 
     Args:
         ids: row ids. Their message_ids are added to the selection, so that the copies in other sinks match too.
-            So are those of the jids among `wanted.message_ids`.
+            So are those of the jids among `selection.message_ids`.
 
     Raises:
         ValueError: there is no message, key or header to select by, so everything would match.
@@ -111,7 +111,10 @@ def find(database: Database, selection: Selection, on_progress: Progress = silen
 
 
 def unconditional_ids(selection: Selection) -> list[UUID]:
-    """Return the message_ids that are selected even if the database has forgotten them: those without conditions."""
+    """Return the selection's message_ids if it has no key, header or kind condition.
+
+    These ids match even if their messages are no longer in the database.
+    """
     return list(selection.message_ids or ()) if (selection.key, selection.header, selection.kind) == (None,) * 3 else []
 
 
@@ -123,7 +126,10 @@ def owners(database: Database, selection: Selection, message_ids: list[UUID]) ->
 
 
 def stuck_keys(database: Database, selection: Selection) -> list[tuple[Any, ...]]:
-    """Return sink and hash of the stuck keys that `erase` deletes even without messages: the selection is their key."""
+    """Return the sink and hash of the selected stuck keys, if the selection is by key alone.
+
+    `erase` deletes these keys even if they have no messages.
+    """
     if selection.key is None or (selection.message_ids, selection.header, selection.kind) != (None, None, None):
         return []
     return database.query(statement("admin/erase/keys_named"), asdict(selection))
@@ -141,7 +147,7 @@ def old_statistics(database: Database) -> list[str]:
 
 def _query(database: Database, name: str, **params: Any) -> list[tuple[Any, ...]]:
     with database.transaction() as conn:
-        # Not prepared: only a plan for these values leaves out the filters that are not given.
+        # The statement is not prepared, because only a custom plan can drop the unused filters.
         return conn.execute(statement(f"admin/erase/{name}"), params, binary=True, prepare=False).fetchall()
 
 
@@ -153,7 +159,7 @@ def find_in_step(database: Database, selection: Selection, step: Step) -> list[M
 
 
 def history_steps(database: Database, selection: Selection, on_progress: Progress, after: int = 0) -> Iterator[Step]:
-    """Yield the steps through the batches behind `after` that exist now, oldest first."""
+    """Yield steps that cover the existing history batches with a number above `after`, oldest first."""
     ((last_batch,),) = _query(database, "last_batch", sink=selection.sink)
     params = {**asdict(selection), "upto": last_batch, "bytes": STEP_BYTES, "batches": STEP_ROWS}
     first_batch, percent = None, 0

@@ -1,7 +1,7 @@
 """Holds, by which an operator stops matching messages for a while.
 
-The row in `relay.holds` stops them, because every claim checks that table. `park` only saves relays from claiming and
-parking the backlog themselves.
+A row in `relay.holds` is enough to stop the messages, because every claim checks that table. `park` only saves relays
+from claiming and parking the backlog themselves.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from relay.maintenance.holds import release_hold
 
 
 class ActiveHold(NamedTuple):
-    """A hold that is in force. Of its filters (`sink`, `kind`, `key`, `header`), one that is None matches anything."""
+    """An active hold. A filter (`sink`, `kind`, `key` or `header`) that is None matches every message."""
 
     id: int
     sink: str | None
@@ -56,7 +56,7 @@ def begin(database: Database, filters: Filters, reason: str, seconds: float | No
 def due(database: Database, filters: Filters) -> tuple[int, Filters]:
     """Return the number of ready messages that match `filters`, and the filters to pass to `park`.
 
-    Those select only ready messages, and none that are written from now on.
+    The returned filters select only ready messages that exist now.
     """
     return messages.count(database, replace(filters, states=["due"], parked=False))
 

@@ -1,4 +1,4 @@
-"""Sidekiq's jid as the name of a message. It is the first 24 hex digits of the message_id."""
+"""Looks up messages by Sidekiq's job id (jid), which is the first 24 hex digits of the message_id."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Jid(UUID):
-    """A jid, filled up with zeros. Where no message has the jid, it can stand in for a message_id that none has."""
+    """A jid, padded with zeros to form a UUID. An unknown jid thus becomes a UUID that matches no message."""
 
     def __str__(self) -> str:
         return self.hex[:24]
@@ -42,10 +42,10 @@ def to_message_ids(
     search_in: Literal["pending", "dead", "anywhere"],
     since: str | None = None,
 ) -> list[UUID] | None:
-    """Replace Sidekiq job ids by the ids of their messages. An unknown jid stays.
+    """Replace each jid in `ids` with the matching message_ids. An unknown jid is returned unchanged.
 
     Args:
-        since: timestamp text from which on the history is searched.
+        since: the earliest time to search in the history, as timestamp text.
     """
     if ids is None or not (jids := prefixes(ids)):
         return ids

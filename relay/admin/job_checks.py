@@ -1,7 +1,7 @@
-"""Compares the configuration's local sinks and routes with the jobs in the application's source, which it never runs.
+"""Checks the local sinks and routes against the jobs in the application's source code, without running that code.
 
-`relay config check`, `apply`, `doctor`, `status`, `run` and Django's `check` all report these findings. None of them
-refuses a configuration for one, because earlier releases ran it.
+`relay config check`, `apply`, `doctor`, `status`, `run` and Django's `check` all report these findings. A finding never
+makes a configuration invalid, because earlier releases accepted such configurations.
 """
 
 from __future__ import annotations
@@ -62,9 +62,9 @@ OPTION_IGNORED: Final = BuiltInKind.on_page(
 KINDS: Final = (RUNS_TWICE, QUEUE_MISSING, KEY_UNORDERED, NOT_RUN, OPTION_IGNORED)
 
 OUTBOX_OPTIONS: Final = ("priority", "expires_at", "dedupe_key")
-"""The options that end when a message reaches a broker."""
+"""The options that have no effect once a message has reached a broker."""
 MAX_LISTED_KINDS: Final = 5
-"""The most kinds that one finding lists."""
+"""The maximum number of kinds that one finding lists."""
 
 
 def examine_jobs(settings: BaseSettings, *, with_project: bool = True) -> list[Finding]:
@@ -76,7 +76,7 @@ def examine_jobs(settings: BaseSettings, *, with_project: bool = True) -> list[F
     paths = JobPaths(settings.sources)
     try:
         return list(dict.fromkeys(_JobChecker(paths, with_project).findings())) if paths.local else []
-    except Exception as error:  # noqa: BLE001 - no source, and no finder of modules, may keep a relay from starting
+    except Exception as error:  # noqa: BLE001 - broken source code or import hooks must not keep a relay from starting
         return [NOT_CHECKED.found(f"the source of the jobs could not be read ({type(error).__name__})")]
 
 
@@ -111,7 +111,7 @@ class _JobChecker:
             yield from (OPTION_IGNORED.found(f'sink "{name}": {problem}') for problem in _ignored_keys(sink))
 
     def _functions(self, sink: str, kind: str) -> set[str]:
-        """Return what a sink runs for a kind: one function, or else the modules whose source may hide it."""
+        """Return the function that a sink runs for a kind, or else the opaque modules that might define it."""
         handlers, source = self._local_sinks[sink].options.handlers, self._sources[sink]
         if kind not in handlers and kind in source.jobs:
             return {source.jobs[kind].function}
@@ -119,8 +119,6 @@ class _JobChecker:
         if name is None:
             return {f"a job of {module}" for module in source.opaque}
         return {job.function for job in self._reader.named(name)} or {name}
-
-    # One function, twice.
 
     def _check_duplicate_runs(self) -> Iterator[Finding]:
         duplicates: dict[tuple[Path, Path], dict[str, str]] = {}
@@ -140,15 +138,13 @@ class _JobChecker:
             yield RUNS_TWICE.found(f"one message runs {functions} twice: in {path}, and in {other_path}")
 
     def _sample_kinds(self) -> list[str]:
-        """Return the known kinds and patterns, and for two patterns that overlap a text that both match."""
+        """Return the known kinds and patterns, plus a sample kind for each pair of overlapping patterns."""
         names = [*(job.kind for job in self._jobs.values()), *(route.kind for route in self._paths.routes)]
         for _, options in self._local_sinks.values():
             names += [*options.handlers, *(options.consume.kinds if options.consume else ())]
         patterns = sorted({name for name in names if "*" in name})
         merged_patterns = [(outer.replace("*", inner, 1), inner) for outer, inner in permutations(patterns, 2)]
         return list(dict.fromkeys([*names, *(name for name, inner in merged_patterns if matches(inner, name))]))
-
-    # One job.
 
     def _check_job(self, job: SourceJob) -> Iterator[Finding]:
         explicit_sink = job.queue or job.declared.get("sink")
@@ -184,7 +180,7 @@ class _JobChecker:
         return bool(source.opaque) and job.kind not in {*source.jobs, *options.handlers}
 
     def _is_mapped(self, job: SourceJob) -> bool:
-        """Return whether `handlers` names a job, which then need not get its own kind."""
+        """Return whether a sink's `handlers` names the job. Such a job needs no route for its own kind."""
         return any(job.function in sink.options.handlers.values() for sink in self._local_sinks.values())
 
     def _is_unrouted(self, job: SourceJob) -> bool:

@@ -13,7 +13,7 @@ from relay.database.decoding import text_of, time_of
 
 PAGE_KEYS = 500
 NEXT_TRY: Final = {"operator": "when released", "hold": "after its hold", "destination": "after the outage"}
-"""The words that stand for the time of a key's next try if an event decides it, by `WaitingKey.waits_for`."""
+"""The text to show instead of a retry time when a key waits for an event, by `WaitingKey.waits_for`."""
 
 
 class WaitingKey(NamedTuple):

@@ -1,4 +1,4 @@
-"""Finds how far the groups of the consuming sinks are behind: from the brokers, or else from the relays' reports."""
+"""Reads the consumer lag of each consuming sink from its broker, or else from the relays' reports."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ TIMEOUT_S = 3.0
 def read_lags(database: Database, settings: BaseSettings, sinks: Collection[str]) -> dict[str, SourceStats]:
     """Return the backlog of each of `sinks` that consumes a broker, according to `settings` or to the relays."""
     stored_stats = read_stats(database)
-    # This command's configuration is newer than the stats of relays that have ended.
+    # The stored stats may come from relays that have stopped, so this command's configuration takes precedence.
     configured_sinks = settings.sources.at("sinks") or ()
     previous_stats = {
         name: stats
@@ -72,7 +72,7 @@ def lag_problems(status: Status, lags: Mapping[str, SourceStats], *, max_age: fl
 
 def ask_concurrently(ask: Callable[[str], None], sinks: Iterable[str], timeout_s: float) -> None:
     """Call `ask` with each sink's name in a separate thread, and wait at most `timeout_s` seconds for all calls."""
-    # A client library may wait much longer, and must not keep the command from ending.
+    # The threads are daemons, because a client library may block much longer and must not delay the exit.
     threads = [threading.Thread(target=ask, args=(name,), name=f"broker of {name}", daemon=True) for name in sinks]
     deadline = time.monotonic() + timeout_s
     for thread in threads:

@@ -31,7 +31,7 @@ from relay.errors import RelayError
 
 BATCH_MESSAGES = 1000
 PAGE_MESSAGES = 100_000
-"""The most messages that one search returns.
+"""The maximum number of messages that one search returns.
 
 It is large because each search scans all scheduled and parked messages.
 """
@@ -41,10 +41,10 @@ PAGE_GROWTH_FACTOR = 10
 Early pages are small, as relays send those messages next.
 """
 TRIES = 4
-"""The most attempts to change a message that is locked, or whose row was updated since it was found."""
+"""The maximum number of attempts to change a message that is locked, or was updated after the search."""
 RETRY_S = 0.1
 CLAIM_WAIT_S = 0.5
-"""The seconds between two looks at claimed messages."""
+"""Seconds to wait before claimed messages are tried again."""
 LAST_ID = 2**63 - 1
 
 ChangeResult = Literal["changed", "too_late", "in_doubt", "in_order", "fanned_out", "duplicate", "consumed"]
@@ -122,7 +122,7 @@ class Operation:
     """
     audited: bool = True
     claim_waits: int = 0
-    """How often claimed messages get another try, after all others. A relay may give them back meanwhile."""
+    """The number of retries for claimed messages, which their relay may release in the meantime."""
 
 
 def cancel(conn: Connection[Any], ctids: Ctids) -> None:
@@ -132,7 +132,7 @@ def cancel(conn: Connection[Any], ctids: Ctids) -> None:
 
 
 CANCEL = Operation(cancel, frozenset(["in_doubt"]), claim_waits=4)
-"""The operator's cancel. It outwaits the second for which a relay keeps a job that it has only fetched ahead."""
+"""The operator's cancel. Its retries last longer than the second for which a relay keeps a prefetched job."""
 
 
 def set_run_at(conn: Connection[Any], ctids: Ctids, run_at: str | None = None) -> None:
@@ -293,17 +293,18 @@ def _pages(database: Database, filters: Filters, after: int, messages: int) -> I
 def _find_page(
     database: Database, filters: Filters, *, after: int, messages: int, expected: int
 ) -> list[tuple[Any, ...]]:
-    """Return the ids and ctids of up to `messages` matching messages behind the id `after`, in id order."""
+    """Return the ids and ctids of up to `messages` matching messages above the id `after`, in id order."""
     params = {**asdict(filters), "after": after, "messages": messages, "expected": expected}
-    # In one snapshot, or the statements could miss a message that changes its state between them.
+    # Use one snapshot, or the statements could miss a message that changes its state between them.
     with snapshot(database) as conn:
-        # Not prepared: only a plan for these values leaves out the filters that are not given.
+        # The statement is not prepared, because only a custom plan can drop the unused filters.
         rows = conn.execute(statement("admin/messages/find_ready"), params, binary=True, prepare=False).fetchall()
         page = [(id, ctid) for id, ctid, _ in rows if id is not None]
         params |= {"read": rows[0][-1], "last": page[-1][0] if len(page) == messages else filters.last}
         scanned_rows = scan(conn, statement("admin/messages/find_any"), params)
         if len(scanned_rows) == messages:
-            # They may not be the first ones, but their highest id spares the server the sorting of all later ones.
+            # These rows are arbitrary matches. The page cannot extend beyond their highest id, so the server need not
+            # sort any later rows.
             scanned_rows = scan(conn, statement("admin/messages/find"), params | {"last": max(scanned_rows)[0]})
     return sorted(page + scanned_rows)[:messages]
 

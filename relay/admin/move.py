@@ -1,4 +1,4 @@
-"""Moves pending messages to another sink, batch by batch, beside running relays and writers.
+"""Moves pending messages to another sink in batches, while relays and writers keep running.
 
 Messages keep their ids. In an ordered sink, they therefore go ahead of the later messages of their keys, which a sink
 switch holds back. Two rules keep a key in order between two ordered sinks. The key moves whole, or not at all. And the
@@ -28,9 +28,9 @@ from relay.errors import ActionRequired
 from relay.runtime.terminal import counted
 
 BATCH_BYTES = 32 << 20
-"""The most stored bytes that one transaction copies, unless a single message has more."""
+"""The maximum number of stored bytes that one transaction copies, unless a single message is larger."""
 CLAIM_WAIT_S = 5.0
-"""Seconds to wait for the claims of the paused sink. The key of a longer job stays."""
+"""Seconds to wait for the paused sink's claims to end. A key that is still claimed afterwards is skipped."""
 ISOLATE_TIMEOUT_S = 5.0
 """Seconds that a batch may spend on finding the messages whose dedupe_key an open transaction is writing."""
 MAX_LISTED_DUPLICATES = 10
@@ -38,7 +38,7 @@ PAUSE_REASON = "relay messages move is running, or was interrupted: run it again
 
 
 class Candidate(NamedTuple):
-    """A message that the filters have chosen."""
+    """A message that matches the filters."""
 
     id: int
     ctid: bytes
@@ -51,7 +51,7 @@ class Move:
     """One move of the messages that match `filters`, from `filters.sink` to `to_sink`.
 
     Args:
-        as_routed: only the messages that the routes give `to_sink`, and not their own sink.
+        as_routed: move only the messages that the routes now assign to `to_sink` instead of their current sink.
         copies: also the messages that were written to several sinks.
         force: also the messages that the old broker may have, and those that wait for a message outside the sink.
         on_notice: called with a line for the operator.
@@ -138,12 +138,12 @@ class Move:
         self._skipped_keys = _key_hashes(message for message, verdict in verdicts if verdict != "changed")
 
     def _verdicts(self) -> Iterator[tuple[Candidate, ChangeResult]]:
-        """Yield each message with its result, regardless of the others of its key."""
+        """Yield each message with its own result, which ignores the other messages of its key."""
         for page in self._pages(self._filters):
             for batch in _batches(page):
                 rows = self._database.query(statement("admin/move/verdicts"), self._batch_params(batch))
                 verdicts = {id: verdict for id, _, verdict in rows}
-                # A row that a relay has just updated is judged when it is moved.
+                # A row that a relay has just updated has no verdict here. The move checks that row again.
                 yield from ((message, verdicts.get(message.id, "changed")) for message in batch)
 
     def _result(self, message: Candidate, verdict: ChangeResult) -> ChangeResult:

@@ -1,4 +1,4 @@
-"""What became of requeued messages.
+"""Determines the outcomes of requeued messages.
 
 A delivered message is deleted, and so is a cancelled one. A sink's history tells them apart. Without a history, a
 message that is gone counts as delivered only if nothing suggests that somebody removed it.
@@ -23,13 +23,13 @@ from relay.database.connection import Database
 REMOVING_COMMANDS: Final = ("relay messages cancel", "relay dead discard", "relay erase", "relay cutover rollback")
 """The commands that delete pending or dead messages, as the audit log names them."""
 MAX_RUNS: Final = 10_000
-"""The most runs of commands that are read from the audit log."""
+"""The maximum number of command runs to read from the audit log."""
 
 MessageOutcome = Literal["delivered", "arrived_before", "dead", "removed", "unknown", "pending"]
 
 
 class RequeueOutcome(NamedTuple):
-    """The numbers of requeued messages by what became of them. All but `maybe_dropped` add up to their total."""
+    """The numbers of requeued messages by outcome. All fields except `maybe_dropped` add up to the total."""
 
     delivered: int = 0
     """Messages that the broker accepted."""
@@ -65,7 +65,7 @@ def requeue_outcome(
     for message in messages:
         by_sink[message.sink].append(message)
     ids = [message.id for message in messages]
-    # In the order in which a message moves, so that none is missed on its way.
+    # Read the outbox before the tables that a message moves to, so that a message that moves meanwhile is found.
     outcomes: dict[int, MessageOutcome] = dict.fromkeys(still_pending(database, ids, list(by_sink)), "pending")
     outcomes |= dict(database.query(statement("admin/dead/requeued_fates"), {"ids": ids}))
     runs = [run for run in audit.runs(database, since=since, limit=MAX_RUNS) if run.command in REMOVING_COMMANDS]
@@ -86,7 +86,7 @@ def requeue_outcome(
 def _outcomes_of_deleted(
     database: Database, sink: str, messages: Sequence[RequeuedMessage], since: str, runs: Iterable[AuditRun]
 ) -> dict[int, MessageOutcome]:
-    """Return, by id, the fate of one sink's messages that are neither pending nor dead.
+    """Return, by id, the outcome of one sink's messages that are neither pending nor dead.
 
     `runs` are the commands that have removed any messages since the requeue.
     """

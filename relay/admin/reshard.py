@@ -29,7 +29,7 @@ from relay.runtime.timers import Interval
 PAGES = 500
 """The number of PostgreSQL table pages that one statement of `move` reads."""
 MESSAGES = 5000
-"""The most parked messages that one statement releases when a sink becomes unordered."""
+"""The maximum number of parked messages that one statement releases when a sink becomes unordered."""
 POLL_INTERVAL_S = 0.1
 REPORT_INTERVAL_S = 5.0
 """Seconds between reports of what `wait` is waiting for."""

@@ -27,7 +27,7 @@ class AppliedSink(NamedTuple):
 
 
 def sinks(database: Database) -> list[AppliedSink]:
-    """Return all sinks by name. No message is counted, so this is quick beside any backlog."""
+    """Return all sinks, sorted by name. No messages are counted, so a large backlog does not slow the query."""
     return [AppliedSink(*row) for row in database.query(statement("admin/routing/sinks"))]
 
 

@@ -1,7 +1,8 @@
 """Lists and cancels the jobs that relays report as running.
 
-A cancelled job's message is deleted at once, so that no relay can start it again. If it has a `dedupe_key`, it expires
-instead, and keeps that until the job has ended. So does the claim, which keeps the later messages of its key waiting.
+A cancelled job's message is deleted at once, so that no relay can start it again. A message with a `dedupe_key` expires
+instead, so that the key stays in use until the job has ended. The claim also lasts until then, which keeps the later
+messages of the ordering key waiting.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ class RunningJob(NamedTuple):
     started_at: datetime
     running_seconds: float
     cancelled: bool
-    """True if an operator has cancelled it, and it has not ended yet."""
+    """True if an operator has cancelled the job, and it is still running."""
     relay: str
     number: int
     """With `relay`, this identifies the run."""

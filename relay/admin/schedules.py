@@ -55,19 +55,19 @@ class ScheduleStatus(NamedTuple):
     timezone: str
     kind: str
     next_tick: datetime | None
-    """None while it is paused."""
+    """None while the schedule is paused."""
     last_tick: datetime | None
     due_in_seconds: float | None
     """Seconds until `next_tick`; negative if it is overdue."""
     error: str | None
     """The reason why `next_tick` could not be written."""
     paused: str | None
-    """The reason of its pause."""
+    """The reason for the pause; None if the schedule is not paused."""
     paused_seconds: float | None
 
 
 class ManualRun(NamedTuple):
-    """What came of running a schedule now. `message_id` is None unless a message was written."""
+    """The result of `run_now`. `message_id` is None unless a message was written."""
 
     outcome: Literal["written", "duplicate", "no_route"]
     message_id: UUID | None
@@ -92,12 +92,13 @@ def pause(database: Database, name: str, reason: str) -> None:
     with database.transaction() as conn:
         _lock_schedule(conn, name)
         changed = conn.execute(statement("admin/schedules/pause"), {"name": name, "reason": reason}).rowcount
-        _lock_schedule(conn, name)  # The update lets the trigger put its next tick out of every relay's reach.
+        # This update fires the trigger that postpones a paused schedule's next tick, so that no relay writes it.
+        _lock_schedule(conn, name)
         audit.record(conn, changed)
 
 
 def resume(database: Database, name: str) -> tuple[str, float] | None:
-    """Let a schedule go on with its next tick. Return the reason and the seconds of its pause, or None if it had none.
+    """Resume a schedule at its next tick. Return the pause's reason and seconds, or None if it was not paused.
 
     Raises `UsageError` for an unknown name.
     """
@@ -114,7 +115,10 @@ def resume(database: Database, name: str) -> tuple[str, float] | None:
 
 
 def run_now(database: Database, name: str) -> ManualRun:
-    """Write a schedule's message once, also during a pause. Its ticks stay. Raises `UsageError` for an unknown name."""
+    """Write a schedule's message once, even during a pause.
+
+    The regular ticks are not affected. Raises `UsageError` for an unknown name.
+    """
     with database.transaction() as conn:
         cron, timezone, _ = _lock_schedule(conn, name)
         tick = Timetable(cron, timezone).local(_now(conn).replace(microsecond=0))
@@ -148,9 +152,9 @@ def _position(timetable: Timetable, start: datetime) -> dict[str, Any]:
 def store(conn: Connection[Any], changes: Sequence[tuple[ScheduleRow | None, ScheduleRow | None]]) -> None:
     """Replace each old row by its new one, in the transaction of `conn`. Either may be None.
 
-    A new schedule begins now. A changed one goes on where it was, and so does one that replaces a removed schedule
-    with the same kind and payload. So neither a change nor a new name repeats a tick, loses one that is due, or
-    ends a pause.
+    A new schedule starts now. A changed schedule keeps its position. So does a renamed schedule, which is recognized by
+    having the kind and payload of a removed schedule. A change or rename therefore never repeats a tick, loses a due
+    tick, or ends a pause.
     """
     if not changes:
         return

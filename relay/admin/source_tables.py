@@ -15,7 +15,7 @@ from relay.errors import ActionRequired, ConfigError, UsageError
 
 def note_triggers(database: Database) -> None:
     """Begin to watch the tables that have the capture trigger."""
-    # Grants that were made by hand may lack this. A relay notes the tables too.
+    # A role with manual grants may lack the privilege. That is harmless, because relays also register the tables.
     with suppress(ActionRequired):
         database.query(statement("admin/source_tables/note_triggers"))
 
@@ -35,13 +35,13 @@ def tables_with_copies(database: Database, sources: Sources) -> list[str]:
                 statement("admin/source_tables/with_copies"), {"configured": configured_tables}
             )
         ]
-    except ActionRequired:  # Grants that were made by hand may not cover the list.
+    except ActionRequired:  # A role with manual grants may not be allowed to read the list.
         tables = configured_tables
     return [*tables, *invalid_sections]
 
 
 def forget(database: Database, table: str) -> str:
-    """Stop watching a table for each trigger or adoption that it no longer has. Return its name with its schema.
+    """Delete a table's registrations whose trigger or adoption is gone. Return the table's qualified name.
 
     Raises:
         UsageError: no watched table has this name, or tables in several schemas have it.

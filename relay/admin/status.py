@@ -84,7 +84,7 @@ class Status:
     """The state of the rate limit and window, by sink name. Sinks with neither, or with an idle rate, are absent."""
     holds: list[ActiveHold] = field(default_factory=list)
     unlisted_sinks: int = 0
-    """The number of sinks that only messages name, beyond the 100 in `sinks`."""
+    """The number of unconfigured sinks that messages name, beyond the 100 listed in `sinks`."""
     unlisted_destinations: int = 0
     """The number of unavailable destinations beyond those in `unavailable`."""
     unrouted_dead: int = 0
@@ -186,7 +186,7 @@ class RelayStatus(NamedTuple):
 
 
 class VersionWarning(NamedTuple):
-    """A sign of an unfinished upgrade. It is no problem for `--check`, because every rollout has it for a while."""
+    """A sign of an unfinished upgrade. `--check` ignores it, because every rollout mixes versions for a while."""
 
     code: str
     """The doctor's code: `relays_differ` or `relays_outdated`."""
@@ -239,7 +239,7 @@ def read_status(database: Database) -> Status:
 
 
 def _with_oldest_age(sink: SinkStatus, ages: Mapping[str, float]) -> SinkStatus:
-    """Return `sink` with the seconds that `ages` has for it, if they exceed those of its oldest due message."""
+    """Return `sink` with `oldest_due_seconds` raised to the sink's entry in `ages`, if that is larger."""
     if sink.name not in ages:
         return sink
     return sink._replace(oldest_due_seconds=max(ages[sink.name], sink.oldest_due_seconds or 0.0))

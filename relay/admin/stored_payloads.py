@@ -1,7 +1,7 @@
 """The part of `relay erase` that deletes the objects of large payloads.
 
-The database does not record which messages have one, so the storage of every configured sink is asked. An object's
-label usually tells whether it is selected. If not, the messages that have its message_id decide.
+The database does not record which messages have an object, so every configured sink's storage is searched. An object's
+label usually shows whether the selection matches it. Otherwise, the messages with the object's message_id are checked.
 """
 
 from __future__ import annotations
@@ -34,8 +34,10 @@ _REQUEUE_MARKER: Final = bytes.fromhex("4a6aa1")
 
 
 class StoredPayloads:
-    """The selected objects in these storages, which are given by their sinks' names. A storage that fails stops
-    nothing. `selection` is a result of `erase_search.select`."""
+    """Finds and deletes the objects that match `selection`, a result of `erase_search.select`.
+
+    `storages` is keyed by sink name. A storage's failure is recorded in `errors`, and does not stop the erasure.
+    """
 
     def __init__(self, storages: Mapping[str, Storage], database: Database, selection: Selection) -> None:
         self._storages = storages
@@ -46,14 +48,14 @@ class StoredPayloads:
         self._message_ids = {*self._unconditional_ids}
         """The message_ids that a selected message is known to have."""
         self._verdicts: dict[str, bool | None] = {}
-        """By URL, the results of `_match_by_messages`. They cannot be had again once the messages are erased."""
+        """The results of `_match_by_messages` by URL. They are cached, because erasing removes their evidence."""
         self._remaining_urls: dict[str, set[str]] = {}
         self._unavailable_sinks: set[str] = set()
         """The sinks whose storage is down. Each further call might cost a time-out."""
         self.found: set[str] = set()
         """The URLs of the selected objects."""
         self.unlabelled: set[str] = set()
-        """The URLs of the objects that neither their label nor the database can tell about."""
+        """The URLs of the objects that cannot be classified by their label or by the database."""
         self.errors: dict[str, str] = {}
         """The first error of each sink's storage."""
 
@@ -72,12 +74,15 @@ class StoredPayloads:
         self._message_ids.update(*(group.message_ids for group in groups))
 
     def search(self) -> None:
-        """Fill `found`."""
+        """Collect the URLs of the selected objects in `found`, without deleting anything."""
         for sink in self._storages:
             self._visit(sink, everywhere=True, delete=False)
 
     def delete(self, *, everywhere: bool) -> None:
-        """Delete the objects of the noted messages, and with `everywhere` those of forgotten messages too."""
+        """Delete the objects of the noted messages.
+
+        With `everywhere`, also delete the selected objects whose messages are no longer in the database.
+        """
         for sink in self._storages:
             self._remaining_urls[sink] = self._visit(sink, everywhere=everywhere, delete=True)
 
@@ -115,7 +120,7 @@ class StoredPayloads:
             try:
                 if not (version.is_marker and version.key in undeleted_keys):
                     self._storages[sink].delete(version)
-            except StorageError as error:  # One locked object must not keep the others.
+            except StorageError as error:  # A locked object must not prevent the other deletes.
                 if error.is_outage:
                     raise
                 undeleted_keys.add(version.key)
@@ -159,13 +164,17 @@ class StoredPayloads:
             selection.header is None or label.has_header(selection.header, values),
             selection.kind is None or label.has_kind(selection.kind),
         }
-        if label.created_us >= self._began_us:  # It is new, unless its writer has set created_at.
+        # The message is newer than the selection, unless its writer has set created_at.
+        if label.created_us >= self._began_us:
             answers.add(None if payload.message_id in self._message_ids else False)
         return False if False in answers else None if None in answers else True
 
     def _match_by_messages(self, sink: str, objects: list[Payload]) -> None:
-        """Set the verdicts of these objects. If a message_id is shared, only an object's hash can tell its message, and
-        only if the object has no envelope or encoding."""
+        """Record for each object whether it belongs to a selected message.
+
+        If several messages share a message_id, the object's hash identifies its message. That works only for an object
+        without an envelope or encoding.
+        """
         selected_digests, other_digests = defaultdict[UUID, set[str]](set), defaultdict[UUID, set[str]](set)
         ids = list({payload.message_id for payload in objects})
         for message_sink, message_id, is_selected, digest in owners(self._database, self._selection, ids):
@@ -195,10 +204,10 @@ def _origin_hash(sink: str, message_id: UUID) -> bytes:
 
 @contextmanager
 def open_storages(settings: BaseSettings, sink: str | None) -> Iterator[dict[str, Storage]]:
-    """Yield the storage of the sink named `sink`, or with None of all sinks, as far as they have `large_payloads`.
+    """Yield the storages of the sinks that have `large_payloads`, by name. `sink` limits them to one sink.
 
     Raises:
-        ConfigError, UsageError: such a table cannot be used.
+        ConfigError, UsageError: a sink's `large_payloads` settings are invalid or unusable.
     """
     names = [name for name in settings.shards if settings.sources.at("sinks", name, "large_payloads")]
     with ExitStack() as stack:

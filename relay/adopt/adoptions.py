@@ -64,7 +64,7 @@ class Adoptions:
         self._wait = wait
         self._sinks = settings.sinks
         self._with_trigger: set[str] = set()
-        """The adoptions that a notification has ever named."""
+        """The adoptions whose tables have sent a notification, and are therefore known to have the wake trigger."""
         self._movers = {
             name: Mover(
                 adoption,
@@ -95,7 +95,7 @@ class Adoptions:
         """Wake the movers of the tables with these names, which have new rows.
 
         Args:
-            may_miss_some: writers leave notifications out, so every table with the trigger may have new rows.
+            may_miss_some: True if writers skip some notifications, so any table with the trigger may have new rows.
         """
         for name, mover in self._movers.items():
             if mover.adoption.adapter.table[1] in tables or (may_miss_some and name in self._with_trigger):
@@ -129,7 +129,8 @@ class Adoptions:
                 for watch in self._backlogs.values():
                     if watch.timer.is_due():
                         watch.count(database)
-                # This reads payloads, so its pause can last for minutes, and must not apply to the backlogs.
+                # An inspection reads payloads, so its interval can grow to minutes. The backlog counts have separate
+                # timers, so that they stay current.
                 if inspection_timer.is_due():
                     started = time.monotonic()
                     self._inspect(database, count_skipped=skipped_timer.fire())
@@ -142,7 +143,8 @@ class Adoptions:
             adoption, skip_list = mover.adoption, mover.poller.skip_list
             # If the table cannot be read, the mover logs the reason.
             with suppress(RelayError):
-                # Skipped rows of an outbox fail the health check, which must pass soon after they are mended.
+                # Without native workers, skipped rows fail the health check. Recount them at every inspection, so that
+                # the check passes soon after they are fixed.
                 if count_skipped or (skip_list.counted and not adoption.has_native_workers(mover.mode.share)):
                     skip_list.counted = read_skipped(database, adoption, self._sinks.get(adoption.sink or ""))
                 if mover.mode.may_return:

@@ -200,7 +200,7 @@ def _concerns(problem: str, sinks: Sequence[str]) -> bool:
 
 
 def _warn_if_ignored(option: str, *, needs: str, has_flag: bool) -> None:
-    """Print a warning if the user passed `option` without the flag `needs`. `given` is whether that flag is set."""
+    """Print a warning if the user passed `option` without the flag named by `needs`."""
     if not has_flag and click.get_current_context().get_parameter_source(option) is not ParameterSource.DEFAULT:
         print_notice(f"Warning: --{option.replace('_', '-')} without --{needs} is deprecated: it has no effect")
 
@@ -442,7 +442,7 @@ def _samples(
     while True:
         try:
             tables = []
-            with suppress(ActionRequired):  # Grants that were made by hand may not cover the list of tables.
+            with suppress(ActionRequired):  # A role with manual grants may not be allowed to read the tables.
                 tables = _tables_for_sinks(read_adopted(database), sinks)
             snapshot, backlogs = _read(database, sinks, tables)
             reading = snapshot, read_traffic(database)

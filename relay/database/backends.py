@@ -1,12 +1,12 @@
-"""The bound on a process's backends: the server's processes behind its connections.
+"""Limits the number of PostgreSQL backends (server processes) that one relay process occupies.
 
 A backend outlives its connection while it waits for a synchronous standby, is frozen, or has not noticed the loss. New
 connections would pile up beside such backends until the server refuses the application too. So the successor of a lost
 connection first checks on the backends that the process has left behind:
 
-- One that waits for a standby is left alone, and gets no successor, which would only wait too. Ending its wait would
+- A backend that waits for a standby is left alone. It gets no successor, which would wait too. Ending its wait would
   show its commit to other sessions before the standby has it.
-- Any other is terminated. It gets a successor when it is gone, or at once if one of the `SPARES` is free.
+- Any other backend is terminated. It gets a successor when it is gone, or at once if one of the `SPARES` is free.
 
 Only the server knows whether a backend is there: after a failover, a connection to a frozen primary may never end.
 """
@@ -30,9 +30,9 @@ from relay.runtime.liveness import expect_progress_within
 C = TypeVar("C", bound=psycopg.Connection[Any])
 
 SPARES = 2
-"""The most backends that may stay beside their successors, so that a frozen one does not stop its thread."""
+"""The number of lost backends that may coexist with their successors, so that a frozen backend stops no thread."""
 CHECK_INTERVAL_S = 1.0
-"""Seconds for which the result of a check answers all connections that it has refused."""
+"""Seconds for which a check's refusals are reused, before the server is asked again."""
 
 
 class Backend(NamedTuple):
@@ -41,7 +41,7 @@ class Backend(NamedTuple):
     pid: int
     server_started: float
     seen_at: float
-    """The start of a transaction of ours in it."""
+    """The start time of a transaction that this process ran in the backend."""
     is_pooled: bool
     """True behind a pooler, where the backend is ours only during that transaction."""
 
@@ -52,11 +52,11 @@ class Backends:
     def __init__(self) -> None:
         self._check_lock = threading.Lock()
         self._lost: dict[str, Backend] = {}
-        """Those without a successor, by the name of their connection."""
+        """The lost backends that have no successor yet, by connection name."""
         self._replaced: set[Backend] = set()
-        """Those with a successor. Each uses a spare."""
+        """The lost backends that have a successor. Each counts against `SPARES`."""
         self._awaits_standby: dict[Backend, bool] = {}
-        """Those that the last check found, each with whether it waited for a standby."""
+        """Maps each backend that the last check found to whether it was waiting for a standby."""
         self._checked_at = -math.inf
 
     def lose(self, name: str, backend: Backend) -> None:
@@ -68,13 +68,13 @@ class Backends:
         return name in self._lost
 
     def connect(self, name: str, connect: Callable[[], C], timeout: float) -> C:
-        """Return the result of `connect`, if the connection `name` may have another backend. Raises as that does.
+        """Call `connect` and return its result, if the connection `name` may have a new backend.
 
         Args:
             timeout: the longest wait for the check of another thread, in seconds.
 
         Raises:
-            DatabaseUnavailable: its earlier backend is still there.
+            DatabaseUnavailable: the connection's previous backend has not ended.
         """
         if name in self._lost:
             with self._exclusive_check(timeout):
@@ -83,7 +83,7 @@ class Backends:
         return connect()
 
     def check_lost(self, name: str, conn: psycopg.Connection[Any], timeout: float) -> None:
-        """Check on the backend of the lost connection `name` through another one. Raises as `connect` does."""
+        """Use `conn` to check the backend of the lost connection `name`. Raises as `connect` does."""
         with self._exclusive_check(timeout):
             if name in self._lost:
                 self._check(conn)

@@ -29,7 +29,7 @@ def bisect_batch(
     """Run `work` on all items. If that is refused, run it on each half, in order, down to single items.
 
     Args:
-        work: all or nothing, in a transaction or savepoint of its own.
+        work: processes a part atomically, in its own transaction or savepoint.
         is_refusal: whether an error is about the items. Any other error is raised.
         seconds: a refusal after this time ends the search, and leaves the other items undone.
     """

@@ -1,7 +1,7 @@
 """Runs the steps of migrations that read a whole table, after their transaction and without blocking writers.
 
 Nothing records how far a run got. The catalog shows which steps are done, so the next run continues an interrupted one.
-It imports no library: an application's own migrations use it too.
+This module imports no third-party library, because an application's own migrations use it too.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from relay.database.poolers import keeps_backend
 from relay.errors import ActionRequired
 
 POLL_S: Final = 0.2
-"""Seconds between two looks at whether another session still builds an index."""
+"""Seconds between checks of whether another session is still building an index."""
 
 
 def finish(conn: Any, query_apart: Query, on_notice: Callable[[str], None] = lambda text: None) -> None:
@@ -81,12 +81,12 @@ def _has_own_session(conn: Any, query_apart: Query) -> bool:
 
 @contextmanager
 def only_builder(conn: Any, query_apart: Query, on_notice: Callable[[str], None]) -> Iterator[None]:
-    """Wait until no other session builds, and lift this session's time limits meanwhile.
+    """Wait until no other session builds an index, and lift this session's time limits inside the block.
 
     It polls, because a session that waits for a lock holds a snapshot, and a build waits for every older snapshot.
     """
     query = partial(_query, conn)
-    # Behind a pooler in transaction mode, a session's lock and settings would stay with other clients.
+    # Behind a pooler in transaction mode, a session's lock and settings would leak to other clients.
     is_own_session = _has_own_session(conn, query_apart)
     may_build_sql = statement(
         "database/migrate/try_lock_builds" if is_own_session else "database/migrate/nobody_builds"

@@ -27,7 +27,7 @@ from relay.database.session import codec_of, conninfo, replace_unencodable_chara
 from relay.runtime.liveness import expect_progress_within
 
 EPOCH_2000_US = 946_684_800_000_000
-"""PostgreSQL's binary timestamps count from 2000; microseconds from 1970 to there."""
+"""The microseconds from 1970 to 2000, the epoch of PostgreSQL's binary timestamps."""
 
 STATEMENT_SHARE = 0.9
 """The server's `statement_timeout` as a fraction of the client's deadline, so that no statement outlives its caller."""
@@ -43,11 +43,11 @@ class Connection(psycopg.Connection[Any]):
 
     deadline_s: float = 30.0
     backend: Backend | None = None
-    """The backend that works for it. Behind a pooler there is one only during a transaction."""
+    """The server process of this connection. Behind a pooler, it is set only during a transaction."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        # The handler must not refer to the connection, or only the garbage collector could free that.
+        # The handler must not refer to the connection, because only the garbage collector could free that cycle.
         self._notice_sources = notice_sources = set[str | None]()
         self.add_notice_handler(lambda notice: notice_sources.add(notice.source_function))
 
@@ -101,8 +101,8 @@ class Database:
             when repeated. Characters that the database's encoding lacks are then not replaced.
         needs: the role to name in the error if a privilege is missing.
         origin: the place where `url` is configured, to name in the error if connecting fails.
-        backends: the bound that it shares with the other connections of the process, which must have other names. By
-            default it has its own.
+        backends: the limit on backends that the process's connections share. Those connections must have distinct
+            names. By default, this connection has its own limit.
         is_shared: True in a pool, where the name changes.
     """
 
@@ -129,15 +129,15 @@ class Database:
         self._identity = f"{name} {id(self)}" if is_shared else name
         self.pooled = pooled
         self.connections = 0
-        """The number of connections made so far. When it changes, the server may be another one."""
+        """The number of connections made so far. After a change, a different server may be answering."""
         self._conn: Connection | None = None
 
     def query(self, sql: LiteralString, params: dict[str, Any] | None = None) -> list[tuple[Any, ...]]:
         """Run one statement in its own transaction; return its rows, in PostgreSQL's binary format.
 
         Raises:
-            DatabaseUnavailable: the statement failed or its outcome is unknown, and time may heal it.
-            ActionRequired: a person has to do something: a missing grant, a missing table.
+            DatabaseUnavailable: the statement failed or its outcome is unknown, and the cause may be transient.
+            ActionRequired: an operator must fix the cause, such as a missing grant or table.
         """
         with self._one_statement() as conn:
             cursor = conn.execute(sql, params, binary=True)
@@ -169,7 +169,7 @@ class Database:
 
     @contextmanager
     def _one_statement(self) -> Iterator[psycopg.Connection[Any]]:
-        # Connecting finds out whether a pooler is in between.
+        # Connect before reading `self.pooled`, because connecting detects a pooler.
         with self._translate_errors() as conn, self.transaction() if self.pooled else nullcontext():
             yield conn
 
@@ -184,7 +184,7 @@ class Database:
 
     @property
     def is_open(self) -> bool:
-        """True from a connect until its failure or `close`. Any thread may ask."""
+        """True from connecting until a failure or `close`. Any thread may read this property."""
         return self._conn is not None
 
     def check_lost(self, other: Database) -> None:
@@ -245,14 +245,15 @@ class Database:
             self.pooled = True
             conn = self._open()
         conn.deadline_s = self.timeout
-        # Sent with every BEGIN, as a pooler passes no options on: each statement must see all earlier commits.
+        # Each statement must see all earlier commits. The level is sent with every BEGIN, because a pooler does not
+        # forward startup options.
         conn.isolation_level = psycopg.IsolationLevel.READ_COMMITTED
         self.pooled = self.pooled or not self._begin_session(conn)
         conn.prepare_threshold = None if self.pooled else 5 if self._brief else 0
         if not self._brief:
             replace_unencodable_characters(conn)
-        # What a writer supplied stays bytes and times stay integers: nothing is parsed that is only passed on, and what
-        # cannot be read is found out message by message.
+        # Load JSON as bytes and times as integers. This avoids parsing values that are only forwarded, and lets an
+        # unreadable value fail only its own message.
         conn.adapters.register_loader("json", ByteaBinaryLoader)
         conn.adapters.register_loader("jsonb", ByteaBinaryLoader)
         conn.adapters.register_loader("timestamptz", Int8BinaryLoader)

@@ -14,7 +14,7 @@ from relay.database.connection import us_since_1970
 from sinks.base import read_headers
 
 DEEPEST: Final = 100
-"""The deepest nesting of lists and objects in headers. Every sink can serialize that."""
+"""The maximum nesting of lists and objects in headers. Every sink can serialize this depth."""
 
 JSONB_VERSION: Final = 1
 """First byte of jsonb in PostgreSQL's binary format."""
@@ -28,7 +28,7 @@ class Unreadable(Exception):
 
 
 def headers_of(binary: bytes) -> Mapping[str, Any]:
-    """Headers from jsonb in PostgreSQL's binary format.
+    """Decode headers from jsonb in PostgreSQL's binary format.
 
     Raises:
         Unreadable: Python, or a sink, could not handle them.
@@ -41,7 +41,7 @@ def headers_of(binary: bytes) -> Mapping[str, Any]:
     except UnicodeDecodeError as error:
         raise Unreadable("its headers are not valid UTF-8") from error
     except ValueError as error:
-        # PostgreSQL has checked that it is JSON: what is left is the number of digits.
+        # PostgreSQL has validated the JSON, so the only remaining cause is Python's limit on digits.
         raise Unreadable("its headers hold a number with more digits than can be read") from error
     if not isinstance(headers, dict):
         raise Unreadable("its headers are not a JSON object")

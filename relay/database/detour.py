@@ -1,4 +1,4 @@
-"""A second way to the database, for statements that must not wait for a pooler."""
+"""A fallback connection for statements that must not wait for a pooler."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from relay.errors import RelayError
 class Detour(Database):
     """Runs queries on one of two connections, and changes to the other after each failure.
 
-    The application or its jobs can take all connections that a pooler has to the server. A direct one still works then.
+    The application or its jobs can occupy all of a pooler's server connections. A direct connection still works then.
     """
 
     def __init__(self, preferred: Database, direct: Database) -> None:

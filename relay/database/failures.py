@@ -14,7 +14,7 @@ TRANSIENT_CLASSES = ("08", "40", "53", "57", "58")
 TRANSIENT_CODES = ("25006", "25P03", "55000", "55006", "55P03", "26000", "XX000")
 # A published table has no replica identity yet; `relay.maintenance.replica_identity` sets it.
 PUBLISHED_CODES = ("55000", "42P10")
-# Other errors have these codes too. The server's function tells them apart in any language.
+# Other errors share these codes. The name of the reporting server function identifies this error in any locale.
 PUBLISHED_SOURCE = "CheckCmdReplicaIdentity"
 # SQLSTATE classes of an error that one row's values can cause, also inside a function that a statement calls.
 ROW_CLASSES = ("21", "22", "23", "2F", "38", "39", "54", "P0")
@@ -42,7 +42,8 @@ _CONNECTION_LIMIT: Final = re.compile(
 )
 _TLS: Final = re.compile(r"SSL error|support SSL|certificate |private key ")
 _NO_SERVER: Final = re.compile(r"Connection refused|No such file or directory")
-# A trigger's function has no arguments. A line of an error's context names it with its schema, in any language.
+# Matches an application's trigger function in an error's context. In every locale, the function appears with its schema
+# and without arguments.
 _FOREIGN_TRIGGER: Final = re.compile(r'PL/pgSQL[^.\n]* (?!relay\.)((?:"[^"]+"|\w+)\.(?:"[^"]+"|\w+)\(\))')
 
 

@@ -20,7 +20,7 @@ NO_STANDBY: Final = "expected a standby, got a server that is not in recovery: c
 class Holder(NamedTuple):
     """A session, standby, slot or prepared transaction that keeps vacuum from removing dead rows.
 
-    Other users choose its texts: escape them for display.
+    Other users control the text fields, so escape them for display.
     """
 
     server: str
@@ -58,7 +58,7 @@ class Horizon(NamedTuple):
     """Everything that holds vacuum back, on the primary and its standbys."""
 
     holders: list[Holder]
-    """The oldest first. Short statements are among them: filter by `seconds` or `xid_age`."""
+    """The holders, oldest first. Short statements are included, so filter by `seconds` or `xid_age`."""
     unread: dict[str, str]
     """Standbys that could not be read, each with the reason."""
     sees_all: bool
@@ -105,5 +105,6 @@ def _decoded(value: Any) -> Any:
 
 
 def _oldest_first(holder: Holder) -> tuple[int, bool, float]:
-    # While a transaction with an id is open, every new snapshot is as old as that id. The cause comes first.
+    # While a transaction with an id is open, every new snapshot is as old as that id. The writer is the cause, so it
+    # sorts first.
     return -holder.xid_age, not holder.writes, -(holder.seconds or 0.0)

@@ -3,7 +3,7 @@
 A file's statements run in one transaction with those of the other missing files. The exceptions are those that read a
 whole table (`ConcurrentStep`): `relay/database/concurrent.py` runs them afterwards.
 
-It imports no library: writers use it.
+This module imports no third-party library, because applications that only write messages use it too.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ LAST_LISTED: Final = 20
 the function `relay.schema_version()`."""
 
 BEFORE: Final = {8: "database/migrate/before_0008", 16: "database/migrate/before_0016"}
-"""By version, the statement that an upgrade runs before that migration, so that users of the existing schema lose
-nothing by it.
+"""The statement to run before a migration during an upgrade, by version. These statements preserve what users of the
+existing schema would otherwise lose.
 """
 AFTER: Final = {3: "database/migrate/after_0003", 8: "database/migrate/after_0008"}
 """By version, the statement that an upgrade runs after that migration, for the same purpose as `BEFORE`."""
 LAST_LOCKING: Final = 42
 """The last version that changes `relay.claims`, `relay.stuck_keys`, `relay.dead` or `relay.sinks` under a lock that
-blocks relays. An upgrade that includes it locks them all first. Any other upgrade lets others read them.
+blocks relays. An upgrade that includes this version locks all four tables first. Later upgrades leave them readable.
 """
 ONLY_FUNCTIONS: Final = frozenset({47})
 """The versions that only replace functions of relays. An upgrade that consists of these locks no table."""
@@ -62,7 +62,7 @@ CONCURRENT: Final = re.compile(
 )
 """The forms of a concurrent step in a migration file. Each group is an action, and holds an object's name."""
 CREATE_STATEMENT: Final = re.compile(r"create (?:or replace )?(?:table|view|sequence|type|function) relay\.(\w+)")
-"""A statement that makes an object with an owner of its own. The group is its name."""
+"""Matches a statement that creates an object with its own owner, and captures the object's name."""
 
 Query = Callable[[LiteralString], list[tuple[Any, ...]]]
 
@@ -81,7 +81,10 @@ class ConcurrentStep:
         return f"{labels[self.action]} {self.name}"
 
     def blocking(self) -> str:
-        """Return its form for a transaction. It blocks writers, and does nothing if the step is done."""
+        """Return the step's SQL for use in a transaction.
+
+        That SQL blocks writers, and does nothing if the step is done.
+        """
         text = self.text.replace("concurrently", "", 1)
         return (
             statement("database/migrate/create_index").format(name=self.name, create=text)
@@ -129,10 +132,10 @@ def newest_version() -> int:
 
 
 def applied_versions(query: Query, *, only_reads: bool = False) -> set[int]:
-    """The versions that a database has. They may include compatible ones that are newer than this release.
+    """Return a database's applied versions, which may include compatible versions newer than this release.
 
     Args:
-        query: runs a statement there, without parameters.
+        query: runs a statement in the database, without parameters.
         only_reads: True if the caller will not migrate, which relaxes the checks of `refuse_foreign`.
 
     Raises:
@@ -158,7 +161,7 @@ def missing(query: Query, *, only_reads: bool = False) -> list[Migration]:
 
 
 def concurrent_steps() -> list[ConcurrentStep]:
-    """Return the concurrent steps of this release. Of several for one object, only the last counts."""
+    """Return this release's concurrent steps. If an object has several steps, only the last is returned."""
     return list({step.name: step for file in migrations() for step in file.concurrent_steps}.values())
 
 
@@ -179,7 +182,7 @@ def unfinished(query: Query) -> list[ConcurrentStep]:
 def refuse_foreign(query: Query, *, only_reads: bool) -> bool:
     """Refuse a schema that could run another role's code with our privileges. Return whether `relay.migrations` exists.
 
-    It reads catalogs only, and has to come before whatever reads or runs anything in the schema.
+    This check reads only catalogs. It must run before any statement that reads from the schema or runs its code.
 
     Args:
         query: runs a statement in the database, without parameters.
@@ -187,7 +190,7 @@ def refuse_foreign(query: Query, *, only_reads: bool) -> bool:
             and a schema without `relay.migrations` need not be empty.
 
     Raises:
-        ActionRequired: the schema belongs to somebody else, or holds something in place of what belongs there.
+        ActionRequired: the schema has an untrusted owner, or contains unexpected objects.
     """
     has_migrations, foreign_owners, matters_to_readers, unsafe_features, other_objects = query(
         statement("database/migrate/schema_state")
@@ -216,9 +219,7 @@ def refuse_foreign(query: Query, *, only_reads: bool) -> bool:
 
 
 def steps(files: Sequence[Migration]) -> dict[str, str]:
-    """The SQL that applies these files and records them, in order, by a name for each part. It leaves out their
-    concurrent steps.
-    """
+    """Return the SQL parts that apply and record these files, by name and in order, without the concurrent steps."""
     is_upgrade = bool(files) and files[0].version > 1
     parts = {"refuse_debezium": str(statement("database/migrate/refuse_debezium"))} if files and not is_upgrade else {}
     if is_upgrade and any(file.version not in ONLY_FUNCTIONS for file in files):

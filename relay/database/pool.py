@@ -1,11 +1,12 @@
 """The connections that the threads of one process share.
 
-A worker takes the connection that it had last, so with few workers each has its own. If that one is busy, the worker
-takes another, unless the busy one has lost its backend. The threads of upkeep each own one, so no sink can delay them.
-Those with few statements, such as the heartbeat, are *guests* on another's, and open their own only if that stays busy.
+A worker reuses its last connection, so with few workers each has its own. If that connection is busy, the worker takes
+another, unless its own failed statement may still commit there. Each maintenance thread has a dedicated connection, so
+that no sink can delay it. A thread with few statements, such as the heartbeat, is a *guest* on another thread's
+connection, its *host*. A guest opens its dedicated connection only if the host stays busy.
 
-If the server has no room for a further connection, every thread borrows one that is open. So a process that could claim
-a message can also renew its lease. On the server, a borrowed connection keeps its own time limit.
+If the server refuses further connections, every thread borrows an open connection, so a process that could claim a
+message can also renew its lease. A borrowed connection keeps its own statement timeout on the server.
 
 `psycopg_pool` does not fit: it connects in threads of its own, which hides the cause of a failure from the worker, and
 bypasses `backends.py`.
@@ -31,9 +32,9 @@ from relay.runtime.log import log
 from relay.runtime.timers import Interval
 
 RESERVED: Final = 2
-"""The connections that only a sink without one may take, so that a sink whose statements hang leaves some to others."""
+"""The number of connections reserved for sinks that hold none, so that a hanging sink cannot starve the others."""
 BORROW_S: Final = 5.0
-"""The seconds after the server's refusal for which threads borrow, and ask for no further connection."""
+"""Seconds after the server refuses a connection during which threads borrow connections instead of opening more."""
 PATIENCE_S: Final = 0.1
 """The seconds for which a guest and its host wait for each other, before they take another connection."""
 LOG_INTERVAL_S: Final = 60.0
@@ -48,22 +49,25 @@ class _Request:
 
 
 class Pool:
-    """Up to `size` connections for sinks, and those that other users own. Users wait in the order of their arrival.
-    Thread-safe.
+    """Up to `size` shared connections for sinks, plus the dedicated connections of other threads. Users wait in the
+    order of their arrival.
 
     Args:
-        new: returns a further connection, unopened.
+        new: returns a new, unopened connection.
     """
 
     def __init__(self, new: Callable[[], Database], size: int) -> None:
         self.size = size
-        """It may be raised at any time."""
+        """The limit on shared connections. It may be raised at any time."""
         self._create_database = new
         self._lock = threading.Lock()
         self._shared: set[Database] = set()
         self._owned: set[Database] = set()
         self._idle: dict[Database, PooledDatabase | None] = {}
-        """The free connections, the least recently used first, each with its last user unless that has closed it."""
+        """Maps each free connection to its last user, or to None after that user's `close`.
+
+        The least recently used connection comes first.
+        """
         self._busy = 0
         """The number of connections that sinks are using."""
         self._busy_by_sink: Counter[str] = Counter()
@@ -109,7 +113,7 @@ class Pool:
                 request.granted.set()
 
     def note_refusal(self, error: DatabaseFull) -> bool:
-        """Note that the server had no room for a connection. Return whether there is one to borrow."""
+        """Record that the server is at its connection limit. Return whether an open connection can be borrowed."""
         with self._lock:
             self._refused_at = time.monotonic()
             can_borrow = self._must_borrow()
@@ -137,7 +141,8 @@ class Pool:
     def _take(self, user: PooledDatabase, *, waits_for_preferred: bool) -> Database | None:
         if user.own is None and self._busy >= self.size - (RESERVED if self._busy_by_sink[user.sink] else 0):
             return None
-        # On another connection, the user would overtake its own lost statement, such as a claim that it must release.
+        # On another connection, the user could overtake its own failed statement. For example, it could try to release
+        # a claim before that claim commits.
         database = (
             user.lost
             or self._host_of(user, waits_for_preferred=waits_for_preferred)
@@ -147,7 +152,8 @@ class Pool:
         if database not in self._idle and (waits_for_preferred or database is user.lost):
             return None
         if database not in self._idle or (not database.is_open and self._must_borrow()):
-            # Those with a short time limit come last. They suit no worker, and so remain for the heartbeat.
+            # Prefer the longest timeout. Connections with a short timeout suit no worker, and are left for the
+            # heartbeat.
             database = max(
                 (connection for connection in self._idle if connection.is_open),
                 key=lambda connection: connection.timeout,
@@ -194,9 +200,9 @@ class PooledDatabase(Database):
     """One thread's use of a pool. It has a connection only during a statement, a transaction or `pinned`.
 
     Args:
-        sink: the sink that it works for.
-        name: the `application_name` of the session meanwhile.
-        own: for a thread that works for no sink, the connection that others may only borrow.
+        sink: the name of the sink that the thread works for.
+        name: the session's `application_name` while this thread uses it.
+        own: the dedicated connection of a thread that works for no sink. Other threads may only borrow it.
     """
 
     def __init__(self, pool: Pool, sink: str, name: str, timeout: float, own: Database | None = None) -> None:
@@ -206,18 +212,18 @@ class PooledDatabase(Database):
         self.host: Database | None = None
         """For a guest, the connection that it prefers to its own."""
         self.last: Database | None = None
-        """The connection that it has, or had last."""
+        """The connection that this user holds, or held last."""
         self._has_failed = False
         self._pool = pool
         self._pinned: Database | None = None
         self._connect_counts: dict[Database, int] = {}
-        """The count `connections` of each connection, when this user last had it."""
+        """The value of `Database.connections` for each connection, as of this user's last use."""
         if own is not None:
             pool.add_owned(own)
 
     @property
     def lost(self) -> Database | None:
-        """Its last connection, if a statement of that one may still commit."""
+        """This user's last connection, if a failed statement may still commit there; otherwise None."""
         return self.last if self._has_failed and self.last is not None and self.last.has_lost_backend else None
 
     @contextmanager
@@ -251,7 +257,8 @@ class PooledDatabase(Database):
         self.last = database
         if database is self.own:
             database.set_timeout(self.timeout)
-        if database is not self.host:  # That would cost an idle relay two statements for each of a guest's.
+        # Renaming the host would cost an idle relay two extra statements for each statement of a guest.
+        if database is not self.host:
             database.rename(self._name)
         self._connect_counted(database).deadline_s = min(self.timeout, database.timeout)
 
@@ -281,7 +288,8 @@ class PooledDatabase(Database):
             return self._connect_counted(database)
 
     def set_timeout(self, seconds: float) -> None:
-        self.timeout = seconds  # Its own connection may be lent now, and follows at the next statement.
+        # The dedicated connection may be lent out now, so `_prepare` applies the timeout at the next statement.
+        self.timeout = seconds
 
     def close(self) -> None:
         if self._pinned is not None:

@@ -1,6 +1,6 @@
 """The probe that tells a pooler in transaction mode from one in session mode, or from a proxy.
 
-It imports no library: an application's own migrations use it too.
+This module imports no third-party library, because an application's own migrations use it too.
 """
 
 from __future__ import annotations

@@ -45,15 +45,15 @@ def scan(
 ) -> list[tuple[Any, ...]]:
     """Return the rows of a statement that only reads, in PostgreSQL's binary format.
 
-    It must not look up rows through an index one by one, because each lookup might become a scan.
+    The statement must not look up rows through an index one by one, because each lookup might become a scan.
 
     Args:
-        is_index_only: True if indexes of the outbox have all the columns that it needs.
+        is_index_only: True if indexes of the outbox have all the columns that the statement needs.
     """
     # The rollback restores the planner's settings.
     with conn.transaction(force_rollback=True):
         conn.execute(statement("database/scans/begin"), {"is_index_only": is_index_only})
-        # Not prepared: only a plan for these values leaves out the filters that are not given.
+        # The statement is not prepared, because only a custom plan can drop the unused filters.
         return conn.execute(sql, params, binary=True, prepare=False).fetchall()
 
 

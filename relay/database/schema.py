@@ -50,7 +50,7 @@ def check_version(database: Database) -> None:
 
     Raises:
         SchemaMismatch: it is missing, older, or newer and not compatible; one line says what to do.
-        ActionRequired: row security hides it from this role, or it may run somebody else's code.
+        ActionRequired: row security hides rows from this role, or the schema could run another role's code.
     """
     _refuse_hidden(database)
     pending_migrations = missing(database.query, only_reads=True)
@@ -92,7 +92,7 @@ def migrate(
     database_versions = applied_versions(database.query)
     release_versions = {migration.version for migration in migrations()}
     if database_versions > release_versions:
-        # This release's grants would take back what the newer one gave to PUBLIC.
+        # Renewing this release's grants would revoke privileges that the newer release granted to PUBLIC.
         return []
     applied: list[Migration] = []
     if release_versions - database_versions or _owns_schema(database.query):
@@ -134,7 +134,10 @@ def invalid_indexes(database: Database) -> list[str]:
 def _apply_pending(
     database: Database, on_notice: NoticeCallback, seconds_by_part: dict[str, float], *, beside_debezium: bool
 ) -> list[Migration]:
-    """Apply the missing migrations in one transaction. `part_s` gets the seconds of each part, also if that fails."""
+    """Apply the missing migrations in one transaction.
+
+    The duration of each part is stored in `seconds_by_part`, even if the part fails.
+    """
     with _migrating(database, on_notice) as conn:
 
         def query(sql: LiteralString) -> list[tuple[Any, ...]]:
@@ -143,8 +146,8 @@ def _apply_pending(
         if beside_debezium:
             conn.execute(statement("database/migrate/allow_debezium"))
         pending_migrations = missing(query)
-        # As bytes and without parameters: a part holds many statements, and "%" means itself.
-        # A new schema has no rows, and so is made whole or not at all.
+        # A new schema has no rows, so its indexes are built in the same transaction. Each part is sent as bytes without
+        # parameters, because it has several statements and may contain a literal "%".
         is_new = bool(pending_migrations) and pending_migrations[0].version == 1
         for name, text in (steps(pending_migrations) | (blocking_steps() if is_new else {})).items():
             started_at = time.monotonic()
@@ -152,7 +155,7 @@ def _apply_pending(
                 conn.execute(text.encode(), prepare=False)
             finally:
                 seconds_by_part[name] = time.monotonic() - started_at
-        # Somebody may have made the schema since the first look.
+        # Another role may have created the schema since the first check.
         refuse_foreign(query, only_reads=False)
         for text in renewals().values() if _owns_schema(query) else ():
             conn.execute(text.encode(), prepare=False)
@@ -219,7 +222,7 @@ def identity_attempts(database: Database, *, back: bool) -> Iterator[bool | None
     """Try to correct the replica identity of one table after the other, until none is wrong. With `back`, also reset
     the full identity of tables that no publication covers.
 
-    Yields True if it was set, False if the table is locked, and None if another session is setting it.
+    Yields True if the identity was set, False if the table is locked, and None if another session is setting it.
     """
     while rows := database.query(statement("maintenance/maintenance/set_identities"), {"back": back}):
         yield rows[0][0]

@@ -20,21 +20,21 @@ from psycopg.types.json import set_json_dumps
 from psycopg.types.string import StrDumper
 
 OPTIONS = (
-    # A role may have another default, and each statement of ours is written for this one.
+    # The relay's statements assume this isolation level, but a role may have another default.
     r"-c default_transaction_isolation=read\ committed",
-    # A plan that is made while the queue is empty is kept when it is full: it must not be one that reads all of it.
+    # A plan made for an empty queue is reused when the queue is full, so it must not read the whole table.
     "-c enable_seqscan=off",
     "-c enable_bitmapscan=off",
     # Nor may a plan sort the whole backlog, when an index has the first few rows in order.
     "-c enable_sort=off",
     "-c jit=off",
 )
-"""Startup options. A pooler takes none; there, no statement is prepared, and `begin` in `sql/database/database.sql`
-repeats the planner's settings.
+"""The startup options. A pooler accepts none, so behind a pooler no statement is prepared, and `begin` in
+`sql/database/database.sql` repeats the planner's settings.
 """
 
 PLANNED_ONCE = "-c plan_cache_mode=force_generic_plan"
-"""The option for sessions that repeat their statements: planning one for its values costs as much as running it."""
+"""The option for sessions that repeat their statements, because planning a statement costs as much as running it."""
 
 
 def conninfo(url: str, *, timeout: float, name: str, pooled: bool, brief: bool) -> str:
@@ -44,7 +44,7 @@ def conninfo(url: str, *, timeout: float, name: str, pooled: bool, brief: bool) 
     url_params = conninfo_to_dict(url)
     defaults: dict[str, Any] = {
         "application_name": name,
-        # Whatever the role or the database prefers: payloads leave as UTF-8.
+        # Payloads must be sent as UTF-8, regardless of the role's or the database's default.
         "client_encoding": "UTF8",
         "connect_timeout": max(2, round(min(timeout, 10))),
         "keepalives_idle": 10,
@@ -71,7 +71,8 @@ def _default_options(service: str | int | None) -> str:
 
 def replace_unencodable_characters(conn: psycopg.Connection[Any]) -> None:
     """Make this connection send `?` for characters that the database's encoding lacks, in text and JSON parameters."""
-    # psycopg keeps every dumper class for good, and makes four for each JSON function. So connections must share both.
+    # psycopg never frees a dumper class, and creates four for each JSON function. The classes and functions are
+    # therefore cached, or each connection would leak memory.
     codec = codec_of(conn)
     set_json_dumps(_json_function(codec), conn)
     if codec is not None:
@@ -83,7 +84,7 @@ def _encodable(codec: str | None, text: str) -> str:
 
 
 def _encodable_json(codec: str | None, value: Any) -> str:
-    # Not as "\\u20ac": a database in any other encoding than UTF-8 refuses that.
+    # Avoid Unicode escapes, because a database that is not in UTF-8 can reject them.
     return _encodable(codec, json.dumps(value, ensure_ascii=False))
 
 

@@ -81,7 +81,7 @@ def cutovers(database: Database, settings: Settings) -> Iterator[Finding]:
 
 
 def source_tables(database: Database, settings: Settings, earlier_findings: Sequence[Finding]) -> Iterator[Finding]:
-    """Yield a finding for each table that is late or has stopped, unless one of `known` has the cause."""
+    """Yield a finding for each table that is late or has stopped, unless an earlier finding has the cause."""
     for table in current_source_tables(database, settings, thorough=True):
         if (fault := table.fault(LATE_S)) and not (
             table.problem and any(table.problem in finding.what for finding in earlier_findings)

@@ -31,7 +31,8 @@ def examine(
         to_apply: returns the configuration as `relay apply` reads it.
         limits: the age at which something that blocks vacuum is reported.
         timeout: the time limit for each statement and each broker, in seconds.
-        only: the sinks whose brokers and jobs are checked; empty: all. Other relays have the code of the others.
+        only: the sinks whose brokers and jobs are checked; empty means all. The code of the other sinks may be
+            installed only on other hosts.
     """
     selected_sinks = [sink for sink in settings.sinks.values() if not only or sink.name in only]
     excluded_sinks = {*settings.sinks, *settings.broken}.difference(only) if only else set()

@@ -80,7 +80,7 @@ def _is_old(holder: Holder, horizon: Horizon, limits: Limits) -> bool:
 
 
 def _inherits_age(holder: Holder, horizon: Horizon) -> bool:
-    # While a transaction with an id is open, every snapshot is as old as that id. Only the cause is a finding.
+    # While a transaction with an id is open, every snapshot is as old as that id. Only that transaction is reported.
     return not holder.writes and any(
         other_holder.writes and other_holder.xid_age == holder.xid_age for other_holder in horizon.holders
     )

@@ -31,7 +31,7 @@ class HealthResult(NamedTuple):
 
 
 class _Server(ThreadingMixIn, WSGIServer):
-    """A server with one thread a request. It limits connections, so that clients cannot exhaust threads or
+    """A server with one thread per request. It limits connections, so that clients cannot exhaust threads or
     descriptors."""
 
     daemon_threads = True
@@ -47,7 +47,8 @@ class _Server(ThreadingMixIn, WSGIServer):
         try:
             return super().get_request()
         except OSError:
-            # Such as no descriptor left. The connection still waits: without a pause this thread would spin.
+            # This happens when descriptors run out. The connection stays pending, so without a pause this thread would
+            # spin.
             time.sleep(0.2)
             raise
 
@@ -83,7 +84,7 @@ class _ServerV6(_Server):
 
 
 def _hang_up(request: socket.socket) -> None:
-    with suppress(OSError):  # It may be gone already.
+    with suppress(OSError):  # The client may have disconnected already.
         request.shutdown(socket.SHUT_RDWR)
 
 
@@ -99,12 +100,12 @@ class HttpServer:
 
     Args:
         address: ``HOST:PORT``, ``[::1]:PORT`` for IPv6; an empty host is every IPv4 address, port 0 a free one.
-
-    Raises:
-        UsageError: the address is malformed or taken.
         live: the check behind `/livez` and `/healthz`. The status is 200 if its result is good, else 503.
         ready: the same for `/readyz`.
         origin: where the address is configured, for errors.
+
+    Raises:
+        UsageError: the address is malformed or taken.
     """
 
     def __init__(

@@ -18,7 +18,7 @@ class Load(BaseModel):
     tried: float = 0.0
     """The messages that were given to the sink."""
     failed: float = 0.0
-    """Those of them that failed, whether or not that used up an attempt."""
+    """The tried messages that failed, whether or not the failure used up an attempt."""
     sends: float = 0.0
     send_s: float = 0.0
     queries: float = 0.0
@@ -50,7 +50,8 @@ class StepTotals:
         if step == "send":
             self.add(sink, sends=1, send_s=seconds)
         elif step == "settle" and claim_began >= began:
-            self.add(sink, database_s=seconds - claim_s)  # Its round trip was already counted, as the next claim.
+            # This round trip also made the next claim, and was already counted for that claim.
+            self.add(sink, database_s=seconds - claim_s)
         else:
             self.add(sink, queries=1, database_s=seconds)
         if step == "claim":

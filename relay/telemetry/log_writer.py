@@ -16,7 +16,7 @@ from typing import Final
 WAIT_S: Final = 0.5
 """The longest time for which a caller waits for its line, in seconds."""
 BUFFER_BYTES: Final = 4 * 2**20
-"""The most bytes of lines that wait for a stalled log."""
+"""The maximum number of bytes to buffer while the log is stalled."""
 
 
 class LogWriter:
@@ -75,7 +75,7 @@ class LogWriter:
                     continue
                 dropped_lines, self._unreported, self._is_stalled = self._unreported, 0, False
             if dropped_lines:
-                # The report is a line too, for which this thread must be free.
+                # The callback writes a log line and waits for this thread, so it must run in another thread.
                 threading.Thread(target=self.on_dropped, args=(dropped_lines,), name="log report", daemon=True).start()
 
     def _write_all(self, line: bytes) -> bool:

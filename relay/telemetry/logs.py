@@ -21,7 +21,7 @@ from relay.telemetry.log_writer import STANDARD_ERROR
 from sinks.basics.events import RELAY_HANDLER, Events
 
 MOST_FAILURE_LINES: Final = 10
-"""The most lines for the failures of one settle. A broker's reasons may differ for each message."""
+"""The maximum number of log lines for one settle's failures. A broker may give each message a different reason."""
 
 
 def _on_one_line(_logger: object, _name: str, event: structlog.typing.EventDict) -> structlog.typing.EventDict:
@@ -76,7 +76,7 @@ def configure(settings: LogSettings, *, with_pid: bool = False) -> None:
         handler.setFormatter(structlog.stdlib.ProcessorFormatter(processor=renderer, foreign_pre_chain=pre_chain))
         return handler
 
-    # Not `getLogger`: `dictConfig` disables the loggers that `logging` knows, and takes their handlers.
+    # Bypass `getLogger`, because an application's `dictConfig` disables registered loggers and removes their handlers.
     relay_logger = Events.relay_logger = logging.Logger("relay", settings.level.upper())
     relay_logger.addHandler(new_handler(None))
     processors = [

@@ -87,7 +87,7 @@ class Metrics:
             sink,
         )
         self.observers: dict[str, SourceObserver] = {}
-        """By the name of each sink that has consumed a broker."""
+        """The observer of each sink that has consumed a broker, by sink name."""
         self._steps = {
             step: histogram(f"relay_{step}_seconds", f"Time that it took to {step} one batch.", buckets=STEP_BOUNDS_S)
             for step in ("claim", "send", "settle")
@@ -211,8 +211,7 @@ class Metrics:
         self.counters.add(sink, count_batch(began_us, ended_us, counts.get("retried", 0) + counts.get("dead", 0)))
 
     def expired(self, sink: str, messages: int) -> None:
-        """Add `messages` to the sink's counter of expired messages. For those that expired unclaimed; `settled` counts
-        the others."""
+        """Count messages that expired without being claimed. `settled` counts the claimed messages that expired."""
         self._messages.labels(sink, "expired").inc(messages)
 
     def delivered(self) -> int:

@@ -1,4 +1,4 @@
-"""What the fetchers of this process have learnt about their brokers' backlogs."""
+"""Collects the observations that this process's fetchers make about their brokers' backlogs."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class SourceObserver(Observer):
         self.lost = 0
         """The messages that were reported as lost since the start of the process."""
         self.sent_at: float | None = None
-        """When the message that came last was sent, in seconds since 1970. None if the source does not tell."""
+        """The send time of the last received message, in seconds since 1970. None if the source does not report it."""
 
     def note_loss(self, messages: int) -> None:
         self._counter.inc(messages)

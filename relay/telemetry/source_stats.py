@@ -15,7 +15,7 @@ from sinks.contract.sources import Measurement
 LOSS_SHOWN_S: Final = 3600.0
 """The seconds for which a loss that a consumer has reported needs attention."""
 RETENTION_LIMIT: Final = 0.5
-"""The part of a broker's retention from which a backlog needs attention, as for the alert `RelaySourceRetention`."""
+"""The fraction of a broker's retention above which a backlog needs attention, as in `RelaySourceRetention`."""
 
 
 class SourceStats(BaseModel):
@@ -30,9 +30,9 @@ class SourceStats(BaseModel):
     reason: str | None = None
     """Why the lag is unknown."""
     oldest_seconds: float | None = None
-    """The age of the oldest of those messages, or 0 without any. None if that is unknown."""
+    """The age of the oldest unacknowledged message; 0 without a lag, and None if unknown."""
     is_age_estimated: bool = False
-    """True if the broker does not tell that age."""
+    """True if the broker does not report message ages, so that `oldest_seconds` is an estimate."""
     lost: int = 0
     """The messages that the broker deleted before they ran: those that the group has yet to skip, and those that it has
     skipped within `LOSS_SHOWN_S`."""
@@ -54,7 +54,8 @@ class SourceStats(BaseModel):
         if retention_s := self.retention_seconds:
             age_s = self.oldest_seconds or 0.0
             if self.lag and self.is_age_estimated:
-                # An estimate begins again with each relay, and the length of a pause does not.
+                # The estimate restarts with each relay, so after a restart the length of the pause may be a better
+                # bound.
                 age_s = max(age_s, paused_seconds or 0.0)
             yield age_s / retention_s, f"{broker} deletes a message after {retention_s:,.0f} seconds"
         if retention_s := self.group_retention_seconds:
@@ -81,8 +82,8 @@ def from_reports(rows: Iterable[tuple[Any, ...]], previous_stats: Mapping[str, S
     """Return the stats by sink, without the losses of `add_losses`. Of several measurements, the first good one counts.
 
     Args:
-        rows: those of `delivery/consuming/reports`.
-        previous_stats: the stats that were stored last. A sink that no relay serves still has its backlog in the broker.
+        rows: the rows of `delivery/consuming/reports`.
+        previous_stats: the last stored stats. A sink that no relay serves still has a backlog in its broker.
     """
     unserved_stats = {
         name: SourceStats(source=stats.source, group=stats.group, reason="no relay serves the sink")
@@ -101,7 +102,7 @@ def from_reports(rows: Iterable[tuple[Any, ...]], previous_stats: Mapping[str, S
         received_s.setdefault(name, []).extend(() if seconds is None else (seconds,))
     for name, stats in reported_stats.items():
         if stats.is_age_estimated and stats.oldest_seconds:
-            # The measuring relay may hang while others go on.
+            # The measuring relay may hang while other relays keep consuming, so use the lowest estimate.
             stats.oldest_seconds = round(min([stats.oldest_seconds, *received_s[name]]), 3)
     return unserved_stats | reported_stats
 

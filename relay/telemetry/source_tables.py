@@ -23,7 +23,7 @@ _COUNT_FIELDS: Final = ("backlog", "oldest_seconds", "is_capped", "count_age_sec
 
 
 class Polling(BaseModel):
-    """What relays did between their last two counts of a table that has due rows."""
+    """The relays' polling activity between their last two counts of a table that has due rows."""
 
     rows_per_second: float = 0.0
     busy_fraction: float = 0.0
@@ -76,7 +76,7 @@ class SourceTable(BaseModel):
     backlog: int | None = None
     """The number of due rows that have yet to move, up to `MOST_COUNTED`. None if that is unknown."""
     oldest_seconds: float | None = None
-    """The seconds for which the oldest of them has been due, or 0. None if that is unknown."""
+    """The seconds for which the oldest row has been due; 0 without due rows, and None if unknown."""
     is_capped: bool = False
     """True if the count stopped at its limit, so that both numbers are minimums."""
     count_age_seconds: float | None = None
@@ -89,9 +89,9 @@ class SourceTable(BaseModel):
     abandoned: str | None = None
     """A description of the rows that a former poller has left unfinished, with the remedy."""
     abandoned_rows: int = 0
-    """Their number, which is part of `backlog`."""
+    """The number of abandoned rows, which `backlog` includes."""
     notice: str | None = None
-    """The next step for a table whose cut-over is configured, but was never started. It is no fault."""
+    """The next step for a table whose cut-over is configured, but was never started. This is not an error."""
 
     @classmethod
     def without_relay(cls, name: str, adoption: str, sink: str | None, is_paused: bool) -> Self:
@@ -147,11 +147,11 @@ class TotalBacklog(BaseModel):
     is_stale: bool
     oldest_row_seconds: float
     polling: Polling | None
-    """That of the table with the most due rows."""
+    """The polling activity of the table with the most due rows."""
 
     @classmethod
     def of(cls, sink: str, messages: int, tables: Sequence[SourceTable], *, is_only_sink: bool) -> Self | None:
-        """Return None if no adopted table can feed the sink."""
+        """Return the sink's total backlog, or None if no adopted table can feed the sink."""
         feeding_tables = [table for table in tables if table.adoption and (is_only_sink or table.sink in (sink, None))]
         # A cut-over with a share of 0 has no count, and no rows for the sink.
         if not (
@@ -214,7 +214,8 @@ def _table_from_reports(name: str, adoption: str, sink: str | None, is_paused: b
         return SourceTable.without_relay(name, adoption, sink, is_paused)
     for report in reports:
         report["count_age_seconds"] = round(report.get("count_age_seconds", 0) + report["report_age_seconds"], 3)
-    # One relay that works is enough. Those of earlier releases report no backlog, or not whether it is capped.
+    # One working relay is enough, so use the healthiest report. Relays of earlier releases may omit `backlog` or
+    # `is_capped`.
     best_report = min(
         reports, key=lambda report: (bool(report.get("waits")), "backlog" not in report, report["count_age_seconds"])
     )

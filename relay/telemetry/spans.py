@@ -1,6 +1,6 @@
 """One span for each batch, with a child for each step, exported by OTLP over HTTP.
 
-A batch holds messages of many traces, so it is the child of none. It links to each of them instead.
+A batch holds messages of many traces, so its span has no parent, and links to those traces instead.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from sinks.base import Message
 from sinks.runtime import trace_export
 
 MAX_LINKS: Final = 128
-"""The most links from a batch's span to the spans of its writers. This is OpenTelemetry's default limit."""
+"""The maximum number of links from a batch's span to its writers' spans. This is OpenTelemetry's default limit."""
 MAX_HEADER_LENGTH: Final = 200
 
 

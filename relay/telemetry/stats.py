@@ -101,11 +101,11 @@ class SinkStats(BaseModel):
     relays: int = 0
     """The number of relays that serve the sink."""
     working_relays: int | None = None
-    """The number of those whose circuit is closed; None if an earlier release took the snapshot."""
+    """The number of serving relays whose circuit is closed; None if an earlier release took the snapshot."""
     delivered: float = 0.0
-    """Messages delivered a second, by all relays over the last minute."""
+    """Messages delivered per second, by all relays over the last minute."""
     failed: float = 0.0
-    """Messages retried or made dead a second, by all relays over the last minute."""
+    """Messages retried or made dead per second, by all relays over the last minute."""
     latency_p50: float | None = None
     """The median seconds from a message's insert (or its `run_at`) to the broker's acknowledgement, over all relays in
     the last minute; None if nothing was delivered."""
@@ -266,7 +266,8 @@ def read_stats(database: Database) -> StoredStats | None:
     """Return the newest stored snapshot, even a stale one; None if there is none, or if this release cannot parse it.
     Raises as `Database.query` does."""
     for stored_at, age, worker, snapshot in database.query(statement("telemetry/stats/newest")):
-        # Not an error: the collector reads the old snapshot before it can replace it.
+        # Ignore an unparsable snapshot. The collector reads the old snapshot first, and could never replace it if that
+        # raised an error.
         with suppress(ValidationError):
             return StoredStats(stored_at, age, worker, Snapshot.model_validate_json(snapshot))
     return None

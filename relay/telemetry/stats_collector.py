@@ -64,7 +64,7 @@ MAX_SCHEDULED: Final = 10_000
 FEW_ROWS: Final = 100
 """`MAX_ROWS` for the second try, after the counts have timed out."""
 WAL_RETRY_S: Final = 600.0
-"""Seconds until a server that refused to tell its WAL position is asked again. Each refusal is an error in its log."""
+"""Seconds before the WAL position is read again after a refusal. Each refusal adds an error to the server's log."""
 SAMPLE_PAGES: Final = 2000
 MAX_TEXT_LENGTH: Final = 200
 RATE_PERIOD_S: Final = 60.0
@@ -85,7 +85,7 @@ _UNSUPPORTED_CODES: Final = ("55000", "0A000", "42501")
 
 
 class Present(NamedTuple):
-    """The optional things that the database has. The defaults are for the case that this cannot be read."""
+    """The optional features that have data in the database. If that query fails, all are assumed to be in use."""
 
     rewinds: bool = True
     cutovers: bool = True
@@ -99,7 +99,8 @@ class StatsCollector:
 
     Args:
         database: a connection of its own, with `TIMEOUT_S`. It needs the privileges of `relay_worker`.
-        shared: the connection to use while another relay is elected, so that only that one keeps `database` open.
+        shared: the connection to use while another relay is elected, so that only the elected relay keeps `database`
+            open.
         worker: the name of this process.
         exported: True if this process serves `/metrics`; such a process is preferred in the election.
         counters: returns this process's counters since its start, by sink.
@@ -154,7 +155,7 @@ class StatsCollector:
                 return
         started = time.monotonic()
         self.tick()
-        # At a fixed rate, so that every minute holds the same number of counter rows.
+        # Tick at a fixed rate, so that every minute has the same number of counter rows.
         while not wait(INTERVAL_S - (time.monotonic() - started) % INTERVAL_S):
             self.tick()
         with suppress(RelayError):
@@ -209,7 +210,7 @@ class StatsCollector:
         increases = {
             sink: counters.minus(self._stored_counters.get(sink, Counters())) for sink, counters in totals.items()
         }
-        # Even if the insert fails: counts that are stored late, or twice, would look like a burst.
+        # Advance the baseline even if the insert fails. Counts that are stored late or twice would look like a burst.
         self._stored_counters = totals
         if rows := [
             {"sink": sink, **increase.to_row()}
@@ -229,7 +230,7 @@ class StatsCollector:
         for sink in snapshot.sinks:
             if (bottleneck := sink.bottleneck) is None or not bottleneck.sizes:
                 continue
-            # The measurements of a relay that has just met a backlog take some seconds to arrive.
+            # When a backlog has just appeared, the relays' measurements take a few seconds to arrive.
             if bottleneck.cause == "unknown" and bottleneck.sizes[-1][0] - bottleneck.sizes[0][0] < UNEXPLAINED_S:
                 continue
             if self._behind_timers.setdefault((sink.name, bottleneck.cause), Interval(BEHIND_LOG_INTERVAL_S)).fire():
@@ -372,11 +373,12 @@ class SnapshotBuilder:
                 sink.uncounted.remove("oldest_due_seconds")
 
     def _count_up_to(self, max_rows: int) -> bool:
-        """Count each state of each sink up to `most` rows, and note where a count stopped. Return False, and change
+        """Count up to `max_rows` rows for each sink and state, and note the capped counts. Return False, and change
         nothing, if the counts failed."""
         limits = {state: min(max_rows, MAX_SCHEDULED) if state in _SCHEDULED else max_rows for state in _FIELD_BY_STATE}
         rows = self._rows("counts", states=list(limits), most=list(limits.values()))
-        # Few messages that wait for a key are split by a subtraction. Many must be searched key by key.
+        # The messages in state `keys` are normally `keyed` minus `keyed_held`. That subtraction is unreliable once
+        # `keyed` is capped, so they are then counted key by key.
         if rows and any(state == "keyed" and number == max_rows for _, state, number in rows):
             key_rows = self._rows("counts", states=["keys"], most=[max_rows])
             rows = key_rows and rows + key_rows
@@ -437,7 +439,7 @@ class SnapshotBuilder:
         inexact = {field for sink in sinks for field in sink.inexact}
         for field in (*_COUNT_FIELDS, "unavailable_destinations"):
             setattr(total, field, sum(getattr(sink, field) for sink in sinks))
-        # `Snapshot.unrouted` has only pending messages, so these would be in no number.
+        # `Snapshot.unrouted` counts only pending messages, so add the dead and expired messages without a route here.
         total.dead += unrouted.dead
         total.expired += unrouted.expired
         total.inexact = sorted(inexact | {"dead", "expired"}.intersection(unrouted.inexact))
@@ -502,7 +504,10 @@ class SnapshotBuilder:
         return server
 
     def _wal_position(self) -> int | None:
-        """Return the WAL position in bytes; None if this server does not offer it, which no operator can mend."""
+        """Return the WAL position in bytes, or None if the server does not provide it.
+
+        That is not reported as a problem, because an operator cannot fix it.
+        """
         try:
             position: int | None = self._database.query(statement("telemetry/stats/wal"))[0][0]
         except RelayError as error:

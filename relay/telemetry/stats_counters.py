@@ -67,7 +67,8 @@ class Counters(NamedTuple):
 
 
 def count_batch(began_us: list[int], acknowledged_us: int, failed: int) -> Counters:
-    """Return the `Counters` of one batch. Sorts `began_us` in place, to search once a bucket, not once a message.
+    """Return the `Counters` of one batch. `began_us` is sorted in place, so that each bucket needs only one binary
+    search.
 
     Args:
         began_us: the start of each delivered message's latency, in microseconds on the clock of `acknowledged_us`.

@@ -141,7 +141,7 @@ class Gauges(Collector):
     def collect(self) -> Iterator[Metric]:
         if (stats := self._current()) is None:
             return
-        # Long names are cut, so two may be the same; Prometheus takes each series once.
+        # Truncated names can collide, and Prometheus rejects duplicate series, so only the first value is kept.
         values: defaultdict[str, dict[tuple[str, ...], float]] = defaultdict(dict)
         for name, labels, value in (*_samples(stats), *self._destination_samples(stats)):
             if value is not None:

@@ -21,22 +21,22 @@ class Capacity(NamedTuple):
     """The calls that one instance of a sink takes at the same time. Each running call has one *slot*."""
 
     calls: int
-    """The most calls for all destinations together."""
+    """The maximum number of calls for all destinations together."""
     calls_each: int
-    """The most calls for one destination."""
+    """The maximum number of calls for one destination."""
     messages: int = 1
-    """The most messages in a call."""
+    """The maximum number of messages in a call."""
     call_bytes: int = sys.maxsize
-    """The most bytes of data in a call with several messages."""
+    """The maximum number of data bytes in a call with several messages."""
     reserved: int = 0
     """How many of the `calls` are kept for destinations that have no running call."""
     has_rivals: bool = False
-    """True if the sink has further destinations, which this one must not keep waiting."""
+    """True if the sink has other destinations that contend for its slots."""
     is_apart: bool = False
     """True if the destination's calls do not count towards `calls`."""
     keeps_order: bool = False
     """True if the destination needs its lanes in order although the sink is unordered. A call then takes several
-    messages of a lane, a failure does not stop the lane, and no message is parked as a surplus.
+    messages of a lane, a failure does not stop the lane, and no message is parked as overflow.
     """
     timeout_s: float = math.inf
     """The time limit of a call over the network. After a timeout, the destination gets fewer bytes at once."""
@@ -48,7 +48,7 @@ class Doubt:
 
     reason: str
     after: float = 0.0
-    """The least delay before the next try, in seconds."""
+    """The minimum delay before the next try, in seconds."""
     outage: Defer | None = None
     """The outcome if the destination is at fault; None if this failure never stops a destination."""
     may_count: bool = False
@@ -72,7 +72,7 @@ Result = Outcome | Doubt
 
 
 def count_failures(results: Sequence[Result]) -> int:
-    """Return how many of a sink's results are failures. A message that only waits, such as a snoozed job, is none."""
+    """Count the failures among a sink's results. A message that only waits, such as a snoozed job, has not failed."""
     return sum(
         result.counted if isinstance(result, Retry) else isinstance(result, Doubt | Defer | Reject)
         for result in results
@@ -82,16 +82,16 @@ def count_failures(results: Sequence[Result]) -> int:
 
 @dataclass(slots=True, eq=False)
 class Origin:
-    """One claim, or one fetch from a broker: the facts that all its messages share."""
+    """The metadata that all messages of one claim, or of one fetch from a broker, share."""
 
     claimed_us: int
     """The time of the fetch, in microseconds since 1970."""
     receipts: Receipts | None
     cancellation: Cancellation
     context: Context
-    """The context that has their trace span."""
+    """The context that holds the messages' trace span."""
     start_by: float
-    """The `time.monotonic()` after which none of them may start."""
+    """The `time.monotonic()` after which none of the messages may start."""
     max_attempts: int = field(default=sys.maxsize, kw_only=True)
     """The sink's limit of attempts."""
     own_max_attempts: Mapping[int, int] = field(default_factory=dict, kw_only=True)

@@ -1,7 +1,7 @@
-"""What a job declares for its messages, such as a queue or a priority. It needs only the standard library.
+"""The options that a job declares, such as a queue or a priority. This module needs only the standard library.
 
-The job's own `enqueue` writes these options. A plain insert or a schedule knows nothing of them. So a worker that gets
-a message without them does not run it, and has it written again with them. The header `MARK` limits that to once.
+A job's own `enqueue` writes these options, but a plain insert or a schedule does not. A worker that gets a message
+without them therefore rewrites the message instead of running it. The header `MARK` prevents a second rewrite.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ UNSEEN: Final = frozenset({"priority", "dedupe_key", "run_at", "delay", "expires
 """The options that a sink cannot see in a message."""
 OPTIONS: Final = UNSEEN | {"queue", "sink", "key", "headers", "on_duplicate", "max_wait"}
 AFTER_BROKER: Final = frozenset({"queue", "key", "headers"})
-"""The options that apply in a sink that consumes a broker. The others are about the way to the broker."""
+"""The options that apply in a sink that consumes a broker. The other options affect only delivery to the broker."""
 
 Declared = Mapping[str, Any]
 """Those of `OPTIONS` that a job sets, as JSON values. They have the names and the units of the writer's `NewRow`."""
@@ -26,9 +26,10 @@ Declared = Mapping[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Rewrite(Retry):
-    """The outcome of a message that has not run, and is to be written again with `options` where it has none.
+    """The outcome of a message that has not run, and must be rewritten with the `options` that it lacks.
 
-    Only the settle tells it from an uncounted `Retry`. A fetcher stores the message, and a worker then rewrites it.
+    Only the settle distinguishes this outcome from an uncounted `Retry`. If the message came from a broker, the fetcher
+    stores it in the outbox, and a worker then rewrites it.
     """
 
     reason: str = "not started: it lacks options that its job declares"
@@ -37,7 +38,7 @@ class Rewrite(Retry):
 
 
 def is_evident(declared: Declared, sinks: str | None, key: str | None, headers: Collection[str]) -> bool:
-    """Return whether a message shows by itself that it has what its job declares, so that it needs no `MARK`.
+    """Return whether a message's visible fields satisfy all declared options, so that it needs no `MARK`.
 
     Args:
         sinks: the message's sink, or several with commas between them.

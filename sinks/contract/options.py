@@ -15,7 +15,7 @@ from pydantic import BaseModel, ConfigDict
 from sinks.basics.start_folder import START_FOLDER
 
 MAX_AGE_S: Final = 30.0
-"""The age in seconds from which a connection gets no further request, so that a busy sink follows a change of DNS."""
+"""Seconds after which a connection is no longer reused, so that a busy sink notices DNS changes."""
 
 
 class SinkOptions(BaseModel):

@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 LONGEST_TRACEBACK: Final = 8000
-"""The most characters of a traceback that are stored."""
+"""The maximum number of characters that are stored of a traceback."""
 MISFIT: Final = "the payload does not fit the arguments"
-"""The beginning of the reason of a `Defer` that is no outage: the message waits for another version of its job."""
+"""The prefix of a `Defer`'s reason if the message waits for another version of its job. This is not an outage."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,9 +27,9 @@ class Traced:
     """The tracebacks that are stored with a failed attempt."""
 
     traceback: str | None = field(default=None, compare=False, repr=False, kw_only=True)
-    """Where the attempt has failed. Everybody who sees the message may read it, so it must not quote the payload."""
+    """The traceback of the failure. Anyone who can see the message can read it, so it must not quote the payload."""
     traceback_with_text: str | None = field(default=None, compare=False, repr=False, kw_only=True)
-    """The same with the texts of exceptions. Only those who may see payloads can read it."""
+    """The traceback including the exceptions' messages. Only roles that may read payloads can read it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,12 +38,12 @@ class Retry(Traced):
 
     reason: str
     after: float = 0.0
-    """The least delay before the next attempt, in seconds. The relay's own backoff may be longer."""
+    """The minimum delay before the next attempt, in seconds. The relay's own backoff may be longer."""
     counted: bool = True
     """False if no attempt is used up: the message was not sent, or the broker failed briefly while its destination
     works."""
     max_attempts: int | None = field(default=None, compare=False, repr=False)
-    """The limit of attempts in place of the sink's, for a message that has none of its own."""
+    """Overrides the sink's `max_attempts`, unless the message has its own limit."""
     has_own_backoff: bool = field(default=False, compare=False, repr=False, kw_only=True)
     """True if `after` is the whole delay, in place of the sink's backoff."""
 

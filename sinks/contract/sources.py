@@ -1,4 +1,4 @@
-"""An optional part of the contract: a broker from which a local sink can read what a sink has sent there.
+"""An optional part of the contract, which lets a local sink consume the messages in another sink's broker.
 
 `relay/delivery/consuming/` runs the messages. A `Source` only fetches, keeps and acknowledges them.
 """
@@ -20,13 +20,13 @@ from pydantic import AfterValidator, BeforeValidator, Field
 from sinks.base import BadOption, Message, SinkOptions
 
 JOB: Final = "relay.job"
-"""The header for facts that a handler needs and a broker's format lacks. `ForHandlers.for_handlers` writes it."""
+"""The header for metadata that a handler needs and the broker cannot carry. `ForHandlers` writes it."""
 
 UNREADABLE: Final = "relay.unreadable"
 """The kind of the dead message that stands for a record which cannot be read."""
 
 NO_HANDLER: Final = "no handler for this kind"
-"""The reason of the `Defer` for a kind without a handler. That is no outage, and the message waits in the outbox."""
+"""The `Defer` reason for a kind without a handler. That is not an outage, and the message waits in the outbox."""
 
 Names = Annotated[
     tuple[Annotated[str, Field(min_length=1)], ...],
@@ -63,7 +63,7 @@ class Consume(SinkOptions):
 
 @dataclass(frozen=True, slots=True)
 class Subscription:
-    """What one local sink reads."""
+    """The settings with which one local sink consumes a broker."""
 
     group: str
     destinations: tuple[str, ...]
@@ -75,7 +75,7 @@ class Subscription:
     foreign_kind: str | None = None
     """The kind of the records that none of our sinks wrote. Without one, they have a `problem`."""
     fetch_bytes: int = 4 * 2**20
-    """The size from which a fetch takes no further records."""
+    """A fetch takes no further records once it has this many bytes."""
 
     def destinations_or(self, template: str, sink: str, what: str) -> tuple[str, ...]:
         """Return `destinations`, or else the one name that the template of the broker's `sink` gives.
@@ -94,14 +94,14 @@ class BrokerLease:
 
     __slots__ = ("is_ending", "keys_since", "until")
     SHARE: Final = 0.9
-    """The fraction of the broker's time that a source relies on. The rest is for stopping the jobs of a lost lease."""
+    """The fraction of the broker's lease that a source relies on. The rest leaves time to stop a lost lease's jobs."""
 
     def __init__(self, until: float, keys_since: float = -math.inf) -> None:
         self.until = until
         """The `time.monotonic()` from which another consumer may have the records."""
         self.keys_since = keys_since
-        """The `time.monotonic()` by which other consumers have stored their failures that precede these records. An
-        earlier read of the keys that wait in the outbox may miss some.
+        """The `time.monotonic()` by which other consumers have stored any failed messages that precede these records.
+        If the outbox's waiting keys were read before this time, some keys may be missing.
         """
         self.is_ending = False
         """True once none of the records may start, because they are about to go to another consumer."""
@@ -133,9 +133,9 @@ class Record:
     may_be_passed_over: bool = False
     """True if `crashes` may also count consumers that only passed the record over, as they do not run its kind."""
     may_be_repeated: bool = False
-    """True if another consumer may have stored it in the outbox, and could not tell the broker."""
+    """True if another consumer may have stored the record in the outbox, but failed to acknowledge it."""
     is_foreign: bool = False
-    """True if it has a `problem` because none of our sinks wrote it. A consumer with `kinds` passes it over."""
+    """True if the record has a `problem` because no relay wrote it. A consumer with `kinds` skips the record."""
 
 
 class Measurement(NamedTuple):
@@ -144,7 +144,7 @@ class Measurement(NamedTuple):
     messages: int
     """About how many messages the group has not acknowledged."""
     oldest_seconds: float | None = None
-    """The age of the oldest of them, or 0 without any. None if the broker does not tell."""
+    """The age of the oldest unacknowledged message; 0 without a lag, and None if the broker does not report it."""
     lost: int = 0
     """The messages that the broker has deleted ahead of the group, and that no consumer has reported yet. A loss of
     unknown size counts as 1."""
@@ -187,7 +187,8 @@ class Source(ABC):
 
     @abstractmethod
     def fetch(self, most: int, wait_s: float) -> Sequence[Record]:
-        """Return about `most` records at most, those of a key in their order. If there is none, wait about `wait_s`.
+        """Return up to about `most` records, with each key's records in order. If none are available, wait about
+        `wait_s` seconds.
 
         It also joins the group, sends acknowledgements and renews leases. So it is called often, even for 0 records.
         Only the broker's answer renews a lease, which then counts from the time of the request.
@@ -213,7 +214,7 @@ class Source(ABC):
 
     @abstractmethod
     def close(self) -> None:
-        """Send the acknowledgements, give all other records back, and leave the group. It never raises. A later `fetch`
+        """Send the acknowledgements, release all other records, and leave the group. It never raises. A later `fetch`
         joins again.
         """
 
@@ -262,7 +263,7 @@ class ForHandlers:
 
     @classmethod
     def for_handlers(cls, message: Message, max_attempts: int | None) -> Message:
-        """Return the message with the header `JOB`, unless the broker's format carries all its facts anyway."""
+        """Return the message with the header `JOB`, unless the broker's format carries all its metadata anyway."""
         job: dict[str, Any] = {}
         if max_attempts is not None:
             job["max_attempts"] = max_attempts

@@ -14,7 +14,7 @@ MAX_RECORDS: Final = 200_000
 
 
 class Position(NamedTuple):
-    """A row's place in the order in which the relay would send."""
+    """A row's position in the order in which the relay would send."""
 
     group: tuple[int, ...]
     """Only rows of the same group can be compared, such as those of one snapshot."""
@@ -58,7 +58,7 @@ class Difference:
     setting: str | None = None
     """The line of the sink's section that removes the difference in all compared rows, if there is one."""
     is_accepted: bool = False
-    """True if the records count as equal in spite of it."""
+    """True if the records count as equal despite this difference."""
     ours: str | None = None
     theirs: str | None = None
     """This and `ours` are the example's values. Keys, headers and payloads are given only on request."""
@@ -107,4 +107,7 @@ class Overwriting(ABC):
 
     @abstractmethod
     def overwritten(self, destinations: Collection[str]) -> Iterator[str]:
-        """Yield those of the destinations that do so. Raises `SinkUnavailable` if the broker does not tell."""
+        """Yield the destinations that keep only each key's last message.
+
+        Raises `SinkUnavailable` if the broker does not provide that information.
+        """

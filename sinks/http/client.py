@@ -1,6 +1,7 @@
 """One worker's connections, and the event loop that runs their requests in a thread of its own.
 
-aiohttp and not a blocking client: only cancellation limits a whole request, however slowly a server sends its bytes.
+The client uses aiohttp, because only cancellation can limit the duration of a whole request. A blocking client's
+timeouts do not stop a server that sends its response slowly.
 """
 
 from __future__ import annotations
@@ -30,17 +31,22 @@ from sinks.runtime.executors import EventLoop
 
 LARGEST_BODY: Final = 64 * 1024
 BODY_WAIT_S: Final = 0.25
-"""A response's body is read only to use its connection again: up to `LARGEST_BODY` bytes, for so many seconds."""
+"""The time limit in seconds for reading a response's body, up to `LARGEST_BODY` bytes.
+
+The body is read only so that the connection can be reused.
+"""
 IDLE_S: Final = 1.5
-"""Seconds for which an idle connection is used again. Gunicorn closes one after 2, and a request that crosses the
-closing has an unknown outcome."""
+"""Seconds for which an idle connection may be reused.
+
+Gunicorn closes idle connections after 2 seconds, and a request that races with the close has an unknown outcome.
+"""
 DNS_CACHE_S: Final = 10
 """Seconds for which new connections use the addresses of the last look-up."""
 
 
 class HttpClient:
     """Sends requests without redirects, cookies, decompression or retries. Raises `SinkUnavailable` if the TLS files
-    cannot be loaded. `tls` is False if no URL needs them, and `hosts` is the most hosts that it may call."""
+    cannot be loaded. `tls` is False if no URL needs them, and `hosts` is the number of hosts that it may call."""
 
     def __init__(self, config: SinkConfig[HttpOptions], *, tls: bool, hosts: int = 1) -> None:
         self._options = options = config.options
@@ -51,7 +57,7 @@ class HttpClient:
         except BadOption as error:
             raise SinkUnavailable(str(error), unknown=False) from None
         self._event_loop = EventLoop(f"http {config.name}")
-        # A thread for each host, so that names that take long to fail delay no other. Threads start only when needed.
+        # Allow one thread per host, so that a slow DNS failure does not delay other hosts. Threads start on demand.
         self._event_loop.loop.set_default_executor(ThreadPoolExecutor(hosts + 1, f"dns {config.name}"))
         self._running: dict[Call, asyncio.Task[None]] = {}
         self._event_loop.call(partial(self._open_session, context))

@@ -1,4 +1,4 @@
-"""The checks of `relay doctor` for HTTP endpoints. They connect, but send no request: any might have an effect."""
+"""The checks of `relay doctor` for HTTP endpoints. They only connect, because a request might have side effects."""
 
 from __future__ import annotations
 

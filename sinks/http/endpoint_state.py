@@ -1,4 +1,4 @@
-"""What the workers of one process know about an endpoint. It outlives a sink object, which a new secret replaces."""
+"""The endpoint state that a process's workers share. It survives when a changed secret replaces the sink object."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from sinks.http.errors import Cause, Failure
 
 WARNING_INTERVAL_S: Final = 60.0
 DISABLED_S: Final = 3600.0
-"""Seconds for which a disabled endpoint gets no request. The limit lets one that answered 410 by mistake come back."""
+"""Seconds for which a disabled endpoint gets no requests. The limit lets an endpoint recover from a mistaken 410."""
 
 
 class EndpointState:
@@ -31,7 +31,7 @@ class EndpointState:
             self._pause = max(self._pause, (time.monotonic() + failure.after, reason))
 
     def paused(self) -> str | None:
-        """Return the reason why no request is allowed now; None if one is."""
+        """Return the reason why the endpoint is paused, or None if requests are allowed."""
         until, reason = self._pause
         return reason if time.monotonic() < until else None
 

@@ -33,13 +33,13 @@ class Cause(Enum):
     GONE = auto()
     """The endpoint wants no more requests."""
     ENDPOINT = auto()
-    """The endpoint takes no message now."""
+    """The endpoint is unavailable for all messages."""
     SUSPECT = auto()
-    """Probably the endpoint takes no message now, but a single message can have this effect too."""
+    """The endpoint is probably unavailable, but a single message can cause the same failure."""
     REFUSED = auto()
     """The receiver failed with this message. An outage of its database or a wrong signing secret looks the same."""
     LATER = auto()
-    """This message must wait, through no fault of its own, and others need not."""
+    """Only this message must wait, and the failure is not its fault."""
 
 
 class Failure(NamedTuple):
@@ -95,7 +95,8 @@ def failure_of_error(error: Exception, timeout: float) -> Failure:
         return Failure(Cause.SUSPECT, f"no response within {timeout:g} s", in_doubt=True)
     if isinstance(error, aiohttp.ClientResponseError | aiohttp.http.HttpProcessingError):
         return Failure(Cause.SUSPECT, "the response is not HTTP, or its headers are too large", in_doubt=True)
-    cause = error.__cause__ if isinstance(error.__cause__, ssl.SSLError) else error  # OpenSSL's number is no `errno`.
+    # Prefer the SSL error, because its wrapper stores OpenSSL's code as if it were an `errno`.
+    cause = error.__cause__ if isinstance(error.__cause__, ssl.SSLError) else error
     return Failure(Cause.SUSPECT, f"the connection broke: {describe(cause)}", in_doubt=True)
 
 

@@ -1,4 +1,4 @@
-"""A request's body, and a look at the bytes of its response before aiohttp parses them.
+"""Sends a request's body, and inspects the bytes of the response before aiohttp parses them.
 
 Receivers do two things for which aiohttp's session has no option. Some send more than their response declares, such as
 a 204 with a body. aiohttp takes those bytes for the next response, fails, and drops the status that it had read. Others
@@ -24,11 +24,11 @@ NO_REUSE_S: Final = 60.0
 """Seconds after a malformed response in which each request gets a new connection. Stray bytes that come late would
 spoil the response to the next request."""
 LARGEST_WRITE: Final = 2**20
-"""Bytes. A larger body is written in pieces. Otherwise it would be copied whole, and block the other requests."""
+"""The maximum bytes of one write. Writing a larger body at once would copy all of it, and block other requests."""
 LARGEST_UNREAD: Final = 64 * 1024
-"""Bytes. A connection is not used again if a larger request was refused, because the server may not have read it."""
+"""If a refused request has more bytes, its connection is not reused, because the server may not have read them."""
 LARGEST_HEAD: Final = 64 * 1024
-"""The most bytes of a response's status line and headers."""
+"""The maximum number of bytes in a response's status line and headers."""
 
 _HEAD: Final = re.compile(rb"HTTP/1\.[01] (\d{3})\b.*?\n\r?\n", re.DOTALL)
 _DECLARES_BODY: Final = re.compile(rb"(?i)\n(?:content-length:[ \t0]*[1-9]|transfer-encoding:)")
@@ -67,7 +67,8 @@ class Exchange(aiohttp.Payload):
     async def write(self, writer: AbstractStreamWriter) -> None:
         await writer.write(self._body[:LARGEST_WRITE])
         for start in range(LARGEST_WRITE, self.size, LARGEST_WRITE):
-            # The loop reads before it fires a timer. A write to a server that has closed would lose its response.
+            # Sleep so that the loop reads an early response first. If the server has closed the connection, another
+            # write would lose that response.
             await asyncio.sleep(0.001)
             await writer.write(self._body[start : start + LARGEST_WRITE])
         self._is_sent = True
@@ -120,12 +121,12 @@ class Tap(asyncio.Protocol):
 
 
 class Pool(aiohttp.TCPConnector):
-    """Connections for requests whose body is an `Exchange`. One that is old or unclean is closed between requests."""
+    """A connection pool for requests whose body is an `Exchange`. Old or unclean connections are not reused."""
 
     _no_reuse_until = 0.0
 
     def distrust(self) -> None:
-        """Use no connection again for `NO_REUSE_S`."""
+        """Stop reusing connections for `NO_REUSE_S` seconds."""
         self._no_reuse_until = time.monotonic() + NO_REUSE_S
 
     async def connect(self, req: aiohttp.ClientRequest, *args: Any, **kwargs: Any) -> Connection:

@@ -52,7 +52,7 @@ def _check_secrets(text: str) -> str:
 
 
 def _as_list(value: Any) -> Any:
-    # Checked here too, so that the error is about the key as it was written.
+    # Validate before wrapping, so that the error names the key without a list index.
     return [_check_secrets(value)] if isinstance(value, str) else value
 
 
@@ -137,7 +137,7 @@ class HttpOptions(RequestOptions):
     in_flight: Annotated[int, Field(ge=1, le=256)] = 16
     """The maximum number of concurrent requests from a worker to one endpoint."""
     slow_after: Annotated[Seconds, Field(gt=0)] = 1.0
-    """It has no effect, and is accepted for the configurations of earlier releases."""
+    """This setting has no effect. It is accepted so that configurations of earlier releases stay valid."""
     dead_statuses: tuple[Annotated[int, Field(ge=400, le=599)], ...] = (413, 414, 431)
     """The status codes that make a message dead at once. Add 422 if your receiver refuses a message with it."""
     gone: Literal["wait", "disable"] = "wait"
@@ -177,7 +177,7 @@ class HttpOptions(RequestOptions):
 
 
 def endpoints_of(config: SinkConfig[HttpOptions]) -> dict[str, Endpoint]:
-    """Return the sink's endpoints by name, with its common `headers`. The one of `url` has the sink's name.
+    """Return the sink's endpoints by name, with the common `headers`. A sole `url` is named after the sink.
 
     Raises `BadOption` or `BadClient` if keys contradict each other.
     """

@@ -23,7 +23,7 @@ from sinks.shared.envelopes.cloudevents import CONTENT_TYPE, TRACE, CloudEvents,
 from sinks.wire import check_not_apart, header_text, idempotency_key, rfc3339
 
 LARGEST_HEADERS: Final = 32 * 1024
-"""The most bytes of a request's headers. A server may drop the connection over more, which looks like an outage."""
+"""The maximum bytes of a request's headers. A server may disconnect if it gets more, which looks like an outage."""
 
 _PLAIN: Final = "".join(chr(code) for code in range(0x21, 0x7F) if chr(code) not in '"%')
 _IS_PLAIN: Final = re.compile(f"[{re.escape(_PLAIN)}]*").fullmatch
@@ -38,7 +38,7 @@ class Request(NamedTuple):
     """The `Idempotency-Key` and `webhook-id`."""
     url: URL
     headers: dict[str, str]
-    """By name in lower case."""
+    """The header values, by lower-case name."""
     body: bytes
 
 
@@ -75,7 +75,8 @@ class RequestMaker:
         headers["idempotency-key"] = f"{self._quote}{request_id}{self._quote}"
         headers["webhook-id"] = request_id
         if SHADOW in message.headers:
-            # Under a name without a dot: nginx drops the others, and the receiver would run the copy.
+            # This header name has no dot. nginx drops headers with dots, and the receiver would then run the shadow
+            # copy as a real job.
             headers["outbox-shadow"] = escaped(header_text(message.headers[SHADOW]))
         for name, template in self._templates.items():
             pieces = template.pieces(message, self._sink)

@@ -42,7 +42,6 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
     """The sink of `type = "http"`. It sends one POST for each message, with several in flight."""
 
     Options = HttpOptions
-    # A receiver accepts the old signing secret for a while, so no error would say that there is a new one.
 
     def __init__(self, config: SinkConfig[HttpOptions]) -> None:
         """Check the options, without connecting. Raises `ValueError` if they contradict each other."""
@@ -54,7 +53,10 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
             self._targets[name] = Target(name, maker, state_of(config.name, name, str(maker.url.origin)))
         self._client: HttpClient | None = None
         self._context: Context | None = None
-        """That of the latest call. It stands for a claim, and the TLS files are checked once for each."""
+        """The context of the latest call.
+
+        A new context means a new claim, and the TLS files are checked once per claim.
+        """
         self._lock = threading.RLock()
         if config.options.ca_file or config.options.cert_file:
             tls_context(config.options.ca_file, config.options.cert_file, config.options.key_file)
@@ -69,7 +71,7 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
         return Capacity(in_flight * targets, in_flight, has_rivals=targets > 1, timeout_s=self.config.send_timeout)
 
     def fingerprint(self) -> str:
-        # Without paths, which may be secrets.
+        # Paths are left out, because they may contain secrets.
         origins = " ".join(f"{name}={target.maker.url.origin}" for name, target in sorted(self._targets.items()))
         if self.sole_destination:
             return f"http {origins}"

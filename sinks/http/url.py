@@ -1,4 +1,4 @@
-"""An endpoint's URL: a fixed origin, and a template of the path and query in which a writer's text stays text."""
+"""An endpoint's URL: a fixed origin, and a template for the path and query that escapes a message's values."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from sinks.template import Template
 from sinks.wire import quoted
 
 LONGEST_TARGET: Final = 8000
-"""The most bytes of a path and query: what RFC 9110, section 4.1, asks every server to take."""
+"""The maximum bytes of a path and query. RFC 9110, section 4.1, recommends that every server accept this length."""
 
 _PARTS: Final = re.compile(r"(?i)(https?://[^/?#]+)((?:\{[^{}]*\}|[^?#])*)(\?(?:\{[^{}]*\}|[^#])*)?")
 _SYNTAX: Final = "/?:@!$&'()*+,;=%"
@@ -36,7 +36,7 @@ class UrlTemplate:
             """The scheme, host and port."""
             if not server.port or not re.fullmatch(r"[\w.:%-]+", server.raw_host or ""):
                 raise ValueError
-            (server.raw_host or "").encode("idna")  # as the resolver will
+            (server.raw_host or "").encode("idna")  # The resolver will encode the host in the same way.
         except ValueError:
             raise ValueError("a URL with a valid host and port") from None
         self.login = None if server.user is None and not server.password else (server.user or "", server.password or "")
@@ -59,7 +59,7 @@ class UrlTemplate:
         path = _join(pieces)
         # Escaping does not help here: servers and proxies decode "%2E" and "%2F" before they resolve a path.
         if ("", True) in pieces or _DOT_SEGMENT.search(unquote(path)):
-            # Only the values at fault: the rest of the path may be a secret.
+            # Quote only the invalid value, because the rest of the path may be a secret.
             invalid_values = [
                 text
                 for text, is_placeholder in pieces

@@ -58,6 +58,6 @@ def _explain(reason: str, options: Mapping[str, Any]) -> str:
 
 
 def bootstrap_addresses(options: Mapping[str, Any]) -> set[str]:
-    """Return them as librdkafka's log has them: without a protocol, and with a port."""
+    """Return the bootstrap servers as librdkafka logs them: without a protocol, and with a port."""
     addresses = (address.rpartition("/")[2] for address in re.split(r"[,\s]+", str(options.get("bootstrap.servers"))))
     return {address if re.search(r":\d+$", address) else f"{address}:9092" for address in addresses}

@@ -1,1 +1,1 @@
-"""What runs the calls of sinks in a relay process: the scheduler, the threads, and the export of their spans."""
+"""The runtime for sinks' calls in a relay process: the scheduler, the threads and the export of spans."""

@@ -1,4 +1,4 @@
-"""The places where calls run: a pool of threads, and an event loop.
+"""The executors that run calls: a thread pool and an event loop.
 
 All threads are daemons. The standard library's pool would delay the exit of the process until its work has ended.
 """
@@ -19,7 +19,7 @@ from typing import Any, ClassVar, TypeVar
 T = TypeVar("T")
 
 Work = Callable[[], Callable[[], None]]
-"""A function for a pool. It returns the function that reports its end."""
+"""A function to run in a pool. It returns a callback that reports the result."""
 _Task = tuple[Work, Callable[[BaseException], None]]
 
 
@@ -27,7 +27,7 @@ class VitalThread(threading.Thread):
     """A daemon thread that nothing would replace. If an exception ends it, `/livez` fails."""
 
     dead: ClassVar[set[str]] = set()
-    """The names of those that an exception has ended."""
+    """The names of the vital threads that an exception has ended."""
 
     def __init__(self, run: Callable[[], None], name: str) -> None:
         super().__init__(target=run, name=name, daemon=True)
@@ -43,8 +43,8 @@ class VitalThread(threading.Thread):
 class ThreadPool:
     """Runs each function at once, in an idle thread or a new one.
 
-    A thread counts as idle before it reports an end. So it gets the work that the report starts, without a change of
-    threads.
+    A thread becomes idle before it reports its result. If the report starts more work, the same thread runs that work,
+    which saves a thread switch.
 
     Args:
         on_exit: called in each thread before it ends.
@@ -58,7 +58,7 @@ class ThreadPool:
         self._retired: set[threading.Thread] = set()
 
     def run(self, work: Work, on_error: Callable[[BaseException], None]) -> None:
-        """If `work` raises, `on_error` reports its end. Raises `RuntimeError` if no thread can be started."""
+        """Run `work`, and pass any exception to `on_error`. Raises `RuntimeError` if no thread can be started."""
         try:
             inbox, _ = self._idle.pop()
         except IndexError:
@@ -71,7 +71,10 @@ class ThreadPool:
         self._retired.add(threading.current_thread())
 
     def close(self, wait_s: float = 0.0) -> None:
-        """End the idle threads, and wait so long for each. The others end after their work. The pool stays usable."""
+        """End the idle threads, and wait up to `wait_s` seconds for each.
+
+        Busy threads end after their work. The pool stays usable.
+        """
         self._generation += 1
         idle_threads = []
         while True:
@@ -135,7 +138,7 @@ class EventLoop:
         return self._thread.ident or 0
 
     def call(self, function: Callable[[], object]) -> None:
-        """Call a function that raises nothing in the loop's thread. Many calls in a row share one wake-up."""
+        """Call `function` in the loop's thread. It must not raise. Consecutive calls share one wake-up."""
         if threading.get_ident() == self._thread.ident:
             function()
             return
@@ -166,7 +169,7 @@ class EventLoop:
         while not (self._is_closing or self.loop.is_closed()):
             try:
                 self.loop.run_forever()
-            except BaseException as error:  # noqa: BLE001 - what one task has left running must not end all others
+            except BaseException as error:  # noqa: BLE001 - one task's exception must not end the other tasks
                 self._on_error(error)
         # Unlike `asyncio.run`, this does not wait for a DNS look-up that hangs.
         self.loop.close()

@@ -36,19 +36,19 @@ MAX_COUNT_INTERVAL_S: Final = 60.0
 SEARCH_TIME_FRACTION: Final = 0.0005
 """The largest fraction of a relay's time that searches for abandoned rows may take, while they find none."""
 MAX_TRACKED: Final = 100
-"""The number of rows from which a relay stops tracking further ones, in a table without times."""
+"""The maximum number of rows whose age a relay tracks by id, in a table without timestamps."""
 
 
 class Backlog(NamedTuple):
     rows: int
-    """The number of due rows of the share, among the first `MOST_COUNTED` that wait."""
+    """The number of due rows in the relays' share, among the first `MOST_COUNTED` waiting rows."""
     oldest_seconds: float | None
-    """The seconds for which the oldest has been due. It is 0 without a row, and None if the table has no times."""
+    """The seconds for which the oldest row has been due; 0 without rows, and None if the table has no timestamps."""
     is_capped: bool
     first_id: str | None
     last_id: str | None
     tracked_ids: list[str]
-    """Those of the tracked rows that are still due."""
+    """The ids of the tracked rows that are still due."""
 
 
 def count_backlog(
@@ -117,12 +117,12 @@ class BacklogWatch:
         self._mover = mover
         self._adoption = mover.adoption
         self._report: dict[str, Any] = {}
-        """Empty if the last count failed."""
+        """The result of the last count. It is empty if that count failed, or the share is 0."""
         self._counted_at, self._count_s = time.monotonic(), 0.0
         self._first_id: str | None = None
         self._moved, self._round_seconds = mover.moved, dict(mover.round_seconds)
         self._first_seen_at: dict[str | None, float] = {}
-        """By id, the monotonic time of the first count that had a row whose own time is unknown."""
+        """The monotonic time at which a count first saw each row that has no timestamp, by id."""
         self._abandoned: Abandoned | None = None
         self._search_timer = Interval(0.0)
 
@@ -135,7 +135,7 @@ class BacklogWatch:
             self._report = self._new_report(database, share) if share else {}
         except RelayError:  # If the table cannot be read, the mover logs the reason.
             self._report = {}
-        # The faster of two counts sets the pace, because any single one may be slow.
+        # Base the interval on the faster of the last two counts, so that one slow count does not delay the next.
         previous_s, self._count_s = self._count_s, time.monotonic() - started
         pause_s = period_s(min(previous_s, self._count_s), COUNT_TIME_FRACTION, shortest_s=COUNT_INTERVAL_S)
         self.timer.restart(min(pause_s, MAX_COUNT_INTERVAL_S if self._report.get("backlog") else math.inf))
@@ -152,7 +152,7 @@ class BacklogWatch:
             # The mover shares the adapter, and checks it every few seconds.
             is_checked=bool(self._report) and not self._mover.last_round.problem,
         )
-        # No statement reads the rows for which an expression fails, so they have no time either.
+        # All statements exclude the rows for which an expression fails, so the timestamps of those rows are unknown.
         unreadable_ids = [] if has_workers else adoption.adapter.waiting_left_out()
         # Abandoned rows count as due, so that they grow old and raise the alert for a late table.
         abandoned_count = self._abandoned.rows if self._abandoned else 0
@@ -207,10 +207,10 @@ class BacklogWatch:
 def current_source_tables(database: Database, settings: BaseSettings, *, thorough: bool = False) -> list[SourceTable]:
     """Return the source tables that the database knows, and those of this configuration.
 
-    The latter are counted now, if this role may read them. So the result does not depend on a running relay.
+    The configured tables are counted now if this role may read them, so the result does not need a running relay.
 
     Args:
-        thorough: also search large tables for abandoned rows. Otherwise, the relays' last search counts for those.
+        thorough: also search large tables for abandoned rows, instead of using the relays' last result.
     """
     tables = {(table.name, table.adoption): table for table in read_source_tables(database)}
     for adoption in _valid_adoptions(settings):
@@ -252,7 +252,7 @@ def _count_table(
     try:
         backlog = count_backlog(database, adoption, share)
     except RelayError:
-        # This role need not be one that may read the table, and a migration may have locked it.
+        # This role may lack the privilege to read the table, or a migration may have locked it.
         problems = table_checks.wrong_keys(database, adoption)
         if table.problem and not (exists or has_relays):
             problems = [f"the table does not exist; create it, or correct [adopt.{adoption.name}]"]
@@ -260,12 +260,12 @@ def _count_table(
     with suppress(RelayError):
         abandoned = search_abandoned(database, adoption, share, only_if_small=not thorough)
         table.abandoned_rows, table.abandoned = abandoned or (0, None)
-    # As for the outbox, it is no problem that no relay runs while nothing is due.
+    # As with the outbox, a missing relay is a problem only while rows are due.
     return _with_count(table, backlog, table.problem if backlog.rows or has_relays else None)
 
 
 def _with_count(table: SourceTable, backlog: Backlog, problem: str | None) -> SourceTable:
-    # Abandoned rows, and those of a table without times, have only the age for which a relay has seen them.
+    # Abandoned rows and rows without timestamps have no age in this count, so keep the age that a relay has observed.
     if backlog.oldest_seconds is not None:
         table.oldest_seconds = max(backlog.oldest_seconds, (table.oldest_seconds or 0.0) if table.abandoned else 0.0)
     table.backlog = backlog.rows + table.abandoned_rows

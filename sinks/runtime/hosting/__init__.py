@@ -1,1 +1,1 @@
-"""What a relay process and the application's code in it have to share: the main thread, signals, and the shutdown."""
+"""The resources that a relay shares with the application code in its process: main thread, signals and shutdown."""

@@ -18,12 +18,15 @@ from sinks.basics.events import RELAY_HANDLER
 T = TypeVar("T")
 
 APPLICATION_THRESHOLD: Final = 2000
-"""The garbage collector's threshold once an application is imported: Python 3.13's default. The relay's own is far
-higher, which suits its many small objects. An application's garbage may be few and large ones."""
+"""The garbage collector's threshold once an application is imported, which is Python 3.13's default.
+
+The relay's own threshold is far higher, which suits its many small objects. An application's garbage may consist of a
+few large objects, which must be collected sooner.
+"""
 
 
 class MainThread:
-    """Lends the main thread to the application. Outside `serving`, the application's code runs in the caller's."""
+    """Runs application code in the main thread. Outside `serving`, the code runs in the calling thread."""
 
     def __init__(self) -> None:
         self._wake: Callable[[], None] | None = None
@@ -66,7 +69,7 @@ class MainThread:
         """Run the calls that wait. Only the main thread may call this."""
         while self._pending:
             function, future = self._pending.popleft()
-            if not self.has_application:  # Only once, because the application may set its own.
+            if not self.has_application:  # Set the threshold only once, because the application may change it.
                 self.has_application = True
                 gc.set_threshold(APPLICATION_THRESHOLD)
             try:

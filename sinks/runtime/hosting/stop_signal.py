@@ -1,7 +1,7 @@
-"""The time at which this process was told to stop, and the failures of jobs that this explains.
+"""Records when this process received a stop signal, to recognize job failures that the signal caused.
 
-Heroku, a terminal and some supervisors signal every process at once. A job then loses its programs, and fails through
-no fault of its own.
+Heroku, terminals and some supervisors signal every process at once. That kills a job's subprocesses, and the job then
+fails through no fault of its own.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from subprocess import CalledProcessError
 from typing import Final
 
 AFTERMATH_S: Final = 10.0
-"""Seconds after the signal in which it explains a failure. A program may take a while to end."""
+"""Seconds after the signal during which failures are attributed to it. A subprocess may take a while to exit."""
 DELAY_S: Final = 0.5
 """Seconds by which this process may notice the signal later than a job notices the end of its program."""
 _CODES: Final = {code for number in (signal.SIGTERM, signal.SIGINT) for code in (-number, 128 + number)}

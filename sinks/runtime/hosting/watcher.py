@@ -20,11 +20,11 @@ log = Events("sinks.local")
 TICK_S: Final = 0.1
 """Seconds between two checks of each running job, and of each time limit."""
 KILL_DELAY_S: Final = 0.5
-"""The most seconds by which a job's end is put off, so that its queries can be cancelled."""
+"""The maximum number of seconds by which killing a job is delayed, so that its queries can be cancelled."""
 
 
 class Phase(IntEnum):
-    """How far the shutdown of the process has come."""
+    """The phase of the process's shutdown."""
 
     RUNNING = 0
     GRACE = 1
@@ -50,8 +50,8 @@ class Watched(ABC):
 
     @abstractmethod
     def stuck_place(self, after: float) -> tuple[str, int] | None:
-        """For a stuck job, return the name of what it blocks, such as its sink's threads or the event loop, and the
-        number of stuck jobs that this can bear. Return None for any other job.
+        """For a stuck job, return the resource that it blocks and the number of stuck jobs that this resource
+        tolerates. A resource is, for example, a sink's threads or the event loop. Return None if the job is not stuck.
 
         Args:
             after: the seconds for which an event loop may be blocked.
@@ -63,11 +63,11 @@ class Watcher:
 
     def __init__(self) -> None:
         self.runs: dict[Hashable, Watched] = {}
-        """Each job under an identity, which no two jobs may have at the same time. A job removes itself."""
+        """The running jobs, each under a unique key. A job removes its own entry."""
         self.at_exit: dict[Hashable, Callable[[], None]] = {}
         """Functions for the end of the process, each under its owner or its name."""
         self.longest_cleanup_s = 0.0
-        """The most seconds that any sink gives a job, or a function of `at_exit`, to clean up."""
+        """The longest cleanup time, in seconds, that any sink allows a job or an `at_exit` function."""
         self.previous_check = time.monotonic()
         """The `now` of the check before the current one."""
         self._deadlines: dict[Callable[[], None], float] = {}
@@ -104,12 +104,12 @@ class Watcher:
         self._check()
 
     def stuck_places(self, after: float) -> list[str]:
-        """Return the names of the places that have too many stuck jobs. See `Watched.stuck_place`."""
+        """Return the names of the resources that have too many stuck jobs. See `Watched.stuck_place`."""
         counts = Counter(filter(None, (run.stuck_place(after) for run in self._running_jobs())))
         return sorted(name for (name, limit), count in counts.items() if count > limit)
 
     def kill(self) -> None:
-        """Kill the processes of the remaining jobs, before their messages are given back."""
+        """Kill the processes of the remaining jobs, before their messages are released."""
         deadline = time.monotonic() + KILL_DELAY_S
         with self._guard():
             while sum(run.end_queries() for run in self._running_jobs()) and time.monotonic() < deadline:
@@ -133,7 +133,10 @@ class Watcher:
 
     @contextmanager
     def _guard(self) -> Iterator[None]:
-        """Keep the failure of one job's step, as for lack of a thread, from the others. The next check repeats it."""
+        """Log and suppress an error while stopping one job, so that the other jobs are still checked.
+
+        The next check repeats the failed step.
+        """
         try:
             yield
         except Exception as error:  # noqa: BLE001 - without the watcher, no job would time out
@@ -150,7 +153,7 @@ class Watcher:
                 with self._guard():
                     run.check(now, self._phase)
             for expire in [callback for callback, deadline in self._deadlines.copy().items() if deadline <= now]:
-                with suppress(RuntimeError):  # It gets a thread, because it may block.
+                with suppress(RuntimeError):  # The callback gets its own thread, because it may block.
                     threading.Thread(target=expire, name="time limit", daemon=True).start()
                     self._deadlines.pop(expire, None)
             self.previous_check = now

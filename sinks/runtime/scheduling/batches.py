@@ -1,4 +1,4 @@
-"""`Sink.send` for sinks that make single calls: a scheduler of its own works through the batch."""
+"""Implements `Sink.send` for sinks that make individual calls, by running each batch through its own scheduler."""
 
 from __future__ import annotations
 
@@ -29,10 +29,16 @@ class ScheduledSink(Sink[OptionsT_co], Concurrent):
         return type(self).send is ScheduledSink.send
 
     def send(self, batch: Batch) -> Sequence[Outcome]:
-        """Return when all calls have ended. Raise a call's exception, unless an outage would hide a final outcome."""
-        self._judge.recent_from = time.monotonic()  # By the contract, a batch that fails whole is an outage.
+        """Send the batch, and return the outcomes when all calls have ended.
+
+        A call's exception is raised again. An outage is returned as `Defer` instead if raising it would discard another
+        message's final or counted outcome.
+        """
+        # Ignore earlier successes, because the contract treats a batch that fails completely as an outage.
+        self._judge.recent_from = time.monotonic()
         cancellation, checks = batch.cancellation, count()
-        if self.capacity().messages > 1:  # Like a sink with whole batches, it always makes its first request.
+        # Make the first request even during a shutdown, as a sink that sends whole batches does.
+        if self.capacity().messages > 1:
             cancellation = Cancellation(batch.lost, lambda: next(checks) > 0 and batch.stopping())
         jobs = jobs_of(
             self, batch.messages, Origin(batch.claimed_us, batch.receipts, cancellation, copy_context(), math.inf)

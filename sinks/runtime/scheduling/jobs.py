@@ -1,5 +1,5 @@
-"""The scheduler's jobs, calls and feeds. A *lane* is a chain of jobs that must run in order. A job is *given back* if
-its feed's owner collects it without an outcome, usually because it has not started. That uses up no attempt.
+"""The scheduler's jobs, calls and feeds. A *lane* is a chain of jobs that must run in order. A job is *released* if its
+feed's owner collects it without an outcome, usually because it has not started. A release uses up no attempt.
 """
 
 from __future__ import annotations
@@ -13,11 +13,14 @@ from sinks.base import Message, Outcome, Reject, Sink
 from sinks.contract.concurrency import Call, Concurrent, Origin, Result, Uploading
 
 PREFETCH_S: Final = 0.25
-"""Jobs are fetched ahead: about as many may wait for a slot as were delivered in this many seconds."""
+"""The prefetch window in seconds. About as many jobs may wait for a slot as were delivered within this window."""
 GATHER_S: Final = 0.003
 """The seconds for which a delivery waits to be collected with others. Calls that began together often end together."""
 BACKLOG_GATHER_S: Final = 0.05
-"""The seconds of that wait while enough jobs are queued to keep the slots busy. A crash repeats these deliveries."""
+"""The longer wait that replaces `GATHER_S` while enough jobs are queued to keep the slots busy.
+
+Deliveries that have not been collected are repeated after a crash.
+"""
 RESERVATION_S: Final = 2.0
 """A feed's reservation of a slot ends this many seconds after its owner last asked for `room`."""
 CANCELLED: Final = Reject("cancelled by an operator")
@@ -39,9 +42,9 @@ class ScheduledJob:
         self.next: ScheduledJob | None = None
         """The next job of its lane."""
         self.outcome: Outcome | None = None
-        """The job's result; None if it was given back. A job whose owner sets this beforehand needs no call."""
+        """The job's result; None if it was released. A job whose owner sets this beforehand needs no call."""
         self.cause: Outcome | None = None
-        """If the job was given back because of a failure, such as an earlier job's, that failure."""
+        """The failure that caused the job's release, such as that of an earlier job in its lane; otherwise None."""
         self.call: ScheduledCall | None = None
 
     def lane(self) -> Iterator[ScheduledJob]:
@@ -73,7 +76,7 @@ class Feed:
     """
 
     on_due: Callable[[], None]
-    """Called from any thread when the owner should collect sooner than it knows."""
+    """Called from any thread when the owner should collect earlier than it had planned."""
     origins: set[Origin] = field(default_factory=set)
     waiting: int = 0
     """The number of its jobs that need only a slot."""
@@ -82,7 +85,7 @@ class Feed:
     low_water: int = 0
     """The value of `waiting` at which the owner should collect and fetch: half of what was last fetched or left."""
     wants_room: bool = False
-    """True if the owner found no room, and must be woken when the other feed's jobs free a slot."""
+    """True if the owner found no capacity, and must be woken when the other feed's jobs free a slot."""
     reserved_until: float = 0.0
     """The time until which the other feeds leave a slot free for this one."""
     ended: list[ScheduledJob] = field(default_factory=list)

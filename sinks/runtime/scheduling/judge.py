@@ -1,4 +1,4 @@
-"""Decides from a destination's recent calls whether a failure is the fault of its message or of the destination."""
+"""Classifies a failure as the message's fault or the destination's, based on the destination's recent calls."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from sinks.contract.concurrency import Doubt, Failed, Result
 RECENT_S: Final = 1.0
 """A destination counts as working if it accepted a call at most this many seconds before a failed call's start."""
 FAILURES_IN_A_ROW: Final = 5
-"""After this many failed calls in a row, a destination is at fault, however recently it has accepted one."""
+"""After this many consecutive failed calls, a destination is at fault, even if it accepted a call recently."""
 LONGEST_DELAY_S: Final = 300.0
-"""The most seconds before a retry that counts no attempt, unless the destination asks for more."""
+"""The maximum delay in seconds before an uncounted retry, unless the destination asks for a longer delay."""
 REMEMBERED: Final = 10_000
-"""The most failed messages, and the most destinations, that are remembered."""
+"""The maximum number of entries in each cache: failed messages, and destinations."""
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -34,7 +34,7 @@ class RecentCalls:
     failures: int = 0
     """The number of calls since the last accepted one that may have failed through the destination's fault."""
     byte_limit: float = math.inf
-    """The most bytes that the destination's running calls may have together. A single message may exceed it."""
+    """The limit on the total bytes of the destination's running calls. A single message may exceed it."""
 
 
 class _FailureTimes(NamedTuple):

@@ -42,11 +42,14 @@ from sinks.runtime.scheduling.jobs import (
 from sinks.runtime.scheduling.judge import RECENT_S, Judge, RecentCalls
 
 LOCK_POLL_S: Final = 0.0005
-"""Seconds between the tries of an ended call to get the scheduler's lock."""
+"""Seconds between attempts to get the scheduler's lock when a call ends."""
 
 
 class _DeliveryRate:
-    """Counts the deliveries of about the last `PREFETCH_S`. Long calls count less, so that few are fetched ahead."""
+    """An exponentially decaying count of the deliveries in roughly the last `PREFETCH_S` seconds.
+
+    The count determines how many jobs are prefetched. Long calls get less weight, so that few jobs wait behind them.
+    """
 
     __slots__ = ("_added_at", "_count")
 
@@ -78,15 +81,15 @@ class _Destination:
     that an outage costs only one round of calls.
     """
     is_halted: bool = False
-    """True if no call may start until `collect` has given back all waiting jobs, so that none overtakes another."""
+    """True if no call may start until `collect` has released all waiting jobs, so that none overtakes another."""
     cause: Defer | None = None
-    """The outcome that halted the destination; None if its jobs were overdue."""
+    """The outcome that halted the destination. None if it was halted because its jobs may no longer start."""
     origin: Origin | None = None
     """The origin of the jobs in the destination's latest call."""
     message_bytes: int = 0
     """The mean size of the messages in its latest call."""
     full_since: float = math.inf
-    """The `time.monotonic()` since which it has been short of slots; infinite if it is not."""
+    """The `time.monotonic()` since which the destination has been short of slots; infinite while it has enough."""
     delivery_rate: _DeliveryRate = field(default_factory=_DeliveryRate)
 
     @property
@@ -115,7 +118,8 @@ class Scheduler:
 
     Args:
         sink: returns that instance, which its owner may replace.
-        messages: the most jobs that run, or wait for a slot in one feed. As many again may wait behind them in lanes.
+        messages: the limit on the running jobs plus one feed's jobs that wait for a slot. The same limit applies
+            separately to a feed's jobs that wait behind another job of their lane.
         size: a limit on the bytes of the running calls, in a sink with several destinations. Beyond it, a destination
             gets a slot only if it has no running call.
     """
@@ -146,14 +150,14 @@ class Scheduler:
         self._feeds.append(feed := Feed(on_due))
         return feed
 
-    # For the owner of a feed.
+    # Methods for the owner of a feed.
 
     def room(self, feed: Feed, *, ahead_s: float = PREFETCH_S, slow: Collection[str] = (), top_up: bool = False) -> int:
         """Return how many jobs to fetch now: enough for the free slots, and enough to keep the slots busy for `ahead_s`
         seconds. The waiting jobs of `slow` destinations do not count, because they cannot fill other slots.
 
-        Jobs are fetched ahead only once half of those fetched ahead have started. With `top_up` they always are, which
-        is for a fetch that costs no round trip of its own. While all slots are in use, the feeds take turns.
+        To save round trips, the prefetch is refilled only when it is half empty. `top_up` always refills it, and is
+        meant for a fetch that needs no extra round trip. While all slots are in use, the feeds take turns.
         """
         capacity = self._sink().capacity()
         with self._lock:
@@ -192,7 +196,7 @@ class Scheduler:
         feed.reserved_until = time.monotonic() + RESERVATION_S
 
     def space(self, feed: Feed) -> int:
-        """Return the most jobs that may be added now, whether or not slots are free for them."""
+        """Return how many jobs may be added now, whether or not slots are free for them."""
         return max(0, self._max_jobs - self._running_jobs - feed.waiting)
 
     def add(self, feed: Feed, lanes: Sequence[ScheduledJob]) -> None:
@@ -220,8 +224,8 @@ class Scheduler:
             return max(0.0, due_at - time.monotonic())
 
     def collect(self, feed: Feed, *, early: bool = False) -> list[ScheduledJob]:
-        """Return the feed's jobs that have ended or are given back, those of a lane in their order. Delivered jobs are
-        kept for a moment, so that more share a settle, unless the caller wants them `early`.
+        """Return the feed's ended and released jobs, with each lane's jobs in order. Unless `early` is true, delivered
+        jobs are held back briefly, so that more of them share a settle.
         """
         with self._lock:
             now = time.monotonic()
@@ -263,14 +267,14 @@ class Scheduler:
         return ended_jobs
 
     def withdraw(self, feed: Feed) -> None:
-        """Keep the feed's waiting jobs from starting. `collect` gives them back."""
+        """Keep the feed's waiting jobs from starting. `collect` releases them."""
         with self._lock:
             for origin in feed.origins:
                 origin.start_by = -math.inf
 
     def transfer(self, job: ScheduledJob, call: ScheduledCall, feed: Feed, origin: Origin, message: Message) -> None:
         """Pass a started job to another feed, with a new `message` and `origin`. That feed collects the job, even if it
-        has ended already. The rest of its lane is given back.
+        has ended already. The rest of its lane is released.
         """
         with self._lock:
             self._release_followers(job, None)
@@ -293,17 +297,21 @@ class Scheduler:
             return {call: self._calls[call][0] for call in calls if not call.ended}
 
     def stuck_jobs(self, feed: Feed) -> list[ScheduledJob]:
-        """Return the feed's stuck jobs, whose calls have released their slots. Nothing may wait for them."""
+        """Return the feed's stuck jobs.
+
+        Their calls have released their slots and may never end, so do not wait for them.
+        """
         if not self._stuck_calls:
             return []
         with self._lock:
             return [job for call in self._stuck_calls for job in self._calls[call] if job.feed is feed]
 
     def slow_destinations(self, full_s: float, extra_names: Collection[str]) -> dict[str, int]:
-        """Return how many more jobs each slow destination has room for, and each of `also`.
+        """Return the remaining capacity, in jobs, of each slow destination and each destination in `extra_names`.
 
-        A destination is slow if it has been short of slots for `full_s`, and the sink delivers fewer than `messages`
-        jobs a second. A faster sink works off the surplus about as quickly as the worker could park it.
+        A destination is slow if it has been short of slots for `full_s` seconds, and the sink delivers fewer than
+        `_max_jobs` jobs per second. A faster sink has no slow destinations, because it delivers the overflow about as
+        quickly as the worker could park it.
         """
         with self._lock:
             now = time.monotonic()
@@ -318,14 +326,14 @@ class Scheduler:
                 if destination.name is not None
             }
 
-    # For an operator, from any thread.
+    # Methods for an operator's cancel. Any thread may call them.
 
     @property
     def can_cancel(self) -> bool:
         return type(self._sink()).stop is not Concurrent.stop
 
     def cancel(self, call: ScheduledCall) -> None:
-        """Stop a call. Unless it succeeds all the same, its jobs are given back with the cause `CANCELLED`."""
+        """Stop a call. Unless it succeeds anyway, its jobs are released with the cause `CANCELLED`."""
         call.is_cancelled = True
         self._sink().stop(call)
 
@@ -358,7 +366,7 @@ class Scheduler:
         if calls:
             self._start(calls)
 
-    # The way of a job: it waits, starts, and ends.
+    # The lifecycle of a job: waiting, starting and ending.
 
     def _admit_followers(self, job: ScheduledJob) -> None:
         feed = job.feed
@@ -444,7 +452,7 @@ class Scheduler:
         self._wake_and_start(due_feeds, [])
 
     def _fill_call(self, jobs: list[ScheduledJob], destination: _Destination, size: int) -> int:
-        """Add further jobs to the first of a call, as far as they fit. Return the bytes of all."""
+        """Append jobs to `jobs` until the call is full. Return the call's total bytes."""
         capacity = destination.capacity
         max_bytes = min(capacity.call_bytes, destination.recent.byte_limit - destination.running_bytes)
         while len(jobs) < capacity.messages:
@@ -555,11 +563,12 @@ class Scheduler:
 
     def _halt(self, destination: _Destination, cause: Defer | None) -> None:
         destination.is_halted, destination.cause = True, cause
-        for feed in self._feeds:  # Wake both owners, because one of them may be busy.
+        # Any feed's `collect` ends the halt. Wake all owners, because one of them may be busy.
+        for feed in self._feeds:
             feed.collect_at = 0.0
 
     def _pop_follower(self, job: ScheduledJob, *, lane_continues: bool) -> ScheduledJob | None:
-        """Take the next job off a job's lane, or give back the rest of the lane unless it `lane_continues`."""
+        """Detach and return the next job of the lane. If the lane does not continue, release its remaining jobs."""
         if not lane_continues:
             self._release_followers(job, AFTER_FAILURE)
         next_job, job.next = job.next, None
@@ -647,8 +656,9 @@ class Scheduler:
 def _acquire_without_convoy(lock: threading.Lock) -> None:
     """Poll for a lock, except on an event loop, which must not sleep.
 
-    A thread that blocks in `acquire` gets the lock before it has the GIL, so the running thread blocks at its next end.
-    Once that has begun, most quick calls cost a change of threads.
+    A thread that blocks in `acquire` receives the lock while it still waits for the GIL. The thread that has the GIL
+    then blocks on the lock when its own call ends, and so on. In such a lock convoy, almost every quick call costs a
+    thread switch.
     """
     try:
         asyncio.get_running_loop()

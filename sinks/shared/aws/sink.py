@@ -23,7 +23,7 @@ from sinks.shared.aws.options import LARGEST, AwsOptions, check_options
 from sinks.template import Template
 
 MAX_ENTRIES: Final = 10
-"""The most entries in one request, from botocore's service model."""
+"""The maximum number of entries in one request, according to botocore's service model."""
 DEDUPLICATION_S: Final = 300.0
 """Seconds for which a FIFO queue or topic remembers a `MessageDeduplicationId`."""
 
@@ -32,7 +32,7 @@ ClientT = TypeVar("ClientT", bound=AwsClient)
 
 
 def deduplication_of(name: Template) -> float | None:
-    """Return the `Sink.deduplication_s` of a queue's or topic's name. A field at its end may make it a FIFO one."""
+    """Return the `Sink.deduplication_s` for a queue or topic name. A final placeholder may expand to `.fifo`."""
     return DEDUPLICATION_S if name.text.endswith((".fifo", "}")) else None
 
 
@@ -42,7 +42,6 @@ class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, Client
     """
 
     shadows = True
-    # Refused credentials defer the messages, so the relay does not open the sink again.
 
     def __init__(
         self, config: SinkConfig[AwsOptionsT], maker: EntryMaker, connect: Callable[[SinkConfig[AwsOptionsT]], ClientT]
@@ -61,7 +60,7 @@ class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, Client
 
     @property
     def takes_calls(self) -> bool:
-        # A sole FIFO destination would leave a second claim nothing to do but wait for the first.
+        # If the only destination is FIFO, a second claim could only wait for the first, so whole batches are sent.
         return super().takes_calls and not self._keeps_order(self.sole_destination)
 
     def capacity(self, destination: str | None = None) -> Capacity:
@@ -98,7 +97,7 @@ class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, Client
         return self._maker.body_of(message)
 
     def with_reference(self, message: Message, reference: Reference) -> Message:
-        # It keeps its data: the entry states the stored body's size and encoding.
+        # The message keeps its data, because the entry must state the stored body's size and encoding.
         return message._replace(headers={**message.headers, REFERENCE: reference})
 
     def open(self) -> None:
@@ -120,11 +119,11 @@ class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, Client
             self._discard(sender.client)  # A fresh session reads fresh credentials.
         elif sender.client is not self._client:
             sender.client.close()
-        return partial(call.end, results)  # It has no effect if `_abandon` has ended the call.
+        return partial(call.end, results)  # Ending the call has no effect if `_abandon` has already ended it.
 
     def _abandon(self, sender: CallSender) -> None:
         results = sender.abandon()
-        self._discard(sender.client)  # Its connections may hang, and so may the lock of its credentials.
+        self._discard(sender.client)  # The client's connections may hang, and so may its credentials lock.
         sender.call.end(results)
 
     def _keeps_order(self, destination: str | None) -> bool:
