@@ -26,7 +26,7 @@ from benchmarks.brokers import toml
 from benchmarks.relays import run_relay
 from benchmarks.report import Report, arguments
 from benchmarks.stage import Stage, stage
-from relay.claims.outages.parking import LONGEST_PROBE_PAUSE_S
+from relay.claims.outages.parking import MAX_PROBE_PAUSE_S
 from tests.servers.base import wait_until
 from tests.servers.kafka import QUIET, KafkaCluster, new_cluster
 
@@ -165,7 +165,7 @@ def measure(report: Report, kafka: KafkaCluster, turns: Turns, folder: Path, sec
     for topic, what in DENIED.items():
         # A wait is at least half of the longest one; the first ones are shorter, and a producer may ask once more.
         # A probe is two sends.
-        most = 2 * round(10 + waited / (LONGEST_PROBE_PAUSE_S / 2))
+        most = 2 * round(10 + waited / (MAX_PROBE_PAUSE_S / 2))
         report.add(f"questions for the topic that {what}", asked[topic], "", versus=versus, at_most=most)
     writes(report, before, written(turns), versus)
     latency(report, turns)

@@ -18,7 +18,7 @@ from benchmarks.peers.destinations import KEY, PAYLOAD, RedisKey, check
 from benchmarks.peers.meters import tree
 from benchmarks.report import Report, arguments
 from benchmarks.stage import cpu_of
-from relay.process.sleep import LONGEST_SILENCE_S
+from relay.process.sleep import KEEPALIVE_S
 from tests.servers.base import wait_until
 from tests.servers.packages import run_quietly
 
@@ -110,7 +110,7 @@ def measure(contestant: Contestant, seconds: int) -> tuple[Cost, Cost, float]:
     write(contestant, WARM_UP_S)
     # A session reports its transactions only if it has read a table. A worker's first ping reads the catalog, and later
     # ones do not. Counting it in the idle period alone would make a message look cheaper than it is.
-    time.sleep(LONGEST_SILENCE_S + SETTLE_S)
+    time.sleep(KEEPALIVE_S + SETTLE_S)
     first = used(contestant, 0)
     time.sleep(seconds)
     second = used(contestant, 0)

@@ -53,7 +53,7 @@ CASES = (
     Case("the start hint", patch("relay.claims.start_hint.FULL_SCAN_SHARE", 1.0), open_writer=True),
     Case(
         "the hints of groups",
-        patch("relay.claims.priority.groups.MOST_HINTS", 0),
+        patch("relay.claims.priority.groups.MAX_HINTS", 0),
         priority="high",
         low_backlog=MESSAGES,
     ),
@@ -71,7 +71,9 @@ def main() -> None:
         for case in CASES:
             for state, switch in (("with", nullcontext()), ("without", case.off)):
                 # The timers are set so that the result does not depend on the machine's speed.
-                timers = patch.multiple("relay.claims.watermarks", ADVANCE_INTERVAL_S=0, SCAN_INTERVAL_S=0, SHARE=1e9)
+                timers = patch.multiple(
+                    "relay.claims.watermarks", ADVANCE_INTERVAL_S=0, SCAN_INTERVAL_S=0, MAX_TIME_SHARE=1e9
+                )
                 share = 1.0 if case.all_scans_full else 1e-9
                 with timers, patch.multiple("relay.claims.start_hint", FULL_SCAN_SHARE=share), switch:
                     report.add(f"{case.name}: {state}", buffers(here, case), "buffers/delivery")

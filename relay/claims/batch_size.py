@@ -30,8 +30,8 @@ class BatchSizer:
     """
 
     def __init__(self, messages: int, size: int) -> None:
-        self._messages = messages
-        self._size = size
+        self._max_messages = messages
+        self._max_bytes = size
         self._limit_by_bytes = messages
         """The most messages that the byte limit is expected to allow."""
         self._limit_after_failure: int | None = None
@@ -59,11 +59,13 @@ class BatchSizer:
         """
         if self._limit_after_failure is not None:
             self._limit_after_failure = (
-                2 * self._limit_after_failure if messages and 2 * self._limit_after_failure < self._messages else None
+                2 * self._limit_after_failure
+                if messages and 2 * self._limit_after_failure < self._max_messages
+                else None
             )
         if messages:
-            by_bytes = size * 2 > self._size
-            self._limit_by_bytes = min(self._messages, 2 * messages) if by_bytes else self._messages
+            is_limited_by_bytes = size * 2 > self._max_bytes
+            self._limit_by_bytes = min(self._max_messages, 2 * messages) if is_limited_by_bytes else self._max_messages
 
     def failed(self) -> None:
         """Lower `limit` to 1 and set `without_data`, because a message may have made the last claim fail."""
@@ -82,31 +84,31 @@ class SendTimer:
     """
 
     def __init__(self, messages: int, stopping: Callable[[], bool]) -> None:
-        self.limit = self._messages = messages
+        self.limit = self._max_messages = messages
         """The most messages of the next claim."""
         self._stopping = stopping
         self._target_s = SEND_S
         """`SEND_S`, or more if the broker takes that long for any batch."""
-        self._shrunk_at_s: float | None = None
+        self._slow_send_s: float | None = None
         """The seconds of the last send, if that lowered the limit."""
         self._message_s: float | None = None
         """The seconds for each message of the send that lowered the limit; None if no slow send has lowered it."""
-        self._started = 0.0
+        self._started_at = 0.0
         self._cut_at: float | None = None
         """The time from which `must_stop` is true. It counts from the sink's first check, so one message can start."""
         self._is_cut = False
-        self._steady = 0
+        self._steady_sends_left = 0
         """The sends that are left of `STEADY_SENDS`."""
 
     def start(self) -> None:
         """Note the start of a send."""
-        self._started, self._cut_at, self._is_cut = time.monotonic(), None, False
+        self._started_at, self._cut_at, self._is_cut = time.monotonic(), None, False
 
     def must_stop(self) -> bool:
         """Return whether the sink must start no further message of this send."""
         if self._stopping():
             return True
-        self._cut_at = self._cut_at or time.monotonic() + (2 * SEND_S if self._steady else SEND_S)
+        self._cut_at = self._cut_at or time.monotonic() + (2 * SEND_S if self._steady_sends_left else SEND_S)
         self._is_cut = time.monotonic() > self._cut_at
         return self._is_cut
 
@@ -117,33 +119,36 @@ class SendTimer:
             has_backlog: False if the batch had all waiting messages. Smaller batches would then only make some wait.
         """
         if self._is_cut:
-            marked = [UNSENT if isinstance(one, Defer) and one.destination is None else one for one in outcomes]
-            if 0 < (started := len(marked) - marked.count(UNSENT)) < len(marked):
-                self.limit, self._steady = started, STEADY_SENDS
-                return marked
-        seconds = time.monotonic() - self._started
-        shrunk_at_s, self._shrunk_at_s = self._shrunk_at_s, None
+            marked_outcomes = [
+                UNSENT if isinstance(outcome, Defer) and outcome.destination is None else outcome
+                for outcome in outcomes
+            ]
+            if 0 < (started_count := len(marked_outcomes) - marked_outcomes.count(UNSENT)) < len(marked_outcomes):
+                self.limit, self._steady_sends_left = started_count, STEADY_SENDS
+                return marked_outcomes
+        seconds = time.monotonic() - self._started_at
+        slow_send_s, self._slow_send_s = self._slow_send_s, None
         message_s = seconds / max(1, len(outcomes))
         if self._message_s is not None and not self._message_s / 2 < message_s < 2 * self._message_s:
             # The size was not the cause. One slow destination, for example, delays every batch that it is in.
-            self.limit, self._message_s, self._target_s = self._messages, None, 2 * seconds
+            self.limit, self._message_s, self._target_s = self._max_messages, None, 2 * seconds
         elif has_backlog and self._cut_at is None and seconds > self._target_s:
-            if shrunk_at_s is None or seconds < 0.75 * shrunk_at_s:
+            if slow_send_s is None or seconds < 0.75 * slow_send_s:
                 self.limit = max(1, int(self._target_s / message_s / 2))
-                self._shrunk_at_s, self._message_s = seconds, message_s
+                self._slow_send_s, self._message_s = seconds, message_s
                 return outcomes
             self._target_s = 2 * seconds
         self._target_s = max(SEND_S, min(self._target_s, 2 * seconds))
-        self._steady = max(0, self._steady - 1)
+        self._steady_sends_left = max(0, self._steady_sends_left - 1)
         # Only a larger batch shows whether a sink with long sends can work on more messages at once.
-        may_grow = seconds < 0.75 * self._target_s or (self._cut_at is not None and not self._steady)
+        may_grow = seconds < 0.75 * self._target_s or (self._cut_at is not None and not self._steady_sends_left)
         if may_grow and 2 * len(outcomes) > self.limit:
             self.grow()
         return outcomes
 
     def grow(self) -> None:
         """Double `limit`, up to the full size."""
-        self.limit = min(self._messages, 2 * self.limit)
+        self.limit = min(self._max_messages, 2 * self.limit)
 
     def timed_out(self, messages: int) -> None:
         """Lower `limit` after a send of so many messages has timed out. It grows again with quick sends."""

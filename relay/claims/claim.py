@@ -24,7 +24,7 @@ REFUSED = "relay.refused"
 a worker claims it, so it keeps its place in the order of its key. A requeue removes the header.
 """
 
-SURPLUS_MARK = " (surplus: "
+OVERFLOW_MARK = " (surplus: "
 """Marks a name under which the messages of a slow destination are parked.
 
 The *surplus* of a slow destination is the messages that it has no room for. Those with a priority or a group are parked
@@ -35,7 +35,7 @@ EXHAUSTED = "its last attempt was not finished: the relay that held it was gone 
 
 EXPIRED = "expired: its expires_at had passed before it was delivered"
 
-EARLIEST, LATEST = -63_082_281_600_000_000, 252_455_616_000_000_000
+MIN_TIMESTAMP_US, MAX_TIMESTAMP_US = -63_082_281_600_000_000, 252_455_616_000_000_000
 """The start of the year 1 and the end of 9999, in PostgreSQL's microseconds since 2000."""
 
 
@@ -92,9 +92,9 @@ class Row(NamedTuple):
         return len(self.payload or b"") + len(self.body or b"") + headers + key
 
     @property
-    def may_pass(self) -> bool:
+    def bypasses_outage(self) -> bool:
         """True if the message is sent even to an unavailable destination: it is a probe, or a stuck key's retry."""
-        return self.send_limit is not None if self.destination is None else SURPLUS_MARK not in self.destination
+        return self.send_limit is not None if self.destination is None else OVERFLOW_MARK not in self.destination
 
     @property
     def must_wait(self) -> bool:
@@ -152,15 +152,15 @@ class ClaimResult(NamedTuple):
     """The shares of priorities and groups after this claim, if the sink's limiter has to store them."""
 
     @property
-    def has_looked(self) -> bool:
+    def has_scanned(self) -> bool:
         """False if the function took nothing because it saw a priority or a group, or the settle found no claim."""
         return not self.info["has_turns"] and (self.info["settled"] is None or self.info["settled"]["ended"])
 
 
-def result_of(found: list[tuple[Any, ...]]) -> ClaimResult:
+def result_of(result_rows: list[tuple[Any, ...]]) -> ClaimResult:
     """Read the result of a claim function. It has the messages in the order of the heap, and then a `ClaimInfo`."""
-    info = json.loads(found.pop()[-1])
-    return ClaimResult(sorted(map(partial(tuple.__new__, Row), found), key=attrgetter("id")), info)
+    info = json.loads(result_rows.pop()[-1])
+    return ClaimResult(sorted(map(partial(tuple.__new__, Row), result_rows), key=attrgetter("id")), info)
 
 
 def messages_of(rows: Iterable[Row], unsent: dict[int, str]) -> list[Message]:
@@ -170,22 +170,24 @@ def messages_of(rows: Iterable[Row], unsent: dict[int, str]) -> list[Message]:
         unsent: receives a message's id with a reason, if its headers or time cannot be decoded, or it is `REFUSED`.
     """
     messages = []
-    new = tuple.__new__  # A call of `Message` takes twice as long.
+    new_tuple = tuple.__new__  # A call of `Message` takes twice as long.
     for row in rows:
-        _, number, kind, key, payload, body, binary, message_id, attempt, created_at, tokens = row[:11]
+        _, row_id, kind, key, payload, body, raw_headers, message_id, attempt, created_at, tokens = row[:11]
         headers = NO_HEADERS
-        if binary is not None:
+        if raw_headers is not None:
             try:
-                headers = headers_of(binary)
+                headers = headers_of(raw_headers)
             except Unreadable as error:
-                unsent[number] = str(error)
+                unsent[row_id] = str(error)
             if REFUSED in headers:
-                unsent[number] = f"{headers[REFUSED]}; a requeue sends it as it is"
-        if not EARLIEST < created_at < LATEST:
-            unsent[number] = "its created_at is not between the years 1 and 9999"
+                unsent[row_id] = f"{headers[REFUSED]}; a requeue sends it as it is"
+        if not MIN_TIMESTAMP_US < created_at < MAX_TIMESTAMP_US:
+            unsent[row_id] = "its created_at is not between the years 1 and 9999"
         created_us, tokens = created_at + EPOCH_2000_US, tuple(tokens) if tokens else ()
         messages.append(
-            new(Message, (number, kind, key, payload, body, headers, message_id, attempt or 1, created_us, tokens))
+            new_tuple(
+                Message, (row_id, kind, key, payload, body, headers, message_id, attempt or 1, created_us, tokens)
+            )
         )
     return messages
 
@@ -274,9 +276,9 @@ class Claim:
         self.rows[0] = self.rows[0]._replace(**columns)
         self.messages[:1] = messages_of(self.rows[:1], self.unsent)
         self.size = payload_bytes(self.rows)
-        self.describe_jobs()
+        self.add_job_headers()
 
-    def describe_jobs(self) -> None:
+    def add_job_headers(self) -> None:
         """Add to each message the header that a local sink behind the broker needs."""
         if self.for_handlers is not None:
             self.messages[:] = map(self.for_handlers, self.messages, map(attrgetter("max_attempts"), self.rows))
@@ -293,9 +295,9 @@ class LostClaim(Exception):
     """
 
 
-def claim_of(answer: ClaimResult, token: UUID, settings: SinkSettings) -> Claim:
+def claim_of(result: ClaimResult, token: UUID, settings: SinkSettings) -> Claim:
     """Build a claim from an answer with rows. Those that must die without a send are listed in `Claim.unsent`."""
-    rows = answer.rows
+    rows = result.rows
     unsent: dict[int, str] = {}
     if any(map(attrgetter("deaths"), rows)):
         unsent = {row.id: EXHAUSTED for row in rows if row.is_exhausted(settings.max_attempts)}
@@ -305,14 +307,14 @@ def claim_of(answer: ClaimResult, token: UUID, settings: SinkSettings) -> Claim:
         unsent.update((row.id, too_large(row.size, limit)) for row in rows if row.size > limit)
     unsent.update({row.id: EXPIRED for row in rows if row.expired})
     messages = messages_of(rows, unsent)
-    claim = Claim(token, settings.name, rows, messages, round(answer.info["at"] * 1e6), payload_bytes(rows), unsent)
-    claim.ordered, claim.snapshot, claim.shares = settings.ordered, answer.snapshot, answer.shares
+    claim = Claim(token, settings.name, rows, messages, round(result.info["at"] * 1e6), payload_bytes(rows), unsent)
+    claim.ordered, claim.snapshot, claim.shares = settings.ordered, result.snapshot, result.shares
     if settings.for_handlers and issubclass(settings.sink_class, ForHandlers):
         claim.for_handlers = settings.sink_class.for_handlers
-        claim.describe_jobs()
+        claim.add_job_headers()
     return claim
 
 
-def too_large(size: int, largest: int) -> str:
-    """Return the error text for a message of `size` bytes, where the limit is `largest`."""
-    return f"too large: {size} bytes, and at most {largest} are read for this sink"
+def too_large(size: int, max_bytes: int) -> str:
+    """Return the error text for a message of `size` bytes, where the limit is `max_bytes`."""
+    return f"too large: {size} bytes, and at most {max_bytes} are read for this sink"

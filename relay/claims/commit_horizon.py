@@ -19,20 +19,20 @@ class CommitHorizon(Generic[Mark]):
     starts as `first`.
     """
 
-    def __init__(self, first: Mark) -> None:
-        self.next = first
+    def __init__(self, first_mark: Mark) -> None:
+        self.next = first_mark
         self._writers: set[str] = set()
         """The transactions that were writing when `next` was read, and still are."""
 
-    def saw(self, mark: Mark, writing: Collection[str]) -> Mark | None:
+    def saw(self, mark: Mark, writers: Collection[str]) -> Mark | None:
         """Note a new mark, and the transactions that were writing just after it was read. Return the new horizon, or
         None if the horizon cannot advance yet.
 
         The caller's next statement sees all rows before the returned horizon. Writers are recognized by their locks,
         and a transaction releases its locks only after its commit is visible.
         """
-        self._writers.intersection_update(writing)
+        self._writers.intersection_update(writers)
         if self._writers:
             return None
-        over, self.next, self._writers = self.next, mark, set(writing)
-        return over if writing else mark
+        passed_mark, self.next, self._writers = self.next, mark, set(writers)
+        return passed_mark if writers else mark

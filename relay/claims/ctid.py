@@ -28,7 +28,7 @@ class _CtidsDumper(Dumper):
     oid = 1010  # tid[]
 
     def dump(self, obj: Any) -> Buffer:
-        return _array(27, len(obj), b"\x00\x00\x00\x06".join([b"", *obj]))
+        return _binary_array(27, len(obj), b"\x00\x00\x00\x06".join([b"", *obj]))
 
 
 class _IdsDumper(Dumper):
@@ -36,7 +36,7 @@ class _IdsDumper(Dumper):
     oid = 1016  # bigint[]
 
     def dump(self, obj: Any) -> Buffer:
-        return _array(20, len(obj), b"".join(map(_ID.pack, repeat(8), obj)))
+        return _binary_array(20, len(obj), b"".join(map(_ID.pack, repeat(8), obj)))
 
 
 _ID = struct.Struct("!iq")
@@ -44,9 +44,9 @@ psycopg.adapters.register_dumper(Ctids, _CtidsDumper)
 psycopg.adapters.register_dumper(Ids, _IdsDumper)
 
 
-def _array(element: int, count: int, items: bytes) -> bytes:
+def _binary_array(element_oid: int, count: int, items: bytes) -> bytes:
     """Return a binary array with the element type of this oid. Each of the `count` items starts with its length."""
-    return struct.pack("!iiIii", 1, 0, element, count, 1) + items
+    return struct.pack("!iiIii", 1, 0, element_oid, count, 1) + items
 
 
 def text_of_ctid(ctid: bytes) -> str:
@@ -55,21 +55,21 @@ def text_of_ctid(ctid: bytes) -> str:
     return f"({page},{row})"
 
 
-WIDEST = 1 << 22
+MAX_BITMAP_BITS = 1 << 22
 """The widest range of ids that `bits_of` encodes: half a MiB of bits."""
 
 
 def bits_of(ids: Sequence[int]) -> bytes | None:
     """Return a bitmap in which bit n, as PostgreSQL's `get_bit` counts, is set if `min(ids) + n` is in `ids`. Return
-    None if it would need more than `WIDEST` bits.
+    None if it would need more than `MAX_BITMAP_BITS` bits.
     """
-    lowest, highest = min(ids), max(ids)
-    if highest - lowest >= WIDEST:
+    min_id, max_id = min(ids), max(ids)
+    if max_id - min_id >= MAX_BITMAP_BITS:
         return None
-    bits = bytearray((highest - lowest) // 8 + 1)
+    bits = bytearray((max_id - min_id) // 8 + 1)
     for message_id in ids:
-        at = message_id - lowest
-        bits[at >> 3] |= 1 << (at & 7)
+        offset = message_id - min_id
+        bits[offset >> 3] |= 1 << (offset & 7)
     return bytes(bits)
 
 

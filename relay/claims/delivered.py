@@ -10,7 +10,7 @@ from relay.claims.claim import Claim, Row
 from relay.claims.ctid import Ctids, Ids, bits_of
 from sinks.receipts import Receipt
 
-UNKNOWN: Final = Receipt(None, 0)
+NO_RECEIPT: Final = Receipt(None, 0)
 NO_SETTLE: Final[dict[str, Any]] = {
     "ended": None,
     "ctids": Ctids(),
@@ -26,12 +26,12 @@ prepared statement as a claim with one.
 """
 
 
-def settle_params(claim: Claim, delivered: Sequence[Row], *, has_history: bool) -> dict[str, Any]:
+def settle_params(claim: Claim, delivered_rows: Sequence[Row], *, has_history: bool) -> dict[str, Any]:
     """Return the arguments that end this claim, of which these rows were delivered."""
     params: dict[str, Any] = NO_SETTLE | {"ended": claim.token}
-    if not delivered:
+    if not delivered_rows:
         return params
-    rows = sorted(delivered, key=attrgetter("ctid")) if has_history else delivered
+    rows = sorted(delivered_rows, key=attrgetter("ctid")) if has_history else delivered_rows
     ids = Ids([row.id for row in rows])
     bits = bits_of(ids)
     params |= {"ctids": Ctids([row.ctid for row in rows]), "lowest": min(ids), "bits": bits or b""}
@@ -39,15 +39,15 @@ def settle_params(claim: Claim, delivered: Sequence[Row], *, has_history: bool) 
     if has_history:
         params["history_bytes"] += sum(len(row.headers or b"") + len(row.key or "") for row in rows)
     if has_history and claim.receipts and claim.receipts.by_id:
-        receipts = [claim.receipts.by_id.get(row.id, UNKNOWN) for row in rows]
-        params["destinations"] = _lines(one.destination for one in receipts)
-        params["positions"] = _lines(one.position for one in receipts)
+        receipts = [claim.receipts.by_id.get(row.id, NO_RECEIPT) for row in rows]
+        params["destinations"] = _join_lines(receipt.destination for receipt in receipts)
+        params["positions"] = _join_lines(receipt.position for receipt in receipts)
     return params
 
 
-def _lines(texts: Iterable[str | None]) -> str:
+def _join_lines(texts: Iterable[str | None]) -> str:
     """Join texts by newlines, without characters that PostgreSQL refuses. One text is much cheaper to send than an
     array.
     """
-    joined = "\n".join([text.replace("\n", " ") if text else "" for text in texts])
-    return joined.replace("\0", " ").encode(errors="replace").decode()
+    lines = "\n".join([text.replace("\n", " ") if text else "" for text in texts])
+    return lines.replace("\0", " ").encode(errors="replace").decode()

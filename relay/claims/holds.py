@@ -12,31 +12,33 @@ from relay.claims.stuck_keys import park_on_hold
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 
-MESSAGES = 1000
+MESSAGES_PER_CALL = 1000
 """The number of messages that one call checks, in all shards together."""
-FEWEST_OF_A_SHARD = 50
+MIN_MESSAGES_PER_SHARD = 50
 
 
-def park_ahead(database: Database, settings: SinkSettings, after: int) -> None:
-    """Check the sink's next ready messages after the id `after`, and park the unclaimed ones that a hold matches.
+def park_ahead(database: Database, settings: SinkSettings, after_id: int) -> None:
+    """Check the sink's next ready messages after the id `after_id`, and park the unclaimed ones that a hold matches.
     Raises as `Database.query` does.
     """
     shards = max(settings.shards, 1)
-    ahead = {
+    scan_params = {
         "sink": settings.name,
         "shards": shards,
-        "after": after,
-        "each": max(MESSAGES // shards, FEWEST_OF_A_SHARD),
+        "after": after_id,
+        "each": max(MESSAGES_PER_CALL // shards, MIN_MESSAGES_PER_SHARD),
     }
     with database.transaction() as conn:
-        holds = {
-            ctid: hold for ctid, hold in conn.execute(statement("admin/holds/lock_ahead"), ahead, binary=True) if ctid
+        hold_by_ctid = {
+            ctid: hold
+            for ctid, hold in conn.execute(statement("admin/holds/lock_ahead"), scan_params, binary=True)
+            if ctid
         }
-        if not holds:
+        if not hold_by_ctid:
             return
-        by_hold: dict[int, Ctids] = {}
-        locked = {"ctids": Ctids(holds), "wait": False}
-        for (ctid,) in conn.execute(statement("admin/messages/unclaimed"), locked, binary=True).fetchall():
-            by_hold.setdefault(holds[ctid], Ctids()).append(ctid)
-        for hold, ctids in sorted(by_hold.items()):
+        ctids_by_hold: dict[int, Ctids] = {}
+        params = {"ctids": Ctids(hold_by_ctid), "wait": False}
+        for (ctid,) in conn.execute(statement("admin/messages/unclaimed"), params, binary=True).fetchall():
+            ctids_by_hold.setdefault(hold_by_ctid[ctid], Ctids()).append(ctid)
+        for hold, ctids in sorted(ctids_by_hold.items()):
             park_on_hold(conn, ctids, hold)

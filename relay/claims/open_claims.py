@@ -28,20 +28,20 @@ class OpenClaims:
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._connections = database.connections
+        self._connection_count = database.connections
         self._reset(None)
 
     def _reset(self, server: str | None) -> None:
         self._params: dict[str, Any] = {"server": server, "since": 0, "older_xids": "{}"}
-        self._newest = 0
+        self._newest_xid = 0
         """The highest transaction id of a claim that was seen: the next bound."""
 
     def params(self) -> dict[str, Any]:
         """Return the statement parameters `server`, `since` and `older_xids`. Connects, and raises as that does."""
         self._database.connection()
-        if self._connections != self._database.connections:
+        if self._connection_count != self._database.connections:
             # The database may have been restored on the same server.
-            self._connections = self._database.connections
+            self._connection_count = self._database.connections
             self._reset(None)
         return self._params
 
@@ -52,12 +52,12 @@ class OpenClaims:
         """
         self.saw(*self._database.query(statement("claims/claims/open_xids"), self.params())[0])
 
-    def saw(self, server: str, claims: Sequence[int], running: Sequence[int], next_xid: int) -> None:
+    def saw(self, server: str, claim_xids: Sequence[int], running_xids: Sequence[int], next_xid: int) -> None:
         """Raise the bound, given a result of the statement `claims/claims/open_xids`."""
         if server != self._params["server"]:
             self._reset(server)
-        since = self._newest
-        older_xids = ",".join({str(xid) for xid in (*claims, *running) if xid < since})
-        self._params = {"server": server, "since": since, "older_xids": f"{{{older_xids}}}"}
+        bound_xid = self._newest_xid
+        older_xids = ",".join({str(xid) for xid in (*claim_xids, *running_xids) if xid < bound_xid})
+        self._params = {"server": server, "since": bound_xid, "older_xids": f"{{{older_xids}}}"}
         # A restored claim may have an id that this server has yet to reach.
-        self._newest = max([since, *(xid for xid in claims if xid < next_xid)])
+        self._newest_xid = max([bound_xid, *(xid for xid in claim_xids if xid < next_xid)])

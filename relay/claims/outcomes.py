@@ -51,15 +51,20 @@ def validate(outcomes: Sequence[Any]) -> Sequence[Outcome]:
 
 def _validate(outcome: Any) -> Outcome:
     match outcome:
-        case Delivered(before):
-            return ARRIVED if before else DELIVERED
+        case Delivered(was_delivered_before):
+            return ARRIVED if was_delivered_before else DELIVERED
         case Rewrite():
             return outcome
-        case Retry(reason, after, counted, max_attempts):
+        case Retry(reason, delay_s, counted, max_attempts):
             # With 0.0 as the first argument of `max`, a NaN becomes 0.
-            after, is_own = min(max(0.0, float(after)), LONGEST_RETRY_DELAY_S), bool(outcome.has_own_backoff)
+            delay_s, has_own_backoff = (
+                min(max(0.0, float(delay_s)), LONGEST_RETRY_DELAY_S),
+                bool(outcome.has_own_backoff),
+            )
             traces = _tracebacks(outcome)
-            return Retry(sanitize(reason), after, bool(counted), max_attempts, has_own_backoff=is_own, **traces)
+            return Retry(
+                sanitize(reason), delay_s, bool(counted), max_attempts, has_own_backoff=has_own_backoff, **traces
+            )
         case Reject(reason):
             return Reject(sanitize(reason), **_tracebacks(outcome))
         case Defer(reason, destination):
@@ -88,70 +93,93 @@ def not_sent(claim: Claim, skipped: Mapping[int, Outcome], *, fenced: bool) -> d
 
     With `fenced`, the sink does get those of `Claim.unsent`, to ask its broker whether an earlier claim delivered them.
     """
-    decided = {**skipped, **_waiting(claim)}
+    preset_outcomes = {**skipped, **_waiting_outcomes(claim)}
     if claim.unsent and not fenced:
-        reasons = ((at, claim.unsent.get(message.id)) for at, message in enumerate(claim.messages))
-        decided.update((at, Reject(sanitize(reason))) for at, reason in reasons if reason is not None)
-    return decided
+        reasons = ((index, claim.unsent.get(message.id)) for index, message in enumerate(claim.messages))
+        preset_outcomes.update((index, Reject(sanitize(reason))) for index, reason in reasons if reason is not None)
+    return preset_outcomes
 
 
-def _waiting(claim: Claim) -> dict[int, Outcome]:
+def _waiting_outcomes(claim: Claim) -> dict[int, Outcome]:
     """Return the outcomes, by position in the claim, of messages that wait for a hold or a sink switch and, in an
     ordered sink, of the later messages of their keys.
     """
-    decided: dict[int, Outcome] = {}
-    keys: dict[str | None, Outcome] = {}
+    preset_outcomes: dict[int, Outcome] = {}
+    outcome_by_key: dict[str | None, Outcome] = {}
     if not (claim.switching or any(row.hold for row in claim.rows)):
-        return decided
-    for at, row in enumerate(claim.rows):
-        if row.key in keys:
-            decided[at] = keys[row.key]
+        return preset_outcomes
+    for index, row in enumerate(claim.rows):
+        if row.key in outcome_by_key:
+            preset_outcomes[index] = outcome_by_key[row.key]
         elif row.hold or row.id in claim.switching:
-            decided[at] = ON_HOLD if row.hold else Retry(claim.switching[row.id], SWITCH_RETRY_S, counted=False)
+            preset_outcomes[index] = (
+                ON_HOLD if row.hold else Retry(claim.switching[row.id], SWITCH_RETRY_S, counted=False)
+            )
             if claim.ordered and row.key is not None:
-                keys[row.key] = decided[at]
-    return decided
+                outcome_by_key[row.key] = preset_outcomes[index]
+    return preset_outcomes
 
 
 def batch_of(
     claim: Claim,
-    decided: Mapping[int, Outcome],
+    preset_outcomes: Mapping[int, Outcome],
     *,
     settled: Sequence[UUID],
     lost: Callable[[], bool],
     stopping: Callable[[], bool],
 ) -> Batch:
-    """Return the batch for the sink: the messages of the claim whose position is not in `decided`.
+    """Return the batch for the sink: the messages of the claim whose position is not in `preset_outcomes`.
 
     Args:
         settled: tokens of earlier claims whose fence records the broker may delete.
         lost: returns whether the claim's lease is lost.
         stopping: returns whether the worker was told to stop.
     """
-    messages = [one for at, one in enumerate(claim.messages) if at not in decided] if decided else claim.messages
-    withdrawn = frozenset(one.id for one in messages if one.id in claim.unsent) if claim.unsent else frozenset[int]()
-    withheld = frozenset(claim.messages[at].id for at in decided)
+    messages = (
+        [message for index, message in enumerate(claim.messages) if index not in preset_outcomes]
+        if preset_outcomes
+        else claim.messages
+    )
+    withdrawn_ids = (
+        frozenset(message.id for message in messages if message.id in claim.unsent)
+        if claim.unsent
+        else frozenset[int]()
+    )
+    withheld_ids = frozenset(claim.messages[index].id for index in preset_outcomes)
     cancellation = Cancellation(lost, stopping)
     return Batch(
-        claim.token, messages, claim.claimed_us, tuple(settled), withdrawn, cancellation, claim.receipts, withheld
+        claim.token,
+        messages,
+        claim.claimed_us,
+        tuple(settled),
+        withdrawn_ids,
+        cancellation,
+        claim.receipts,
+        withheld_ids,
     )
 
 
-def merge_outcomes(claim: Claim, outcomes: Sequence[Outcome], decided: Mapping[int, Outcome]) -> Sequence[Outcome]:
-    """Return one outcome for each message of the claim: the one at its position in `decided`, or else the next of the
+def merge_outcomes(
+    claim: Claim, outcomes: Sequence[Outcome], preset_outcomes: Mapping[int, Outcome]
+) -> Sequence[Outcome]:
+    """Return one outcome for each message of the claim: the one at its position in `preset_outcomes`, or else the next of the
     sink's `outcomes`.
 
     A message of `Claim.unsent` is rejected, unless the broker has it already or could not be asked.
     """
-    if not (decided or claim.unsent):
+    if not (preset_outcomes or claim.unsent):
         return outcomes
-    answers = iter(outcomes)
-    found = [decided.get(at) or next(answers) for at in range(len(claim.messages))]
-    for at, message in enumerate(claim.messages if claim.unsent else ()):
-        is_final = at in decided or found[at] is UNSENT or isinstance(found[at], (Delivered, Defer))
+    sink_outcomes = iter(outcomes)
+    all_outcomes = [preset_outcomes.get(index) or next(sink_outcomes) for index in range(len(claim.messages))]
+    for index, message in enumerate(claim.messages if claim.unsent else ()):
+        is_final = (
+            index in preset_outcomes
+            or all_outcomes[index] is UNSENT
+            or isinstance(all_outcomes[index], (Delivered, Defer))
+        )
         if message.id in claim.unsent and not is_final:
-            found[at] = Reject(sanitize(claim.unsent[message.id]))
-    return found
+            all_outcomes[index] = Reject(sanitize(claim.unsent[message.id]))
+    return all_outcomes
 
 
 def sanitize(reason: object) -> str:
@@ -171,5 +199,5 @@ def describe_own_error(error: Exception) -> str:
 
 def error_location(error: BaseException) -> str:
     """Return the file and line that raised an exception."""
-    place = traceback.extract_tb(error.__traceback__)[-1]
-    return f"{place.filename}:{place.lineno}"
+    frame = traceback.extract_tb(error.__traceback__)[-1]
+    return f"{frame.filename}:{frame.lineno}"

@@ -24,8 +24,8 @@ from relay.claims.delivered import NO_SETTLE, settle_params
 from relay.claims.large_messages import read
 from relay.claims.outages.circuit import Circuit
 from relay.claims.outages.destinations import Destinations
-from relay.claims.outages.parking import unpark_surplus, write_destinations
-from relay.claims.outages.searches import SAMPLED, Found, Search
+from relay.claims.outages.parking import unpark_overflow, write_destinations
+from relay.claims.outages.searches import SAMPLE_WINDOW, Search, SearchHit
 from relay.claims.outcomes import sanitize
 from relay.claims.priority.chooser import PriorityChooser
 from relay.claims.priority.shares import PRIORITIES, Share
@@ -68,7 +68,7 @@ class SharedState:
         self.could_open: bool | None = None
         """Whether the last try to open the sink has succeeded; None before the first."""
         self.destinations = Destinations()
-        self.judge = Judge()
+        self.classifier = Judge()
         self.start_hint = StartHint()
         """The start of the next scan in an unordered sink."""
         self.watermarks = Watermarks(settings.name, settings.shards or 1)
@@ -94,8 +94,8 @@ class SharedState:
         broker that cannot be read.
         """
         mismatch = self.mismatch and self.mismatch.reason
-        own = mismatch or self.circuit.reason or self.circuit.unsettled_reason or self.destinations.blocked
-        return own or next(iter(list(self.source_problems.values())), None)
+        delivery_error = mismatch or self.circuit.reason or self.circuit.unsettled_reason or self.destinations.blocked
+        return delivery_error or next(iter(list(self.source_problems.values())), None)
 
 
 class _AlreadyEnded(Exception):
@@ -129,7 +129,7 @@ class Queue(ABC):
         self._bounds = SinkBounds(database, settings.name)
         self._watermarks = self.shared.watermarks
         self._chooser = PriorityChooser(database, settings, self._bounds, self._watermarks)
-        self._until_upkeep = 0
+        self._messages_until_upkeep = 0
         """The number of messages until the bounds are next advanced."""
         self.in_flight: dict[UUID, Claim] = {}
         """This worker's unsettled claims, by token. It may claim their shards again, and then skips their keys."""
@@ -168,38 +168,40 @@ class Queue(ABC):
         """
         token, limit = token or uuid4(), min(limit, self._sizer.limit)
         try:
-            if (answer := self._claim_chosen(limit, token)) is None:
-                shares = self._chooser.gave_up()
-                answer = self._claim_oldest(limit, token, NO_SETTLE, None)._replace(shares=shares)
+            if (result := self._claim_chosen(limit, token)) is None:
+                shares = self._chooser.abandon_choice()
+                result = self._claim_oldest(limit, token, NO_SETTLE, None)._replace(shares=shares)
         except BaseException:
             self._sizer.failed()
             raise
-        if not (answer.rows or answer.info["has_turns"]):
+        if not (result.rows or result.info["has_turns"]):
             # An empty claim counts too: other workers may be deleting rows, which this worker's claims must skip.
             self._count_for_upkeep(0)
-        return self._take(answer, limit, token)
+        return self._accept_result(result, limit, token)
 
-    def _take(self, answer: ClaimResult, limit: int, token: UUID) -> Claim | None:
-        if answer.info["has_turns"]:
+    def _accept_result(self, result: ClaimResult, limit: int, token: UUID) -> Claim | None:
+        if result.info["has_turns"]:
             self._chooser.enable()
             return self.claim(limit, token)
-        if not answer.rows:
+        if not result.rows:
             self._sizer.took(0, 0)
             return None
-        claim = self._claim_of(answer, token)
-        self._sizer.took(len(answer.rows), claim.size)
+        claim = self._claim_of(result, token)
+        self._sizer.took(len(result.rows), claim.size)
         return claim
 
-    def find(self, search: Search, limit: int) -> list[Found]:
+    def find(self, search: Search, limit: int) -> list[SearchHit]:
         """Return up to `limit` ready messages for a search, the newest first. They may be claimed."""
         self._watermarks.follow(self._database)
-        starts = {**self._bounds.params(), "watermarks": list(self._watermarks.snapshot.after)}
-        wanted = {"sink": self.shared.settings.name, "newest": search.newest, "random": search.random}
-        rows = self._database.query(statement("claims/searches/find"), starts | wanted | {"sampled": SAMPLED})
-        return sorted({found for row in rows if (found := Found(*row)).id != search.skip_id}, reverse=True)[:limit]
+        start_params = {**self._bounds.params(), "watermarks": list(self._watermarks.snapshot.after)}
+        search_params = {"sink": self.shared.settings.name, "newest": search.newest, "random": search.random}
+        rows = self._database.query(
+            statement("claims/searches/find"), start_params | search_params | {"sampled": SAMPLE_WINDOW}
+        )
+        return sorted({hit for row in rows if (hit := SearchHit(*row)).id != search.skip_id}, reverse=True)[:limit]
 
     @abstractmethod
-    def claim_found(self, found: Sequence[Found], token: UUID) -> Claim | None:
+    def claim_hits(self, hits: Sequence[SearchHit], token: UUID) -> Claim | None:
         """Claim those messages of a search that no other claim has. Return None if there are none.
 
         In an ordered sink, a found message must not overtake earlier ones of its key. So the claim takes the first
@@ -219,29 +221,36 @@ class Queue(ABC):
         """Claim the messages that priority and fairness choose. Return None if there is no choice, or none was free."""
 
     @abstractmethod
-    def _claim_oldest(self, limit: int, token: UUID, settle: dict[str, Any], delivered: Claim | None) -> ClaimResult:
-        """Claim the oldest messages. The same call first settles `delivered`, with the parameters `settle`."""
+    def _claim_oldest(
+        self, limit: int, token: UUID, settle: dict[str, Any], delivered_claim: Claim | None
+    ) -> ClaimResult:
+        """Claim the oldest messages. The same call first settles `delivered_claim`, with the parameters `settle`."""
 
     def _call(self, name: str, params: dict[str, Any], conn: psycopg.Connection[Any] | None = None) -> ClaimResult:
         """Call a claim function, in its own transaction or that of `conn`. `params` add to the usual arguments."""
         settings = self._settings
-        usual = {"sink": settings.name, "worker": self._worker, "lease": settings.lease, "bytes": settings.batch_bytes}
+        defaults = {
+            "sink": settings.name,
+            "worker": self._worker,
+            "lease": settings.lease,
+            "bytes": settings.batch_bytes,
+        }
         flags = {"without_data": self._sizer.without_data, "stop_if_prioritized": False}
-        params = usual | flags | self._bounds.params() | params
+        params = defaults | flags | self._bounds.params() | params
         if conn is None:
             return result_of(self._database.query(_with_regroup(name, params), params))
         return result_of(conn.execute(statement(name), params, binary=True).fetchall())
 
-    def _claim_of(self, answer: ClaimResult, token: UUID) -> Claim:
-        return claim_of(answer, token, self._settings)
+    def _claim_of(self, result: ClaimResult, token: UUID) -> Claim:
+        return claim_of(result, token, self._settings)
 
     def _count_for_upkeep(self, messages: int) -> None:
         """Count a claim that had `messages` messages. Each time the count reaches `UPKEEP_MESSAGES`, advance the bounds
         and the watermarks, so that claims skip the rows that were deleted meanwhile.
         """
-        self._until_upkeep -= CLAIM_MESSAGES + messages
-        if self._until_upkeep <= 0:
-            self._until_upkeep = UPKEEP_MESSAGES
+        self._messages_until_upkeep -= CLAIM_MESSAGES + messages
+        if self._messages_until_upkeep <= 0:
+            self._messages_until_upkeep = UPKEEP_MESSAGES
             self._bounds.advance()
             self._watermarks.advance(self._database)
 
@@ -250,18 +259,18 @@ class Queue(ABC):
         history, or a cut-over runs and the claim may hold adopted jobs.
         """
         if claim.unread_bytes is not None or any("adopted_from" in message.headers for message in claim.messages):
-            found = self._database.query(statement("claims/claims/ledger_name"))
-            claim.receipts = Receipts(found[0][0]) if found else None
+            rows = self._database.query(statement("claims/claims/ledger_name"))
+            claim.receipts = Receipts(rows[0][0]) if rows else None
         if self._has_history and claim.receipts is None:
             claim.receipts = Receipts(None)
 
-    def read(self, claim: Claim, largest: int) -> None:
-        """Fetch the data of the claim's only message, which was claimed without it. A message of more than `largest`
+    def read(self, claim: Claim, max_bytes: int) -> None:
+        """Fetch the data of the claim's only message, which was claimed without it. A message of more than `max_bytes`
         bytes dies unread. Raises as `large_messages.read` does.
         """
-        read(self._database, claim, largest)
+        read(self._database, claim, max_bytes)
 
-    def refuse_mismatch(self) -> None:
+    def raise_if_schema_mismatch(self) -> None:
         """If a settle has failed on the schema (`shared.mismatch`), raise `SchemaMismatch` while the schema is
         unchanged. Once it has changed, clear `shared.mismatch`.
         """
@@ -296,8 +305,8 @@ class Queue(ABC):
         params = self._begin_settle(claim, settlement)
         if self.is_one_call(claim, settlement):
             self._unconfirmed_token = claim.token
-            ((settled,),) = self._database.query(_with_regroup("claims/settle/settle_delivered", params), params)
-            self._require_end(claim, json.loads(settled))
+            ((result,),) = self._database.query(_with_regroup("claims/settle/settle_delivered", params), params)
+            self._require_end(claim, json.loads(result))
         else:
             self._settle_in_steps(claim, settlement, params)
         self._after_settle(claim, settlement)
@@ -306,10 +315,10 @@ class Queue(ABC):
         """Do `settle` and `claim` in one call, which `is_one_call` must allow. Return the new claim, if any."""
         params = self._begin_settle(claim, settlement)
         self._unconfirmed_token = claim.token
-        answer = self._claim_oldest(min(limit, self._sizer.limit), token, params, claim)
-        self._require_end(claim, answer.info["settled"])
+        result = self._claim_oldest(min(limit, self._sizer.limit), token, params, claim)
+        self._require_end(claim, result.info["settled"])
         self._after_settle(claim, settlement)
-        return self._take(answer, limit, token)
+        return self._accept_result(result, limit, token)
 
     def _begin_settle(self, claim: Claim, settlement: Settlement) -> dict[str, Any]:
         # This must precede the settle. The bound of `open_claims.py` can only rise to a claim that is seen in the
@@ -317,8 +326,8 @@ class Queue(ABC):
         self._count_for_upkeep(len(claim.rows))
         return settle_params(claim, settlement.delivered, has_history=self._has_history) | self._regroup_params(claim)
 
-    def _require_end(self, claim: Claim, settled: Settled | None) -> None:
-        if settled is None or not self._note_end(claim.token, settled):
+    def _require_end(self, claim: Claim, result: Settled | None) -> None:
+        if result is None or not self._note_end(claim.token, result):
             self._unconfirmed_token = None
             raise LostClaim
 
@@ -377,26 +386,30 @@ class Queue(ABC):
             return {}
         row = {"ended": claim.token, "sink": claim.sink, "worker": self._worker, "lease": self._settings.lease}
         columns = columns_of(claim.rows, claim.waiting, ordered=claim.ordered)
-        moved = {"moved_ids": Ids(columns["ids"]), "moved_shards": columns["shards"], "moved_counts": columns["counts"]}
-        return row | moved | {"sources": Jsonb(claim.sources)}
+        moved_params = {
+            "moved_ids": Ids(columns["ids"]),
+            "moved_shards": columns["shards"],
+            "moved_counts": columns["counts"],
+        }
+        return row | moved_params | {"sources": Jsonb(claim.sources)}
 
     def shares_of(self, claim: Claim) -> dict[int, Share]:
         """Return the priority level and the group, by id, of the claim's messages that have either."""
         rows = self._database.query(
             statement("claims/claims/shares"), {"ctids": Ctids([row.ctid for row in claim.rows])}
         )
-        return {number: (PRIORITIES.index(priority), group) for number, priority, group in rows}
+        return {row_id: (PRIORITIES.index(priority), group) for row_id, priority, group in rows}
 
     def unpark(self, name: str, messages: int) -> list[int]:
         """Unpark up to so many messages of a slow destination's surplus. Return their ids."""
-        if ids := unpark_surplus(self._database, self._settings.name, name, messages):
+        if ids := unpark_overflow(self._database, self._settings.name, name, messages):
             self.shared.start_hint.go_back(min(ids))
         return ids
 
     def narrow(self, claims: Sequence[Claim]) -> None:
         """Let other workers take the other keys of these claims' shards. The claims must have no `waiting` rows."""
 
-    def look_for_narrowed(self) -> bool:
+    def refresh_narrowed_claims(self) -> bool:
         """Learn of the claims that other workers have narrowed. Return True if a claim may now find more."""
         return False
 
@@ -410,8 +423,8 @@ class Queue(ABC):
             LostClaim: another relay has reaped the claim.
             _AlreadyEnded: an earlier try of this settle has committed.
         """
-        ((settled,),) = conn.execute(statement("claims/settle/settle_delivered"), params, binary=True)
-        if self._note_end(claim.token, json.loads(settled)):
+        ((result,),) = conn.execute(statement("claims/settle/settle_delivered"), params, binary=True)
+        if self._note_end(claim.token, json.loads(result)):
             return
         if self._last_settle_try is not None and self._last_settle_try[0] == claim.token:
             was_committed = conn.execute(
@@ -427,12 +440,12 @@ class Queue(ABC):
         conn.execute(statement("claims/settle/await_standby"), {"worker": self._worker})
         raise _AlreadyEnded
 
-    def _note_end(self, token: UUID, settled: Settled) -> bool:
+    def _note_end(self, token: UUID, result: Settled) -> bool:
         """Keep what `relay.settle_delivered` returned. Return False if it found no claim."""
-        if not settled["ended"]:
+        if not result["ended"]:
             return False
-        self._last_settle_try, self._has_history = (token, settled["transaction"]), bool(settled["has_history"])
-        self._settle_time_by_server = {settled["server"]: settled["at"]}
+        self._last_settle_try, self._has_history = (token, result["transaction"]), bool(result["has_history"])
+        self._settle_time_by_server = {result["server"]: result["at"]}
         return True
 
 
@@ -447,62 +460,71 @@ def _write_undelivered(
     """Schedule retries, move dead messages to `relay.dead`, and release those whose attempt does not count. Also list
     in `relay.arrived` those that an earlier claim had delivered.
     """
-    kept = {"keep_token": settlement.unknown}
+    token_params = {"keep_token": settlement.unknown}
     if settlement.retry:
-        rows = [one.row for one in settlement.retry]
-        retry = {**failure_params(settlement.retry), "ctids": lock_rows(conn, claim.sink, rows)}
+        rows = [failure.row for failure in settlement.retry]
+        retry_params = {**failure_params(settlement.retry), "ctids": lock_rows(conn, claim.sink, rows)}
         backoff = {"base": settings.backoff.base, "max": settings.backoff.max}
-        conn.execute(statement("claims/settle/retry"), {**kept, **retry, **backoff})
+        conn.execute(statement("claims/settle/retry"), {**token_params, **retry_params, **backoff})
     if settlement.dead:
-        rows = [one.row for one in settlement.dead]
-        dead = {**failure_params(settlement.dead), "ctids": lock_rows(conn, claim.sink, rows)}
-        unsent = {"untried": list(claim.unsent), "expired": [row.id for row in rows if row.expired]}
-        conn.execute(statement("claims/settle/dead"), {**kept, **dead, **unsent})
+        rows = [failure.row for failure in settlement.dead]
+        dead_params = {**failure_params(settlement.dead), "ctids": lock_rows(conn, claim.sink, rows)}
+        unsent_params = {"untried": list(claim.unsent), "expired": [row.id for row in rows if row.expired]}
+        conn.execute(statement("claims/settle/dead"), {**token_params, **dead_params, **unsent_params})
     if settlement.arrived:
         message_ids = [row.message_id for row in settlement.arrived]
-        arrived = {"sink": claim.sink, "ids": _ids(settlement.arrived), "message_ids": message_ids}
-        conn.execute(statement("claims/settle/note_arrived"), arrived)
+        arrived_params = {"sink": claim.sink, "ids": _ids(settlement.arrived), "message_ids": message_ids}
+        conn.execute(statement("claims/settle/note_arrived"), arrived_params)
     for (delay, reason), rows in settlement.uncounted.items():
         _release(conn, claim, rows, reason=reason, delay=delay)
-    if settlement.rewrites and (left := write_again(conn, claim.sink, settlement.rewrites)):
+    if settlement.rewrites and (unchanged_rows := write_again(conn, claim.sink, settlement.rewrites)):
         # The messages that could not be rewritten are tried again after a delay. Keyed messages of an ordered sink get
         # no delay and stay ready, because later messages of their key would overtake them.
-        _release(conn, claim, [row for row in left if row.key is None or not claim.ordered], delay=UNCOUNTED_RETRY_S)
+        _release(
+            conn,
+            claim,
+            [row for row in unchanged_rows if row.key is None or not claim.ordered],
+            delay=UNCOUNTED_RETRY_S,
+        )
 
 
-def _release(conn: psycopg.Connection[Any], claim: Claim, rows: Sequence[Row], **facts: Any) -> None:
-    """Update claimed rows without counting an attempt. `facts` may set `delay` in seconds, `reason` (the last error),
+def _release(conn: psycopg.Connection[Any], claim: Claim, rows: Sequence[Row], **overrides: Any) -> None:
+    """Update claimed rows without counting an attempt. `overrides` may set `delay` in seconds, `reason` (the last error),
     `unknown` (store the claim's token) and `died` (raise `deaths`).
     """
-    usual = {"delay": 0.0, "unknown": False, "died": False, "reason": None, "token": claim.token}
-    conn.execute(statement("claims/settle/release"), usual | facts | {"ctids": lock_rows(conn, claim.sink, rows)})
+    defaults = {"delay": 0.0, "unknown": False, "died": False, "reason": None, "token": claim.token}
+    conn.execute(
+        statement("claims/settle/release"), defaults | overrides | {"ctids": lock_rows(conn, claim.sink, rows)}
+    )
 
 
-def _write_ledger(conn: psycopg.Connection[Any], claim: Claim, delivered: Sequence[Row]) -> None:
+def _write_ledger(conn: psycopg.Connection[Any], claim: Claim, delivered_rows: Sequence[Row]) -> None:
     """During a cut-over, write the delivered messages to the ledger."""
-    if claim.receipts is None or claim.receipts.ledger is None or not delivered:
+    if claim.receipts is None or claim.receipts.ledger is None or not delivered_rows:
         return
     if not conn.execute(statement("claims/settle/lock_claim"), {"token": claim.token}).rowcount:
         return
-    found = [claim.receipts.by_id.get(row.id) or Receipt(None, digest(row.payload or row.body)) for row in delivered]
+    receipts = [
+        claim.receipts.by_id.get(row.id) or Receipt(None, digest(row.payload or row.body)) for row in delivered_rows
+    ]
     entries = {
         "sink": claim.sink,
-        "ids": _ids(delivered),
-        "shards": [row.shard or 0 for row in delivered],
-        "digests": [one.digest for one in found],
-        "destinations": [one.destination for one in found],
-        "positions": [one.position and sanitize(one.position) for one in found],
+        "ids": _ids(delivered_rows),
+        "shards": [row.shard or 0 for row in delivered_rows],
+        "digests": [receipt.digest for receipt in receipts],
+        "destinations": [receipt.destination for receipt in receipts],
+        "positions": [receipt.position and sanitize(receipt.position) for receipt in receipts],
     }
     conn.execute(statement("claims/settle/write_ledger"), entries)
 
 
-def _write_in_doubt(conn: psycopg.Connection[Any], claim: Claim, delivered: Sequence[Row]) -> None:
+def _write_in_doubt(conn: psycopg.Connection[Any], claim: Claim, delivered_rows: Sequence[Row]) -> None:
     """During a cut-over, store the claim's token with the messages in doubt, so that a rollback does not return them to
     the source table.
     """
     if claim.receipts is None or claim.receipts.ledger is None:
         return
-    in_doubt = claim.receipts.in_doubt.difference(_ids(delivered))
+    in_doubt = claim.receipts.in_doubt.difference(_ids(delivered_rows))
     if rows := [row for row in claim.rows if row.id in in_doubt and not row.prior_tokens]:
         _release(conn, claim, rows, unknown=True)
 

@@ -19,35 +19,37 @@ def regroup(parts: Sequence[tuple[Claim, Collection[int]]], token: UUID) -> Clai
     This changes neither the given claims nor the database. `Claim.sources` of the new claim describes the move, and the
     move is written when the new claim is settled, released or stored.
     """
-    first = parts[0][0]
-    new = Claim(token, first.sink, [], [], first.claimed_us, ordered=first.ordered)
+    first_claim = parts[0][0]
+    new_claim = Claim(token, first_claim.sink, [], [], first_claim.claimed_us, ordered=first_claim.ordered)
     for claim, ids in parts:
-        is_taken = [row.id in ids for row in claim.rows]
-        taken = list(compress(claim.rows, is_taken))
-        new.rows += taken
-        new.messages += compress(claim.messages, is_taken)
+        is_moved = [row.id in ids for row in claim.rows]
+        moved_rows = list(compress(claim.rows, is_moved))
+        new_claim.rows += moved_rows
+        new_claim.messages += compress(claim.messages, is_moved)
         source = {
             "token": str(claim.token),
             # The taken messages leave the stored claim together. So one id shows whether that claim still has them.
-            "taken_ids": [row.id for row in taken[:1]],
-            "taken_shards": list({row.shard for row in (*taken, *claim.waiting)}),
-            **columns_of(list(compress(claim.rows, map(not_, is_taken))), ordered=claim.ordered),
+            "taken_ids": [row.id for row in moved_rows[:1]],
+            "taken_shards": list({row.shard for row in (*moved_rows, *claim.waiting)}),
+            **columns_of(list(compress(claim.rows, map(not_, is_moved))), ordered=claim.ordered),
         }
-        new.sources = [*new.sources, source]
-        new.waiting += claim.waiting
-        new.has_stuck_key |= claim.has_stuck_key
-        new.unsent |= {number: reason for number, reason in claim.unsent.items() if number in ids}
-        new.switching = {**new.switching, **claim.switching}
-        if claim.receipts is not None and not (new.receipts and new.receipts.ledger):
-            new.receipts = Receipts(claim.receipts.ledger)
+        new_claim.sources = [*new_claim.sources, source]
+        new_claim.waiting += claim.waiting
+        new_claim.has_stuck_key |= claim.has_stuck_key
+        new_claim.unsent |= {row_id: reason for row_id, reason in claim.unsent.items() if row_id in ids}
+        new_claim.switching = {**new_claim.switching, **claim.switching}
+        if claim.receipts is not None and not (new_claim.receipts and new_claim.receipts.ledger):
+            new_claim.receipts = Receipts(claim.receipts.ledger)
     for claim, ids in parts:
-        if new.receipts is not None and (found := claim.receipts) is not None:
-            new.receipts.by_id.update({number: found.by_id[number] for number in ids if number in found.by_id})
-            new.receipts.in_doubt.update(number for number in ids if number in found.in_doubt)
-    new.rows.sort(key=attrgetter("id"))
-    new.messages.sort(key=attrgetter("id"))
-    new.size = payload_bytes(new.rows)
-    return new
+        if new_claim.receipts is not None and (receipts := claim.receipts) is not None:
+            new_claim.receipts.by_id.update(
+                {row_id: receipts.by_id[row_id] for row_id in ids if row_id in receipts.by_id}
+            )
+            new_claim.receipts.in_doubt.update(row_id for row_id in ids if row_id in receipts.in_doubt)
+    new_claim.rows.sort(key=attrgetter("id"))
+    new_claim.messages.sort(key=attrgetter("id"))
+    new_claim.size = payload_bytes(new_claim.rows)
+    return new_claim
 
 
 def remove(claim: Claim, ids: Collection[int]) -> None:
@@ -60,14 +62,14 @@ def remove(claim: Claim, ids: Collection[int]) -> None:
 
 
 def columns_of(rows: Sequence[Row], waiting: Sequence[Row] = (), *, ordered: bool) -> dict[str, Any]:
-    """Return `ids`, `shards` and `counts` of the row in `relay.claims`. Of `waiting` rows, it has only the shards."""
+    """Return `ids`, `ids_by_shard` and `counts` of the row in `relay.claims`. Of `waiting` rows, it has only the shards."""
     if not ordered:
         return {"ids": [row.id for row in rows], "shards": None, "counts": None}
-    shards = defaultdict[int | None, list[int]](list, {row.shard: [] for row in waiting})
+    ids_by_shard = defaultdict[int | None, list[int]](list, {row.shard: [] for row in waiting})
     for row in rows:
-        shards[row.shard].append(row.id)
+        ids_by_shard[row.shard].append(row.id)
     return {
-        "ids": [number for ids in shards.values() for number in ids],
-        "shards": list(shards),
-        "counts": [len(ids) for ids in shards.values()],
+        "ids": [row_id for ids in ids_by_shard.values() for row_id in ids],
+        "shards": list(ids_by_shard),
+        "counts": [len(ids) for ids in ids_by_shard.values()],
     }

@@ -23,7 +23,7 @@ def write_again(conn: psycopg.Connection[Any], sink: str, rewrites: Sequence[tup
     open transaction has their `dedupe_key`.
     """
     ctids = lock_rows(conn, sink, [row for row, _ in rewrites])
-    options = Jsonb({str(row.id): declared for row, declared in rewrites})
+    options = Jsonb({str(row.id): job_options for row, job_options in rewrites})
     try:
         with conn.transaction():
             ((timeout,),) = conn.execute(statement("claims/rewrites/lock_timeout"))
@@ -33,5 +33,5 @@ def write_again(conn: psycopg.Connection[Any], sink: str, rewrites: Sequence[tup
     except psycopg.errors.LockNotAvailable:
         if len(rewrites) == 1:
             return [rewrites[0][0]]
-        return [row for one in rewrites for row in write_again(conn, sink, [one])]
+        return [row for rewrite in rewrites for row in write_again(conn, sink, [rewrite])]
     return []

@@ -58,12 +58,12 @@ class StuckKey(NamedTuple):
 def failure_params(failures: Sequence[FailedRow | StuckKey]) -> dict[str, Any]:
     """Return the parameters that the statements of a settle need for the failures of these messages."""
     return {
-        "ids": [one.row.id for one in failures],
-        "reasons": [one.reason for one in failures],
-        "afters": [one.after for one in failures],
-        "with_own_backoff": [one.row.id for one in failures if one.has_own_backoff],
-        "tracebacks": [one.traced.traceback for one in failures],
-        "tracebacks_with_text": [one.traced.traceback_with_text for one in failures],
+        "ids": [failure.row.id for failure in failures],
+        "reasons": [failure.reason for failure in failures],
+        "afters": [failure.after for failure in failures],
+        "with_own_backoff": [failure.row.id for failure in failures if failure.has_own_backoff],
+        "tracebacks": [failure.traced.traceback for failure in failures],
+        "tracebacks_with_text": [failure.traced.traceback_with_text for failure in failures],
     }
 
 
@@ -101,29 +101,31 @@ class Settlement:
 
     def failed(self) -> list[FailedRow]:
         """Return the messages whose attempt failed and that will be retried."""
-        of_keys = [FailedRow(key.row, key.reason or "") for key in self.stuck_keys if key.counted and not key.blocked]
-        return self.retry + of_keys
+        key_failures = [
+            FailedRow(key.row, key.reason or "") for key in self.stuck_keys if key.counted and not key.blocked
+        ]
+        return self.retry + key_failures
 
 
 def decide(claim: Claim, outcomes: Sequence[Outcome], settings: SinkSettings, destinations: Destinations) -> Settlement:
     """Return what to write for these outcomes. In an ordered claim, a key's messages after a failure
     count as not sent.
     """
-    found = destinations.results(claim, outcomes)
-    special = claim.waiting or claim.has_stuck_key or found
-    if not special and all(outcome is DELIVERED for outcome in outcomes):
+    destination_results = destinations.results(claim, outcomes)
+    needs_more_writes = claim.waiting or claim.has_stuck_key or destination_results
+    if not needs_more_writes and all(outcome is DELIVERED for outcome in outcomes):
         return Settlement(delivered=claim.rows, is_plain=True)
-    decision = _Decision(claim, settings, destinations.sole)
-    decision.settlement.destinations = found
+    builder = _SettlementBuilder(claim, settings, destinations.sole)
+    builder.settlement.destinations = destination_results
     for row, outcome in zip(claim.rows, outcomes, strict=True):
-        decision.message(row, outcome)
-    return decision.settlement
+        builder.add_message(row, outcome)
+    return builder.settlement
 
 
-class _Decision:
+class _SettlementBuilder:
     """Builds a `Settlement` from one claim's messages, in id order."""
 
-    def __init__(self, claim: Claim, settings: SinkSettings, sole: str | None) -> None:
+    def __init__(self, claim: Claim, settings: SinkSettings, sole_destination: str | None) -> None:
         self.settlement = Settlement(waiting=list(claim.waiting))
         self._parked_keys: set[str] = set()
         """Keys whose remaining messages are parked."""
@@ -131,10 +133,10 @@ class _Decision:
         """Keys whose remaining messages stay ready, to be claimed again."""
         self._ordered = claim.ordered
         self._settings = settings
-        self._sole = sole
+        self._sole_destination = sole_destination
 
-    def message(self, row: Row, outcome: Outcome) -> None:
-        if isinstance(outcome, Defer) and outcome.destination in (None, self._sole):
+    def add_message(self, row: Row, outcome: Outcome) -> None:
+        if isinstance(outcome, Defer) and outcome.destination in (None, self._sole_destination):
             # Note the outage even if an earlier message of the key decides what becomes of this one.
             reason = named(outcome.destination or "", outcome.reason)
             self.settlement.unavailable = self.settlement.unavailable or reason
@@ -155,70 +157,72 @@ class _Decision:
 
     def _decide(self, row: Row, key: str | None, outcome: Outcome) -> None:
         match outcome:
-            case Delivered(before):
+            case Delivered(was_delivered_before):
                 self.settlement.delivered.append(row)
-                self.settlement.arrived.extend([row] if before else [])
-                self._done_with(row, key)
+                self.settlement.arrived.extend([row] if was_delivered_before else [])
+                self._advance_stuck_key(row, key)
             case Rewrite(options=options):
                 self.settlement.rewrites.append((row, options))
                 self._ready_keys.update(() if key is None else [key])
-                self._done_with(row, key)
+                self._advance_stuck_key(row, key)
             case Retry():
                 self._retry(row, key, outcome)
             case Reject():
-                self._dead(row, key, outcome)
+                self._mark_dead(row, key, outcome)
             case Defer():
                 self._defer(row, key, outcome)
             case _:
                 assert_never(outcome)
 
     def _retry(self, row: Row, key: str | None, outcome: Retry) -> None:
-        reason, after = outcome.reason, outcome.after
+        reason, delay_s = outcome.reason, outcome.after
         if not outcome.counted:
-            after = max(after, UNCOUNTED_RETRY_S)
+            delay_s = max(delay_s, UNCOUNTED_RETRY_S)
             if key is None:
-                self._uncounted(row, reason, after)
+                self._release_uncounted(row, reason, delay_s)
             else:
-                self._stick(row, key, reason, after=after, counted=False)
+                self._add_stuck_key(row, key, reason, after=delay_s, counted=False)
         elif row.attempts >= (row.max_attempts or outcome.max_attempts or self._settings.max_attempts):
-            self._dead(row, key, outcome)
+            self._mark_dead(row, key, outcome)
         elif key is None:
-            self.settlement.retry.append(FailedRow(row, reason, after, outcome.has_own_backoff, outcome))
+            self.settlement.retry.append(FailedRow(row, reason, delay_s, outcome.has_own_backoff, outcome))
         else:
-            is_own = outcome.has_own_backoff
-            self._stick(row, key, reason, after=after, attempts=row.attempts, has_own_backoff=is_own, traced=outcome)
+            has_own_backoff = outcome.has_own_backoff
+            self._add_stuck_key(
+                row, key, reason, after=delay_s, attempts=row.attempts, has_own_backoff=has_own_backoff, traced=outcome
+            )
 
     def _defer(self, row: Row, key: str | None, outcome: Defer) -> None:
         reason, name = outcome.reason, outcome.destination
-        if name is None or name == self._sole:
+        if name is None or name == self._sole_destination:
             # The message stays ready, with the reason as its last error.
-            self._uncounted(row, reason, 0.0)
+            self._release_uncounted(row, reason, 0.0)
             if key is not None:
                 self._ready_keys.add(key)
         elif key is None:
             self.settlement.destinations[name].rows.append(row)
         else:
-            self._stick(row, key, reason, counted=False, destination=name)
+            self._add_stuck_key(row, key, reason, counted=False, destination=name)
 
-    def _dead(self, row: Row, key: str | None, outcome: Retry | Reject) -> None:
+    def _mark_dead(self, row: Row, key: str | None, outcome: Retry | Reject) -> None:
         self.settlement.dead.append(FailedRow(row, outcome.reason, traced=outcome))
         if key is None:
             return
         if self._settings.after_dead == "block" and not row.expired:
-            self._stick(row, key, outcome.reason, blocked=True)
+            self._add_stuck_key(row, key, outcome.reason, blocked=True)
         else:
             # The sink did not send the key's later messages. They stay ready for the next claim.
             self._ready_keys.add(key)
-            self._done_with(row, key)
+            self._advance_stuck_key(row, key)
 
-    def _done_with(self, row: Row, key: str | None) -> None:
+    def _advance_stuck_key(self, row: Row, key: str | None) -> None:
         """If this was the last unparked message of a stuck key, have the settle unpark the key's next ones."""
         if key is not None and row.send_limit is not None and row.id >= row.send_limit:
             self.settlement.progressed.append(key)
 
-    def _uncounted(self, row: Row, reason: str, after: float) -> None:
-        self.settlement.uncounted.setdefault((after, reason), []).append(row)
+    def _release_uncounted(self, row: Row, reason: str, delay_s: float) -> None:
+        self.settlement.uncounted.setdefault((delay_s, reason), []).append(row)
 
-    def _stick(self, row: Row, key: str, reason: str, **facts: Any) -> None:
-        self.settlement.stuck_keys.append(StuckKey(row, reason, **facts))
+    def _add_stuck_key(self, row: Row, key: str, reason: str, **fields: Any) -> None:
+        self.settlement.stuck_keys.append(StuckKey(row, reason, **fields))
         self._parked_keys.add(key)

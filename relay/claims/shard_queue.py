@@ -25,8 +25,8 @@ import psycopg
 from relay.basics.statements import statement
 from relay.claims.claim import Claim, ClaimResult, payload_bytes
 from relay.claims.ctid import Ids
-from relay.claims.outages.searches import Found
-from relay.claims.priority.chooser import CHOICES
+from relay.claims.outages.searches import SearchHit
+from relay.claims.priority.chooser import MAX_CHOICES
 from relay.claims.priority.overtaking import Overtaking
 from relay.claims.priority.shares import Candidate
 from relay.claims.queue import Queue, SharedState
@@ -40,7 +40,7 @@ from relay.runtime.timers import Interval
 NARROWED_INTERVAL_S = 0.5
 """The least seconds between two searches for narrowed claims."""
 
-_Claimed = tuple[int, str | None]
+_IdAndKey = tuple[int, str | None]
 """The id and the key of a claimed message."""
 
 
@@ -62,82 +62,91 @@ class ShardQueue(Queue):
         """The shards that other workers had at the last choice by priority. The next claim of the oldest messages skips
         them, so that they can be free for the next choice by priority.
         """
-        self._asked_at = 0.0
-        self._narrowed: dict[UUID, list[_Claimed]] = {}
+        self._last_claim_at = 0.0
+        self._narrowed_claims: dict[UUID, list[_IdAndKey]] = {}
         """The messages of other workers' narrowed claims, by token."""
         self._narrowed_timer = Interval(NARROWED_INTERVAL_S)
 
-    def claim_found(self, found: Sequence[Found], token: UUID) -> Claim | None:
-        shards: dict[int, int] = {}
-        keys: dict[int, int] = {}
-        for one in found:  # The newest comes first.
-            shards.setdefault(one.shard, one.id)
-            keys.setdefault(one.key_hash, one.id)
-        only: dict[str, Any] = {"token": token, "messages": len(found), "only_max_ids": False}
-        only |= {"shards": list(shards), "max_ids": Ids(shards.values()), "max_id_by_key": json.dumps(keys)}
+    def claim_hits(self, hits: Sequence[SearchHit], token: UUID) -> Claim | None:
+        max_id_by_shard: dict[int, int] = {}
+        max_id_by_key: dict[int, int] = {}
+        for hit in hits:  # The newest comes first.
+            max_id_by_shard.setdefault(hit.shard, hit.id)
+            max_id_by_key.setdefault(hit.key_hash, hit.id)
+        params: dict[str, Any] = {"token": token, "messages": len(hits), "only_max_ids": False}
+        params |= {
+            "shards": list(max_id_by_shard),
+            "max_ids": Ids(max_id_by_shard.values()),
+            "max_id_by_key": json.dumps(max_id_by_key),
+        }
         self._watermarks.follow(self._database)
-        answer = self._claim_shards("claims/claims/claim_given_shards", self._watermarks.snapshot, only)
-        return self._claim_of(answer, token) if answer.rows else None
+        result = self._claim_shards("claims/claims/claim_given_shards", self._watermarks.snapshot, params)
+        return self._claim_of(result, token) if result.rows else None
 
     def until_recheck(self, since: float) -> float | None:
-        return None if self._asked_at > since else 0.0
+        return None if self._last_claim_at > since else 0.0
 
     def narrow(self, claims: Sequence[Claim]) -> None:
-        found = self._database.query(
+        rows = self._database.query(
             statement("claims/claims/narrow_to_keys"), {"tokens": [claim.token for claim in claims]}
         )
         for claim in claims:
-            claim.is_narrowed = (claim.token,) in found
+            claim.is_narrowed = (claim.token,) in rows
 
-    def look_for_narrowed(self) -> bool:
+    def refresh_narrowed_claims(self) -> bool:
         if not self._narrowed_timer.fire():
             return False
         with self._database.pinned():
-            wanted = {"sink": self._settings.name, "own": list(self.in_flight)} | self._bounds.params()
-            rows = self._database.query(statement("claims/claims/narrowed_claims"), wanted)
-        found: dict[UUID, list[_Claimed]] = {}
-        unknown = {token for token, number, _ in rows if number is None}
-        for token, number, key in rows:
-            if token not in unknown:
-                found.setdefault(token, []).append((number, key))
-        is_news, self._narrowed = found != self._narrowed, found
-        return is_news
+            params = {"sink": self._settings.name, "own": list(self.in_flight)} | self._bounds.params()
+            rows = self._database.query(statement("claims/claims/narrowed_claims"), params)
+        claims: dict[UUID, list[_IdAndKey]] = {}
+        incomplete_tokens = {token for token, row_id, _ in rows if row_id is None}
+        for token, row_id, key in rows:
+            if token not in incomplete_tokens:
+                claims.setdefault(token, []).append((row_id, key))
+        has_changed, self._narrowed_claims = claims != self._narrowed_claims, claims
+        return has_changed
 
     def _claim_chosen(self, limit: int, token: UUID) -> ClaimResult | None:
-        def claim_ids(wanted: Sequence[Candidate]) -> ClaimResult:
-            only: dict[str, Any] = {
+        def claim_ids(candidates: Sequence[Candidate]) -> ClaimResult:
+            params: dict[str, Any] = {
                 "token": token,
-                "messages": len(wanted),
+                "messages": len(candidates),
                 "only_max_ids": True,
                 "max_id_by_key": None,
             }
-            only |= {"shards": [one.shard for one in wanted], "max_ids": Ids([one.id for one in wanted])}
-            return self._claim_shards("claims/claims/claim_given_shards", self._watermarks.snapshot, only, conn)
+            params |= {
+                "shards": [message.shard for message in candidates],
+                "max_ids": Ids([message.id for message in candidates]),
+            }
+            return self._claim_shards("claims/claims/claim_given_shards", self._watermarks.snapshot, params, conn)
 
         self._busy_shards = set()
-        for _ in range(0 if self._sizer.without_data else CHOICES):
+        for _ in range(0 if self._sizer.without_data else MAX_CHOICES):
             choice = self._chooser.choose(limit, busy_shards=self._busy_shards)
             self._busy_shards = choice.view.busy_shards if choice else set()
             if not (choice and choice.messages):
                 break
             self._share.recount()
             with self._database.transaction() as conn:
-                answer = self._overtaking.claim(conn, choice, claim_ids)
-            if answer is not None:
-                return answer
+                result = self._overtaking.claim(conn, choice, claim_ids)
+            if result is not None:
+                return result
         return None
 
-    def _claim_oldest(self, limit: int, token: UUID, settle: dict[str, Any], delivered: Claim | None) -> ClaimResult:
+    def _claim_oldest(
+        self, limit: int, token: UUID, settle: dict[str, Any], delivered_claim: Claim | None
+    ) -> ClaimResult:
         self._watermarks.follow(self._database)
         if self._must_share:
             self._share.recount()
             self._shards_per_claim = min(self._shards_per_claim, self._share.limit)
         # Take the watermarks before the read, which may or may not see what commits from here on.
-        self._asked_at, snapshot = time.monotonic(), self._watermarks.snapshot
-        if delivered is not None and delivered.snapshot is not None:
+        self._last_claim_at, snapshot = time.monotonic(), self._watermarks.snapshot
+        if delivered_claim is not None and delivered_claim.snapshot is not None:
             # The settled messages can be skipped, because the claim is made only if their settle succeeds.
-            snapshot = snapshot.raised(delivered.snapshot, _last_ids(delivered))
-        which = {
+            snapshot = snapshot.raised(delivered_claim.snapshot, _last_ids(delivered_claim))
+        params = {
             "token": token,
             "messages": limit,
             "max_shards": min(self._shards_per_claim, limit),
@@ -145,57 +154,61 @@ class ShardQueue(Queue):
             "stop_if_prioritized": self._chooser.stop_if_prioritized,
         }
         self._busy_shards = set()
-        if self._narrowed:
+        if self._narrowed_claims:
             # Refresh the list of narrowed claims, so that the keys of a claim that has ended are not skipped any more.
-            self.look_for_narrowed()
-        own = self._running(delivered) | self._narrowed
+            self.refresh_narrowed_claims()
+        running_claims = self._running_claims(delivered_claim) | self._narrowed_claims
         # A choice by priority needs free shards. The worker then stops claiming its own shards again, so they drain.
-        shared = {} if self._chooser.is_choosing else own
-        answer = self._claim_shards("claims/claims/claim_shards", snapshot, settle | which | _sharing(shared))
-        has_left_shards = self._shards_per_claim < self._settings.shards and bool(own and answer.rows)
-        deep = sum(count >= answer.info["each"] for count in Counter([row.shard for row in answer.rows]).values())
-        if not deep:
+        shared_claims = {} if self._chooser.is_choosing else running_claims
+        result = self._claim_shards(
+            "claims/claims/claim_shards", snapshot, settle | params | _sharing_params(shared_claims)
+        )
+        has_left_shards = self._shards_per_claim < self._settings.shards and bool(running_claims and result.rows)
+        full_shards = sum(
+            count >= result.info["each"] for count in Counter([row.shard for row in result.rows]).values()
+        )
+        if not full_shards:
             self._shards_per_claim = self._settings.shards
         else:
             # If a few shards hold most of the backlog, the next claim takes only that many shards, and more of each.
-            is_full = 2 * len(answer.rows) > limit or 2 * payload_bytes(answer.rows) > self._settings.batch_bytes
-            self._shards_per_claim = share(self._settings.shards, self._settings.workers) if is_full else deep
-        self._chooser.claimed_oldest(answer.rows, limit, more=deep > 0 or has_left_shards)
-        self._must_share = deep > 0 or (self.has_backlog and not has_left_shards)
-        return answer._replace(snapshot=None if shared else snapshot)
+            is_full = 2 * len(result.rows) > limit or 2 * payload_bytes(result.rows) > self._settings.batch_bytes
+            self._shards_per_claim = share(self._settings.shards, self._settings.workers) if is_full else full_shards
+        self._chooser.claimed_oldest(result.rows, limit, has_more=full_shards > 0 or has_left_shards)
+        self._must_share = full_shards > 0 or (self.has_backlog and not has_left_shards)
+        return result._replace(snapshot=None if shared_claims else snapshot)
 
-    def _running(self, delivered: Claim | None) -> dict[UUID, list[_Claimed]]:
-        """Return the messages of this worker's claims, by token, as they are once `delivered` is settled."""
-        ended = set(delivered.ids) if delivered is not None and delivered.sources else set()
-        others = [claim for claim in self.in_flight.values() if claim is not delivered]
+    def _running_claims(self, delivered_claim: Claim | None) -> dict[UUID, list[_IdAndKey]]:
+        """Return the messages of this worker's claims, by token, as they are once `delivered_claim` is settled."""
+        settled_ids = set(delivered_claim.ids) if delivered_claim is not None and delivered_claim.sources else set()
+        other_claims = [claim for claim in self.in_flight.values() if claim is not delivered_claim]
         rows = {
-            claim.token: [(row.id, row.key) for row in (*claim.rows, *claim.waiting) if row.id not in ended]
-            for claim in others
+            claim.token: [(row.id, row.key) for row in (*claim.rows, *claim.waiting) if row.id not in settled_ids]
+            for claim in other_claims
         }
-        return {token: left for token, left in rows.items() if left}
+        return {token: messages for token, messages in rows.items() if messages}
 
     def _claim_shards(
         self, name: str, snapshot: Snapshot, params: dict[str, Any], conn: psycopg.Connection[Any] | None = None
     ) -> ClaimResult:
         watermarks = {"watermarks": Ids(snapshot.after), "watermarks_of": snapshot.server}
-        answer = self._call(name, watermarks | params, conn)
-        self._watermarks.check(snapshot, answer.info["server"], answer.info["last_id"])
-        return answer
+        result = self._call(name, watermarks | params, conn)
+        self._watermarks.check(snapshot, result.info["server"], result.info["last_id"])
+        return result
 
-    def _claim_of(self, answer: ClaimResult, token: UUID) -> Claim:
-        claim = super()._claim_of(answer, token)
+    def _claim_of(self, result: ClaimResult, token: UUID) -> Claim:
+        claim = super()._claim_of(result, token)
         claim.shards = tuple({row.shard or 0 for row in claim.rows})
         claim.has_stuck_key = bool([row for row in claim.rows if row.send_limit is not None])
         if claim.unread_bytes is None and (claim.has_stuck_key or claim.unsent):
-            _leave_out(claim)
-        if answer.info["has_switch"]:
+            _remove_out_of_order_rows(claim)
+        if result.info["has_switch"]:
             shards = [row.shard for row in claim.rows]
-            asked = {"sink": claim.sink, "token": token, "ids": claim.ids, "shards": shards}
-            claim.switching = dict(self._database.query(statement("maintenance/sink_switches/waiting"), asked))
+            params = {"sink": claim.sink, "token": token, "ids": claim.ids, "shards": shards}
+            claim.switching = dict(self._database.query(statement("maintenance/sink_switches/waiting"), params))
         return claim
 
-    def read(self, claim: Claim, largest: int) -> None:
-        super().read(claim, largest)
+    def read(self, claim: Claim, max_bytes: int) -> None:
+        super().read(claim, max_bytes)
         if claim.rows and claim.rows[0].must_wait and claim.rows[0].key is not None:
             claim.waiting.append(claim.rows[0])
             claim.drop_messages()
@@ -215,14 +228,14 @@ def share(shards: int, workers: int) -> int:
     return max(1, shards // (4 * workers), min(8, shards // (2 * workers)))
 
 
-def _sharing(claims: Mapping[UUID, Sequence[_Claimed]]) -> dict[str, Any]:
+def _sharing_params(claims: Mapping[UUID, Sequence[_IdAndKey]]) -> dict[str, Any]:
     """Return the arguments of `relay.take_shards` that free the shards of these claims, but not their keys."""
-    rows = [row for of_claim in claims.values() for row in of_claim]
+    rows = [row for claim_rows in claims.values() for row in claim_rows]
     keys = {key: None for _, key in rows if key is not None}
     return {
         "shared_claims": "{" + ",".join(map(str, claims)) + "}",
         "skip_keys": json.dumps(keys, ensure_ascii=False) if claims else None,
-        "skip_ids": Ids([number for number, key in rows if key is None]),
+        "skip_ids": Ids([row_id for row_id, key in rows if key is None]),
     }
 
 
@@ -231,24 +244,27 @@ def _last_ids(claim: Claim) -> dict[int, int]:
     return {} if claim.waiting or claim.unsent else {row.shard or 0: row.id for row in claim.rows}
 
 
-def _leave_out(claim: Claim) -> None:
+def _remove_out_of_order_rows(claim: Claim) -> None:
     """Remove from a claim's `rows` and `messages` those that would break the order of their key.
 
     Rows beyond the limit of their stuck key go to `claim.waiting`. Rows behind a message of `claim.unsent` stay ready
     for the next claim.
     """
-    kept: list[int] = []
-    given_up: set[str | None] = set()
-    for at, row in enumerate(claim.rows):
+    kept_indexes: list[int] = []
+    dead_keys: set[str | None] = set()
+    for index, row in enumerate(claim.rows):
         if row.must_wait:
             claim.waiting.append(row)
             claim.unsent.pop(row.id, None)
-        elif row.key in given_up:
+        elif row.key in dead_keys:
             # An earlier message of this key dies in this claim, which may block the key. So this message is neither
             # sent nor given up, and stays ready.
             claim.unsent.pop(row.id, None)
         else:
-            kept.append(at)
+            kept_indexes.append(index)
             if row.key is not None and row.id in claim.unsent:
-                given_up.add(row.key)
-    claim.rows, claim.messages = [claim.rows[at] for at in kept], [claim.messages[at] for at in kept]
+                dead_keys.add(row.key)
+    claim.rows, claim.messages = (
+        [claim.rows[index] for index in kept_indexes],
+        [claim.messages[index] for index in kept_indexes],
+    )

@@ -36,12 +36,12 @@ class ShardShare:
         """Update `workers` and `limit`, at most once in `RECOUNT_INTERVAL_S`."""
         if not self._timer.fire():
             return
-        sink = {"sink": self._settings.name}
-        ((registered,),) = self._database.query(statement("claims/claims/registered_workers"), sink)
-        self.workers, self.limit = max(registered, self._settings.workers), self._settings.shards
-        if registered > 1:
-            starts = {"watermarks": list(self._watermarks.snapshot.after), "highest": _NO_MESSAGE}
-            heads = self._database.query(statement("claims/claims/watermarks"), sink | starts)
+        params = {"sink": self._settings.name}
+        ((registered_workers,),) = self._database.query(statement("claims/claims/registered_workers"), params)
+        self.workers, self.limit = max(registered_workers, self._settings.workers), self._settings.shards
+        if registered_workers > 1:
+            scan_params = {"watermarks": list(self._watermarks.snapshot.after), "highest": _NO_MESSAGE}
+            heads = self._database.query(statement("claims/claims/watermarks"), params | scan_params)
             # A backlog of retried messages lies below the watermarks, so its shards are not counted.
-            with_messages = sum(head < _NO_MESSAGE for (head,) in heads) or self._settings.shards
-            self.limit = max(1, with_messages // self.workers)
+            nonempty_shards = sum(head < _NO_MESSAGE for (head,) in heads) or self._settings.shards
+            self.limit = max(1, nonempty_shards // self.workers)

@@ -38,8 +38,10 @@ class SinkBounds(OpenClaims):
     def advance(self) -> None:
         params: dict[str, Any] = self.params() | {"sink": self._sink}
         params |= FROM_THE_START if self._full_scan.fire() else {}
-        ((*xids, returned_after, first_stuck),) = self._database.query(statement("claims/claims/sink_bounds"), params)
+        ((*xids, returned_after, first_stuck_xid),) = self._database.query(
+            statement("claims/claims/sink_bounds"), params
+        )
         self.saw(*xids)
-        since = self._params["since"]
-        stuck_since = since if first_stuck is None else min(since, first_stuck)
+        bound_xid = self._params["since"]
+        stuck_since = bound_xid if first_stuck_xid is None else min(bound_xid, first_stuck_xid)
         self._params |= {"returned_after": returned_after, "stuck_since": stuck_since}

@@ -21,7 +21,7 @@ LONGEST_PAUSE_S = 5.0
 """The longest time between two full scans. A slow claim may only have waited, for a lock or the disk, and messages
 that came back meanwhile wait for the next full scan.
 """
-OTHERS_SCAN_S = 0.01
+SCAN_IN_PROGRESS_WAIT_S = 0.01
 """The seconds after which a worker asks again while another one runs the full scan."""
 
 
@@ -42,8 +42,8 @@ class StartHint:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._after = 0
-        self._highest = 0
+        self._after_id = 0
+        self._highest_claimed_id = 0
         self._full_scan_at = 0.0
         self._full_scan_started = -math.inf
 
@@ -51,7 +51,11 @@ class StartHint:
         """Return the seconds until a full scan is due; None if one has begun after `since`, a `time.monotonic()`."""
         if self._full_scan_started > since:
             return None
-        return OTHERS_SCAN_S if self._full_scan_at == math.inf else max(self._full_scan_at - time.monotonic(), 0.0)
+        return (
+            SCAN_IN_PROGRESS_WAIT_S
+            if self._full_scan_at == math.inf
+            else max(self._full_scan_at - time.monotonic(), 0.0)
+        )
 
     def start(self, watermark: int = 0) -> Scan:
         """Return where a claim must scan: from `watermark` if a full scan is due. Call `found` or `failed` next."""
@@ -60,10 +64,10 @@ class StartHint:
             is_full = now >= self._full_scan_at
             if is_full:
                 self._full_scan_at = math.inf  # one at a time
-            return Scan(watermark if is_full else max(watermark, self._after), is_full, now, watermark)
+            return Scan(watermark if is_full else max(watermark, self._after_id), is_full, now, watermark)
 
-    def found(self, scan: Scan, last: int | None, seconds: float) -> None:
-        """Move the start of the next scan to after `last`, the highest id that `scan` claimed (None if it found
+    def found(self, scan: Scan, last_id: int | None, seconds: float) -> None:
+        """Move the start of the next scan to after `last_id`, the highest id that `scan` claimed (None if it found
         nothing). After a full scan, also schedule the next full one, by the `seconds` that it took the server.
         """
         with self._lock:
@@ -71,16 +75,16 @@ class StartHint:
                 self._full_scan_started = scan.started
                 pause_s = period_s(seconds, FULL_SCAN_SHARE) - seconds
                 self._full_scan_at = time.monotonic() + min(pause_s, LONGEST_PAUSE_S)
-            if last is not None:
-                self._highest = max(self._highest, last)
-            if scan.is_full and last is not None:
-                # `last` may be a returned message (see `sink_bounds.py`), whose id is below the scan's start. The next
+            if last_id is not None:
+                self._highest_claimed_id = max(self._highest_claimed_id, last_id)
+            if scan.is_full and last_id is not None:
+                # `last_id` may be a returned message (see `sink_bounds.py`), whose id is below the scan's start. The next
                 # scan need not go back that far.
-                self._after = max(last, scan.after)
-            # If this condition is false, `_after` was lowered during the scan, as by `go_back`, and must stay low.
-            elif scan.after <= max(self._after, scan.watermark):
+                self._after_id = max(last_id, scan.after)
+            # If this condition is false, `_after_id` was lowered during the scan, as by `go_back`, and must stay low.
+            elif scan.after <= max(self._after_id, scan.watermark):
                 # An empty scan shows that nothing is ready up to the highest id claimed so far.
-                self._after = max(self._after, self._highest if last is None else last)
+                self._after_id = max(self._after_id, self._highest_claimed_id if last_id is None else last_id)
 
     def failed(self, scan: Scan) -> None:
         """If `scan`, which ended in an error, was a full scan, make the next one full too."""
@@ -91,10 +95,10 @@ class StartHint:
     def forget(self) -> None:
         """Make the next scan a full one, and drop all ids, which may be those of another server."""
         with self._lock:
-            self._after = self._highest = 0
+            self._after_id = self._highest_claimed_id = 0
             self._full_scan_at, self._full_scan_started = 0.0, -math.inf
 
     def go_back(self, message_id: int) -> None:
         """Make the next scan start at or before this message, which is ready again."""
         with self._lock:
-            self._after = min(self._after, message_id - 1)
+            self._after_id = min(self._after_id, message_id - 1)

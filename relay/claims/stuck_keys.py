@@ -27,38 +27,38 @@ def write_stuck_keys(conn: psycopg.Connection[Any], sink: str, settlement: Settl
     """In a settle's transaction, park the messages of `settlement.stuck_keys` and `settlement.waiting`, and write each
     key to `relay.stuck_keys`: with the time of its retry, or as blocked.
     """
-    behind = [StuckKey(row, counted=False) for row in settlement.waiting]
-    waits = [key for key in settlement.stuck_keys if not key.blocked] + behind
-    if waits:
-        messages = {
+    followers = [StuckKey(row, counted=False) for row in settlement.waiting]
+    entries = [key for key in settlement.stuck_keys if not key.blocked] + followers
+    if entries:
+        message_params = {
             "sink": sink,
-            "shards": [one.row.shard for one in waits],
-            **failure_params(waits),
-            "counts": [int(one.counted) for one in waits],
-            "keep_token": [None if one.reason is None else settlement.unknown for one in waits],
+            "shards": [entry.row.shard for entry in entries],
+            **failure_params(entries),
+            "counts": [int(entry.counted) for entry in entries],
+            "keep_token": [None if entry.reason is None else settlement.unknown for entry in entries],
         }
-        conn.execute(statement("claims/settle/wait_messages"), messages)
-    first_of: dict[str | None, StuckKey] = {}
-    for key in [*settlement.stuck_keys, *behind]:
-        first_of.setdefault(key.row.key, key)
-    stuck = list(first_of.values())
-    keys = {
+        conn.execute(statement("claims/settle/wait_messages"), message_params)
+    first_by_key: dict[str | None, StuckKey] = {}
+    for key in [*settlement.stuck_keys, *followers]:
+        first_by_key.setdefault(key.row.key, key)
+    stuck_keys = list(first_by_key.values())
+    key_params = {
         "sink": sink,
-        "keys": list(first_of),
-        **failure_params(stuck),
-        "blocked": [key.blocked for key in stuck],
-        "attempts": [key.attempts for key in stuck],
-        "destinations": [key.destination for key in stuck],
+        "keys": list(first_by_key),
+        **failure_params(stuck_keys),
+        "blocked": [key.blocked for key in stuck_keys],
+        "attempts": [key.attempts for key in stuck_keys],
+        "destinations": [key.destination for key in stuck_keys],
         "base": settings.backoff.base,
         "max": settings.backoff.max,
     }
-    conn.execute(statement("claims/settle/stick_keys"), keys)
+    conn.execute(statement("claims/settle/stick_keys"), key_params)
 
 
 def unpark_keys(conn: psycopg.Connection[Any], sink: str, keys: list[str]) -> None:
     """Unpark the next messages of stuck keys, inside a settle's transaction; blocked keys stay."""
-    locked = conn.execute(statement("claims/settle/lock_stuck_keys"), {"sink": sink, "keys": keys}).fetchall()
-    unpark(conn, locked, max(1, UNPARK_MESSAGES // len(keys)))
+    locked_keys = conn.execute(statement("claims/settle/lock_stuck_keys"), {"sink": sink, "keys": keys}).fetchall()
+    unpark(conn, locked_keys, max(1, UNPARK_MESSAGES // len(keys)))
 
 
 def unpark_due_keys(database: Database, keys: int = UNPARK_MESSAGES, due_from: float = -math.inf) -> int:
@@ -66,36 +66,38 @@ def unpark_due_keys(database: Database, keys: int = UNPARK_MESSAGES, due_from: f
     of keys.
     """
     with database.transaction() as conn:
-        locked = conn.execute(statement("claims/settle/lock_due_keys"), {"keys": keys, "due_from": due_from}).fetchall()
-        unpark(conn, locked, 1)
-    return len(locked)
+        locked_keys = conn.execute(
+            statement("claims/settle/lock_due_keys"), {"keys": keys, "due_from": due_from}
+        ).fetchall()
+        unpark(conn, locked_keys, 1)
+    return len(locked_keys)
 
 
 def unpark(
-    conn: psycopg.Connection[Any], locked: list[tuple[Any, ...]], messages: int, destination: str | None = None
+    conn: psycopg.Connection[Any], locked_keys: list[tuple[Any, ...]], messages: int, destination: str | None = None
 ) -> None:
     """Unpark the first `messages` parked messages of each locked key. A key with none left is no longer stuck; one
     whose first message another transaction has locked is tried again later.
 
     Args:
-        locked: the sink, hash and digest of each key.
+        locked_keys: the sink, hash and digest of each key.
         destination: the destination that the messages are probes of.
     """
-    if not locked:
+    if not locked_keys:
         return
-    waiting: dict[tuple[Any, ...], list[bytes | None]] = {key: [] for key in locked}
-    found = conn.execute(
-        statement("claims/settle/lock_waiting"), _columns(locked) | {"messages": messages}, binary=True
+    ctids_by_key: dict[tuple[Any, ...], list[bytes | None]] = {key: [] for key in locked_keys}
+    rows = conn.execute(
+        statement("claims/settle/lock_waiting"), _columns(locked_keys) | {"messages": messages}, binary=True
     )
-    for nth, _, ctid in sorted(found):
-        waiting[locked[nth - 1]].append(ctid)
-    busy = [key for key, ctids in waiting.items() if ctids[:1] == [None]]
-    if busy:
-        conn.execute(statement("claims/settle/postpone_keys"), _columns(busy))
-    free = {key: ctids for key, ctids in waiting.items() if ctids[:1] != [None]}
-    ctids = Ctids(ctid for of_key in free.values() for ctid in takewhile(bool, of_key) if ctid)
+    for ordinal, _, ctid in sorted(rows):
+        ctids_by_key[locked_keys[ordinal - 1]].append(ctid)
+    busy_keys = [key for key, ctids in ctids_by_key.items() if ctids[:1] == [None]]
+    if busy_keys:
+        conn.execute(statement("claims/settle/postpone_keys"), _columns(busy_keys))
+    free_keys = {key: ctids for key, ctids in ctids_by_key.items() if ctids[:1] != [None]}
+    ctids = Ctids(ctid for key_ctids in free_keys.values() for ctid in takewhile(bool, key_ctids) if ctid)
     conn.execute(
-        statement("claims/settle/unpark_waiting"), _columns(free) | {"ctids": ctids, "destination": destination}
+        statement("claims/settle/unpark_waiting"), _columns(free_keys) | {"ctids": ctids, "destination": destination}
     )
 
 
@@ -105,4 +107,4 @@ def park_on_hold(conn: psycopg.Connection[Any], ctids: Ctids, hold: int) -> None
 
 
 def _columns(keys: Collection[tuple[Any, ...]]) -> dict[str, Any]:
-    return {name: [key[at] for key in keys] for at, name in enumerate(("sinks", "hashes", "digests"))}
+    return {name: [key[index] for key in keys] for index, name in enumerate(("sinks", "hashes", "digests"))}

@@ -30,7 +30,7 @@ SCAN_INTERVAL_S = 1.0
 this process advance the watermarks at once.
 """
 FULL_SCAN_INTERVAL_S = 60.0
-SHARE = 0.1
+MAX_TIME_SHARE = 0.1
 """The largest fraction of the time that advancing the watermarks may take."""
 
 
@@ -46,20 +46,20 @@ class Snapshot(NamedTuple):
     server: float = 0.0
     """The start time of the server whose ids these are, in seconds since 1970; 0 until one was met."""
 
-    def raised(self, read_from: Snapshot, last: Mapping[int, int]) -> Snapshot:
-        """Return these watermarks as they are once each shard in `last` is delivered up to its id there.
+    def raised(self, read_from: Snapshot, last_ids: Mapping[int, int]) -> Snapshot:
+        """Return these watermarks as they are once each shard in `last_ids` is delivered up to its id there.
 
         Args:
             read_from: the watermarks from which those messages were read. None rises beyond their commit horizon.
         """
         if read_from.generation != self.generation:
             return self
-        after = list(self.after)
-        for shard, message_id in last.items():
+        watermarks = list(self.after)
+        for shard, message_id in last_ids.items():
             # Leave a watermark that was lowered meanwhile: it points to a message that this read missed.
-            if shard < len(after) and after[shard] >= read_from.after[shard]:
-                after[shard] = max(after[shard], min(message_id, read_from.commit_horizon))
-        return self._replace(after=tuple(after))
+            if shard < len(watermarks) and watermarks[shard] >= read_from.after[shard]:
+                watermarks[shard] = max(watermarks[shard], min(message_id, read_from.commit_horizon))
+        return self._replace(after=tuple(watermarks))
 
 
 class Watermarks:
@@ -77,42 +77,44 @@ class Watermarks:
         """The lock for replacing `snapshot`. Readers need none."""
         self._advance_lock = threading.Lock()
         """Held by the worker that runs `advance`; the others do not wait for it."""
-        self._commits = CommitHorizon(0)
+        self._horizon = CommitHorizon(0)
         self._generation = 0
-        """The generation that `_commits` belongs to."""
+        """The generation that `_horizon` belongs to."""
         self._connections: WeakKeyDictionary[Database, int] = WeakKeyDictionary()
         self._advance_at = self._scan_at = 0.0
         self._full_scan_at = time.monotonic() + FULL_SCAN_INTERVAL_S
 
-    def acknowledge(self, read_from: Snapshot, last: Mapping[int, int]) -> None:
+    def acknowledge(self, read_from: Snapshot, last_ids: Mapping[int, int]) -> None:
         """Raise the watermarks as `Snapshot.raised` says. Call it after that settle has committed."""
         with self._snapshot_lock:
-            self.snapshot = self.snapshot.raised(read_from, last)
+            self.snapshot = self.snapshot.raised(read_from, last_ids)
 
     def forget(self, server: float | None = None) -> None:
         """Reset all watermarks to 0, because the server may have changed. `server` is the new one, if it is known."""
         with self._snapshot_lock:
-            old = self.snapshot
-            self.snapshot = Snapshot((0,) * len(old.after), 0, old.generation + 1, server or old.server)
+            old_snapshot = self.snapshot
+            self.snapshot = Snapshot(
+                (0,) * len(old_snapshot.after), 0, old_snapshot.generation + 1, server or old_snapshot.server
+            )
         self._advance_at = self._scan_at = 0.0
 
-    def met(self, server: float) -> None:
+    def note_server(self, server: float) -> None:
         """Reset all watermarks to 0 if the server's start time, in seconds since 1970, is not the one before."""
         if server != self.snapshot.server:
             self.forget(server)
 
-    def check(self, used: Snapshot, server: float, last_id: int) -> bool:
+    def check(self, claim_snapshot: Snapshot, server: float, last_id: int) -> bool:
         """Reset the watermarks if a claim's result shows another server, or an id sequence that was set back. Return
-        False if the claim may have missed messages, because it `used` watermarks above 0 that have been reset since.
+        False if the claim may have missed messages, because it `claim_snapshot` watermarks above 0 that have been reset since.
 
         Args:
             server: the start time of the server that ran the claim, in seconds since 1970.
             last_id: the last message id that this server had drawn.
         """
-        self.met(server)
-        if last_id < used.commit_horizon:  # The sequence was set back.
+        self.note_server(server)
+        if last_id < claim_snapshot.commit_horizon:  # The sequence was set back.
             self.forget()
-        return used.generation == self.snapshot.generation or not any(used.after)
+        return claim_snapshot.generation == self.snapshot.generation or not any(claim_snapshot.after)
 
     def follow(self, database: Database) -> None:
         """Connect, and reset all watermarks to 0 if this connection is new to them. Raises as connecting does."""
@@ -135,28 +137,28 @@ class Watermarks:
         if now < self._advance_at:
             return
         # Read the last id before the writers: then each id up to it belongs to a writer or to an ended transaction.
-        drawn, server = database.query(statement("claims/claims/last_id"))[0]
+        last_id, server = database.query(statement("claims/claims/last_id"))[0]
         self.follow(database)
-        self.met(server)
+        self.note_server(server)
         generation = self.snapshot.generation
         if generation != self._generation:
-            self._commits, self._generation = CommitHorizon(0), generation
-        if drawn < max(self.snapshot.commit_horizon, self._commits.next):
+            self._horizon, self._generation = CommitHorizon(0), generation
+        if last_id < max(self.snapshot.commit_horizon, self._horizon.next):
             self.forget()
             return
-        writing = {row[0] for row in database.query(statement("claims/claims/writers"), {"tables": ["relay.outbox"]})}
-        if (commit_horizon := self._commits.saw(drawn, writing)) is not None:
+        writers = {row[0] for row in database.query(statement("claims/claims/writers"), {"tables": ["relay.outbox"]})}
+        if (commit_horizon := self._horizon.saw(last_id, writers)) is not None:
             if now >= min(self._scan_at, self._full_scan_at):
                 self._scan(database, commit_horizon, generation, now)
             else:
-                self._limit(commit_horizon, generation)
+                self._set_commit_horizon(commit_horizon, generation)
         elif now >= self._full_scan_at:
             self._scan(database, self.snapshot.commit_horizon, generation, now)
         took_s = time.monotonic() - now
         longest_s = took_s + LONGEST_PAUSE_S
-        self._advance_at = now + period_s(took_s, SHARE, shortest_s=ADVANCE_INTERVAL_S, longest_s=longest_s)
+        self._advance_at = now + period_s(took_s, MAX_TIME_SHARE, shortest_s=ADVANCE_INTERVAL_S, longest_s=longest_s)
 
-    def _limit(self, commit_horizon: int, generation: int) -> None:
+    def _set_commit_horizon(self, commit_horizon: int, generation: int) -> None:
         """Set the commit horizon, unless the watermarks were reset meanwhile."""
         with self._snapshot_lock:
             if generation == self.snapshot.generation:
@@ -165,16 +167,16 @@ class Watermarks:
     def _scan(self, database: Database, commit_horizon: int, generation: int, now: float) -> None:
         """Set each watermark to the id before the shard's first ready message, but no higher than `commit_horizon`."""
         # A full scan finds messages below a watermark that somebody made ready by hand.
-        everywhere = now >= self._full_scan_at
-        after = (0,) * len(self.snapshot.after) if everywhere else self.snapshot.after
-        params = {"sink": self._sink, "watermarks": list(after), "highest": commit_horizon}
-        found = [row[0] for row in database.query(statement("claims/claims/watermarks"), params)]
+        is_full_scan = now >= self._full_scan_at
+        watermarks = (0,) * len(self.snapshot.after) if is_full_scan else self.snapshot.after
+        params = {"sink": self._sink, "watermarks": list(watermarks), "highest": commit_horizon}
+        new_watermarks = [row[0] for row in database.query(statement("claims/claims/watermarks"), params)]
         with self._snapshot_lock:
             if generation != self.snapshot.generation:
                 return
-            if not everywhere:
-                found = list(map(max, found, self.snapshot.after))
-            self.snapshot = self.snapshot._replace(after=tuple(found), commit_horizon=commit_horizon)
+            if not is_full_scan:
+                new_watermarks = list(map(max, new_watermarks, self.snapshot.after))
+            self.snapshot = self.snapshot._replace(after=tuple(new_watermarks), commit_horizon=commit_horizon)
         self._scan_at = now + SCAN_INTERVAL_S
-        if everywhere:
-            self._full_scan_at = now + period_s(time.monotonic() - now, SHARE, shortest_s=FULL_SCAN_INTERVAL_S)
+        if is_full_scan:
+            self._full_scan_at = now + period_s(time.monotonic() - now, MAX_TIME_SHARE, shortest_s=FULL_SCAN_INTERVAL_S)

@@ -29,7 +29,7 @@ class Purpose(NamedTuple):
     """True if the circuit was open."""
 
 
-USUAL = Purpose()
+NORMAL_PURPOSE = Purpose()
 
 
 @dataclass(slots=True, eq=False)
@@ -56,11 +56,11 @@ class ClaimOrigin(Origin):
     active: ActiveClaim
 
 
-def origin_of(active: ActiveClaim, max_attempts: int, is_stopping: Callable[[], bool]) -> ClaimOrigin:
+def origin_of(active_claim: ActiveClaim, max_attempts: int, is_stopping: Callable[[], bool]) -> ClaimOrigin:
     """Return the origin of a claim's jobs, which are about to be scheduled. `max_attempts` is the sink's limit."""
-    claim, cancellation = active.claim, Cancellation(active.lease.lost, is_stopping)
+    claim, cancellation = active_claim.claim, Cancellation(active_claim.lease.lost, is_stopping)
     start_by = time.monotonic() + START_WITHIN_S
-    origin = ClaimOrigin(claim.claimed_us, claim.receipts, cancellation, copy_context(), start_by, active)
+    origin = ClaimOrigin(claim.claimed_us, claim.receipts, cancellation, copy_context(), start_by, active_claim)
     origin.max_attempts = max_attempts
     origin.own_max_attempts = {row.id: row.max_attempts for row in claim.rows if row.max_attempts}
     return origin
@@ -75,14 +75,14 @@ class Sent:
     """A claim with only the messages that this result covers."""
     outcomes: Sequence[Outcome]
     """The outcome of each message of `claim`."""
-    answers: Sequence[Outcome] = ()
+    sink_outcomes: Sequence[Outcome] = ()
     """The outcomes of the messages that the sink got."""
     error: BaseException | None = None
-    """The exception that the sink raised. `answers` then has a `Defer` for each message in place of the sink's."""
-    purpose: Purpose = USUAL
+    """The exception that the sink raised. `sink_outcomes` then has a `Defer` for each message in place of the sink's."""
+    purpose: Purpose = NORMAL_PURPOSE
     certain: bool = True
     """False if an earlier try had an unknown outcome: a copy of that request may still be under way."""
     is_overlapped: bool = False
     """True if other sends may have run beside this one, so that one of them may have opened the circuit meanwhile."""
-    surplus: Collection[str] = ()
+    overflow_names: Collection[str] = ()
     """The destinations that work but are slow. The settle leaves their messages parked."""

@@ -10,13 +10,13 @@ class BatchEngine(Engine):
     """Claims a batch, sends it, and settles it. The settle usually makes the next round's claim in the same call."""
 
     def run_once(self) -> float | None:
-        active = self._claim(self._batch_messages())
-        if not isinstance(active, ActiveClaim):
-            return active
-        self._work_on(active, self._check_and_start)
+        active_claim = self._claim(self._batch_messages())
+        if not isinstance(active_claim, ActiveClaim):
+            return active_claim
+        self._work_on(active_claim, self._check_and_start)
         return 0.0
 
-    def _room(self) -> int:
+    def _capacity(self) -> int:
         return 0 if self._shutdown.is_set() else self._batch_messages()
 
     def _batch_messages(self) -> int:

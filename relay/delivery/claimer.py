@@ -14,7 +14,7 @@ from relay.claims.queue import Queue
 from relay.claims.regrouping import remove
 from relay.claims.settlement import Settlement
 from relay.claims.start_hint import LONGEST_PAUSE_S
-from relay.delivery.active import START_WITHIN_S, USUAL, ActiveClaim, Purpose
+from relay.delivery.active import NORMAL_PURPOSE, START_WITHIN_S, ActiveClaim, Purpose
 from relay.delivery.database_calls import DatabaseCalls
 from relay.delivery.leases import Leases
 from relay.delivery.recovery import Recovery
@@ -47,100 +47,102 @@ class Claimer:
         self._calls = calls
         self._leases = leases
         self._metrics = metrics
-        self.knows_next = False
-        """True if the next `claim` returns `_next` without asking the database."""
-        self._next: ActiveClaim | None = None
-        self._unconfirmed: UUID | None = None
+        self.has_next_result = False
+        """True if the next `claim` returns `_next_claim` without asking the database."""
+        self._next_claim: ActiveClaim | None = None
+        self._unconfirmed_token: UUID | None = None
         """The token of a claim that was requested, and whose response was lost."""
-        self._pause = Interval(0.0)
+        self._slow_skip_pause = Interval(0.0)
         self._linger = Interval(queue.shared.settings.linger)
         """The pause for the setting `linger`. The pause starts when a claim takes messages and leaves no backlog, and
         the worker makes no claim until the pause is over.
         """
-        self._took_s = 0.0
+        self._last_claim_s = 0.0
         """The seconds that the last claim took."""
 
-    def claim(self, room: int) -> ActiveClaim | float | None:
-        """Claim up to `room` messages, unless a settle has done that. Return None if nothing is due. If the lack of
+    def claim(self, capacity: int) -> ActiveClaim | float | None:
+        """Claim up to `capacity` messages, unless a settle has done that. Return None if nothing is due. If the lack of
         room, `linger`, the circuit, a rate, a window or a database error prevents it, return the seconds to wait.
         """
-        if self.knows_next:
-            known, self._next, self.knows_next = self._next, None, False
-            return known
-        if not room:
+        if self.has_next_result:
+            next_claim, self._next_claim, self.has_next_result = self._next_claim, None, False
+            return next_claim
+        if not capacity:
             return START_WITHIN_S
-        if pause_s := max(self._linger.remaining, self._pause.remaining if self._queue.in_flight else 0.0):
+        if pause_s := max(self._linger.remaining, self._slow_skip_pause.remaining if self._queue.in_flight else 0.0):
             return pause_s
         purpose = self._recovery.next_purpose()
         continues_probe = purpose.search is not None and purpose.search.is_probe
-        if not (limit := min(room, self._sender.allowance(continues_probe=continues_probe))):
+        if not (limit := min(capacity, self._sender.allowance(continues_probe=continues_probe))):
             return self._shared.circuit.wait()
         try:
             if self._shared.mismatch is not None:
-                self._calls.call(self._queue.refuse_mismatch, "claim")
+                self._calls.call(self._queue.raise_if_schema_mismatch, "claim")
             if self._sender.limiter is not None:
                 allowance = self._calls.call(partial(self._sender.limiter.allowance, limit), "pace")
                 if not (limit := allowance.messages):
-                    return self._sender.limited(allowance)
-            active = self._calls.call(partial(self._claim, limit, purpose), "claim")
+                    return self._sender.wait_for_limit(allowance)
+            active_claim = self._calls.call(partial(self._claim, limit, purpose), "claim")
         except RelayError:
             return self._calls.wait()
-        if active is None and purpose.search is not None:
-            return self.claim(room)
-        if active is None:
-            self._sender.nothing_to_send()
-            if self._queue.in_flight and self._shared.settings.ordered and self._took_s > SLOW_SKIP_S:
-                self._pause.restart(period_s(self._took_s, SKIP_SHARE, longest_s=LONGEST_PAUSE_S) - self._took_s)
-        return active
+        if active_claim is None and purpose.search is not None:
+            return self.claim(capacity)
+        if active_claim is None:
+            self._sender.probe_without_message()
+            if self._queue.in_flight and self._shared.settings.ordered and self._last_claim_s > SLOW_SKIP_S:
+                self._slow_skip_pause.restart(
+                    period_s(self._last_claim_s, SKIP_SHARE, longest_s=LONGEST_PAUSE_S) - self._last_claim_s
+                )
+        return active_claim
 
-    def settle(self, claim: Claim, settlement: Settlement, room: int) -> None:
-        """Settle a claim, and raise as `Queue.settle` does. Usually the same round trip claims `room` more messages."""
-        if self._may_claim_ahead(claim, settlement) and (limit := min(room, self._sender.usual_allowance())):
-            asked_at, self._unconfirmed = time.monotonic(), self._sender.sink.new_token()
+    def settle(self, claim: Claim, settlement: Settlement, capacity: int) -> None:
+        """Settle a claim, and raise as `Queue.settle` does. Usually the same round trip claims `capacity` more messages."""
+        if self._may_claim_ahead(claim, settlement) and (limit := min(capacity, self._sender.usual_allowance())):
+            requested_at, self._unconfirmed_token = time.monotonic(), self._sender.sink.new_token()
             with self._queue.database.pinned():
-                following = self._queue.settle_and_claim(claim, settlement, limit, self._unconfirmed)
-            self._next, self.knows_next = self._received(following, USUAL, asked_at), True
+                next_claim = self._queue.settle_and_claim(claim, settlement, limit, self._unconfirmed_token)
+            self._next_claim, self.has_next_result = self._accept_claim(next_claim, NORMAL_PURPOSE, requested_at), True
             return
         with self._queue.database.pinned():
             self._queue.settle(claim, settlement)
         with suppress(RelayError):  # The next claim does this too, but a stop or an open circuit may prevent it.
             self._abandon_unconfirmed()
 
-    def begin(self, claim: Claim, purpose: Purpose, asked_at: float) -> ActiveClaim:
+    def begin(self, claim: Claim, purpose: Purpose, requested_at: float) -> ActiveClaim:
         """Call `keep_alive`, and add the claim to the worker's `in_flight`."""
-        active = self.keep_alive(claim, purpose, asked_at)
+        active_claim = self.keep_alive(claim, purpose, requested_at)
         self._queue.in_flight[claim.token] = claim
-        return active
+        return active_claim
 
-    def keep_alive(self, claim: Claim, purpose: Purpose, asked_at: float) -> ActiveClaim:
-        """Start the heartbeat and the trace span of a claim that was requested at `asked_at`, a `time.monotonic()`. Any
+    def keep_alive(self, claim: Claim, purpose: Purpose, requested_at: float) -> ActiveClaim:
+        """Start the heartbeat and the trace span of a claim that was requested at `requested_at`, a `time.monotonic()`. Any
         thread may call this.
         """
         context, resources = Context(), ExitStack()
-        lease = resources.enter_context(self._leases.renewing(claim, self._shared.settings.lease, asked_at))
-        context.run(resources.enter_context, self._metrics.traces.batch(claim, asked_at))
-        context.run(self._metrics.took, "claim", claim.sink, asked_at)
+        lease = resources.enter_context(self._leases.renewing(claim, self._shared.settings.lease, requested_at))
+        context.run(resources.enter_context, self._metrics.traces.batch(claim, requested_at))
+        context.run(self._metrics.took, "claim", claim.sink, requested_at)
         return ActiveClaim(claim, purpose, time.monotonic(), lease, context, resources)
 
-    def end(self, active: ActiveClaim) -> None:
+    def end(self, active_claim: ActiveClaim) -> None:
         """Forget a claim. If it is still in the database, its lease runs out."""
-        self._queue.in_flight.pop(active.claim.token, None)
-        active.context.run(active.resources.close)
+        self._queue.in_flight.pop(active_claim.claim.token, None)
+        active_claim.context.run(active_claim.resources.close)
 
     def stand_down(self) -> bool:
         """Release whatever would block other workers while this one makes no claims. Return False if that failed."""
         self._shared.circuit.resign(self._sender)
         with suppress(RelayError):
             self._abandon_unconfirmed()
-        return self._unconfirmed is None
+        return self._unconfirmed_token is None
 
     def expect_nothing(self) -> None:
         """Let the next `claim` return None at once, because the last one has left nothing."""
-        self.knows_next = True
+        self.has_next_result = True
 
     def look_again(self) -> None:
         """Undo `expect_nothing`, because messages may have become due."""
-        self.knows_next = self._next is not None
+        self.has_next_result = self._next_claim is not None
 
     @contextmanager
     def removing(self, ids: Mapping[ActiveClaim, Collection[int]]) -> Iterator[None]:
@@ -149,39 +151,39 @@ class Claimer:
         try:
             yield
         finally:
-            for active, taken in ids.items():
-                remove(active.claim, taken)
-                if not active.claim.rows:
-                    self.end(active)
+            for active_claim, row_ids in ids.items():
+                remove(active_claim.claim, row_ids)
+                if not active_claim.claim.rows:
+                    self.end(active_claim)
 
     def _claim(self, limit: int, purpose: Purpose) -> ActiveClaim | None:
-        asked_at = time.monotonic()
+        requested_at = time.monotonic()
         self._abandon_unconfirmed()
-        token = self._unconfirmed = self._sender.sink.new_token()
+        token = self._unconfirmed_token = self._sender.sink.new_token()
         # Use one connection of the pool for the whole claim. A claim starts its scan at remembered positions in the
         # outbox, the watermarks and bounds. Positions that are valid on one connection may be wrong on another.
         with self._queue.database.pinned():
             if purpose.search is None:
-                return self._received(self._queue.claim(limit, token), purpose, asked_at)
-            return self._received(self._recovery.search(purpose.search, limit, token), purpose, asked_at)
+                return self._accept_claim(self._queue.claim(limit, token), purpose, requested_at)
+            return self._accept_claim(self._recovery.search(purpose.search, limit, token), purpose, requested_at)
 
-    def _received(self, claim: Claim | None, purpose: Purpose, asked_at: float) -> ActiveClaim | None:
+    def _accept_claim(self, claim: Claim | None, purpose: Purpose, requested_at: float) -> ActiveClaim | None:
         if claim is not None:
             self._queue.ask_for_receipts(claim)
             if not self._queue.has_backlog:
                 self._linger.restart()
-        self._unconfirmed, self._took_s = None, time.monotonic() - asked_at
-        return None if claim is None else self.begin(claim, purpose, asked_at)
+        self._unconfirmed_token, self._last_claim_s = None, time.monotonic() - requested_at
+        return None if claim is None else self.begin(claim, purpose, requested_at)
 
     def _abandon_unconfirmed(self) -> None:
         """End a claim that may exist although its response was lost. None of its messages was sent."""
-        if self._unconfirmed is not None:
-            self._queue.abandon(self._unconfirmed)
-            self._unconfirmed = None
+        if self._unconfirmed_token is not None:
+            self._queue.abandon(self._unconfirmed_token)
+            self._unconfirmed_token = None
 
     def _may_claim_ahead(self, claim: Claim, settlement: Settlement) -> bool:
-        is_troubled = self._shared.unavailable or self._recovery.is_testing or self._unconfirmed is not None
-        is_slow = self._took_s > SLOW_CLAIM_SHARE * self._shared.settings.lease
-        if is_troubled or is_slow or self._sender.limiter or self._next is not None or self._linger.remaining:
+        has_failure = self._shared.unavailable or self._recovery.is_testing or self._unconfirmed_token is not None
+        is_slow = self._last_claim_s > SLOW_CLAIM_SHARE * self._shared.settings.lease
+        if has_failure or is_slow or self._sender.limiter or self._next_claim is not None or self._linger.remaining:
             return False
         return self._queue.can_claim_ahead and self._queue.is_one_call(claim, settlement)

@@ -39,9 +39,9 @@ class DatabaseCalls:
     """
 
     def __init__(
-        self, sink: str, wait: Callable[[float], bool], unsettled: Callable[[str | None], None], mismatch_s: float
+        self, sink: str, wait: Callable[[float], bool], on_unsettled: Callable[[str | None], None], mismatch_s: float
     ) -> None:
-        def is_hopeless(state: RetryCallState) -> bool:
+        def should_give_up(state: RetryCallState) -> bool:
             return isinstance(last_error(state), SchemaMismatch) and (state.seconds_since_start or 0) >= mismatch_s
 
         self.database_error: str | None = None
@@ -49,14 +49,19 @@ class DatabaseCalls:
         self.schema_fits = True
         """False while the cause of `database_error` is a schema that this release cannot use."""
         self._sink = sink
-        self._unsettled = unsettled
+        self._on_unsettled = on_unsettled
         self._retrying = retrying(
-            RelayError, base=0.1, cap=5.0, wait=wait, failed=lambda error, _: unsettled(str(error)), stop=is_hopeless
+            RelayError,
+            base=0.1,
+            cap=5.0,
+            wait=wait,
+            failed=lambda error, _: on_unsettled(str(error)),
+            stop=should_give_up,
         )
         self._log_timer = Interval(LOG_INTERVAL_S)
         self._backoff = Backoff(0.1, 5.0)
         self._read_backoff = Backoff(0.1, 5.0)
-        self._not_read: int | None = None
+        self._failed_read_id: int | None = None
         """The id of the message whose read failed last."""
 
     def call(self, work: Callable[[], T], step: str) -> T:
@@ -86,10 +91,10 @@ class DatabaseCalls:
         except (lost, Stopped):
             return False
         finally:
-            self._unsettled(None)
+            self._on_unsettled(None)
         return True
 
-    def read(self, message: int, read: Callable[[], None]) -> ReadFailure | None:
+    def read(self, row_id: int, read: Callable[[], None]) -> ReadFailure | None:
         """Call `read`, which fetches the data of the message with this id. Return None on success.
 
         The failure costs the message an attempt if the read times out, or fails twice in a row although claims succeed.
@@ -97,8 +102,8 @@ class DatabaseCalls:
         try:
             read()
         except DatabaseUnavailable as error:
-            is_message_error = isinstance(error, DatabaseTooSlow) or message == self._not_read
-            self._not_read = message
+            is_message_error = isinstance(error, DatabaseTooSlow) or row_id == self._failed_read_id
+            self._failed_read_id = row_id
             return ReadFailure(
                 f"it could not be read from the database: {error}", is_message_error, self._read_backoff.next()
             )
@@ -107,7 +112,7 @@ class DatabaseCalls:
         except RelayError as error:
             self._log(error, "read")
             return ReadFailure(f"it could not be read from the database: {error}", False, self._read_backoff.next())
-        self._not_read = None
+        self._failed_read_id = None
         self._read_backoff.reset()
         return None
 

@@ -55,7 +55,7 @@ class Engine(ABC):
         self._metrics = metrics
         queue.shared.destinations.bind(sink)
         limiter = Limiter(queue.database, settings, metrics) if settings.rate or settings.window else None
-        self._calls = DatabaseCalls(self.name, shutdown.wait_for_abort, self._unsettled, settings.lease)
+        self._calls = DatabaseCalls(self.name, shutdown.wait_for_abort, self._set_settle_error, settings.lease)
         self._sender = Sender(queue.shared, sink, shutdown, limiter)
         self._recovery = Recovery(queue, self._sender, shutdown)
         self._claimer = Claimer(queue, self._sender, self._recovery, self._calls, leases, metrics)
@@ -80,84 +80,86 @@ class Engine(ABC):
         """
 
     @abstractmethod
-    def _room(self) -> int:
+    def _capacity(self) -> int:
         """Return the most messages that the next claim may take. A settle asks too, because it may make that claim."""
 
-    def _claim(self, room: int) -> ActiveClaim | float | None:
-        """Claim up to `room` messages, and count the claim. The result is that of `Claimer.claim`."""
-        active = self._claimer.claim(room)
-        if isinstance(active, ActiveClaim):
-            claim = active.claim
+    def _claim(self, capacity: int) -> ActiveClaim | float | None:
+        """Claim up to `capacity` messages, and count the claim. The result is that of `Claimer.claim`."""
+        active_claim = self._claimer.claim(capacity)
+        if isinstance(active_claim, ActiveClaim):
+            claim = active_claim.claim
             self.claimed += 1
             self.waited_s = (claim.claimed_us - us_since_1970(claim.rows[0].created_at)) / 1e6 if claim.rows else 0.0
             if self.queue.has_backlog:
                 self.on_backlog()
-        return active
+        return active_claim
 
-    def _work_on(self, active: ActiveClaim, step: Callable[[ActiveClaim], None]) -> None:
+    def _work_on(self, active_claim: ActiveClaim, step: Callable[[ActiveClaim], None]) -> None:
         """Run a step in the claim's trace span. Then forget the claim, unless the step has scheduled its messages."""
         try:
-            active.context.run(step, active)
+            active_claim.context.run(step, active_claim)
         except SchemaMismatch as error:
-            self._settler.give_back(active.claim, error)
+            self._settler.release_on_mismatch(active_claim.claim, error)
         finally:
-            if not active.is_scheduled:
-                self._claimer.end(active)
+            if not active_claim.is_scheduled:
+                self._claimer.end(active_claim)
         self._sender.export_counts(self._metrics)
 
-    def _check_and_start(self, active: ActiveClaim) -> None:
-        if active.claim.unread_bytes is None or self._read(active):
-            self._start(active, self._decided(active))
+    def _check_and_start(self, active_claim: ActiveClaim) -> None:
+        if active_claim.claim.unread_bytes is None or self._read(active_claim):
+            self._start(active_claim, self._preset_outcomes(active_claim))
 
-    def _start(self, active: ActiveClaim, decided: Mapping[int, Outcome]) -> None:
-        self._send_whole(active, decided)
+    def _start(self, active_claim: ActiveClaim, preset_outcomes: Mapping[int, Outcome]) -> None:
+        self._send_whole(active_claim, preset_outcomes)
 
-    def _send_whole(self, active: ActiveClaim, decided: Mapping[int, Outcome]) -> None:
-        if self._take_allowance(active, len(active.claim.messages) - len(decided)):
-            self._send_admitted(active, decided)
+    def _send_whole(self, active_claim: ActiveClaim, preset_outcomes: Mapping[int, Outcome]) -> None:
+        if self._take_allowance(active_claim, len(active_claim.claim.messages) - len(preset_outcomes)):
+            self._send_admitted(active_claim, preset_outcomes)
 
-    def _send_admitted(self, active: ActiveClaim, decided: Mapping[int, Outcome]) -> None:
-        started = time.monotonic()
-        sent = self._sender.send_whole(active, decided, has_backlog=self.queue.has_backlog)
-        if sent.error is None:
-            self._metrics.took("send", self.name, started)
-        self._metrics.steps.add(self.name, tried=len(sent.answers), failed=count_failures(sent.answers))
-        sent.outcomes = self._recovery.pooled(sent)
-        self._settler.settle(sent, self._room)
+    def _send_admitted(self, active_claim: ActiveClaim, preset_outcomes: Mapping[int, Outcome]) -> None:
+        started_at = time.monotonic()
+        result = self._sender.send_whole(active_claim, preset_outcomes, has_backlog=self.queue.has_backlog)
+        if result.error is None:
+            self._metrics.took("send", self.name, started_at)
+        self._metrics.steps.add(self.name, tried=len(result.sink_outcomes), failed=count_failures(result.sink_outcomes))
+        result.outcomes = self._recovery.pooled(result)
+        self._settler.settle(result, self._capacity)
 
-    def _decided(self, active: ActiveClaim) -> dict[int, Outcome]:
+    def _preset_outcomes(self, active_claim: ActiveClaim) -> dict[int, Outcome]:
         """Return the outcomes, by position, of the messages that must not be sent, such as expired ones."""
-        skipped = self.queue.shared.destinations.skip_unavailable(active.claim)
-        return not_sent(active.claim, skipped, fenced=self._sender.sink.fenced)
+        skipped_outcomes = self.queue.shared.destinations.skip_unavailable(active_claim.claim)
+        return not_sent(active_claim.claim, skipped_outcomes, fenced=self._sender.sink.fenced)
 
-    def _take_allowance(self, active: ActiveClaim, messages: int) -> bool:
+    def _take_allowance(self, active_claim: ActiveClaim, messages: int) -> bool:
         """Take `messages` from the sink's rate and window. If they refuse, release the claim and return False."""
         if self._sender.limiter is None or not messages:
             return True
         try:
-            if self._calls.call(partial(self._sender.limiter.take, messages, active.claim.shares), "pace"):
+            if self._calls.call(partial(self._sender.limiter.take, messages, active_claim.claim.shares), "pace"):
                 return True
         except RelayError:
             self._shutdown.wait(self._calls.wait())
-        self._settler.release(active.claim, unknown=False, reason="not sent: another worker used up the rate or window")
+        self._settler.release(
+            active_claim.claim, unknown=False, reason="not sent: another worker used up the rate or window"
+        )
         return False
 
-    def _read(self, active: ActiveClaim, most_bytes: int | None = None) -> bool:
+    def _read(self, active_claim: ActiveClaim, max_bytes: int | None = None) -> bool:
         """Fetch the data of a message that was claimed without it. Return False if that failed and ended the claim."""
-        claim, limit = active.claim, most_bytes or self._settings.message_bytes
-        failed = self._calls.read(
+        claim, limit = active_claim.claim, max_bytes or self._settings.message_bytes
+        failure = self._calls.read(
             claim.messages[0].id, lambda: self.queue.read(claim, min(limit, self._sender.sink.largest or limit))
         )
-        if failed is None:
+        if failure is None:
             return True
-        if failed.is_message_error and claim.messages[0].kind:
-            self._settler.settle(Sent(active, claim, [Retry(sanitize(failed.reason))]))
+        if failure.is_message_error and claim.messages[0].kind:
+            self._settler.settle(Sent(active_claim, claim, [Retry(sanitize(failure.reason))]))
         else:
-            self._settler.release(claim, unknown=False, reason=failed.reason)
-        self._shutdown.wait(failed.wait)
+            self._settler.release(claim, unknown=False, reason=failure.reason)
+        self._shutdown.wait(failure.wait)
         return False
 
-    def _unsettled(self, reason: str | None) -> None:
+    def _set_settle_error(self, reason: str | None) -> None:
         circuit = self.queue.shared.circuit
         if circuit.note_unsettled(self, reason):
             self._metrics.unsettled.labels(self.name).set(len(circuit.unsettled))

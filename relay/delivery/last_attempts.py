@@ -17,28 +17,28 @@ def last_attempts(claim: Claim, max_attempts: int) -> set[int]:
 
 
 def split_off_waiting(
-    lanes: Sequence[ScheduledJob], last: Collection[int], free_slots: int
+    lanes: Sequence[ScheduledJob], last_attempt_ids: Collection[int], free_slots: int
 ) -> tuple[list[ScheduledJob], list[ScheduledJob]]:
     """Take out the jobs that are on their last attempt and could not start at once.
 
-    A lane is a chain of jobs that must run in order, and `lanes` has the first job of each. `last` has the ids of the
+    A lane is a chain of jobs that must run in order, and `lanes` has the first job of each. `last_attempt_ids` has the ids of the
     jobs on their last attempt. Such a job cannot start at once if no slot is free for it, or if it is not the first of
     its lane. The jobs behind it in its lane are taken out too.
 
     Return the lanes that remain, and the jobs that were taken out.
     """
-    kept, taken = list[ScheduledJob](), list[ScheduledJob]()
-    for first in lanes:
-        if first.outcome is None and first.message.id in last and free_slots <= 0:
-            taken += first.lane()
+    kept_lanes, removed_jobs = list[ScheduledJob](), list[ScheduledJob]()
+    for first_job in lanes:
+        if first_job.outcome is None and first_job.message.id in last_attempt_ids and free_slots <= 0:
+            removed_jobs += first_job.lane()
             continue
-        kept.append(first)
-        free_slots -= first.outcome is None
-        for before, job in pairwise(first.lane()):
-            if job.outcome is None and job.message.id in last:
-                taken += job.lane()
-                before.next = None
+        kept_lanes.append(first_job)
+        free_slots -= first_job.outcome is None
+        for previous_job, job in pairwise(first_job.lane()):
+            if job.outcome is None and job.message.id in last_attempt_ids:
+                removed_jobs += job.lane()
+                previous_job.next = None
                 break
-    for job in taken:
+    for job in removed_jobs:
         job.next = job.outcome = None
-    return kept, taken
+    return kept_lanes, removed_jobs

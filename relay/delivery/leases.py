@@ -33,19 +33,19 @@ REMEMBERED_LEASES: Final = 10
 class Lease:
     """The lease of one claim, timed by this process's monotonic clock."""
 
-    def __init__(self, claim: Claim, seconds: float, asked_at: float) -> None:
+    def __init__(self, claim: Claim, seconds: float, requested_at: float) -> None:
         self.claim = claim
         self.seconds = seconds
-        self._valid_until = asked_at + seconds
+        self._valid_until = requested_at + seconds
         self._lost = False
         self.thread = threading.current_thread()
         """The thread that has made the claim."""
-        self.ran_out_at: float | None = None
+        self.expired_at: float | None = None
         """The `time.monotonic()` at which the lease ran out for lack of a renewal; None if it has not."""
 
-    def renewed(self, asked_at: float) -> None:
-        """Restart the lease at `asked_at`, the `time.monotonic()` from before the renewal was requested."""
-        self._valid_until = asked_at + self.seconds
+    def renewed(self, requested_at: float) -> None:
+        """Restart the lease at `requested_at`, the `time.monotonic()` from before the renewal was requested."""
+        self._valid_until = requested_at + self.seconds
 
     def lose(self) -> None:
         self._lost = True
@@ -53,7 +53,7 @@ class Lease:
     def lost(self) -> bool:
         """Return whether the lease is lost. A late heartbeat does not undo that: the sink may have stopped half way."""
         if not self._lost and time.monotonic() > self._valid_until:
-            self._lost, self.ran_out_at = True, self._valid_until
+            self._lost, self.expired_at = True, self._valid_until
         return self._lost
 
 
@@ -63,19 +63,19 @@ class Leases:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._active: dict[UUID, Lease] = {}
-        self._ran_out_at: dict[str, float] = {}
+        self._expired_at: dict[str, float] = {}
         """For each sink, when a lease last ran out."""
         self._losing_until: dict[str, float] = {}
 
     @contextmanager
-    def renewing(self, claim: Claim, seconds: float, asked_at: float) -> Iterator[Lease]:
+    def renewing(self, claim: Claim, seconds: float, requested_at: float) -> Iterator[Lease]:
         """Have the heartbeat renew a claim's lease while the block runs.
 
         Args:
             seconds: the length of the lease.
             asked_at: `time.monotonic()` from before the claim was requested.
         """
-        lease = Lease(claim, seconds, asked_at)
+        lease = Lease(claim, seconds, requested_at)
         with self._lock:
             self._active[claim.token] = lease
         try:
@@ -83,18 +83,18 @@ class Leases:
         finally:
             with self._lock:
                 del self._active[claim.token]
-                if lease.ran_out_at is not None:
-                    self._note_run_out(claim.sink, lease.ran_out_at, seconds)
+                if lease.expired_at is not None:
+                    self._record_expiry(claim.sink, lease.expired_at, seconds)
 
-    def _note_run_out(self, sink: str, at: float, seconds: float) -> None:
+    def _record_expiry(self, sink: str, expired_at: float, seconds: float) -> None:
         # A single outage ends many leases within one lease length. Only a later loss shows that the fault repeats.
-        before, remembered_s = self._ran_out_at.get(sink, -math.inf), REMEMBERED_LEASES * seconds
-        if at >= before + seconds:
-            self._ran_out_at[sink] = at
-            if at < before + remembered_s:
-                self._losing_until[sink] = at + remembered_s
+        previous_expiry, remembered_s = self._expired_at.get(sink, -math.inf), REMEMBERED_LEASES * seconds
+        if expired_at >= previous_expiry + seconds:
+            self._expired_at[sink] = expired_at
+            if expired_at < previous_expiry + remembered_s:
+                self._losing_until[sink] = expired_at + remembered_s
 
-    def sinks_that_lose_them(self) -> set[str]:
+    def sinks_losing_leases(self) -> set[str]:
         """Return the sinks whose leases have lately run out twice, because no renewal reached the database."""
         with self._lock:
             return {sink for sink, until in self._losing_until.items() if time.monotonic() < until}
@@ -126,20 +126,20 @@ class Heartbeat:
         self,
         database: Database,
         leases: Leases,
-        shortest: Callable[[], float],
+        shortest_lease: Callable[[], float],
         shutdown: Shutdown,
-        between: Callable[[Database], None] | None = None,
+        between_renewals: Callable[[Database], None] | None = None,
         *,
         stuck_after: float = math.inf,
     ) -> None:
         self._stuck_after = stuck_after
-        self._between = between
+        self._between_renewals = between_renewals
         self._database = database
         self._max_timeout = database.timeout
         self._leases = leases
-        self._shortest = shortest
+        self._shortest_lease = shortest_lease
         self._shutdown = shutdown
-        self._failing = False
+        self._is_failing = False
 
     def run(self) -> None:
         # A graceful stop does not end the loop, because the running sends still need their leases.
@@ -149,49 +149,51 @@ class Heartbeat:
 
     def _wait(self) -> bool:
         """Wait until the next renewal is due. Return True if the process aborts."""
-        began = time.monotonic()
-        while (left := began + self._shortest() / (6 if self._failing else 3) - time.monotonic()) > 0:
-            if self._shutdown.wait_for_abort(min(left, POLL_INTERVAL_S)):
+        started_at = time.monotonic()
+        while (
+            remaining_s := started_at + self._shortest_lease() / (6 if self._is_failing else 3) - time.monotonic()
+        ) > 0:
+            if self._shutdown.wait_for_abort(min(remaining_s, POLL_INTERVAL_S)):
                 return True
-            if self._between is not None and left > POLL_INTERVAL_S:
+            if self._between_renewals is not None and remaining_s > POLL_INTERVAL_S:
                 self._limit_timeout()
-                self._between(self._database)
+                self._between_renewals(self._database)
         return False
 
     def _limit_timeout(self) -> None:
         # A statement that hangs must end in time for the next renewal, also after a reload has shortened the lease.
-        self._database.set_timeout(min(self._max_timeout, self._shortest() / 3))
+        self._database.set_timeout(min(self._max_timeout, self._shortest_lease() / 3))
 
     def beat(self) -> None:
         """Renew every lease that this process holds, and mark as lost those whose claim is gone. Errors are only
         logged.
         """
         self._limit_timeout()
-        by_length: defaultdict[float, list[Lease]] = defaultdict(list)
+        leases_by_length: defaultdict[float, list[Lease]] = defaultdict(list)
         for lease in self._leases.active():
             if not (isinstance(lease.thread, MonitoredThread) and lease.thread.is_late(self._stuck_after)):
-                by_length[lease.seconds].append(lease)
+                leases_by_length[lease.seconds].append(lease)
             elif not lease.lost():
                 lease.lose()
                 text = "a worker is stuck, so its claim is no longer renewed"
                 log.error(text, code="worker_stuck", sink=lease.claim.sink, thread=lease.thread.name)
-        for seconds, leases in by_length.items():
+        for seconds, leases in leases_by_length.items():
             self._renew(seconds, leases)
 
     def _renew(self, seconds: float, leases: list[Lease]) -> None:
-        asked_at = time.monotonic()
+        requested_at = time.monotonic()
         try:
-            ours = extend_claims(self._database, [lease.claim.token for lease in leases], seconds)
+            renewals = extend_claims(self._database, [lease.claim.token for lease in leases], seconds)
         except RelayError as error:
-            if not self._failing:
+            if not self._is_failing:
                 log.warning("heartbeat failed", code="heartbeat_failed", claims=len(leases), reason=str(error))
-            self._failing = True
+            self._is_failing = True
             return
-        self._failing = False
+        self._is_failing = False
         for lease in leases:
-            renewed = ours.get(lease.claim.token)
-            if renewed is None:
+            is_renewed = renewals.get(lease.claim.token)
+            if is_renewed is None:
                 # The claim was settled a moment ago, or was taken away. None of its messages may be sent any more.
                 lease.lose()
-            elif renewed:
-                lease.renewed(asked_at)
+            elif is_renewed:
+                lease.renewed(requested_at)

@@ -23,10 +23,10 @@ class Overlap:
     """Divides `batch_messages` between the two workers. A fenced sink repeats nothing, so each gets the full number."""
 
     def __init__(self, batch_messages: int, *, fenced: bool) -> None:
-        self._full = batch_messages
-        self._part = batch_messages if fenced else batch_messages // 2
+        self._full_limit = batch_messages
+        self._divided_limit = batch_messages if fenced else batch_messages // 2
         self._lock = threading.Lock()
-        self._is_divided = self._is_wanted = self._second_is_active = False
+        self._is_divided = self._needs_second = self._second_is_active = False
         self.wake_second: Callable[[], None] = lambda: None
 
     def first_claimed(self, messages: int, *, is_divisible: bool) -> None:
@@ -36,20 +36,20 @@ class Overlap:
             is_divisible: True if the claim is part of a backlog that two workers would send faster.
         """
         with self._lock:
-            self._is_divided = is_divisible and self._part > 0
-            self._is_wanted = self._is_divided and messages <= self._part
-        if self._is_wanted:
+            self._is_divided = is_divisible and self._divided_limit > 0
+            self._needs_second = self._is_divided and messages <= self._divided_limit
+        if self._needs_second:
             self.wake_second()
 
-    def room_of_first(self) -> int:
+    def capacity_of_first(self) -> int:
         with self._lock:
-            return self._part if self._is_divided or self._second_is_active else self._full
+            return self._divided_limit if self._is_divided or self._second_is_active else self._full_limit
 
-    def room_of_second(self) -> int:
+    def capacity_of_second(self) -> int:
         """Return the most messages of the second worker's next claim, and reserve them until `second_stopped`."""
         with self._lock:
-            self._second_is_active |= self._is_wanted
-            return self._part if self._is_wanted else 0
+            self._second_is_active |= self._needs_second
+            return self._divided_limit if self._needs_second else 0
 
     def second_stopped(self) -> None:
         with self._lock:
@@ -70,17 +70,17 @@ class FirstEngine(_OverlapEngine):
             self._overlap.first_claimed(0, is_divisible=False)
         return wait
 
-    def _start(self, active: ActiveClaim, decided: Mapping[int, Outcome]) -> None:
-        claim = active.claim
+    def _start(self, active_claim: ActiveClaim, preset_outcomes: Mapping[int, Outcome]) -> None:
+        claim = active_claim.claim
         # A message above `batch_bytes` calls no second worker, so that two of them are rarely in memory at once.
         is_large = len(claim.rows) > 1 and claim.size >= LARGE_BATCH_BYTES
         # A second worker cannot help with a hot key, and halving that key's batches would slow it down.
         is_spread = not claim.ordered or len(claim.shards) > 1
         self._overlap.first_claimed(len(claim.rows), is_divisible=self.queue.has_backlog and is_large and is_spread)
-        super()._start(active, decided)
+        super()._start(active_claim, preset_outcomes)
 
     def _batch_messages(self) -> int:
-        return self._overlap.room_of_first()
+        return self._overlap.capacity_of_first()
 
 
 class SecondEngine(_OverlapEngine):
@@ -92,4 +92,4 @@ class SecondEngine(_OverlapEngine):
         return self._claimer.stand_down()
 
     def _batch_messages(self) -> int:
-        return 0 if self.queue.shared.unavailable else self._overlap.room_of_second()
+        return 0 if self.queue.shared.unavailable else self._overlap.capacity_of_second()

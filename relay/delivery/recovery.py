@@ -39,7 +39,7 @@ class Recovery:
         return self._circuit.reason is not None or self._searches.is_planned
 
     @property
-    def is_untroubled(self) -> bool:
+    def has_no_refusals(self) -> bool:
         """True if no destination or message is being refused, so that a delivery need not be reported."""
         return not (self._destinations.unavailable or self._destinations.refusals.selective)
 
@@ -47,53 +47,53 @@ class Recovery:
         return Purpose(self._searches.take(), self._circuit.reason is not None)
 
     def search(self, search: Search, limit: int, token: UUID) -> Claim | None:
-        queue, started = self._queue, time.monotonic()
+        queue, started_at = self._queue, time.monotonic()
         try:
-            found = queue.find(search, limit)
-            claim = queue.claim_found(found, token) if found else None
+            hits = queue.find(search, limit)
+            claim = queue.claim_hits(hits, token) if hits else None
         finally:
-            self._searches.claimed(time.monotonic() - started)
+            self._searches.claimed(time.monotonic() - started_at)
         if claim is None:
             self._searches.after_search(search, 0)
         return claim
 
-    def pooled(self, sent: Sent) -> Sequence[Outcome]:
+    def pooled(self, result: Sent) -> Sequence[Outcome]:
         """Note which messages of a send the broker has refused, and return the outcomes of the send.
 
         If a refused message is to be parked in a pool (`relay/claims/outages/pools.py`), the returned outcome of that
         message names the pool.
         """
         # At a stop, a sink defers messages without any fault.
-        if self._shutdown.is_set() or not sent.answers or not isinstance(sent.error, SinkUnavailable | None):
-            return sent.outcomes
-        search, is_probe = sent.purpose
-        pooling = Pooling(self._destinations, sent.claim, sent.outcomes)
-        pooling.note_evidence(claimed_at=sent.active.received_at, probe=is_probe, search=search is not None)
+        if self._shutdown.is_set() or not result.sink_outcomes or not isinstance(result.error, SinkUnavailable | None):
+            return result.outcomes
+        search, is_probe = result.purpose
+        pooling = Pooling(self._destinations, result.claim, result.outcomes)
+        pooling.note_evidence(claimed_at=result.active.received_at, probe=is_probe, search=search is not None)
         return pooling.pooled()
 
-    def note(self, sent: Sent, settlement: Settlement) -> None:
+    def note(self, result: Sent, settlement: Settlement) -> None:
         """Open or close the circuit after a send, and plan a search if one is due."""
-        search, is_probe = sent.purpose
+        search, is_probe = result.purpose
         # Ignore a send that began before the circuit opened. Only a probe shows whether the outage is over.
-        if not sent.answers or (sent.is_overlapped and self._circuit.reason is not None and not is_probe):
+        if not result.sink_outcomes or (result.is_overlapped and self._circuit.reason is not None and not is_probe):
             return
         if settlement.unavailable is not None:
-            reason = sent.error.reason if isinstance(sent.error, SinkUnavailable) else settlement.unavailable
-            self._record_outage(sent, reason, len(settlement.delivered))
-        elif sent.error is not None and len(sent.answers) > 1:
+            reason = result.error.reason if isinstance(result.error, SinkUnavailable) else settlement.unavailable
+            self._record_outage(result, reason, len(settlement.delivered))
+        elif result.error is not None and len(result.sink_outcomes) > 1:
             # A single message may have failed the whole batch. So the batch size drops to one and grows again. The
             # faulty message is thus sent alone at some point, and can then be parked.
             self._sender.timer.start_over()
         else:
-            self._sender.answered(sent.answers)
-            self._searches.after_batch(search, sent.answers)
+            self._sender.record_outcomes(result.sink_outcomes)
+            self._searches.after_batch(search, result.sink_outcomes)
 
-    def _record_outage(self, sent: Sent, reason: str, delivered: int) -> None:
+    def _record_outage(self, result: Sent, reason: str, delivered: int) -> None:
         """Open the circuit. If a probe was refused, try newer messages next."""
-        search, is_probe = sent.purpose
+        search, is_probe = result.purpose
         if delivered or search is None or not search.is_probe:
-            self._sender.broken(reason, delivered)
+            self._sender.record_outage(reason, delivered)
         if search is not None:
             self._searches.after_search(search, delivered)
         elif is_probe and not delivered:
-            self._searches.after_probe(sent.claim.rows[0].id, next(self._circuit.refused_probes))
+            self._searches.after_probe(result.claim.rows[0].id, next(self._circuit.refused_probes))

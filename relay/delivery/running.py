@@ -1,6 +1,6 @@
 """Reports this process's long jobs in `relay.running_jobs`, and stops those that an operator has cancelled.
 
-While no job has run for `LONG_S`, this costs no statement. Otherwise it costs one a second, for all jobs together.
+While no job has run for `LONG_JOB_S`, this costs no statement. Otherwise it costs one a second, for all jobs together.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from relay.runtime.timers import Interval
 from sinks.runtime.scheduling.jobs import ScheduledCall
 from sinks.runtime.scheduling.scheduler import Scheduler
 
-LONG_S: Final = 1.0
+LONG_JOB_S: Final = 1.0
 """The seconds after which a job is reported."""
 REPORT_INTERVAL_S: Final = 1.0
-VALID_S: Final = 10.0
+REPORT_TTL_S: Final = 10.0
 """The seconds after which the jobs of a relay that has died are no longer listed."""
 CLEANUP_INTERVAL_S: Final = 60.0
 """The seconds between two clean-ups, which delete the rows of relays that have died. Clean-ups are rare, because each
 one also reads the old row versions that vacuum has not removed yet.
 """
-LONGEST_TEXT: Final = 2000
+MAX_TEXT_LENGTH: Final = 2000
 """The most characters of a kind or a key that are reported."""
 
 
@@ -67,48 +67,50 @@ class RunningJobs:
             self._is_failing = False
 
     def _report(self, database: Database) -> None:
-        since = time.monotonic() - LONG_S
+        cutoff = time.monotonic() - LONG_JOB_S
         owners = {
             call: (sink, scheduler)
             for sink, scheduler in self._schedulers()
             if scheduler.can_cancel
-            for call in scheduler.old_calls(since)
+            for call in scheduler.old_calls(cutoff)
         }
         if not (owners or self._numbers):
             return
-        reported = list(self._numbers.values())
+        previous_numbers = list(self._numbers.values())
         self._numbers = {call: self._numbers.get(call) or next(self._counter) for call in owners}
-        cancelled = self._write(database, [sink for sink, _ in owners.values()], reported)
+        cancelled_numbers = self._write(database, [sink for sink, _ in owners.values()], previous_numbers)
         for call, (sink, scheduler) in owners.items():
-            if self._numbers[call] in cancelled and not call.is_cancelled:
+            if self._numbers[call] in cancelled_numbers and not call.is_cancelled:
                 message = call.messages[0]
-                facts = {"sink": sink, "kind": _text(message.kind), "message_id": str(message.message_id)}
-                log.warning("job was cancelled by an operator", code="job_cancelled", **facts)
+                log_fields = {"sink": sink, "kind": _storable_text(message.kind), "message_id": str(message.message_id)}
+                log.warning("job was cancelled by an operator", code="job_cancelled", **log_fields)
                 scheduler.cancel(call)
         if self._cleanup.fire():
             database.run(statement("delivery/running/delete_leftovers"))
 
-    def _write(self, database: Database, sinks: list[str], reported: list[int]) -> set[int]:
-        """Store the jobs of `_numbers`, which belong to these sinks, in place of those with the numbers `reported`.
+    def _write(self, database: Database, sinks: list[str], previous_numbers: list[int]) -> set[int]:
+        """Store the jobs of `_numbers`, which belong to these sinks, in place of those with the numbers `previous_numbers`.
         Return the numbers of the cancelled ones.
         """
         calls, now = list(self._numbers), time.monotonic()
         messages = [call.messages[0] for call in calls]
         jobs = {
             "numbers": list(self._numbers.values()),
-            "reported": reported,
+            "reported": previous_numbers,
             "sinks": sinks,
             "ids": [call.messages[0].id if isinstance(call.origin, ClaimOrigin) else None for call in calls],
             "message_ids": [message.message_id for message in messages],
-            "kinds": [_text(message.kind) for message in messages],
-            "keys": [message.key and _text(message.key) for message in messages],
+            "kinds": [_storable_text(message.kind) for message in messages],
+            "keys": [message.key and _storable_text(message.key) for message in messages],
             "attempts": [message.attempts for message in messages],
             "seconds": [now - call.started for call in calls],
         }
-        rows = database.query(statement("delivery/running/report"), {"relay": self._relay, "valid": VALID_S, **jobs})
+        rows = database.query(
+            statement("delivery/running/report"), {"relay": self._relay, "valid": REPORT_TTL_S, **jobs}
+        )
         return {number for (number,) in rows}
 
 
-def _text(text: str) -> str:
+def _storable_text(text: str) -> str:
     # A broker's record may contain a NUL or half of a surrogate pair, which PostgreSQL refuses.
-    return text[:LONGEST_TEXT].replace("\0", "?").encode(errors="replace").decode()
+    return text[:MAX_TEXT_LENGTH].replace("\0", "?").encode(errors="replace").decode()

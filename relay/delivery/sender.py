@@ -53,14 +53,14 @@ class Sender:
         self._circuit = shared.circuit
         self._shutdown = shutdown
         self.timer = SendTimer(shared.settings.batch_messages, shutdown.is_set)
-        self.settled: list[UUID] = []
+        self.settled_tokens: list[UUID] = []
         """Tokens of settled claims. The next batch passes them on, so that the broker can delete its fence records."""
-        self._counts = {"clients_replaced": 0, "messages_dropped": 0}
-        self._open = False
+        self._exported_counts = {"clients_replaced": 0, "messages_dropped": 0}
+        self._is_open = False
 
     @property
     def is_open(self) -> bool:
-        return self._open
+        return self._is_open
 
     def allowance(self, *, continues_probe: bool = False) -> int:
         """Return how many messages the circuit lets this worker claim now, and open the sink if it is closed. 0 if the
@@ -69,36 +69,51 @@ class Sender:
         Args:
             continues_probe: True for the search after a refused probe, which does not wait for the next one.
         """
-        full = self._settings.batch_messages
-        limit = min(full, self._circuit.probe_messages) if continues_probe else self._circuit.allowance(self, full)
-        return min(limit, self.timer.limit) if limit and (self._open or self._opened()) else 0
+        full_size = self._settings.batch_messages
+        limit = (
+            min(full_size, self._circuit.probe_messages)
+            if continues_probe
+            else self._circuit.allowance(self, full_size)
+        )
+        return min(limit, self.timer.limit) if limit and (self._is_open or self._try_open()) else 0
 
     def usual_allowance(self) -> int:
         """Return what `allowance` would, or 0 if that has to probe or open the sink first."""
-        is_usual = self._open and self._circuit.reason is None
-        return self._circuit.allowance(self, self.timer.limit) if is_usual else 0
+        is_healthy = self._is_open and self._circuit.reason is None
+        return self._circuit.allowance(self, self.timer.limit) if is_healthy else 0
 
-    def send_whole(self, active: ActiveClaim, decided: Mapping[int, Outcome], *, has_backlog: bool) -> Sent:
-        """Send a claim as one batch, without the messages whose positions have an outcome in `decided`."""
-        claim = active.claim
-        batch = batch_of(claim, decided, settled=self.settled, lost=active.lease.lost, stopping=self.timer.must_stop)
+    def send_whole(
+        self, active_claim: ActiveClaim, preset_outcomes: Mapping[int, Outcome], *, has_backlog: bool
+    ) -> Sent:
+        """Send a claim as one batch, without the messages whose positions have an outcome in `preset_outcomes`."""
+        claim = active_claim.claim
+        batch = batch_of(
+            claim,
+            preset_outcomes,
+            settled=self.settled_tokens,
+            lost=active_claim.lease.lost,
+            stopping=self.timer.must_stop,
+        )
         self.timer.start()
-        sent = self._try(active, claim, batch)
-        if sent.answers and sent.error is None:
-            self.settled.clear()
-            sent.answers = self.timer.end(sent.answers, has_backlog=has_backlog)
-        sent.outcomes, sent.purpose = merge_outcomes(claim, sent.answers, decided), active.purpose
-        return sent
+        result = self._try_send(active_claim, claim, batch)
+        if result.sink_outcomes and result.error is None:
+            self.settled_tokens.clear()
+            result.sink_outcomes = self.timer.end(result.sink_outcomes, has_backlog=has_backlog)
+        result.outcomes, result.purpose = (
+            merge_outcomes(claim, result.sink_outcomes, preset_outcomes),
+            active_claim.purpose,
+        )
+        return result
 
-    def _try(self, active: ActiveClaim, claim: Claim, batch: Batch) -> Sent:
+    def _try_send(self, active_claim: ActiveClaim, claim: Claim, batch: Batch) -> Sent:
         try:
-            answers, certain = self.send(batch, active.lease) if batch.messages else SendResult(())
-            if len(answers) != len(batch.messages):
+            outcomes, is_certain = self.send(batch, active_claim.lease) if batch.messages else SendResult(())
+            if len(outcomes) != len(batch.messages):
                 raise LostClaim
         except BaseException as error:  # noqa: BLE001 - a sink may raise anything, and no message may stop the relay
-            answers = [Defer(describe_error(error))] * len(batch.messages)
-            return Sent(active, claim, answers, answers, error)
-        return Sent(active, claim, answers, answers, certain=certain)
+            outcomes = [Defer(describe_error(error))] * len(batch.messages)
+            return Sent(active_claim, claim, outcomes, outcomes, error)
+        return Sent(active_claim, claim, outcomes, outcomes, certain=is_certain)
 
     def send(self, batch: Batch, lease: Lease) -> SendResult:
         """Send a batch. If the outcome is unknown, ask a fenced sink again under the same token, for up to one lease.
@@ -110,21 +125,21 @@ class Sender:
             SinkUnavailable, ClaimRevoked: as `Sink.send`.
             BaseException: whatever else a sink raises.
         """
-        certain = True
+        is_certain = True
         backoff = Backoff(0.05, 1.0)
-        ask_until = time.monotonic() + self._settings.lease
+        deadline = time.monotonic() + self._settings.lease
         # Not tenacity: every batch passes here, and whether to try again depends on all earlier errors.
         while True:
             expect_progress_within(self.sink.longest_send(batch))
-            started = time.monotonic()
+            started_at = time.monotonic()
             try:
-                if not self._open:
+                if not self._is_open:
                     self.sink.open()
-                    self._open = True
+                    self._is_open = True
                 outcomes = validate(self.sink.send(batch))
             except SinkUnavailable as error:
                 # The batch may be too large for the link, and would then time out again.
-                has_timed_out = time.monotonic() - started > self._settings.send_timeout / 2
+                has_timed_out = time.monotonic() - started_at > self._settings.send_timeout / 2
                 if is_too_large := has_timed_out and _is_worth_splitting(batch):
                     self.timer.timed_out(len(batch.messages))
                 if not self.sink.fenced:
@@ -132,63 +147,65 @@ class Sender:
                         batch.receipts.in_doubt.update(message.id for message in batch.messages)
                     # Without a fence the broker cannot be asked about the batch, so it counts as not sent.
                     raise SinkUnavailable(error.reason, unknown=False) from error
-                certain = certain and not error.unknown
-                if certain:
+                is_certain = is_certain and not error.unknown
+                if is_certain:
                     raise
                 # The broker can still tell whether it has the batch, as long as nobody asks under another token.
-                if is_too_large or lease.lost() or self._shutdown.is_set() or time.monotonic() > ask_until:
+                if is_too_large or lease.lost() or self._shutdown.is_set() or time.monotonic() > deadline:
                     raise SinkUnavailable(error.reason, unknown=True) from error
                 self.close()
-                self.broken(error.reason)
+                self.record_outage(error.reason)
                 self._shutdown.wait(backoff.next())
                 continue
             if len(outcomes) != len(batch.messages) and not lease.lost():
                 raise RelayError(f"sink gave {len(outcomes)} outcomes for {len(batch.messages)} messages")
-            return SendResult(outcomes, certain)
+            return SendResult(outcomes, is_certain)
 
     def export_counts(self, metrics: Metrics) -> None:
         """Add to the metrics what the sink's own counters have gained."""
-        for name, before in self._counts.items():
-            if (now := getattr(self.sink, name)) != before:
+        for name, old_count in self._exported_counts.items():
+            if (new_count := getattr(self.sink, name)) != old_count:
                 # A sink that was made anew begins at 0.
-                getattr(metrics, name).labels(self._settings.name).inc(now - before if now > before else now)
-                self._counts[name] = now
+                getattr(metrics, name).labels(self._settings.name).inc(
+                    new_count - old_count if new_count > old_count else new_count
+                )
+                self._exported_counts[name] = new_count
 
-    def nothing_to_send(self) -> None:
+    def probe_without_message(self) -> None:
         """If the circuit is open, probe the broker without a message, and close the circuit if it responds."""
         if self._circuit.reason is None:
             return
         try:
-            answered = self.sink.ask()
+            has_answered = self.sink.ask()
         except BaseException as error:  # noqa: BLE001 - a sink may raise anything
             self.close()
-            self.broken(describe_error(error))
+            self.record_outage(describe_error(error))
         else:
-            if answered:
-                self.worked()
+            if has_answered:
+                self.record_success()
 
-    def limited(self, allowance: Allowance) -> float:
+    def wait_for_limit(self, allowance: Allowance) -> float:
         """Return the seconds to wait after the rate limit or the window allowed no message. If it was the window and
         the circuit is open, also probe the broker.
         """
         if allowance.key == "window":
-            self.nothing_to_send()
+            self.probe_without_message()
         return allowance.wait
 
-    def answered(self, outcomes: Sequence[Outcome]) -> None:
-        """Call `worked` if one of a batch's outcomes shows that the broker is up. An uncounted retry does not."""
+    def record_outcomes(self, outcomes: Sequence[Outcome]) -> None:
+        """Call `record_success` if one of a batch's outcomes shows that the broker is up. An uncounted retry does not."""
         for outcome in outcomes:
             is_outage = isinstance(outcome, Defer) and outcome.destination in (None, self.sink.sole_destination)
             if not (is_outage or (isinstance(outcome, Retry) and not outcome.counted)):
-                self.worked()
+                self.record_success()
                 return
 
-    def worked(self) -> None:
+    def record_success(self) -> None:
         """Close the circuit because the broker responded, and let claims grow again. Log it if the circuit was open."""
         if self._circuit.worked(self._settings.batch_messages):
             log.info("sink works again", code="sink_recovered", sink=self._settings.name)
 
-    def broken(self, reason: str, delivered: int = 0) -> None:
+    def record_outage(self, reason: str, delivered: int = 0) -> None:
         """Open the circuit, tell the rate limiter, and log a new outage. `delivered` is the number of messages of the
         batch that the broker still took: if there are any, it is throttling and not down.
         """
@@ -201,7 +218,7 @@ class Sender:
             )
 
     def close(self) -> None:
-        self._open = False
+        self._is_open = False
         try:
             self.sink.close()
         except BaseException as error:  # noqa: BLE001 - a sink may raise anything
@@ -213,12 +230,12 @@ class Sender:
                 where=error_location(error),
             )
 
-    def _opened(self) -> bool:
+    def _try_open(self) -> bool:
         try:
             self.sink.open()
         except BaseException as error:  # noqa: BLE001 - a sink may raise anything
             self.close()
-            self.broken(
+            self.record_outage(
                 describe_error(error)
                 if isinstance(error, SinkUnavailable)
                 else f"{describe_error(error)} ({error_location(error)})"
@@ -228,8 +245,8 @@ class Sender:
         if self._shared.could_open is False and isinstance(self.sink, Concurrent) and not self.sink.has_broker:
             # The sink has opened after an earlier failure, such as a failed import of the application's jobs. This sink
             # has no broker that could answer a probe, so close the circuit here.
-            self.worked()
-        self._open = self._shared.could_open = True
+            self.record_success()
+        self._is_open = self._shared.could_open = True
         return True
 
 

@@ -38,16 +38,21 @@ class Settler:
         self._calls = calls
         self._metrics = metrics
 
-    def settle(self, sent: Sent, room: Callable[[], int] = lambda: 0) -> bool:
+    def settle(self, result: Sent, capacity: Callable[[], int] = lambda: 0) -> bool:
         """Write the result of a send. Usually the same round trip claims up to `room()` further messages."""
-        if sent.error is not None:
-            return self._settle_error(sent, sent.error)
-        settlement = self._queue.decide(sent.claim, sent.outcomes)
-        self._recovery.note(sent, settlement)
-        is_written = self._write_outcomes(sent, settlement, room)
+        if result.error is not None:
+            return self._settle_error(result, result.error)
+        settlement = self._queue.decide(result.claim, result.outcomes)
+        self._recovery.note(result, settlement)
+        is_written = self._write_outcomes(result, settlement, capacity)
         # After an unknown outcome, a copy of the request may still be under way, so its fence record must stay.
-        if is_written and sent.answers and sent.certain and not (sent.claim.is_inferred or sent.is_overlapped):
-            self._sender.settled.append(sent.claim.token)
+        if (
+            is_written
+            and result.sink_outcomes
+            and result.certain
+            and not (result.claim.is_inferred or result.is_overlapped)
+        ):
+            self._sender.settled_tokens.append(result.claim.token)
         return is_written
 
     def release(self, claim: Claim, *, unknown: bool, reason: str, died: bool = False) -> bool:
@@ -61,10 +66,10 @@ class Settler:
         is_written = self._calls.retry(write, lost=LostClaim)
         # If the messages come from several claims, the engine next settles each alone, which reports the lost ones.
         if not is_written and len(claim.sources) < 2:
-            self._lost(claim, "it was gone at the settle")
+            self._report_lost_claim(claim, "it was gone at the settle")
         return is_written
 
-    def give_back(self, claim: Claim, error: SchemaMismatch) -> None:
+    def release_on_mismatch(self, claim: Claim, error: SchemaMismatch) -> None:
         """Release a claim that the schema does not let this relay settle, and stop the sink's claims in this process
         until the schema changes. If the release fails too, the lease runs out.
         """
@@ -73,15 +78,15 @@ class Settler:
             self._queue.release(claim, unknown=True, reason="its relay could not settle it: the schema does not fit")
         log.warning("claim given back", code="claim_given_back", sink=self._name, count=len(claim.messages))
 
-    def _write_outcomes(self, sent: Sent, settlement: Settlement, room: Callable[[], int]) -> bool:
-        claim, answered_at = sent.claim, time.monotonic()
-        for name in settlement.destinations.keys() & sent.surplus:
-            settlement.destinations[name].is_surplus = True
-        if not self.write(claim, lambda: self._claimer.settle(claim, settlement, room())):
+    def _write_outcomes(self, result: Sent, settlement: Settlement, capacity: Callable[[], int]) -> bool:
+        claim, answered_at = result.claim, time.monotonic()
+        for name in settlement.destinations.keys() & result.overflow_names:
+            settlement.destinations[name].is_overflow = True
+        if not self.write(claim, lambda: self._claimer.settle(claim, settlement, capacity())):
             return False
         self._metrics.took("settle", self._name, answered_at)
         self._metrics.settled(
-            self._name, settlement, claim.claimed_us + round((answered_at - sent.active.received_at) * 1e6)
+            self._name, settlement, claim.claimed_us + round((answered_at - result.active.received_at) * 1e6)
         )
         log_settlement(self._name, settlement, self._queue.shared.destinations)
         if settlement.on_hold and self._sender.limiter is not None:
@@ -89,23 +94,25 @@ class Settler:
                 park_ahead(self._queue.database, self._settings, claim.rows[0].id)
         return True
 
-    def _settle_error(self, sent: Sent, error: BaseException) -> bool:
+    def _settle_error(self, result: Sent, error: BaseException) -> bool:
         """End a claim whose send raised. An outage counts no attempt."""
-        claim = sent.claim
+        claim = result.claim
         if isinstance(error, ClaimRevoked | LostClaim):
             is_revoked = isinstance(error, ClaimRevoked)
-            self._lost(claim, "the broker knows a later claim" if is_revoked else "the lease ran out during the send")
+            self._report_lost_claim(
+                claim, "the broker knows a later claim" if is_revoked else "the lease ran out during the send"
+            )
             return False
         self._sender.close()
         if not isinstance(error, SinkUnavailable):
             return self._settle_crash(claim, error)
         self._metrics.traces.failed("sink_unavailable")
-        settlement = self._queue.decide(claim, sent.outcomes)
-        self._recovery.note(sent, settlement)
-        if settlement.unavailable is not None or len(sent.answers) > 1:
+        settlement = self._queue.decide(claim, result.outcomes)
+        self._recovery.note(result, settlement)
+        if settlement.unavailable is not None or len(result.sink_outcomes) > 1:
             return self.release(claim, unknown=error.unknown, reason=error.reason)
         settlement.unknown = claim.token if error.unknown else None  # The broker refuses only this message.
-        return self._write_outcomes(sent, settlement, lambda: 0)
+        return self._write_outcomes(result, settlement, lambda: 0)
 
     def _settle_crash(self, claim: Claim, error: BaseException) -> bool:
         """Log an unexpected exception of the sink, and end the claim with its messages in doubt. It counts as an
@@ -120,9 +127,14 @@ class Settler:
         settlement.unknown = claim.token
         return self.write(claim, lambda: self._queue.settle(claim, settlement))
 
-    def _lost(self, claim: Claim, how: str) -> None:
+    def _report_lost_claim(self, claim: Claim, reason: str) -> None:
         self._metrics.lost.labels(self._name).inc()
         self._metrics.traces.failed("claim_lost")
         log.warning(
-            "claim lost", code="claim_lost", sink=self._name, token=str(claim.token), count=len(claim.messages), how=how
+            "claim lost",
+            code="claim_lost",
+            sink=self._name,
+            token=str(claim.token),
+            count=len(claim.messages),
+            how=reason,
         )

@@ -32,45 +32,45 @@ class Suspects:
 
     def __init__(self, in_flight: Collection[UUID]) -> None:
         self._in_flight = in_flight
-        self._admitted: ActiveClaim | None = None
+        self._admitted_claim: ActiveClaim | None = None
         self._quiet_until = self._postponed_until = -math.inf
         self._spacing_s = SPACING_S
 
     @property
     def current(self) -> ActiveClaim | None:
         """The suspect that runs, or waits for its start."""
-        if self._admitted is not None and self._admitted.claim.token not in self._in_flight:
-            self._admitted = None
-        return self._admitted
+        if self._admitted_claim is not None and self._admitted_claim.claim.token not in self._in_flight:
+            self._admitted_claim = None
+        return self._admitted_claim
 
     @property
     def stop_claims(self) -> bool:
         """True if no other message may be claimed now."""
-        current = self.current
-        return current is not None and (not current.is_scheduled or time.monotonic() < self._quiet_until)
+        suspect = self.current
+        return suspect is not None and (not suspect.is_scheduled or time.monotonic() < self._quiet_until)
 
-    def admit(self, active: ActiveClaim) -> bool:
+    def admit(self, active_claim: ActiveClaim) -> bool:
         """Make a claim the current suspect. Return False if there is one already."""
         if self.current is not None:
             return False
-        self._admitted = active
+        self._admitted_claim = active_claim
         # The worker claims nothing until `_quiet_until`. Two such pauses lie at least one pause length apart, so that
         # they take at most half of the worker's time.
-        if active.received_at > self._quiet_until + START_WITHIN_S:
-            self._quiet_until = active.received_at + START_WITHIN_S
+        if active_claim.received_at > self._quiet_until + START_WITHIN_S:
+            self._quiet_until = active_claim.received_at + START_WITHIN_S
         return True
 
-    def dismiss(self, stuck: Collection[UUID]) -> None:
-        """Let the next suspect start if the current one is a stuck job. `stuck` has the claim tokens of such jobs."""
-        if self._admitted is not None and self._admitted.claim.token in stuck:
-            self._admitted = None
+    def dismiss(self, stuck_tokens: Collection[UUID]) -> None:
+        """Let the next suspect start if the current one is a stuck job. `stuck_tokens` has the claim tokens of such jobs."""
+        if self._admitted_claim is not None and self._admitted_claim.claim.token in stuck_tokens:
+            self._admitted_claim = None
 
     def waiting(self) -> ActiveClaim | float | None:
         """Return the suspect that may start now, or else the seconds for which it still waits. None if none waits."""
-        if (current := self.current) is None or current.is_scheduled:
+        if (suspect := self.current) is None or suspect.is_scheduled:
             return None
-        left_s = self._quiet_until - START_WITHIN_S / 2 - time.monotonic()
-        return left_s if left_s > 0 and len(self._in_flight) > 1 else current
+        remaining_s = self._quiet_until - START_WITHIN_S / 2 - time.monotonic()
+        return remaining_s if remaining_s > 0 and len(self._in_flight) > 1 else suspect
 
     def postponement(self) -> Retry:
         """Return the outcome that postpones a suspect which was not admitted.
@@ -82,7 +82,7 @@ class Suspects:
         self._postponed_until = max(self._postponed_until, now) + self._spacing_s
         return Retry(POSTPONED, self._postponed_until - now, counted=False)
 
-    def note_postponed(self, active: ActiveClaim) -> None:
+    def note_postponed(self, active_claim: ActiveClaim) -> None:
         """Adjust the spacing to the time that it took to postpone this suspect."""
-        duration_s = time.monotonic() - active.received_at
+        duration_s = time.monotonic() - active_claim.received_at
         self._spacing_s = min(max(SPACING_FACTOR * duration_s, SPACING_S), MAX_SPACING_S)

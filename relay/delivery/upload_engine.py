@@ -9,7 +9,7 @@ from functools import partial
 from typing import cast
 
 from relay.claims.regrouping import regroup
-from relay.delivery.active import USUAL, ActiveClaim
+from relay.delivery.active import NORMAL_PURPOSE, ActiveClaim
 from relay.delivery.call_engine import CallEngine
 from relay.delivery.ended_jobs import EndedJobs, ids_by_claim
 from sinks.base import DELIVERED, Message, Outcome
@@ -26,55 +26,67 @@ class UploadEngine(CallEngine):
     For a job of this engine, `DELIVERED` means only that its message is ready to be sent in a batch.
     """
 
-    def _room(self, *, top_up: bool = False) -> int:
+    def _capacity(self, *, top_up: bool = False) -> int:
         return self._scheduler.space(self._feed) if self._may_claim() else 0
 
-    def _start(self, active: ActiveClaim, decided: Mapping[int, Outcome]) -> None:
-        claim, sink = active.claim, cast(Uploading, self._sender.sink)
-        large = {one.id for at, one in enumerate(claim.messages) if sink.is_large(one) and at not in decided}
-        large -= claim.unsent.keys()
-        if not large or active.purpose != USUAL or claim.is_suspect:
-            self._send_whole(active, decided)
+    def _start(self, active_claim: ActiveClaim, preset_outcomes: Mapping[int, Outcome]) -> None:
+        claim, sink = active_claim.claim, cast(Uploading, self._sender.sink)
+        large_ids = {
+            message.id
+            for index, message in enumerate(claim.messages)
+            if sink.is_large(message) and index not in preset_outcomes
+        }
+        large_ids -= claim.unsent.keys()
+        if not large_ids or active_claim.purpose != NORMAL_PURPOSE or claim.is_suspect:
+            self._send_whole(active_claim, preset_outcomes)
             return
-        jobs = self._jobs_of(active, {at: DELIVERED for at, one in enumerate(claim.messages) if one.id not in large})
+        jobs = self._jobs_of(
+            active_claim,
+            {index: DELIVERED for index, message in enumerate(claim.messages) if message.id not in large_ids},
+        )
         lanes = link_lanes(self._sender.sink, jobs, ordered=claim.ordered)
-        self._surplus.mark_for_parking(claim, lanes)
-        if self._take_allowance(active, max(0, self._sendable(lanes) - len(decided))):
-            for first in lanes:
-                self._plan_uploads(active, first, sink)
-            self._schedule(active, lanes)
+        self._overflow.mark_for_parking(claim, lanes)
+        if self._take_allowance(active_claim, max(0, self._count_sendable(lanes) - len(preset_outcomes))):
+            for first_job in lanes:
+                self._plan_uploads(active_claim, first_job, sink)
+            self._schedule(active_claim, lanes)
 
-    def _plan_uploads(self, active: ActiveClaim, first: ScheduledJob, sink: Uploading) -> None:
-        large = [job for job in first.lane() if job.outcome is None] if first.outcome in (None, DELIVERED) else []
-        for job in large:
+    def _plan_uploads(self, active_claim: ActiveClaim, first_job: ScheduledJob, sink: Uploading) -> None:
+        large_jobs = (
+            [job for job in first_job.lane() if job.outcome is None] if first_job.outcome in (None, DELIVERED) else []
+        )
+        for job in large_jobs:
             job.outcome = DELIVERED
             with suppress(Exception):  # The send tries again, and its error is handled like any other.
                 job.message, job.outcome = sink.plan_upload(job.message), None
-        if large and first.next is not None:
-            self._groups.expect(active, [first])
+        if large_jobs and first_job.next is not None:
+            self._groups.expect(active_claim, [first_job])
 
-    def _settle(self, ending: EndedJobs) -> None:
-        uploaded = {job.message.id: job.message for job in ending.jobs if job.outcome is DELIVERED}
-        rest = [job for job in ending.jobs if job.message.id not in uploaded]
-        if rest or not uploaded:
-            super()._settle(ending._replace(jobs=rest))
-        for source, ids in ids_by_claim(job for job in ending.jobs if job.message.id in uploaded).items():
-            self._send_uploaded(source, [uploaded[number] for number in sorted(ids)])
+    def _settle(self, ended_jobs: EndedJobs) -> None:
+        uploaded_messages = {job.message.id: job.message for job in ended_jobs.jobs if job.outcome is DELIVERED}
+        other_jobs = [job for job in ended_jobs.jobs if job.message.id not in uploaded_messages]
+        if other_jobs or not uploaded_messages:
+            super()._settle(ended_jobs._replace(jobs=other_jobs))
+        for source, ids in ids_by_claim(job for job in ended_jobs.jobs if job.message.id in uploaded_messages).items():
+            self._send_uploaded(source, [uploaded_messages[row_id] for row_id in sorted(ids)])
 
     def _send_uploaded(self, source: ActiveClaim, messages: list[Message]) -> None:
         """Send these messages of a claim as one batch, under a new token.
 
         A fence assumes that one token stands for one batch, and the claim's other messages go in other batches.
         """
-        ids, asked_at = {message.id for message in messages}, time.monotonic()
+        ids, requested_at = {message.id for message in messages}, time.monotonic()
         with self._claimer.removing({source: ids}):
             claim = regroup([(source.claim, ids)], self._sender.sink.new_token())
             claim.messages = messages
             is_stored = self._settler.write(claim, partial(self.queue.store_regrouped, claim))
         if is_stored:
-            claim.claimed_us += round((asked_at - source.received_at) * 1e6)
-            active = self._claimer.begin(claim, USUAL, asked_at)
-            self._work_on(active, lambda active: self._send_admitted(active, self._decided(active)))
+            claim.claimed_us += round((requested_at - source.received_at) * 1e6)
+            active_claim = self._claimer.begin(claim, NORMAL_PURPOSE, requested_at)
+            self._work_on(
+                active_claim,
+                lambda active_claim: self._send_admitted(active_claim, self._preset_outcomes(active_claim)),
+            )
 
     def _share_shards(self, *, has_found_nothing: bool) -> bool:
         return False  # A broker's fence may rely on one owner of each shard.

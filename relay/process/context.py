@@ -45,29 +45,31 @@ class Context:
         self.floors: Callable[[], Mapping[str, Any]] = lambda: NO_FLOORS
         """Returns the current `Floors.params`."""
 
-    def pooled_database(self, what: str, sink: str) -> Database:
-        """Return a user of the pool for one thread of a sink. `what` is as for `database`."""
-        return PooledDatabase(self.pool, sink, self._session_name(what), self.settings.database.timeout)
+    def pooled_database(self, purpose: str, sink: str) -> Database:
+        """Return a user of the pool for one thread of a sink. `purpose` is as for `database`."""
+        return PooledDatabase(self.pool, sink, self._session_name(purpose), self.settings.database.timeout)
 
-    def own_database(self, what: str, timeout: float | None = None) -> PooledDatabase:
+    def own_database(self, purpose: str, timeout: float | None = None) -> PooledDatabase:
         """Return a user of the pool that has a connection of its own. The arguments are those of `database`."""
-        own = self.database(what, timeout)
-        return PooledDatabase(self.pool, "", self._session_name(what), own.timeout, own)
+        connection = self.database(purpose, timeout)
+        return PooledDatabase(self.pool, "", self._session_name(purpose), connection.timeout, connection)
 
-    def guest_database(self, what: str, timeout: float | None = None) -> Database:
+    def guest_database(self, purpose: str, timeout: float | None = None) -> Database:
         """Return a user for short, rare statements. It has a connection of its own only while maintenance's is busy."""
-        guest = self.own_database(what, timeout)
+        guest = self.own_database(purpose, timeout)
         guest.host = self.maintenance.own
         return guest
 
     def heartbeat_database(self) -> Database:
         """Return the heartbeat's connection. If that fails behind a pooler, the heartbeat takes the listener's way."""
-        usual, settings = self.guest_database("heartbeat"), self.settings.database
+        default_database, settings = self.guest_database("heartbeat"), self.settings.database
         is_pooled = settings.listen_url not in (None, settings.url)
-        return Detour(usual, self.database("direct heartbeat", listen=True)) if is_pooled else usual
+        return (
+            Detour(default_database, self.database("direct heartbeat", listen=True)) if is_pooled else default_database
+        )
 
-    def _session_name(self, what: str) -> str:
-        return f"outbox-relay {what} {self.relay_name}"
+    def _session_name(self, purpose: str) -> str:
+        return f"outbox-relay {purpose} {self.relay_name}"
 
     def database(
         self,

@@ -17,7 +17,7 @@ from relay.maintenance.rerouting import route_page
 from relay.process.supervisor import known_sinks
 from relay.runtime.log import log
 
-MOST_ROUTED = 20_000
+MAX_ROUTED_MESSAGES = 20_000
 """The most messages that one check routes. Its thread also has to act on signals."""
 
 
@@ -38,12 +38,12 @@ def is_drained(database: Database, sinks: Sequence[str]) -> bool:
 def _is_routed(database: Database) -> bool:
     """Route the unrouted messages that have a route by now. Return True if there were none."""
     page = route_page(database, 0)
-    routed = page.routed
+    routed_count = page.routed
     # Going on behind locked messages would let later ones of their keys overtake them.
-    while page.next_after and not page.locked and routed < MOST_ROUTED:
+    while page.next_after and not page.locked and routed_count < MAX_ROUTED_MESSAGES:
         page = route_page(database, page.next_after)
-        routed += page.routed
-    return not (routed or page.locked)
+        routed_count += page.routed
+    return not (routed_count or page.locked)
 
 
 def _is_idle(database: Database, sinks: Sequence[str]) -> bool:
@@ -62,12 +62,12 @@ class Drain:
     """
 
     def __init__(
-        self, database: Database, sinks: Sequence[str], served: Mapping[str, SharedState] | None = None
+        self, database: Database, sinks: Sequence[str], served_sinks: Mapping[str, SharedState] | None = None
     ) -> None:
-        self._served = {} if served is None else served
+        self._served_sinks = {} if served_sinks is None else served_sinks
         self._database = database
         self.sinks = sinks
-        self._logged: set[str | tuple[str, str]] = set()
+        self._logged_obstacles: set[str | tuple[str, str]] = set()
 
     def is_done(self) -> bool:
         """Return whether the sinks are drained; False during a database outage. If they are not, log each paused or
@@ -83,38 +83,49 @@ class Drain:
         return False
 
     def _are_sources_drained(self) -> bool:
-        checks = [check for shared in list(self._served.values()) for check in shared.source_is_drained]
+        checks = [check for shared in list(self._served_sinks.values()) for check in shared.source_is_drained]
         # The outbox is asked again, because a fetcher may have stored a failure meanwhile.
         return not checks or (all(check() for check in checks) and is_drained(self._database, self.sinks))
 
     def _are_switches_drained(self) -> bool:
         """Return False if keys go on that have waited in a sink switch for the consumers of a broker."""
-        served = [shared.settings for shared in list(self._served.values())]
-        awaiting = {sink.name: sink for one in served for sink in (one, one.source) if sink and sink.awaits_consumers}
-        if any(sink_switches.look_at_consumers(self._database, sink) for sink in awaiting.values()):
+        served_sinks = [shared.settings for shared in list(self._served_sinks.values())]
+        awaiting_sinks = {
+            sink.name: sink
+            for settings in served_sinks
+            for sink in (settings, settings.source)
+            if sink and sink.awaits_consumers
+        }
+        if any(sink_switches.look_at_consumers(self._database, sink) for sink in awaiting_sinks.values()):
             return False
         # The sink's own thread may have been quicker.
-        return not awaiting or is_drained(self._database, self.sinks)
+        return not awaiting_sinks or is_drained(self._database, self.sinks)
 
     def _log_obstacles(self) -> None:
-        for name, known in known_sinks(self._database).items():
-            if name in self.sinks and known.paused is not None and name not in self._logged:
-                self._logged.add(name)
-                log.warning("waiting for a paused sink", code="drain_waits_for_sink", sink=name, reason=known.paused)
-        for name, served in list(self._served.items()):
-            if served.circuit.reason and name not in self._logged:
-                self._logged.add(name)
+        for name, known_sink in known_sinks(self._database).items():
+            if name in self.sinks and known_sink.paused is not None and name not in self._logged_obstacles:
+                self._logged_obstacles.add(name)
+                log.warning(
+                    "waiting for a paused sink", code="drain_waits_for_sink", sink=name, reason=known_sink.paused
+                )
+        for name, state in list(self._served_sinks.items()):
+            if state.circuit.reason and name not in self._logged_obstacles:
+                self._logged_obstacles.add(name)
                 text = "waiting until the broker is back; Ctrl-C stops"
-                log.warning(text, code="drain_waits_for_sink", sink=name, reason=served.circuit.reason)
-        for one in count_waiting(self._database, messages=MAX_COUNTED):
-            if one.sink in self.sinks and one.waiting and (one.sink, one.name) not in self._logged:
-                self._logged.add((one.sink, one.name))
-                shared = self._served.get(one.sink)
+                log.warning(text, code="drain_waits_for_sink", sink=name, reason=state.circuit.reason)
+        for destination in count_waiting(self._database, messages=MAX_COUNTED):
+            if (
+                destination.sink in self.sinks
+                and destination.waiting
+                and (destination.sink, destination.name) not in self._logged_obstacles
+            ):
+                self._logged_obstacles.add((destination.sink, destination.name))
+                shared = self._served_sinks.get(destination.sink)
                 log.warning(
                     "waiting for an unavailable destination",
                     code="drain_waits_for_destination",
-                    sink=one.sink,
-                    waiting=one.waiting,
-                    capped=one.waiting >= MAX_COUNTED,
-                    **(shared.destinations if shared else Destinations()).for_log(one.name, one.reason),
+                    sink=destination.sink,
+                    waiting=destination.waiting,
+                    capped=destination.waiting >= MAX_COUNTED,
+                    **(shared.destinations if shared else Destinations()).for_log(destination.name, destination.reason),
                 )

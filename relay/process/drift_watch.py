@@ -24,21 +24,25 @@ class DriftWatch(MaintenanceJob):
     def __init__(self, context: Context, supervisor: Supervisor) -> None:
         super().__init__(context.maintenance)
         self._relay_name, self._supervisor = context.relay_name, supervisor
-        self._compared = supervisor.settings
+        self._compared_settings = supervisor.settings
         self._timer, self._log_timer = Interval(INTERVAL_S), Interval(LOG_INTERVAL_S)
-        self._text = ""
+        self._last_drift_text = ""
         self.report: dict[str, Any] | None = None
         """The fields of the last `Drift`."""
 
     def run(self) -> Result:
         settings = self._supervisor.settings
-        if settings is self._compared and not self._timer.is_due():
+        if settings is self._compared_settings and not self._timer.is_due():
             return Result()
         drift = find_drift(self.database, settings, self._relay_name)
-        text = drift.text()
-        if text and (text != self._text or self._log_timer.is_due()):
-            log.warning("configuration is not in effect", code="config_not_applied", reason=text)
+        drift_text = drift.text()
+        if drift_text and (drift_text != self._last_drift_text or self._log_timer.is_due()):
+            log.warning("configuration is not in effect", code="config_not_applied", reason=drift_text)
             self._log_timer.restart()
-        self._compared, self._text, self.report = settings, text, drift.model_dump(exclude_defaults=True)
-        self._timer.restart(DRIFTING_INTERVAL_S if text else INTERVAL_S)
+        self._compared_settings, self._last_drift_text, self.report = (
+            settings,
+            drift_text,
+            drift.model_dump(exclude_defaults=True),
+        )
+        self._timer.restart(DRIFTING_INTERVAL_S if drift_text else INTERVAL_S)
         return Result()

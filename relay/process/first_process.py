@@ -13,25 +13,32 @@ from typing import Final
 
 FROM_KERNEL: Final = 0x80
 """Linux's `si_code` of a signal that no process has sent, such as that of Ctrl-C. The whole group gets such a one."""
-FORWARDED: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
+FORWARDED_SIGNALS: Final = (
+    signal.SIGTERM,
+    signal.SIGINT,
+    signal.SIGHUP,
+    signal.SIGQUIT,
+    signal.SIGUSR1,
+    signal.SIGUSR2,
+)
 
 
 def leave_first_process() -> None:
     """Return in a child if this is process 1, which then ends with that child. Call this before any thread starts."""
     if os.getpid() != 1:
         return
-    awaited = {*FORWARDED, signal.SIGCHLD}
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, awaited)
+    awaited_signals = {*FORWARDED_SIGNALS, signal.SIGCHLD}
+    previous_mask = signal.pthread_sigmask(signal.SIG_BLOCK, awaited_signals)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    if not (relay := os.fork()):
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+    if not (relay_pid := os.fork()):
+        signal.pthread_sigmask(signal.SIG_SETMASK, previous_mask)
         return
     while True:
-        received = signal.sigwaitinfo(awaited)
-        if received.si_signo != signal.SIGCHLD and received.si_code != FROM_KERNEL:
-            os.kill(relay, received.si_signo)
+        signal_info = signal.sigwaitinfo(awaited_signals)
+        if signal_info.si_signo != signal.SIGCHLD and signal_info.si_code != FROM_KERNEL:
+            os.kill(relay_pid, signal_info.si_signo)
         with suppress(ChildProcessError):
-            while (ended := os.waitpid(-1, os.WNOHANG))[0]:
-                if ended[0] == relay:
-                    code = os.waitstatus_to_exitcode(ended[1])
+            while (wait_result := os.waitpid(-1, os.WNOHANG))[0]:
+                if wait_result[0] == relay_pid:
+                    code = os.waitstatus_to_exitcode(wait_result[1])
                     os._exit(code if code >= 0 else 128 - code)

@@ -33,7 +33,7 @@ class Health:
         self._children = children
         self._context = context
         self._supervisor = supervisor
-        self._after = context.settings.http.stuck_after
+        self._stuck_after_s = context.settings.http.stuck_after
         self.threads: list[threading.Thread] = []
         """The threads that belong to no sink."""
         self.outage: Callable[[], str | None] = lambda: None
@@ -43,33 +43,37 @@ class Health:
 
     def live(self) -> HealthResult:
         """Fail if a restart would help: a thread is stuck or has ended unexpectedly, or too many jobs are stuck."""
-        stuck = stuck_threads(self._after) + WATCHER.stuck_places(self._after)
-        whole = all(thread.is_alive() for thread in self.threads) and self._supervisor.healthy()
-        ended = (not whole or bool(VitalThread.dead)) and not self._context.shutdown.is_set()
+        stuck_names = stuck_threads(self._stuck_after_s) + WATCHER.stuck_places(self._stuck_after_s)
+        are_threads_alive = all(thread.is_alive() for thread in self.threads) and self._supervisor.healthy()
+        has_thread_ended = (not are_threads_alive or bool(VitalThread.dead)) and not self._context.shutdown.is_set()
         for child in self._running_children():
-            if child.is_silent(self._after):
-                stuck.append(f"process {child.pid}")
+            if child.is_silent(self._stuck_after_s):
+                stuck_names.append(f"process {child.pid}")
             elif child.report:
-                stuck += [f"process {child.pid}: {name}" for name in child.report.live.detail["stuck"]]
-                ended = ended or child.report.live.detail["thread_ended"]
-        return HealthResult(not stuck and not ended, {"stuck": stuck, "thread_ended": ended})
+                stuck_names += [f"process {child.pid}: {name}" for name in child.report.live.detail["stuck"]]
+                has_thread_ended = has_thread_ended or child.report.live.detail["thread_ended"]
+        return HealthResult(
+            not stuck_names and not has_thread_ended, {"stuck": stuck_names, "thread_ended": has_thread_ended}
+        )
 
     def ready(self) -> HealthResult:
         """Pass if the relay has started and is not stopping, the schema fits every worker, all jobs are imported, and
         at least one sink is working, paused, or waiting for another relay. Every child must pass too; the first that
         fails gives the result.
         """
-        own = self._own_readiness()
-        starting = HealthResult(False, {**own.detail, "state": "starting"})
-        others = (child.report.ready if child.report else starting for child in self._running_children())
-        return next((result for result in (own, *others) if not result.good), own)
+        local_result = self._local_readiness()
+        starting_result = HealthResult(False, {**local_result.detail, "state": "starting"})
+        child_results = (child.report.ready if child.report else starting_result for child in self._running_children())
+        return next((result for result in (local_result, *child_results) if not result.good), local_result)
 
     def _running_children(self) -> list[ChildRelay]:
         return [child for child in self._children if child.code is None]
 
-    def _own_readiness(self) -> HealthResult:
+    def _local_readiness(self) -> HealthResult:
         sinks = {sink.name: self._sink_health(sink) for sink in self._supervisor.sinks}
-        imports = [self._could_open(sink) for sink in self._supervisor.sinks if sink.runs_jobs and not sink.unfit]
+        import_results = [
+            self._could_open(sink) for sink in self._supervisor.sinks if sink.runs_jobs and not sink.unfit_reason
+        ]
         if self._context.shutdown.is_set():
             state = "stopping"
         elif not self._supervisor.began:
@@ -77,21 +81,21 @@ class Health:
         elif not all(worker.engine.schema_fits for worker in self._supervisor.workers):
             # Unlike a broker's outage, this is mended by replacing the relay.
             state = "schema does not fit"
-        elif not any(one.state in READY_STATES for one in sinks.values()):
+        elif not any(health.state in READY_STATES for health in sinks.values()):
             state = "no sink can deliver"
-        elif False in imports:
+        elif False in import_results:
             # So is this, and a rolling update must not go on.
             state = "jobs cannot be imported"
         else:
-            state = "starting" if None in imports else "ready"
+            state = "starting" if None in import_results else "ready"
         return HealthResult(
-            state == "ready", {"state": state, "sinks": {name: one._asdict() for name, one in sinks.items()}}
+            state == "ready", {"state": state, "sinks": {name: health._asdict() for name, health in sinks.items()}}
         )
 
     def _could_open(self, sink: SinkState) -> bool | None:
         """Return whether the last try to open a sink has succeeded; None before the first."""
-        tried = sink.import_trial if sink.group is None else self._context.sinks[sink.name]
-        return tried.could_open if tried else None
+        open_state = sink.import_trial if sink.group is None else self._context.sinks[sink.name]
+        return open_state.could_open if open_state else None
 
     def _sink_health(self, sink: SinkState) -> SinkHealth:
         group = sink.group
@@ -100,11 +104,15 @@ class Health:
                 return SinkHealth("database", outage)
             if (trial := sink.import_trial) and trial.reason:
                 return SinkHealth("unavailable", trial.reason)
-            return SinkHealth("not served", sink.unfit) if sink.unfit else SinkHealth("waiting", sink.waits or STARTING)
+            return (
+                SinkHealth("not served", sink.unfit_reason)
+                if sink.unfit_reason
+                else SinkHealth("waiting", sink.wait_reason or STARTING)
+            )
         errors = [worker.engine.database_error for worker in group.workers]
         if all(errors):
             return SinkHealth("database", errors[0])
-        if group.has_only_stuck_threads(self._after):
+        if group.has_only_stuck_threads(self._stuck_after_s):
             return SinkHealth("stuck")
         if sink.paused is not None and not (sink.runs_jobs and self._could_open(sink) is False):
             return SinkHealth("paused", sink.paused)

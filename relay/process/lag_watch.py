@@ -23,7 +23,7 @@ from relay.telemetry.stats_collector import INTERVAL_PER_DURATION, INTERVAL_S, M
 from sinks.contract.sources import Measurement
 from sinks.runtime.executors import VitalThread
 
-SILENT: Final = f"the broker has not answered for {STALE_S:g} s"
+NO_ANSWER_REASON: Final = f"the broker has not answered for {STALE_S:g} s"
 
 
 class AgeEstimate:
@@ -38,17 +38,17 @@ class AgeEstimate:
         self._shrank_at = now
         self._messages = 0
 
-    def update(self, found: Measurement, sent_at: float | None, now: float) -> tuple[float, int]:
+    def update(self, measurement: Measurement, sent_at: float | None, now: float) -> tuple[float, int]:
         """Return the age in seconds, and the number of messages that the retention has deleted since the last call."""
         age_s = max(now - (self._shrank_at if sent_at is None else max(sent_at, self._empty_at)), 0.0)
-        gone, self._messages = max(self._messages - found.messages, 0), found.messages
-        expired = gone if age_s >= (found.retention_seconds or math.inf) else 0
-        if not found.messages:
+        removed_count, self._messages = max(self._messages - measurement.messages, 0), measurement.messages
+        expired_count = removed_count if age_s >= (measurement.retention_seconds or math.inf) else 0
+        if not measurement.messages:
             self._empty_at = self._shrank_at = now
-            return 0.0, expired
-        if gone and not expired:
+            return 0.0, expired_count
+        if removed_count and not expired_count:
             self._shrank_at = now
-        return age_s, expired
+        return age_s, expired_count
 
 
 class LagWatch:
@@ -57,7 +57,7 @@ class LagWatch:
     def __init__(self, sink: SinkSettings, observer: SourceObserver, shutdown: Shutdown) -> None:
         self._sink, self._observer, self._shutdown = sink, observer, shutdown.child()
         self._estimate = AgeEstimate(time.time())
-        self._last: tuple[float, dict[str, Any] | None] = time.monotonic(), None
+        self._last_report: tuple[float, dict[str, Any] | None] = time.monotonic(), None
         # Neither a stop nor `/livez` waits for a broker that does not answer.
         VitalThread(self._run, f"lag {sink.name}").start()
 
@@ -66,34 +66,34 @@ class LagWatch:
 
     def report(self) -> dict[str, Any] | None:
         """Return the last measurement as fields of `SourceStats`; None before the first."""
-        at, fields = self._last
-        return fields if time.monotonic() < at + STALE_S else {"reason": SILENT}
+        measured_at, fields = self._last_report
+        return fields if time.monotonic() < measured_at + STALE_S else {"reason": NO_ANSWER_REASON}
 
     def _run(self) -> None:
         while True:
             try:
                 self._measure_until_stop()
             except Exception as error:  # noqa: BLE001 - a sink may raise anything
-                self._last = time.monotonic(), {"reason": describe_error(error)[:MAX_TEXT_LENGTH]}
+                self._last_report = time.monotonic(), {"reason": describe_error(error)[:MAX_TEXT_LENGTH]}
             if self._shutdown.wait(INTERVAL_S):
                 return
 
     def _measure_until_stop(self) -> None:
         with closing(open_source(self._sink)) as source:
             while True:
-                started = time.monotonic()
+                started_at = time.monotonic()
                 fields = self._fields_of(source.measure())
-                self._last = time.monotonic(), fields
-                pause_s = min((time.monotonic() - started) * INTERVAL_PER_DURATION, MAX_INTERVAL_S)
+                self._last_report = time.monotonic(), fields
+                pause_s = min((time.monotonic() - started_at) * INTERVAL_PER_DURATION, MAX_INTERVAL_S)
                 if self._shutdown.wait(max(pause_s, INTERVAL_S)):
                     return
 
-    def _fields_of(self, found: Measurement) -> dict[str, Any]:
-        estimate_s, expired = self._estimate.update(found, self._observer.sent_at, time.time())
-        was_estimated = (self._last[1] or {}).get("is_age_estimated")
-        if expired and was_estimated:
+    def _fields_of(self, measurement: Measurement) -> dict[str, Any]:
+        estimate_s, expired_count = self._estimate.update(measurement, self._observer.sent_at, time.time())
+        was_estimated = (self._last_report[1] or {}).get("is_age_estimated")
+        if expired_count and was_estimated:
             text = "the broker's retention has deleted messages before they ran"
-            log.error(text, code="source_lost_messages", sink=self._sink.name, messages=expired)
-            self._observer.note_loss(expired)
-        fields = fields_of(found)
-        return fields | {"oldest_seconds": round(estimate_s, 3)} if found.oldest_seconds is None else fields
+            log.error(text, code="source_lost_messages", sink=self._sink.name, messages=expired_count)
+            self._observer.note_loss(expired_count)
+        fields = fields_of(measurement)
+        return fields | {"oldest_seconds": round(estimate_s, 3)} if measurement.oldest_seconds is None else fields

@@ -29,7 +29,7 @@ ALARMING_USAGE = 0.5
 """The used fraction of PostgreSQL's notification queue from which writers stop notifying, and a warning is logged."""
 PROBE_TIMEOUT_S = 5.0
 """Seconds that a probe may take to arrive."""
-SHORTEST_GAP_S, LONGEST_GAP_S = 0.001, 0.05
+MIN_GAP_S, MAX_GAP_S = 0.001, 0.05
 """The bounds of the pause between two wake-ups, in seconds. It doubles while wake-ups lead to no claim."""
 CHECK_INTERVAL_S = 0.2
 """Seconds between checks whether the relay stops, or begins or ends to stand by."""
@@ -37,7 +37,7 @@ CLAIM_CHECK_INTERVAL_S = 0.005
 """Seconds between checks whether the last wake-up led to a claim."""
 POLL_REQUEST = ",*"
 """The end of a payload by which a writer says that the budget of notifications runs out: sql/functions/notify.sql."""
-ADOPTED = "adopt:"
+ADOPTION_PREFIX = "adopt:"
 """The beginning of a payload that names an adopted table, and no sink: sql/functions/source_tables.sql."""
 POLL_FOR_S = 1.0
 """Seconds for which the listener polls after such a request. Writers under load repeat it five times a second."""
@@ -65,30 +65,33 @@ class WakeUps:
         self._wake = wake
         self._claims = claims
         self._shutdown = shutdown
-        self._at = 0.0
-        self._before = 0
+        self._woken_at = 0.0
+        self._claims_at_wake_up = 0
         """The number of claims at the last wake-up."""
-        self._fruitless = 0
+        self._wasted_wake_ups = 0
         """The number of wake-ups in a row that led to no claim."""
 
     def now(self, sinks: Collection[str]) -> None:
         """Wake these sinks' workers. If the previous wake-up led to no claim, double the pause that `wait` keeps."""
-        self._fruitless = self._fruitless + 1 if self._claims() == self._before else 0
-        self._before = self._claims()
-        self._at = time.monotonic()
+        self._wasted_wake_ups = self._wasted_wake_ups + 1 if self._claims() == self._claims_at_wake_up else 0
+        self._claims_at_wake_up = self._claims()
+        self._woken_at = time.monotonic()
         self._wake(sinks)
 
     def wait(self) -> bool:
         """Wait until the pause is over, or the last wake-up has led to a claim. Return whether there was any wait."""
-        waited = False
-        while self._claims() == self._before and (left := self._at + self._gap() - time.monotonic()) > 0:
-            waited = True
-            if self._shutdown.wait(min(left, CLAIM_CHECK_INTERVAL_S)):
+        has_waited = False
+        while (
+            self._claims() == self._claims_at_wake_up
+            and (remaining_s := self._woken_at + self._gap() - time.monotonic()) > 0
+        ):
+            has_waited = True
+            if self._shutdown.wait(min(remaining_s, CLAIM_CHECK_INTERVAL_S)):
                 break
-        return waited
+        return has_waited
 
     def _gap(self) -> float:
-        return min(SHORTEST_GAP_S * 2.0 ** min(self._fruitless, 30), LONGEST_GAP_S)
+        return min(MIN_GAP_S * 2.0 ** min(self._wasted_wake_ups, 30), MAX_GAP_S)
 
 
 class Listener:
@@ -110,7 +113,7 @@ class Listener:
         self._database = context.database("listener", listen=True)
         self._prober = context.database("probe", listen=True)
         """A second connection, which is open only while a proxy or a pooler is tested."""
-        self._is_lent = False
+        self._is_backend_shared = False
         """True once a pooler has lent the backend. No second probe follows, because it might miss that."""
         self._poll_until = 0.0
         self._poll_timer = Interval(POLL_INTERVAL_S)
@@ -131,7 +134,7 @@ class Listener:
             try:
                 self._listen(backoff)
             except _Flood:
-                self._sit_out_flood()
+                self._pause_for_flood()
                 continue
             except RelayError as error:
                 self._fall_back_to_polling(backoff, str(error))
@@ -143,7 +146,7 @@ class Listener:
     def _listen(self, backoff: Backoff) -> None:
         conn = self._database.connection()
         # In a flood a statement gets no answer, only notifications. Without a handler, psycopg would keep them all.
-        conn.add_notify_handler(self._note)
+        conn.add_notify_handler(self._on_notification)
         if self._database.pooled:
             self._test_pooler(conn)
         while not self._shutdown.is_set():
@@ -168,8 +171,10 @@ class Listener:
 
     def _test_pooler(self, conn: psycopg.Connection[Any]) -> None:
         """Raise `ActionRequired` unless the notifications of other sessions come through the pooler or proxy."""
-        self._is_lent = self._is_lent or not keeps_backend(self._database.query, self._database.query_apart)
-        if self._is_lent:
+        self._is_backend_shared = self._is_backend_shared or not keeps_backend(
+            self._database.query, self._database.query_apart
+        )
+        if self._is_backend_shared:
             raise ActionRequired("this pooler does not forward notifications: set listen_url to a direct connection")
         # Only the probe's channel: should it stay in a lent backend, nobody else notifies there.
         with closing(self._prober):
@@ -215,52 +220,54 @@ class Listener:
             if sinks := self._receive(conn, wait_s):
                 if self._wake_ups.wait():
                     # One wake-up is for all that came meanwhile.
-                    while (more := self._receive(conn, 0.0)) and time.monotonic() < deadline:
-                        sinks |= more
-                    sinks |= more
+                    while (more_sinks := self._receive(conn, 0.0)) and time.monotonic() < deadline:
+                        sinks |= more_sinks
+                    sinks |= more_sinks
                 self._wake_ups.now(sinks)
         return False
 
     def _poll(self) -> float:
         """Wake the workers of the sinks that have ready messages, if a poll is due. Return the seconds to wait."""
         if self._poll_timer.is_due():
-            started = time.monotonic()
+            started_at = time.monotonic()
             if sinks := self._watches.begin_poll():
-                asked = {"sinks": sinks, "waits": [0.0] * len(sinks), **self._context.floors()}
-                ready = self._database.query(statement("process/process/ready_sinks"), asked)
-                self._watches.wake([sink for (sink,) in ready])
+                params = {"sinks": sinks, "waits": [0.0] * len(sinks), **self._context.floors()}
+                rows = self._database.query(statement("process/process/ready_sinks"), params)
+                self._watches.wake([sink for (sink,) in rows])
             self._poll_timer.restart(
-                period_s(time.monotonic() - started, POLL_SHARE, shortest_s=POLL_INTERVAL_S, longest_s=POLL_FOR_S / 2)
+                period_s(
+                    time.monotonic() - started_at, POLL_SHARE, shortest_s=POLL_INTERVAL_S, longest_s=POLL_FOR_S / 2
+                )
             )
         return min(self._poll_timer.remaining, CHECK_INTERVAL_S)
 
     def _receive(self, conn: psycopg.Connection[Any], seconds: float) -> set[str]:
         """Return the sinks that the notifications so far are for, after waiting up to `seconds` for the first."""
-        conn.remove_notify_handler(self._note)  # psycopg allows only one of the two ways at a time.
-        arrived = list(conn.notifies(timeout=0.0 if self._payloads else seconds, stop_after=1))
-        conn.add_notify_handler(self._note)
-        for notification in arrived:
-            self._note(notification)
+        conn.remove_notify_handler(self._on_notification)  # psycopg allows only one of the two ways at a time.
+        notifications = list(conn.notifies(timeout=0.0 if self._payloads else seconds, stop_after=1))
+        conn.add_notify_handler(self._on_notification)
+        for notification in notifications:
+            self._on_notification(notification)
         payloads, self._payloads = self._payloads, set()
         if must_poll := any(payload.endswith(POLL_REQUEST) for payload in payloads):
             self._poll_until = time.monotonic() + POLL_FOR_S
         names = {payload.removesuffix(POLL_REQUEST) for payload in payloads}
-        tables = {name for name in names if name.startswith(ADOPTED)}
-        self._adoptions.notified({name.removeprefix(ADOPTED) for name in tables}, may_miss_some=must_poll)
+        tables = {name for name in names if name.startswith(ADOPTION_PREFIX)}
+        self._adoptions.notified({name.removeprefix(ADOPTION_PREFIX) for name in tables}, may_miss_some=must_poll)
         return self._watches.named_by(names - tables)
 
-    def _note(self, notification: psycopg.Notify) -> None:
+    def _on_notification(self, notification: psycopg.Notify) -> None:
         self._received_since_probe += 1
         if self._received_since_probe > FLOOD_NOTIFICATIONS:
             raise _Flood
         if notification.channel != self.channel:
             self._payloads.add(notification.payload)
         elif notification.payload:
-            self._watches.called(notification.payload)
+            self._watches.on_call_for_help(notification.payload)
         else:
             self._has_probe_arrived = True
 
-    def _sit_out_flood(self) -> None:
+    def _pause_for_flood(self) -> None:
         """Hang up for a while, and wake the workers by the clock meanwhile.
 
         A listener that falls behind wakes nobody in time, and lets PostgreSQL's notification queue fill up.
@@ -269,7 +276,7 @@ class Listener:
         self._database.close()
         self._payloads, self._received_since_probe = set(), 0
         deadline = time.monotonic() + FLOOD_PAUSE_S
-        while time.monotonic() < deadline and not self._shutdown.wait(LONGEST_GAP_S):
+        while time.monotonic() < deadline and not self._shutdown.wait(MAX_GAP_S):
             self._watches.wake(self._watches.named_by({"*"}))
 
     def _fall_back_to_polling(self, backoff: Backoff, reason: str) -> None:

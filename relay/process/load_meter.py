@@ -19,7 +19,7 @@ MIN_READINGS, MAX_READINGS = 3, 120
 class Reading(NamedTuple):
     """A sink's totals since the relay's start, and its slots at one `time.monotonic()`."""
 
-    at: float
+    taken_at: float
     totals: dict[str, float]
     busy_slots: int = 0
     slots: int = 0
@@ -41,10 +41,10 @@ class LoadMeter(MaintenanceJob):
         """The last result of `_report`, by sink name."""
 
     def run(self) -> Result:
-        served, cpu = self._supervisor.workers_by_sink(), {"cpu_s": time.process_time()}
-        self._readings = {sink: self._readings.get(sink) or deque(maxlen=MAX_READINGS) for sink in served}
-        for sink, workers in served.items():
-            usages = [one.engine.scheduler.usage() for one in workers if isinstance(one.engine, CallEngine)]
+        workers_by_sink, cpu = self._supervisor.workers_by_sink(), {"cpu_s": time.process_time()}
+        self._readings = {sink: self._readings.get(sink) or deque(maxlen=MAX_READINGS) for sink in workers_by_sink}
+        for sink, workers in workers_by_sink.items():
+            usages = [worker.engine.scheduler.usage() for worker in workers if isinstance(worker.engine, CallEngine)]
             totals = self._context.metrics.steps.of(sink) | cpu
             self._readings[sink].append(Reading(time.monotonic(), totals, *map(sum, zip(*usages, strict=True))))
         self.reports = {sink.name: self._report(sink) for sink in self._supervisor.sinks}
@@ -52,21 +52,26 @@ class LoadMeter(MaintenanceJob):
 
     def _report(self, sink: SinkState) -> dict[str, Any] | None:
         """Return the fields of the sink's `Load`; None if the relay has only just started, or has been idle."""
-        kept, group, settings = list(self._readings.get(sink.name, ())), sink.group, sink.settings
-        if len(kept) < MIN_READINGS or group is None or settings is None:
+        history, group, settings = list(self._readings.get(sink.name, ())), sink.group, sink.settings
+        if len(history) < MIN_READINGS or group is None or settings is None:
             return None
-        readings = kept[-READINGS:]
-        first, last = readings[0], readings[-1]
-        if not last.slots and any(worker.engine.has_claims for worker in group.workers):
+        readings = history[-READINGS:]
+        first_reading, last_reading = readings[0], readings[-1]
+        if not last_reading.slots and any(worker.engine.has_claims for worker in group.workers):
             # A batch counts only when it ends, so the period must include the end of one.
-            earlier = (
-                one for one in reversed(kept[: 1 - READINGS]) if one.totals.get("sends") != last.totals.get("sends")
+            earlier_readings = (
+                reading
+                for reading in reversed(history[: 1 - READINGS])
+                if reading.totals.get("sends") != last_reading.totals.get("sends")
             )
-            first = next(earlier, first)
-        rates = {name: (now - first.totals.get(name, 0)) / (last.at - first.at) for name, now in last.totals.items()}
-        rates["busy_slots"] = sum(one.busy_slots for one in readings) / len(readings)
+            first_reading = next(earlier_readings, first_reading)
+        rates = {
+            name: (total - first_reading.totals.get(name, 0)) / (last_reading.taken_at - first_reading.taken_at)
+            for name, total in last_reading.totals.items()
+        }
+        rates["busy_slots"] = sum(reading.busy_slots for reading in readings) / len(readings)
         if not any(rate for name, rate in rates.items() if name != "cpu_s"):
             return None
-        keeps_order = settings.ordered or sink.is_fifo or any(one.behind for one in readings)
-        facts = {"keeps_order": keeps_order, "runs_jobs": settings.runs_jobs}
-        return {name: round(rate, 4) for name, rate in rates.items()} | facts | {"slots": last.slots}
+        keeps_order = settings.ordered or sink.is_fifo or any(reading.behind for reading in readings)
+        flags = {"keeps_order": keeps_order, "runs_jobs": settings.runs_jobs}
+        return {name: round(rate, 4) for name, rate in rates.items()} | flags | {"slots": last_reading.slots}

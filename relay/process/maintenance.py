@@ -102,7 +102,7 @@ class Maintenance:
             ReplicaIdentity(database),
             registrar,
             RewindWatch(
-                database, context.relay_name, lambda: [one.last_settles for one in list(context.sinks.values())]
+                database, context.relay_name, lambda: [state.last_settles for state in list(context.sinks.values())]
             ),
             LedgerRetention(database),
             HistoryRetention(database),  # Before the workers start: a settle needs today's partition.
@@ -111,7 +111,9 @@ class Maintenance:
             HoldRelease(database),
             Expiry(database, context.metrics, supervisor.is_in_database, floors),
             Withdrawals(database),
-            StalledSessions(database, lambda: {name: one.settings.lease for name, one in list(context.sinks.items())}),
+            StalledSessions(
+                database, lambda: {name: state.settings.lease for name, state in list(context.sinks.items())}
+            ),
             Reaper(database, context.metrics, floors),
             Rerouting(database),
             self._next_due,
@@ -134,7 +136,7 @@ class Maintenance:
             try:
                 wait = self.run_round()
                 backoff.reset()
-                self.outage = next((one.outage for one in self.jobs.values() if one.outage), None)
+                self.outage = next((timed_job.outage for timed_job in self.jobs.values() if timed_job.outage), None)
             except RelayError as error:
                 self.outage = str(error) if isinstance(error, DatabaseUnavailable) else None
                 if backoff.failures == 0:
@@ -151,49 +153,52 @@ class Maintenance:
         Raises:
             RelayError: the database cannot be reached.
         """
-        results, started_round = [], time.monotonic()
+        results, round_started_at = [], time.monotonic()
         self._poll.answer = None
-        for timed in self.jobs.values():
-            started = time.monotonic()
-            results.append(self._run_if_due(timed))
-            if time.monotonic() - started > SLOW_RUN_S:
+        for timed_job in self.jobs.values():
+            started_at = time.monotonic()
+            results.append(self._run_if_due(timed_job))
+            if time.monotonic() - started_at > SLOW_RUN_S:
                 # A locked table makes many jobs wait for their time-out, one after the other.
                 self._poll.answer = None
                 results += [self._run_if_due(self.jobs[name]) for name in (Registrar.name, Supervision.name)]
-        freed = any(result.freed for result in results)
-        if freed:
+        has_freed_messages = any(result.freed for result in results)
+        if has_freed_messages:
             self._wake()
-        due = self._next_due.seconds
+        next_due_s = self._next_due.seconds
         # Rows that are overdue and stay so are locked, perhaps by a writer's long transaction.
-        is_stalled = not freed and due is not None and due <= 0
+        is_stalled = not has_freed_messages and next_due_s is not None and next_due_s <= 0
         self._min_wait_s = min(2 * self._min_wait_s, MAX_WAIT_S) if is_stalled else MIN_WAIT_S
         if any(result.next_run_s == 0 for result in results):
             return MIN_WAIT_S
         # Counted from the last poll, unless that is overdue, so that other rounds do not put it off.
-        longest = MAX_WAIT_S * random.uniform(0.8, 1.0)
-        if self._poll.asked_at < started_round and (since_poll := time.monotonic() - self._poll.asked_at) < longest:
-            longest -= since_poll
-        return longest if due is None else min(max(due, self._min_wait_s), longest)
+        max_wait_s = MAX_WAIT_S * random.uniform(0.8, 1.0)
+        if (
+            self._poll.polled_at < round_started_at
+            and (since_poll := time.monotonic() - self._poll.polled_at) < max_wait_s
+        ):
+            max_wait_s -= since_poll
+        return max_wait_s if next_due_s is None else min(max(next_due_s, self._min_wait_s), max_wait_s)
 
-    def _run_if_due(self, timed: TimedJob) -> Result:
-        if self._shutdown.is_set() or not timed.timer.is_due():
+    def _run_if_due(self, timed_job: TimedJob) -> Result:
+        if self._shutdown.is_set() or not timed_job.timer.is_due():
             return Result()
-        job, started = timed.job, time.monotonic()
+        job, started_at = timed_job.job, time.monotonic()
         try:
             is_idle = self._poll.answer is not None and job.name in self._poll.answer.idle_jobs
             result = job.skip() if is_idle else job.run()
         except Exception as error:  # noqa: BLE001 - a bug in one job must not stop the others either
-            took_s = time.monotonic() - started
+            took_s = time.monotonic() - started_at
             # If this fails too, it is an outage and ends the round: each further job would wait for its own time-out.
             self._database.query(statement("database/database/backend_pid"))
-            timed.outage = str(error) if isinstance(error, DatabaseUnavailable) else None
-            if timed.backoff.failures == 0:
+            timed_job.outage = str(error) if isinstance(error, DatabaseUnavailable) else None
+            if timed_job.backoff.failures == 0:
                 job.log_failure(describe_own_error(error))
             # A job that runs into its time-out leaves the thread to the others for a while.
-            timed.timer.restart(max(timed.backoff.next(), min(took_s, MAX_FAILURE_WAIT_S)))
+            timed_job.timer.restart(max(timed_job.backoff.next(), min(took_s, MAX_FAILURE_WAIT_S)))
             return Result()
-        timed.backoff.reset()
-        timed.outage = None
-        usual = job.interval_after(time.monotonic() - started)
-        timed.timer.restart(usual if result.next_run_s is None else result.next_run_s)
+        timed_job.backoff.reset()
+        timed_job.outage = None
+        interval_s = job.interval_after(time.monotonic() - started_at)
+        timed_job.timer.restart(interval_s if result.next_run_s is None else result.next_run_s)
         return result

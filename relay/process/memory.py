@@ -29,25 +29,27 @@ def warn_of_small_container(settings: Settings, only: Collection[str], processes
         root: the folder that has `proc` and `sys`.
     """
     sinks = [sink for sink in settings.sinks.values() if not only or sink.name in only]
-    adoptions = [one for one in settings.adopt.values() if not only or one.sink in only]
-    batches = sum(sink.workers * sink.batch_bytes for sink in sinks) + sum(one.batch_bytes for one in adoptions)
+    adoptions = [adoption for adoption in settings.adopt.values() if not only or adoption.sink in only]
+    batch_bytes = sum(sink.workers * sink.batch_bytes for sink in sinks) + sum(
+        adoption.batch_bytes for adoption in adoptions
+    )
     # The rule has room for one largest message, which usually covers the second batches of `overlap` too.
-    overlapping = sum(sink.batch_bytes for sink in sinks if sink.most_workers > sink.workers)
+    overlap_bytes = sum(sink.batch_bytes for sink in sinks if sink.most_workers > sink.workers)
     # That message is read alone, so it takes the place of a batch.
     excesses = [sink.message_bytes - sink.batch_bytes for sink in sinks]
     excesses += [adoption.message_bytes - adoption.batch_bytes for adoption in adoptions]
-    largest = max([overlapping, *excesses])
-    for_batches = processes * (IDLE_BYTES + COPIES * batches)
-    needed, limit = for_batches + COPIES * largest, min(_memory_limits(root), default=None)
-    if limit is None or needed <= limit:
+    reserve_bytes = max([overlap_bytes, *excesses])
+    base_bytes = processes * (IDLE_BYTES + COPIES * batch_bytes)
+    needed_bytes, limit = base_bytes + COPIES * reserve_bytes, min(_memory_limits(root), default=None)
+    if limit is None or needed_bytes <= limit:
         return
-    fitting_mib = (limit - for_batches) // COPIES // 2**20
+    fitting_mib = (limit - base_bytes) // COPIES // 2**20
     remedy = f"message_bytes to {fitting_mib}MiB" if fitting_mib > 0 else "message_bytes, batch_bytes and workers"
     log.warning(
         f"the relay may be killed for memory: raise its limit, or lower {remedy}",
         code="memory_too_small",
         limit=about_size(limit),
-        needed=about_size(needed),
+        needed=about_size(needed_bytes),
         see="relay docs operations/deploy.md#how-much-memory",
     )
 

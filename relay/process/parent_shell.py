@@ -14,16 +14,16 @@ from relay.runtime.log import log
 SHELLS: Final = ("sh", "ash", "bash", "dash", "zsh")
 
 
-def warn_of_parent_shell(parent: int, proc: Path = Path("/proc")) -> None:
-    """Log a warning if the process `parent` is a shell without a trap for SIGTERM, and is process 1 or its child."""
+def warn_of_parent_shell(parent_pid: int, proc: Path = Path("/proc")) -> None:
+    """Log a warning if the process `parent_pid` is a shell without a trap for SIGTERM, and is process 1 or its child."""
     try:
-        lines = (proc / str(parent) / "status").read_text(errors="replace").splitlines()
+        lines = (proc / str(parent_pid) / "status").read_text(errors="replace").splitlines()
         status = {name: value.strip() for name, _, value in (line.partition(":") for line in lines)}
         has_trap = int(status["SigCgt"], 16) >> (signal.SIGTERM - 1) & 1
-        is_in_the_way = status["Name"] in SHELLS and (parent == 1 or status["PPid"] == "1") and not has_trap
+        swallows_signals = status["Name"] in SHELLS and (parent_pid == 1 or status["PPid"] == "1") and not has_trap
     except (OSError, KeyError):  # This is not Linux, or a sandbox that shows less.
         return
-    if is_in_the_way:
+    if swallows_signals:
         log.warning(
             "a shell will keep the stop signal from the relay: start it with `exec relay run`",
             code="started_by_shell",

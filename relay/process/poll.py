@@ -18,7 +18,7 @@ from relay.maintenance.job import MaintenanceJob, Result
 from relay.process.supervisor import KnownSink
 from relay.process.watches import Watches
 
-ASKED_JOBS = frozenset(
+POLLED_JOBS = frozenset(
     {"replica_identity", "handovers", "holds", "expiry", "withdrawals", "reaper", "stalled_sessions"}
 )
 """The names of the jobs that the poll asks about."""
@@ -51,40 +51,40 @@ class Poll(MaintenanceJob):
         self._floors = floors
         self._relay = relay
         self._watches = watches
-        self._is_first = True
+        self._is_first_run = True
         self._last_id = 0
         self._pending: set[str | int] = set()
         """The sinks with ready messages and the running transactions, as of the last poll."""
-        self.asked_at = 0.0
+        self.polled_at = 0.0
         self.answer: PollAnswer | None = None
         """The last answer. `Maintenance` clears it before each round."""
 
     def run(self) -> Result:
-        if self._is_first:
+        if self._is_first_run:
             # The workers start in the first round. A locked table would make them wait for this statement.
-            self._is_first = False
+            self._is_first_run = False
             return Result(next_run_s=0)
-        self.asked_at, waits = time.monotonic(), self._watches.waits()
+        self.polled_at, waits = time.monotonic(), self._watches.waits()
         params = {"worker": self._relay, "sinks": list(waits), "waits": list(waits.values())}
         try:
             self._floors.connect()
             (row,) = self.database.query(statement("process/process/poll"), {**params, **self._floors.params})
         except Exception:
-            self._watches.polled(self.asked_at, {}, ())
+            self._watches.polled(self.polled_at, {}, ())
             raise
-        busy_jobs, ready, covered, sinks, seconds, destinations, due_from, *rest = row
-        last_id, _, claims, running, _, now = rest
-        has_work = bool(last_id != self._last_id or ready or claims or busy_jobs or (seconds or math.inf) < 1)
+        busy_jobs, ready_sinks, covered_sinks, sinks, next_due_s, destinations, due_from, *columns = row
+        last_id, _, claims, running_xids, _, now = columns
+        has_work = bool(last_id != self._last_id or ready_sinks or claims or busy_jobs or (next_due_s or math.inf) < 1)
         self._floors.follow(last_id, now, has_work=has_work)
         if last_id < self._last_id:
             # The sequence was set back. A claim must see that before new ids pass the watermarks again.
             self._watches.wake_all()
         self._last_id = last_id
         # Reading all sessions is expensive. A stalled one leaves a transaction running, or messages waiting.
-        before, self._pending = self._pending, {*ready, *running}
-        if before & self._pending:
+        previously_pending, self._pending = self._pending, {*ready_sinks, *running_xids}
+        if previously_pending & self._pending:
             busy_jobs.append("stalled_sessions")
-        self._watches.polled(self.asked_at, {sink: sink in ready for sink in waits}, covered)
-        known = {name: KnownSink(*rest) for name, *rest in json.loads(sinks or "[]")}
-        self.answer = PollAnswer(ASKED_JOBS.difference(busy_jobs), known, (seconds, destinations, due_from))
+        self._watches.polled(self.polled_at, {sink: sink in ready_sinks for sink in waits}, covered_sinks)
+        known_sinks = {name: KnownSink(*columns) for name, *columns in json.loads(sinks or "[]")}
+        self.answer = PollAnswer(POLLED_JOBS.difference(busy_jobs), known_sinks, (next_due_s, destinations, due_from))
         return Result()

@@ -51,8 +51,8 @@ class ChildFailed(RelayError):
     """A child process ended with an error. `exit_code` is the child's, or 128 plus the signal that killed it."""
 
     def __init__(self, pid: int, code: int) -> None:
-        how = f"was killed by signal {-code} ({signal.strsignal(-code)})" if code < 0 else f"exited with {code}"
-        super().__init__(f"relay process {pid} {how}, so all processes have stopped")
+        cause = f"was killed by signal {-code} ({signal.strsignal(-code)})" if code < 0 else f"exited with {code}"
+        super().__init__(f"relay process {pid} {cause}, so all processes have stopped")
         self.exit_code = 128 - code if code < 0 else code
 
 
@@ -75,9 +75,9 @@ class ChildRelay:
             self.pipe.send(None)
         threading.Thread(target=self._receive, name=f"process {self.pid}", daemon=True).start()
 
-    def is_silent(self, after: float) -> bool:
-        """Return whether the child's next report is overdue by more than `after` seconds."""
-        return time.monotonic() > self._reported_at + REPORT_INTERVAL_S + after
+    def is_silent(self, grace_s: float) -> bool:
+        """Return whether the child's next report is overdue by more than `grace_s` seconds."""
+        return time.monotonic() > self._reported_at + REPORT_INTERVAL_S + grace_s
 
     def poll(self) -> int | None:
         """Update and return `code`. For the main thread only."""
@@ -86,10 +86,10 @@ class ChildRelay:
             self.code = os.waitstatus_to_exitcode(status) if pid else None
         return self.code
 
-    def signal(self, number: int) -> None:
+    def signal(self, signum: int) -> None:
         if self.code is None:
             with suppress(ProcessLookupError):  # A signal handler may have interrupted `poll`.
-                os.kill(self.pid, number)
+                os.kill(self.pid, signum)
 
     def _receive(self) -> None:
         with suppress(EOFError, OSError):
@@ -117,12 +117,12 @@ class Parent:
 
     def forward_stop(self) -> None:
         """Pass on a stop signal: the first is a graceful stop, a later one an abort. Safe in a signal handler."""
-        number, self._stopping = ABORT_SIGNAL if self._stopping else signal.SIGTERM, True
-        self.forward(number)
+        signum, self._stopping = ABORT_SIGNAL if self._stopping else signal.SIGTERM, True
+        self.forward(signum)
 
-    def forward(self, number: int) -> None:
+    def forward(self, signum: int) -> None:
         for child in self.children:
-            child.signal(number)
+            child.signal(signum)
 
     def all_ended(self) -> bool:
         return None not in [child.poll() for child in self.children]
@@ -142,7 +142,7 @@ class Parent:
                 self.forward(signal.SIGKILL)
             time.sleep(0.01)
 
-    def refuse_failed(self) -> None:
+    def raise_if_child_failed(self) -> None:
         """Raise `ChildFailed` if a child has ended with an error."""
         for child in self.children:
             if child.code:
@@ -165,8 +165,8 @@ class ParentLink:
 
     def close(self) -> None:
         """Send the last report. A stop signal that comes later must not change the exit code, and is ignored."""
-        for number in CHILD_SIGNALS:
-            signal.signal(number, signal.SIG_IGN)
+        for signum in CHILD_SIGNALS:
+            signal.signal(signum, signal.SIG_IGN)
         self._closing.set()
         if self._thread:
             self._thread.join(1.0)
@@ -175,9 +175,9 @@ class ParentLink:
         is_last = False
         while not is_last:
             is_last = self._closing.wait(REPORT_INTERVAL_S)
-            current = report()
+            latest_report = report()
             try:
-                self._pipe.send(current)
+                self._pipe.send(latest_report)
             except OSError:
                 os._exit(1)  # The parent is dead, and this system has no PR_SET_PDEATHSIG.
 
@@ -195,19 +195,19 @@ def forked(processes: int, settings: BaseSettings) -> Iterator[Parent | ParentLi
         gc.freeze()  # A collection writes to every object that it scans, which would copy the shared pages.
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # If it was inherited as ignored, exit codes would be lost.
     try:
-        link = _fork_children(parent, processes - 1)
-        if link is None:
+        pipe = _fork_children(parent, processes - 1)
+        if pipe is None:
             yield parent
             return
     finally:
         if os.getpid() == parent_pid:
             parent.wait(deadline=0)
-    _wait_for_start(link, parent_pid)
-    child = ParentLink(link)
+    _wait_for_start(pipe, parent_pid)
+    parent_link = ParentLink(pipe)
     try:
-        yield child
+        yield parent_link
     finally:
-        child.close()
+        parent_link.close()
 
 
 def _import_sinks(settings: BaseSettings) -> None:
@@ -222,16 +222,16 @@ def _fork_children(parent: Parent, count: int) -> Connection | None:
         # A child keeps signals blocked until it has handlers for them.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, CHILD_SIGNALS)
         try:
-            ours, theirs = Pipe()
+            parent_end, child_end = Pipe()
             pid = os.fork()
         except OSError as error:
             raise RelayError(f"cannot start {count + 1} processes: {error.strerror}") from error
         if pid == 0:
-            for pipe in (ours, *(sibling.pipe for sibling in parent.children)):
+            for pipe in (parent_end, *(sibling.pipe for sibling in parent.children)):
                 pipe.close()
-            return theirs
-        parent.children.append(ChildRelay(pid, ours))
-        theirs.close()
+            return child_end
+        parent.children.append(ChildRelay(pid, parent_end))
+        child_end.close()
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
     return None
 

@@ -105,9 +105,11 @@ def register(database: Database, registration: Registration) -> dict[str, float]
     return dict(database.query(statement("process/process/register"), row))
 
 
-def other_relays(database: Database, own_name: str) -> list[OtherRelay]:
+def other_relays(database: Database, relay_name: str) -> list[OtherRelay]:
     """Return each sink with a destination in the registrations of all other live relays."""
-    return [OtherRelay(*row) for row in database.query(statement("process/process/other_relays"), {"worker": own_name})]
+    return [
+        OtherRelay(*row) for row in database.query(statement("process/process/other_relays"), {"worker": relay_name})
+    ]
 
 
 class Registrar(MaintenanceJob):
@@ -140,9 +142,9 @@ class Registrar(MaintenanceJob):
         self._sinks = sinks
         self._watches = watches
         self._wake = wake
-        self._written: tuple[object, ...] | None = None
-        self._watched: Mapping[str, Watch] = {}
-        self._since: Mapping[str, float] = {}
+        self._written_state: tuple[object, ...] | None = None
+        self._last_watches: Mapping[str, Watch] = {}
+        self._registered_since: Mapping[str, float] = {}
         self._renew_timer = Interval(RENEW_INTERVAL_S)
 
     def run(self) -> Result:
@@ -153,37 +155,37 @@ class Registrar(MaintenanceJob):
         """Write this relay's row if it has changed or is due for renewal, and wake the workers if a watch has
         changed. Return, by sink name, when the sink's destination was first registered, in seconds since 1970.
         """
-        unavailable = {name: shared.unavailable for name, shared in list(self._context.sinks.items())}
-        circuits = {name: reason for name, reason in unavailable.items() if reason is not None}
+        reasons = {name: shared.unavailable for name, shared in list(self._context.sinks.items())}
+        circuits = {name: reason for name, reason in reasons.items() if reason is not None}
         watches = self._watches()
-        losing = self._context.leases.sinks_that_lose_them()
+        sinks_losing_leases = self._context.leases.sinks_losing_leases()
         sinks = {}
-        for name, one in self._sinks().items():
+        for name, entry in self._sinks().items():
             watch, shared = watches.get(name, Watch.POLLS), self._context.sinks.get(name)
             is_on_call = watch != Watch.POLLS and shared is not None and shared.settings.runs_jobs
-            sinks[name] = one._replace(
+            sinks[name] = entry._replace(
                 watch=watch,
-                loses_leases=name in losing,
+                loses_leases=name in sinks_losing_leases,
                 channel=self._channel if is_on_call else None,
                 workers=shared.settings.most_workers if shared else 1,
             )
-        idle = not {Watch.LISTENS, Watch.STANDS_BY}.isdisjoint(watches.values())
+        is_idle = not {Watch.LISTENS, Watch.STANDS_BY}.isdisjoint(watches.values())
         # A fetcher's age and the load change all the time, so they wait for the renewal.
-        steady = {name: one._replace(received_seconds=None, load=None) for name, one in sinks.items()}
-        state = (circuits, steady, self._adoptions.waits(), self.database.connections)
-        if state != self._written or self._renew_timer.is_due():
+        stable_entries = {name: entry._replace(received_seconds=None, load=None) for name, entry in sinks.items()}
+        state = (circuits, stable_entries, self._adoptions.waits(), self.database.connections)
+        if state != self._written_state or self._renew_timer.is_due():
             relay = (self._context.relay_name, socket.gethostname(), version("outbox-relay"))
             registration = Registration(
-                *relay, NOTIFY_FOR_S if idle else None, circuits, sinks, self._adoptions.shown()
+                *relay, NOTIFY_FOR_S if is_idle else None, circuits, sinks, self._adoptions.shown()
             )
-            self._since = register(self.database, registration)
-            self._written = state
+            self._registered_since = register(self.database, registration)
+            self._written_state = state
             self._renew_timer.restart()
-            if watches != self._watched:
+            if watches != self._last_watches:
                 # Messages that were written before this registration sent no notification.
-                self._watched = watches
+                self._last_watches = watches
                 self._wake()
-        return self._since
+        return self._registered_since
 
     def deregister(self) -> None:
         """Delete the registration, and those of relays that are long gone. A failure is only logged."""

@@ -21,25 +21,25 @@ class ReleaseLink:
     """
 
     def __init__(self) -> None:
-        self._named: str | None = None
+        self._link_path: str | None = None
         self._paths: list[Path] = []
         with suppress(OSError):
-            here, named = Path.cwd(), os.environ.get("PWD", "")
-            if os.path.isabs(named) and Path(named) != here == Path(os.path.realpath(named)):
-                self._named, self._paths = named, [Path(named)]
+            working_dir, shell_path = Path.cwd(), os.environ.get("PWD", "")
+            if os.path.isabs(shell_path) and Path(shell_path) != working_dir == Path(os.path.realpath(shell_path)):
+                self._link_path, self._paths = shell_path, [Path(shell_path)]
                 return
-            for parent in here.parents[:MAX_LEVELS]:
+            for parent in working_dir.parents[:MAX_LEVELS]:
                 for link in filter(Path.is_symlink, islice(parent.iterdir(), MAX_ENTRIES)):
-                    if here.is_relative_to(target := os.path.realpath(link)):
-                        self._paths.append(link / here.relative_to(target))
+                    if working_dir.is_relative_to(target := os.path.realpath(link)):
+                        self._paths.append(link / working_dir.relative_to(target))
 
     def follow(self) -> None:
         """Read the configuration file from the link's present target from now on, if the link is known for certain."""
-        if self._named:
-            START_FOLDER.config_folder = os.path.realpath(self._named)
+        if self._link_path:
+            START_FOLDER.config_folder = os.path.realpath(self._link_path)
 
     def newer_file(self, file: str) -> str | None:
         """Return the path of `file` through a link, if that is no longer the file that the relay reads."""
-        read = os.path.realpath(START_FOLDER.locate_config(file))
+        current_path = os.path.realpath(START_FOLDER.locate_config(file))
         paths = (str(folder / file) for folder in self._paths)
-        return next((path for path in paths if os.path.exists(path) and os.path.realpath(path) != read), None)
+        return next((path for path in paths if os.path.exists(path) and os.path.realpath(path) != current_path), None)

@@ -72,7 +72,7 @@ FULL_COLLECTION_INTERVAL_S = 60.0
 and the exceptions of every outage until then."""
 SETTLE_WAIT_S = 0.7
 """Seconds for the settle after a stopped job's end."""
-ECHO_S = 1.0
+DUPLICATE_SIGNAL_S = 1.0
 """Seconds in which a relay with jobs takes a further stop signal for a copy of the first. If a whole process group is
 signalled, a parent such as tini or `uv run` passes its own copy on."""
 LEAVE_WAIT_S = 1.0
@@ -89,7 +89,7 @@ def tune_garbage_collector() -> None:
     gc.set_threshold(100_000)
 
 
-def _wait(wait: Callable[[float | None], object], deadline: float) -> None:
+def _wait_until(wait: Callable[[float | None], object], deadline: float) -> None:
     """Call a function that takes a timeout, with the time that is left until `deadline`, which may be infinite."""
     wait(None if deadline == math.inf else max(0.0, deadline - time.monotonic()))
 
@@ -126,7 +126,7 @@ class Service:
         role: Parent | ParentLink | None = None,
     ) -> None:
         self._parent = role if isinstance(role, Parent) else Parent()
-        self._link = role if isinstance(role, ParentLink) else None
+        self._parent_link = role if isinstance(role, ParentLink) else None
         self._drain = drain
         self._plan_stop = partial(plan_stop, grace, stop_timeout)
         self._only = only
@@ -148,15 +148,17 @@ class Service:
             Listener(self._context, self._watches, self._supervisor.claims, self._adoptions) if listens else None
         )
         self._had_terminal = os.isatty(0)
-        self._waiting = self._drained = False
+        self._is_waiting_for_database = self._is_drained = False
         self._signalled_at = math.inf
         """The `time.monotonic()` of the first stop signal."""
-        self._unfit: list[str] = []
+        self._unserved_sinks: list[str] = []
         """The sinks that the last check of `drain` left out, each with the reason why it cannot be served."""
         self._health = health = Health(self._context, self._supervisor, self._parent.children)
         address, origin = settings.http.chosen_address(http, os.environ)
-        serves = address and not self._link
-        self._http = HttpServer(str(address), self._registry(), health.live, health.ready, origin) if serves else None
+        serves_http = address and not self._parent_link
+        self._http = (
+            HttpServer(str(address), self._registry(), health.live, health.ready, origin) if serves_http else None
+        )
 
     def run(self) -> None:
         """Deliver messages until a signal comes, or with `drain` until none is left.
@@ -167,12 +169,12 @@ class Service:
         """
         with suppress(OSError):  # The folder may have been removed.
             START_FOLDER.keep()
-        stop_signals = (*STOP_SIGNALS, ABORT_SIGNAL) if self._link else STOP_SIGNALS
-        for number in stop_signals:
-            signals.handle(number, self._on_signal)
+        stop_signals = (*STOP_SIGNALS, ABORT_SIGNAL) if self._parent_link else STOP_SIGNALS
+        for signum in stop_signals:
+            signals.handle(signum, self._on_signal)
         signals.handle(signal.SIGHUP, self._on_hangup)
-        if self._link:
-            self._link.start(self._report)
+        if self._parent_link:
+            self._parent_link.start(self._report)
         try:
             self._wait_for_database()
         except Stopped:
@@ -189,13 +191,13 @@ class Service:
         finally:
             if self._http:
                 self._http.close()
-        self._parent.refuse_failed()
-        if self._drain and not self._link:  # The parent has the same sinks, and reports for all.
-            if not self._drained:
+        self._parent.raise_if_child_failed()
+        if self._drain and not self._parent_link:  # The parent has the same sinks, and reports for all.
+            if not self._is_drained:
                 raise ActionRequired("the relay was stopped before the outbox was drained: relay status shows the rest")
-            if self._unfit:
-                raise ActionRequired(f"not served, and so not drained: {'; '.join(self._unfit)}")
-        if self._drained:
+            if self._unserved_sinks:
+                raise ActionRequired(f"not served, and so not drained: {'; '.join(self._unserved_sinks)}")
+        if self._is_drained:
             self._adoptions.refuse_failed()
 
     def _sink_health(self, name: str) -> SinkHealth:
@@ -209,71 +211,77 @@ class Service:
 
     def _registry(self) -> CollectorRegistry:
         """Return the metrics that `/metrics` serves: this process's, combined with those of its children."""
-        own, children = self._context.metrics.registry, self._parent.children
+        local_registry, children = self._context.metrics.registry, self._parent.children
         if not children:
-            return own
-        combined = CollectorRegistry(auto_describe=True)
-        combined.register(
-            CombinedMetrics(own, lambda: [m for one in children if one.report for m in one.report.metrics])
+            return local_registry
+        registry = CollectorRegistry(auto_describe=True)
+        registry.register(
+            CombinedMetrics(
+                local_registry,
+                lambda: [metric for child in children if child.report for metric in child.report.metrics],
+            )
         )
-        return combined
+        return registry
 
     def _report(self) -> Report:
         return Report(self._health.live(), self._health.ready(), list(self._context.metrics.registry.collect()))
 
-    def _on_hangup(self, number: int, frame: FrameType | None) -> None:
+    def _on_hangup(self, signum: int, frame: FrameType | None) -> None:
         # The kernel also sends SIGHUP when the terminal closes. From then on, standard input is no terminal any more.
         if self._had_terminal and not os.isatty(0):
             self._had_terminal = False  # The shell passes the signal on once more, which must not abort the stop.
-            self._on_signal(number, frame)
+            self._on_signal(signum, frame)
         else:
             self._signals.put(None)
             self._supervisor.reload()
             self._parent.forward(signal.SIGHUP)
 
-    def _on_signal(self, number: int, _frame: FrameType | None) -> None:
-        echo_s = math.inf if self._link else ECHO_S if WATCHER.longest_cleanup_s else 0.0
-        if number != ABORT_SIGNAL and 0 <= time.monotonic() - self._signalled_at < echo_s:
+    def _on_signal(self, signum: int, _frame: FrameType | None) -> None:
+        duplicate_window_s = math.inf if self._parent_link else DUPLICATE_SIGNAL_S if WATCHER.longest_cleanup_s else 0.0
+        if signum != ABORT_SIGNAL and 0 <= time.monotonic() - self._signalled_at < duplicate_window_s:
             self._signals.put(None)
             return
         STOP_SIGNAL.note()
         self._signalled_at = min(self._signalled_at, STOP_SIGNAL.received_at)
         self._parent.forward_stop()
         # Only a SimpleQueue is safe here: a handler may interrupt code that holds any lock.
-        self._signals.put(number)
-        if self._waiting or MAIN_THREAD.is_lent:
+        self._signals.put(signum)
+        if self._is_waiting_for_database or MAIN_THREAD.is_lent:
             # Neither a database that never answers nor an import that hangs may keep the process.
-            self._waiting = MAIN_THREAD.is_lent = False
+            self._is_waiting_for_database = MAIN_THREAD.is_lent = False
             raise Stopped
 
     def _wait_for_database(self) -> None:
         """Wait until the database answers. Raises `RelayError` if the schema does not fit, `Stopped` on a signal."""
-        self._waiting = True
+        self._is_waiting_for_database = True
         database = self._context.database("start")
 
-        def failed(error: BaseException, attempt: int) -> None:
+        def log_first_failure(error: BaseException, attempt: int) -> None:
             if attempt == 1:
                 log.warning("waiting for the database", code="database_unavailable", reason=str(error))
 
-        retrying(DatabaseUnavailable, base=0.2, cap=5.0, wait=self._shutdown.wait, failed=failed)(
+        retrying(DatabaseUnavailable, base=0.2, cap=5.0, wait=self._shutdown.wait, failed=log_first_failure)(
             check_version, database
         )
         database.close()
-        self._waiting = False
+        self._is_waiting_for_database = False
 
     def _start_threads(self) -> None:
         # Workers start later, when maintenance first runs `Supervisor.reconcile`.
         log.info("relay started", code="relay_started", worker=self._context.relay_name)
         for warning in self._context.settings.sources.warnings:
             log.warning("configuration has a deprecated or doubtful key", code="config_deprecated", reason=warning)
-        for found in () if self._link else examine_jobs(self._context.settings, with_project=False):
+        for finding in () if self._parent_link else examine_jobs(self._context.settings, with_project=False):
             log.warning(
-                "jobs will not run as written", code="job_check_failed", check=found.kind.code, reason=describe(found)
+                "jobs will not run as written",
+                code="job_check_failed",
+                check=finding.kind.code,
+                reason=describe(finding),
             )
         context, supervisor = self._context, self._supervisor
-        if not self._link:
+        if not self._parent_link:
             warn_of_small_container(context.settings, self._only, 1 + len(self._parent.children))
-        if not (self._link or self._drain or self._had_terminal):
+        if not (self._parent_link or self._drain or self._had_terminal):
             warn_of_parent_shell(os.getppid())
         # The heartbeat reports them, because it goes on while a shutdown waits for jobs.
         jobs = RunningJobs(context.relay_name, self._schedulers)
@@ -285,15 +293,15 @@ class Service:
             jobs.report,
             stuck_after=context.settings.http.stuck_after,
         )
-        self._thread("heartbeat", heartbeat.run)
+        self._start_thread("heartbeat", heartbeat.run)
         drift, meter = DriftWatch(context, supervisor), LoadMeter(context, supervisor)
         registrar = Registrar(
             context,
             self._database,
             self._adoptions,
             sinks=lambda: {
-                name: one._replace(load=meter.reports.get(name), drift=None if position else drift.report)
-                for position, (name, one) in enumerate(supervisor.registrations().items())
+                name: entry._replace(load=meter.reports.get(name), drift=None if position else drift.report)
+                for position, (name, entry) in enumerate(supervisor.registrations().items())
             },
             watches=lambda: self._watches.update(can_listen=self._can_listen()),
             wake=self._wake,
@@ -301,11 +309,11 @@ class Service:
         )
         maintenance = Maintenance(context, self._database, supervisor, registrar, self._watches, (drift, meter))
         self._health.outage = lambda: maintenance.outage
-        self._maintenance_thread = self._thread("maintenance", maintenance.run)
+        self._maintenance_thread = self._start_thread("maintenance", maintenance.run)
         for name, run in self._adoptions.threads():
-            self._thread(name, run)
+            self._start_thread(name, run)
         if self._listener:
-            self._thread("listener", self._listener.run)
+            self._start_thread("listener", self._listener.run)
         database = context.own_database("figures", TIMEOUT_S)
         collector = StatsCollector(
             database,
@@ -315,10 +323,10 @@ class Service:
             floors=context.floors,
             diagnose=diagnose,
             counters=context.metrics.counters.totals,
-            losses=lambda: {name: one.lost for name, one in context.metrics.observers.copy().items()},
+            losses=lambda: {name: observer.lost for name, observer in context.metrics.observers.copy().items()},
         )
         context.metrics.registry.register(Gauges(collector.current, supervisor.names_by_key))
-        self._stats_thread = self._thread(
+        self._stats_thread = self._start_thread(
             "figures", lambda: collector.run(lambda: self._supervisor.began, context.shutdown.wait_for_abort)
         )
 
@@ -329,71 +337,73 @@ class Service:
         """
         database = self._context.own_database("drain")
         drain = Drain(database, self._supervisor.names, self._context.sinks)
-        collection = Interval(FULL_COLLECTION_INTERVAL_S)
-        while not (self._drained or self._signalled(0.1) or self._parent.lost_child(drain=self._drain)):
+        gc_timer = Interval(FULL_COLLECTION_INTERVAL_S)
+        while not (self._is_drained or self._wait_for_signal(0.1) or self._parent.lost_child(drain=self._drain)):
             MAIN_THREAD.run_pending()
             if MAIN_THREAD.has_application and (library := patching_library()):
                 _exit_for_patches(library)
-            if collection.fire():
+            if gc_timer.fire():
                 gc.collect()
-            idle = (
+            is_idle = (
                 self._supervisor.began
                 and all(worker.idle for worker in self._supervisor.workers)
                 and self._adoptions.idle
             )
-            if self._drain and idle and self._parent.all_ended():
-                reasons = {sink.name: sink.unfit for sink in self._supervisor.sinks}
-                self._unfit = [f'sink "{name}": {reason}' for name, reason in reasons.items() if reason]
+            if self._drain and is_idle and self._parent.all_ended():
+                reasons = {sink.name: sink.unfit_reason for sink in self._supervisor.sinks}
+                self._unserved_sinks = [f'sink "{name}": {reason}' for name, reason in reasons.items() if reason]
                 drain.sinks = [name for name, reason in reasons.items() if not reason]
-                self._drained = drain.is_done()
+                self._is_drained = drain.is_done()
         database.close()
 
     def _finish(self) -> None:
-        began, cleanup_s = min(self._signalled_at, time.monotonic()), WATCHER.longest_cleanup_s
-        at = StopPlan(*(began + seconds for seconds in self._plan_stop(cleanup_s)))
-        claimed = self._claimed_messages()
+        began_at, cleanup_s = min(self._signalled_at, time.monotonic()), WATCHER.longest_cleanup_s
+        deadlines = StopPlan(*(began_at + seconds for seconds in self._plan_stop(cleanup_s)))
+        claimed_count = self._claimed_messages()
         log.info(
-            "stopping, once the messages that are still claimed have been sent", code="relay_draining", messages=claimed
+            "stopping, once the messages that are still claimed have been sent",
+            code="relay_draining",
+            messages=claimed_count,
         )
         self._shutdown.stop()
         self._parent.stop()
         self._supervisor.stop()
         self._adoptions.wake_all()
-        is_hurried = self._end_work(at)
+        is_hurried = self._end_work(deadlines)
         # Before the claims go back, because a job that does not stop runs until the process ends.
-        hooks = self._begin_hooks(is_hurried=is_hurried)
-        _wait(hooks, at.give_back)
+        wait_for_hooks = self._begin_hooks(is_hurried=is_hurried)
+        _wait_until(wait_for_hooks, deadlines.release)
         if self._supervisor.alive():
-            self._give_back()
-        self._adoptions.wait_for_head_starts(min(2.0, at.exit - time.monotonic()))
+            self._release_claims()
+        self._adoptions.wait_for_head_starts(min(2.0, deadlines.exit - time.monotonic()))
         self._shutdown.abort()
-        left_by = min(time.monotonic() + LEAVE_WAIT_S, at.exit)
+        leave_deadline = min(time.monotonic() + LEAVE_WAIT_S, deadlines.exit)
         for fetcher in self._supervisor.fetchers:
-            _wait(fetcher.ended.wait, left_by)
-        _wait(self._maintenance_thread.join, min(time.monotonic() + 2.0, at.exit))
-        _wait(self._stats_thread.join, min(time.monotonic() + 0.2, at.exit))
+            _wait_until(fetcher.ended.wait, leave_deadline)
+        _wait_until(self._maintenance_thread.join, min(time.monotonic() + 2.0, deadlines.exit))
+        _wait_until(self._stats_thread.join, min(time.monotonic() + 0.2, deadlines.exit))
         if not WATCHER.runs:
-            _wait(hooks, at.exit)
+            _wait_until(wait_for_hooks, deadlines.exit)
         self._context.metrics.traces.close()
-        self._parent.wait((at.kill + cleanup_s if cleanup_s else at.patience) + EXIT_TIMEOUT_S)
+        self._parent.wait((deadlines.kill + cleanup_s if cleanup_s else deadlines.abandon_sends) + EXIT_TIMEOUT_S)
         log.info("relay stopped", code="relay_stopped", delivered=self._context.metrics.delivered())
 
-    def _end_work(self, at: StopPlan) -> bool:
+    def _end_work(self, deadlines: StopPlan) -> bool:
         """Wait for sends and jobs, and stop the jobs that take too long. Return True if a second signal came."""
         WATCHER.enter(Phase.GRACE)
-        is_hurried = self._wait_for_workers(at.interrupt, at.interrupt)
+        is_hurried = self._wait_for_workers(deadlines.interrupt, deadlines.interrupt)
         settled_by = time.monotonic() + (SETTLE_WAIT_S if WATCHER.runs else 0.0)
         WATCHER.enter(Phase.CLEANUP)  # Also in a hurry: a job that is killed without it would count as crashed.
-        is_hurried = is_hurried or self._wait_for_workers(max(at.patience, settled_by), at.kill)
+        is_hurried = is_hurried or self._wait_for_workers(max(deadlines.abandon_sends, settled_by), deadlines.kill)
         WATCHER.kill()
         return is_hurried
 
-    def _wait_for_workers(self, deadline: float, latest: float) -> bool:
-        """Wait for the workers' end until `deadline`, or up to `latest` while jobs run. Return True if a signal
+    def _wait_for_workers(self, deadline: float, hard_deadline: float) -> bool:
+        """Wait for the workers' end until `deadline`, or up to `hard_deadline` while jobs run. Return True if a signal
         came first.
         """
-        while self._supervisor.alive() and time.monotonic() <= min(deadline, latest):
-            if self._signalled(0.02):
+        while self._supervisor.alive() and time.monotonic() <= min(deadline, hard_deadline):
+            if self._wait_for_signal(0.02):
                 return True
             if WATCHER.runs:
                 deadline = max(deadline, time.monotonic() + SETTLE_WAIT_S)
@@ -411,7 +421,7 @@ class Service:
     def _claimed_messages(self) -> int:
         return sum(len(lease.claim.messages) for lease in self._context.leases.active())
 
-    def _give_back(self) -> None:
+    def _release_claims(self) -> None:
         """Release the claims that are still being sent, so that another relay need not wait for their leases."""
         self._shutdown.abort()
         database = self._context.own_database("stop", 2.0)
@@ -420,8 +430,8 @@ class Service:
             lease.lose()
             try:
                 reason = "the relay was stopped during the send"
-                own = new_queue(database, self._context.sinks[claim.sink].settings, self._context.relay_name)
-                own.release(claim, unknown=True, reason=reason)
+                sink_queue = new_queue(database, self._context.sinks[claim.sink].settings, self._context.relay_name)
+                sink_queue.release(claim, unknown=True, reason=reason)
                 log.warning("claim given back", code="claim_given_back", sink=claim.sink, count=len(claim.messages))
             except LostClaim:
                 pass  # It was settled a moment ago.
@@ -436,17 +446,17 @@ class Service:
                 if isinstance(error, DatabaseUnavailable):
                     return
 
-    def _signalled(self, seconds: float) -> bool:
+    def _wait_for_signal(self, seconds: float) -> bool:
         try:
-            number = self._signals.get(timeout=seconds)
+            signum = self._signals.get(timeout=seconds)
         except queue.Empty:
             return False
-        if number is None:
+        if signum is None:
             return False
-        log.info("signal", code="signal_received", name=signal.Signals(number).name)
+        log.info("signal", code="signal_received", name=signal.Signals(signum).name)
         return True
 
-    def _thread(self, name: str, run: Callable[[], None]) -> threading.Thread:
+    def _start_thread(self, name: str, run: Callable[[], None]) -> threading.Thread:
         thread = self._shutdown.thread(name, run)
         thread.start()
         self._health.threads.append(thread)

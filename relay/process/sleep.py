@@ -15,15 +15,15 @@ from enum import StrEnum
 
 from relay.runtime.liveness import expect_progress_within
 
-SHORTEST_S = 0.001
-LONGEST_S = 1.0
+MIN_POLL_INTERVAL_S = 0.001
+MAX_POLL_INTERVAL_S = 1.0
 IDLE_SHARE = 0.25
 """The pause between polls, as a fraction of the time since polling last found work."""
 BUSY_POLL_S = 0.05
 """The longest pause in a busy sink, in seconds. Its writers send no notifications."""
 STAND_BY_S = 0.05
 """The seconds for which a relay that stands by leaves a message to the relay that listens."""
-LONGEST_SILENCE_S = 45.0
+KEEPALIVE_S = 45.0
 """The seconds after which a sleeping worker uses its connection, so that no proxy closes that as idle."""
 
 
@@ -51,35 +51,35 @@ class Sleep:
         """True while the worker waits for messages, and for nothing else."""
         self.woken_at = -math.inf
         self._wake = threading.Event()
-        self._told_at = self._begun_at = self._slept_at = -math.inf
+        self._notified_at = self._begun_at = self._slept_at = -math.inf
         self._worked_at = self._polled_at = time.monotonic()
         """When the worker last had work, and when it last had work that it was not told of."""
 
-    def wake(self, *, told: bool = True) -> None:
-        """End the sleep, or prevent the next one. `told` is False if only a poll has seen the messages."""
+    def wake(self, *, notified: bool = True) -> None:
+        """End the sleep, or prevent the next one. `notified` is False if only a poll has seen the messages."""
         self.woken_at = time.monotonic()
-        if told:
-            self._told_at = self.woken_at
+        if notified:
+            self._notified_at = self.woken_at
         self._wake.set()
 
     def take_over(self) -> None:
         """Stop standing by. The worker polls for a moment, because writers may not yet know that they should notify."""
         self.watch, self._polled_at = Watch.LISTENS, time.monotonic()
-        self.wake(told=False)
+        self.wake(notified=False)
 
     def interrupt(self) -> None:
         """End the current sleep without news of a message, as when a send has ended."""
         self._wake.set()
 
-    def watched(self) -> None:
+    def note_listener_poll(self) -> None:
         """Note that the listener polls for this worker, which then need not begin to poll by itself."""
-        self._told_at = time.monotonic()
+        self._notified_at = time.monotonic()
 
     def worked(self, waited_s: float) -> None:
         """Note the end of a batch, whose oldest message had waited so many seconds for its claim."""
         self._worked_at = time.monotonic()
         # A notification may come after its message was claimed, but hardly after the settle.
-        if self._told_at < self._slept_at and (self.watch != Watch.STANDS_BY or waited_s >= STAND_BY_S):
+        if self._notified_at < self._slept_at and (self.watch != Watch.STANDS_BY or waited_s >= STAND_BY_S):
             self._polled_at = self._worked_at
 
     def begin(self) -> float:
@@ -93,24 +93,24 @@ class Sleep:
         expect_progress_within(seconds)
         return self._wake.wait(seconds)
 
-    def until_work(self, at_most_s: float | None, ping: Callable[[], bool]) -> None:
-        """Sleep until `wake` is called, a poll is due, or `at_most_s` seconds have passed.
+    def until_work(self, timeout_s: float | None, ping: Callable[[], bool]) -> None:
+        """Sleep until `wake` is called, a poll is due, or `timeout_s` seconds have passed.
 
         Args:
             ping: uses the worker's connection. If it returns False, the sleep ends too.
         """
-        if at_most_s is None:  # Otherwise the worker has yet to find what it was told of.
+        if timeout_s is None:  # Otherwise the worker has yet to find what it was told of.
             self._slept_at = self._begun_at
         now = time.monotonic()
-        last = self._worked_at if self.watch in (Watch.POLLS, Watch.BUSY) else self._polled_at
-        longest_s = BUSY_POLL_S if self.watch == Watch.BUSY else LONGEST_S
-        pause_s = max(SHORTEST_S, min((now - last) * IDLE_SHARE, longest_s))
-        may_skip = pause_s >= LONGEST_S and at_most_s is None
-        seconds = min(pause_s * random.uniform(0.75, 1.0), math.inf if at_most_s is None else at_most_s)
-        silent_until = now + LONGEST_SILENCE_S * random.uniform(0.75, 1.0)
+        last_work_at = self._worked_at if self.watch in (Watch.POLLS, Watch.BUSY) else self._polled_at
+        max_pause_s = BUSY_POLL_S if self.watch == Watch.BUSY else MAX_POLL_INTERVAL_S
+        pause_s = max(MIN_POLL_INTERVAL_S, min((now - last_work_at) * IDLE_SHARE, max_pause_s))
+        may_skip = pause_s >= MAX_POLL_INTERVAL_S and timeout_s is None
+        seconds = min(pause_s * random.uniform(0.75, 1.0), math.inf if timeout_s is None else timeout_s)
+        ping_at = now + KEEPALIVE_S * random.uniform(0.75, 1.0)
         self.is_asleep = True
         while seconds > 0 and not self.wait(seconds) and may_skip:
-            if time.monotonic() >= silent_until and ping():
-                silent_until = time.monotonic() + LONGEST_SILENCE_S
-            seconds = min(self.quiet_until, silent_until) - time.monotonic()
+            if time.monotonic() >= ping_at and ping():
+                ping_at = time.monotonic() + KEEPALIVE_S
+            seconds = min(self.quiet_until, ping_at) - time.monotonic()
         self.is_asleep = False

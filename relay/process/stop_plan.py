@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 DOCKER_TIMEOUT_S: Final = 10.0
 """The default of Docker and of supervisord. Heroku, Kubernetes and systemd allow more."""
-SHORTEST_DEFAULT_GRACE_S: Final = 3.0
+MIN_DEFAULT_GRACE_S: Final = 3.0
 """Seconds for jobs to finish. Without a stated timeout, a long `cleanup_timeout` does not take them away."""
 STEP_S: Final = 1.0
 """Seconds that are kept for `on_stop`, and again for giving claims back."""
@@ -18,11 +18,11 @@ class StopPlan(NamedTuple):
 
     interrupt: float
     """The end of the grace period, when running jobs are interrupted."""
-    patience: float
+    abandon_sends: float
     """The end of the wait for sends."""
     kill: float
     """The end of the wait for jobs. One in a blocking call gets its interrupt only when that call returns."""
-    give_back: float
+    release: float
     """The end of the wait for `on_stop`, if there are claims to give back."""
     exit: float
     """The end of every other wait."""
@@ -37,15 +37,15 @@ def plan_stop(grace_s: float | None, timeout_s: float | None, cleanup_s: float) 
         cleanup_s: the longest `cleanup_timeout`; 0 for a relay that runs no jobs.
     """
     if timeout_s is None:
-        needed_s = SHORTEST_DEFAULT_GRACE_S + cleanup_s + 2 * STEP_S
+        needed_s = MIN_DEFAULT_GRACE_S + cleanup_s + 2 * STEP_S
         timeout_s = max(DOCKER_TIMEOUT_S, needed_s) if grace_s is None else math.inf
     step_s = min(STEP_S, timeout_s / 4)
-    give_back = timeout_s - step_s
-    kill = give_back - step_s if cleanup_s else give_back
-    patience = kill if grace_s is None else min(grace_s, kill)
-    interrupt = max(0.0, min(patience, kill - cleanup_s))
+    release = timeout_s - step_s
+    kill = release - step_s if cleanup_s else release
+    abandon_sends = kill if grace_s is None else min(grace_s, kill)
+    interrupt = max(0.0, min(abandon_sends, kill - cleanup_s))
     if cleanup_s:
         # Jobs get their time to clean up, and all further time that `on_stop` does not need.
-        spare = give_back - cleanup_s if timeout_s < math.inf else 0.0
-        kill = min(kill, max(interrupt + cleanup_s + STEP_S, spare))
-    return StopPlan(interrupt, patience, kill, give_back, timeout_s - step_s / 2)
+        latest_kill = release - cleanup_s if timeout_s < math.inf else 0.0
+        kill = min(kill, max(interrupt + cleanup_s + STEP_S, latest_kill))
+    return StopPlan(interrupt, abandon_sends, kill, release, timeout_s - step_s / 2)

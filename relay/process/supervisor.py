@@ -58,7 +58,7 @@ class KnownSink(NamedTuple):
 
 def known_sinks(database: Database) -> dict[str, KnownSink]:
     """Return every sink that `relay apply` has written to the database, by name."""
-    return {name: KnownSink(*rest) for name, *rest in database.query(statement("process/process/known_sinks"))}
+    return {name: KnownSink(*columns) for name, *columns in database.query(statement("process/process/known_sinks"))}
 
 
 class SinkState:
@@ -70,23 +70,23 @@ class SinkState:
         """The configuration that `settings` come from. After a rejected reload, it is an earlier one."""
         self.has_rejected_secrets = False
         self.settings: SinkSettings | None = None
-        self.written: Any = None
+        self.raw_config: Any = None
         """What the configuration says about the sink, kept to detect a change."""
-        self.broken: str | None = None
+        self.config_error: str | None = None
         """The error in the sink's configuration, if any."""
         self.destination: str | None = None
         """The sink's `fingerprint`, which identifies its broker; not one queue or topic."""
         self.is_fifo = False
         """True if the sink is unordered, but its only destination needs each key's messages in order."""
-        self.unfit: str | None = None
-        """Why the sink cannot be served, whatever other relays do: `broken`, or a mismatch with its row in the
+        self.unfit_reason: str | None = None
+        """Why the sink cannot be served, whatever other relays do: `config_error`, or a mismatch with its row in the
         database. None if it can.
         """
-        self.waits: str | None = STARTING
-        """Why the sink is not served: `STARTING`, `unfit`, or a conflict with another relay. None if it is served."""
+        self.wait_reason: str | None = STARTING
+        """Why the sink is not served: `STARTING`, `unfit_reason`, or a conflict with another relay. None if it is served."""
         self.paused: str | None = None
         """The reason why the sink is paused in the database, if it is."""
-        self.outdated = False
+        self.is_outdated = False
         """True while its workers still run with earlier settings."""
         self.group: WorkerGroup | None = None
         self.lag_watch: LagWatch | None = None
@@ -99,12 +99,12 @@ class SinkState:
         return self.settings is not None and self.settings.runs_jobs
 
     def use(self, settings: SinkSettings) -> None:
-        """Store these settings and the sink's fingerprint (`destination`), and clear `broken`. If the sink's class
-        raises an error, set `broken` instead.
+        """Store these settings and the sink's fingerprint (`destination`), and clear `config_error`. If the sink's class
+        raises an error, set `config_error` instead.
         """
         try:
             sink = settings.sink_class(settings.config)
-            self.settings, self.destination, self.broken = settings, sink.fingerprint(), None
+            self.settings, self.destination, self.config_error = settings, sink.fingerprint(), None
             self.is_fifo = (
                 isinstance(sink, Concurrent)
                 and not sink.takes_calls
@@ -121,29 +121,29 @@ class SinkState:
             ConfigError: the new values are missing or invalid. Nothing was changed.
         """
         sources = configuration.sources.copy()
-        written = written_for(sources, self.name)
-        if self.broken or written != self.written:
+        raw_config = written_for(sources, self.name)
+        if self.config_error or raw_config != self.raw_config:
             self.use(reload_sink(configuration, self.name))
-            self.outdated = self.group is not None
-        self.configuration, self.written = configuration.model_copy(update={"sources": sources}), written
+            self.is_outdated = self.group is not None
+        self.configuration, self.raw_config = configuration.model_copy(update={"sources": sources}), raw_config
 
     def fail(self, error: Exception) -> None:
-        """Drop the settings, and set `broken` to this error of the sink's class, with passwords masked."""
-        self.settings, self.broken = None, mask_url(f"{type(error).__name__}: {error}")
+        """Drop the settings, and set `config_error` to this error of the sink's class, with passwords masked."""
+        self.settings, self.config_error = None, mask_url(f"{type(error).__name__}: {error}")
 
     def registration(self, sent_at: float | None = None) -> SinkRegistration:
         """Return the sink's entry. `sent_at` is that of its `SourceObserver`."""
         if self.group is not None:
             sink = self.settings
             consumes = (sink.source.name, sink.subscription.group) if sink and sink.source else None
-            waits = self.waits or (RESTARTING if self.outdated else None)
+            wait_reason = self.wait_reason or (RESTARTING if self.is_outdated else None)
             lag = self.lag_watch.report() if self.lag_watch else None
             received_s = None if sent_at is None else max(time.time() - sent_at, 0.0)
             return SinkRegistration(
-                self.group.destination, waits, consumes=consumes, lag=lag, received_seconds=received_s
+                self.group.destination, wait_reason, consumes=consumes, lag=lag, received_seconds=received_s
             )
         # An unfit sink registers no destination, so that it keeps no other relay waiting.
-        return SinkRegistration(None if self.unfit else self.destination, self.waits or STARTING)
+        return SinkRegistration(None if self.unfit_reason else self.destination, self.wait_reason or STARTING)
 
 
 class Supervisor:
@@ -169,9 +169,9 @@ class Supervisor:
         self._only = only
         self._settings = settings
         self._sinks: dict[str, SinkState] = {}
-        self._finishing: list[WorkerGroup] = []
+        self._finishing_groups: list[WorkerGroup] = []
         """Workers that were replaced, and only wait for their running calls."""
-        self._overlaps = count(1)
+        self._group_numbers = count(1)
         self._lag_watchers: list[OtherRelay] = []
         """The sinks whose lag other relays measured at the last look."""
         self._known_shards: dict[str, int] | None = None
@@ -179,12 +179,12 @@ class Supervisor:
         self._retry_timer.restart()
         self._conflict_timer = Interval(CONFLICT_INTERVAL_S)
         self._reload_requested = False
-        self._link = ReleaseLink()
+        self._release_link = ReleaseLink()
         self.began = False
         """True once `reconcile` has succeeded."""
-        self._use(settings)
+        self._apply_settings(settings)
         if not any(sink.settings for sink in self._sinks.values()):
-            raise _no_usable_sink(settings, [sink.broken for sink in self._sinks.values() if sink.broken])
+            raise _no_usable_sink(settings, [sink.config_error for sink in self._sinks.values() if sink.config_error])
 
     @property
     def settings(self) -> Settings:
@@ -221,7 +221,7 @@ class Supervisor:
         return min([*leases, *(group.lease for group in self._groups())], default=30.0)
 
     def registrations(self) -> dict[str, SinkRegistration]:
-        sent_at = {name: one.sent_at for name, one in self._context.metrics.observers.copy().items()}
+        sent_at = {name: observer.sent_at for name, observer in self._context.metrics.observers.copy().items()}
         return {sink.name: sink.registration(sent_at.get(sink.name)) for sink in self.sinks}
 
     def claims(self) -> int:
@@ -259,53 +259,59 @@ class Supervisor:
         self._reload_requested = True
 
     def reconcile(
-        self, register: Callable[[], Mapping[str, float]], known: Mapping[str, KnownSink] | None = None
+        self, register: Callable[[], Mapping[str, float]], stored_sinks: Mapping[str, KnownSink] | None = None
     ) -> None:
         """Reload the configuration if that was requested or the database's sinks have changed. Then stop the workers of
         sinks that may not be served or have changed, and start those that are missing.
 
         Args:
             register: writes this relay's registration, and returns since when it has each sink's destination.
-            known: the result of `known_sinks`, if the caller has just read it.
+            stored_sinks: the result of `known_sinks`, if the caller has just read it.
         """
-        known = known_sinks(self._database) if known is None else known
-        shards = {name: sink.shards for name, sink in known.items()}
+        stored_sinks = known_sinks(self._database) if stored_sinks is None else stored_sinks
+        shards = {name: sink.shards for name, sink in stored_sinks.items()}
         if self._reload_requested or self._known_shards not in (None, shards):
             if self._reload_requested:
                 # Only on request, because the next release's file may name code that this process does not have.
-                self._link.follow()
+                self._release_link.follow()
             self._reload_requested = False
             self._reload()
         self._known_shards = shards
-        self._finishing = [group for group in self._finishing if not group.ended()]
-        self._context.metrics.may_reap(known)
+        self._finishing_groups = [group for group in self._finishing_groups if not group.ended()]
+        self._context.metrics.may_reap(stored_sinks)
         if self._retry_timer.fire():
             self._retry_broken()
-        self._follow_secrets()
-        while self._reconcile_once(known, register):
+        self._reload_changed_secrets()
+        while self._reconcile_once(stored_sinks, register):
             pass
         self.began = True
         register()
 
-    def _reconcile_once(self, known: Mapping[str, KnownSink], register: Callable[[], Mapping[str, float]]) -> bool:
+    def _reconcile_once(
+        self, stored_sinks: Mapping[str, KnownSink], register: Callable[[], Mapping[str, float]]
+    ) -> bool:
         """Go through all sinks. Return True if workers have ended, so that another pass can start new ones."""
         for sink in self._sinks.values():
-            sink.unfit = sink.broken or (unfit(sink.settings, known.get(sink.name)) if sink.settings else None)
-            sink.paused = known[sink.name].paused if sink.name in known else None
+            sink.unfit_reason = sink.config_error or (
+                unfit(sink.settings, stored_sinks.get(sink.name)) if sink.settings else None
+            )
+            sink.paused = stored_sinks[sink.name].paused if sink.name in stored_sinks else None
             if sink.group is not None:
                 sink.group.is_paused = sink.paused is not None
         # Register first, then read: of two relays that start at once, at least one sees the other.
-        since = register()
-        others = self._other_relays()
-        ended = False
+        registered_since = register()
+        peers = self._other_relays()
+        have_workers_ended = False
         for sink in self.sinks:
-            reason = sink.unfit or find_conflict(sink, since.get(sink.name), self._context.relay_name, others)
+            reason = sink.unfit_reason or find_conflict(
+                sink, registered_since.get(sink.name), self._context.relay_name, peers
+            )
             self._set_reason(sink, reason)
-            ended = self._stop(sink) or ended
-            self._start(sink, known.get(sink.name))
-            self._watch_lag(sink, since.get(sink.name))
+            have_workers_ended = self._stop(sink) or have_workers_ended
+            self._start(sink, stored_sinks.get(sink.name))
+            self._watch_lag(sink, registered_since.get(sink.name))
             self._try_imports(sink)
-        return ended
+        return have_workers_ended
 
     def _other_relays(self) -> list[OtherRelay]:
         """Read the other relays' registrations. While every sink is served, return an empty list except once in
@@ -314,14 +320,16 @@ class Supervisor:
         if all(sink.group is not None for sink in self._sinks.values()) and not self._conflict_timer.is_due():
             return []
         self._conflict_timer.restart()
-        others = other_relays(self._database, self._context.relay_name)
-        self._lag_watchers = [other for other in others if other.has_lag]
-        return others
+        peers = other_relays(self._database, self._context.relay_name)
+        self._lag_watchers = [peer for peer in peers if peer.has_lag]
+        return peers
 
-    def _watch_lag(self, sink: SinkState, since: float | None) -> None:
+    def _watch_lag(self, sink: SinkState, registered_since: float | None) -> None:
         """Measure the backlog of a served sink that consumes a broker, unless an older relay does."""
-        own = (since or time.time(), self._context.relay_name)
-        is_measured = any(one.sink == sink.name and (one.since, one.worker) < own for one in self._lag_watchers)
+        seniority = (registered_since or time.time(), self._context.relay_name)
+        is_measured = any(
+            relay.sink == sink.name and (relay.since, relay.worker) < seniority for relay in self._lag_watchers
+        )
         if sink.group is None or sink.settings is None or sink.settings.source is None or is_measured:
             if sink.lag_watch is not None:
                 sink.lag_watch.stop()
@@ -330,16 +338,16 @@ class Supervisor:
             sink.lag_watch = LagWatch(sink.settings, self._context.metrics.observer(sink.name), self._context.shutdown)
 
     def _try_imports(self, sink: SinkState) -> None:
-        waits = sink.group is None and not sink.unfit and sink.waits not in (None, STARTING)
-        wanted = sink.settings if waits and sink.runs_jobs else None
-        if sink.import_trial is not None and sink.import_trial.settings is not wanted:
+        is_waiting = sink.group is None and not sink.unfit_reason and sink.wait_reason not in (None, STARTING)
+        settings = sink.settings if is_waiting and sink.runs_jobs else None
+        if sink.import_trial is not None and sink.import_trial.settings is not settings:
             sink.import_trial.stop()
             sink.import_trial = None
-        if wanted is not None and sink.import_trial is None:
-            sink.import_trial = ImportTrial(wanted, self._context.shutdown)
+        if settings is not None and sink.import_trial is None:
+            sink.import_trial = ImportTrial(settings, self._context.shutdown)
 
     def _groups(self) -> list[WorkerGroup]:
-        return [*(sink.group for sink in self.sinks if sink.group is not None), *self._finishing]
+        return [*(sink.group for sink in self.sinks if sink.group is not None), *self._finishing_groups]
 
     def _reload(self) -> None:
         try:
@@ -349,22 +357,24 @@ class Supervisor:
         except ConfigError as error:
             log.error("configuration was rejected", code="config_rejected", problems=error.problems)
             return
-        read = (file := settings.sources.file) and os.path.realpath(START_FOLDER.locate_config(file))
-        if file and (newer := self._link.newer_file(file)):
-            remedy = f"restart the relay to use {newer}; with that path as --config, every reload follows the link"
-            log.warning("an earlier release's file was read", code="config_link_swapped", file=read, remedy=remedy)
+        loaded_path = (file := settings.sources.file) and os.path.realpath(START_FOLDER.locate_config(file))
+        if file and (newer_path := self._release_link.newer_file(file)):
+            remedy = f"restart the relay to use {newer_path}; with that path as --config, every reload follows the link"
+            log.warning(
+                "an earlier release's file was read", code="config_link_swapped", file=loaded_path, remedy=remedy
+            )
         else:
-            log.info("configuration was reloaded", code="config_reloaded", file=read)
-        self._use(settings)
+            log.info("configuration was reloaded", code="config_reloaded", file=loaded_path)
+        self._apply_settings(settings)
 
-    def _use(self, settings: Settings) -> None:
+    def _apply_settings(self, settings: Settings) -> None:
         self._settings = settings
-        wanted = [name for name in settings.shards if not self._only or name in self._only]
-        for name in wanted:
+        sink_names = [name for name in settings.shards if not self._only or name in self._only]
+        for name in sink_names:
             sink = self._sinks.setdefault(name, SinkState(name))
             self._context.metrics.begin(name)
-            written = written_for(settings.sources, name)
-            if written == sink.written and not sink.broken and name in settings.sinks:
+            raw_config = written_for(settings.sources, name)
+            if raw_config == sink.raw_config and not sink.config_error and name in settings.sinks:
                 sink.configuration = settings
                 continue
             if sink.group is not None and name in settings.broken:
@@ -372,27 +382,27 @@ class Supervisor:
                     "configuration was rejected", code="config_rejected", sink=name, problems=settings.broken[name]
                 )
                 continue
-            sink.outdated = sink.group is not None
-            sink.configuration, sink.written = settings, written
+            sink.is_outdated = sink.group is not None
+            sink.configuration, sink.raw_config = settings, raw_config
             if name in settings.sinks:
                 sink.use(settings.sinks[name])
             else:
-                sink.settings, sink.broken = None, "; ".join(settings.broken[name])
-        for name in set(self._sinks) - set(wanted):
-            self._sinks[name].broken = "it is not in the configuration any more"
+                sink.settings, sink.config_error = None, "; ".join(settings.broken[name])
+        for name in set(self._sinks) - set(sink_names):
+            self._sinks[name].config_error = "it is not in the configuration any more"
 
     def _retry_broken(self) -> None:
         for sink in self._sinks.values():
-            if sink.broken and sink.name in self._settings.shards:
+            if sink.config_error and sink.name in self._settings.shards:
                 try:
                     sink.read_secrets(self._settings)
                 except ConfigError as error:
-                    sink.broken = "; ".join(error.problems)
+                    sink.config_error = "; ".join(error.problems)
 
-    def _follow_secrets(self) -> None:
+    def _reload_changed_secrets(self) -> None:
         for sink in self._sinks.values():
             try:
-                if not sink.broken and sink.configuration and sink.configuration.sources.has_changed_files():
+                if not sink.config_error and sink.configuration and sink.configuration.sources.has_changed_files():
                     sink.read_secrets(sink.configuration)
                 sink.has_rejected_secrets = False
             except Exception as error:  # noqa: BLE001 - a plug-in may raise anything
@@ -402,11 +412,11 @@ class Supervisor:
                 sink.has_rejected_secrets = True
 
     def _set_reason(self, sink: SinkState, reason: str | None) -> None:
-        if reason is not None and reason != sink.waits:
+        if reason is not None and reason != sink.wait_reason:
             log.warning("sink is not served", code="sink_not_served", sink=sink.name, reason=reason)
-        elif reason is None and sink.waits is not None:
+        elif reason is None and sink.wait_reason is not None:
             log.info("sink is served", code="sink_served", sink=sink.name)
-        sink.waits = reason
+        sink.wait_reason = reason
 
     def _stop(self, sink: SinkState) -> bool:
         """Stop the sink's workers if it may not be served or its settings have changed. Return True if this call saw
@@ -415,55 +425,57 @@ class Supervisor:
         New ones start only in the next pass, after their destination is registered.
         """
         group = sink.group
-        if group is None or not (sink.waits or sink.outdated):
+        if group is None or not (sink.wait_reason or sink.is_outdated):
             return False
         group.stop()
         if not group.ended(within=STOP_WAIT_S):
-            if sink.waits or not all(worker.engine.is_finishing for worker in group.workers):
+            if sink.wait_reason or not all(worker.engine.is_finishing for worker in group.workers):
                 return False
-            self._finishing = [*self._finishing, group]
-        sink.group, sink.outdated, sink.waits = None, False, sink.waits or STARTING
+            self._finishing_groups = [*self._finishing_groups, group]
+        sink.group, sink.is_outdated, sink.wait_reason = None, False, sink.wait_reason or STARTING
         return True
 
-    def _start(self, sink: SinkState, known: KnownSink | None) -> None:
+    def _start(self, sink: SinkState, stored_sink: KnownSink | None) -> None:
         if sink.group is not None:
             return
-        if sink.settings is not None and known is not None and not sink.waits:
-            if sink.settings.shards != known.shards:
+        if sink.settings is not None and stored_sink is not None and not sink.wait_reason:
+            if sink.settings.shards != stored_sink.shards:
                 # The database's shard count wins. The configured one matters only to `relay apply`.
                 log.warning(
                     "sink has another number of shards in the database, which is used",
                     code="shards_differ",
                     sink=sink.name,
-                    shards=known.shards,
+                    shards=stored_sink.shards,
                 )
-            settings = sink.settings.model_copy(update={"shards": known.shards})
+            settings = sink.settings.model_copy(update={"shards": stored_sink.shards})
             try:
-                mark = f"+{next(self._overlaps)}" if self._finishing else ""
-                sink.group = new_worker_group(self._context, self._settings, settings, sink.destination or "", mark)
+                name_suffix = f"+{next(self._group_numbers)}" if self._finishing_groups else ""
+                sink.group = new_worker_group(
+                    self._context, self._settings, settings, sink.destination or "", name_suffix
+                )
             except Exception as error:  # noqa: BLE001 - a plug-in may raise anything
                 sink.fail(error)
             else:
-                sink.group.is_paused = known.paused is not None
+                sink.group.is_paused = stored_sink.paused is not None
                 sink.group.start()
         elif sink.name not in self._settings.shards:
             del self._sinks[sink.name]
 
 
-def unfit(sink: SinkSettings, known: KnownSink | None) -> str | None:
+def unfit(sink: SinkSettings, stored_sink: KnownSink | None) -> str | None:
     """Return how a configured sink differs from the database so that it could claim nothing; None if it fits.
 
     Args:
-        known: the sink's row in the database; None if it has none.
+        stored_sink: the sink's row in the database; None if it has none.
     """
-    if known is None:
+    if stored_sink is None:
         return "it is not in the database: run relay apply"
-    if known.shards and not sink.shards:
+    if stored_sink.shards and not sink.shards:
         return (
-            f"the database keeps its order ({known.shards} shards), the configuration lacks: "
-            f'order = "key", shards = {known.shards}'
+            f"the database keeps its order ({stored_sink.shards} shards), the configuration lacks: "
+            f'order = "key", shards = {stored_sink.shards}'
         )
-    if sink.shards and not known.shards:
+    if sink.shards and not stored_sink.shards:
         return (
             'the configuration has order = "key", the database keeps no order: run relay apply, or, where messages '
             f"wait, relay reshard {sink.name} {sink.shards}"
@@ -471,28 +483,30 @@ def unfit(sink: SinkSettings, known: KnownSink | None) -> str | None:
     return None
 
 
-def find_conflict(sink: SinkState, since: float | None, own_name: str, others: Collection[OtherRelay]) -> str | None:
+def find_conflict(
+    sink: SinkState, registered_since: float | None, relay_name: str, peers: Collection[OtherRelay]
+) -> str | None:
     """Return the reason to wait if another relay has this sink with a different fingerprint, and either registered
     first or already serves it while this relay does not. Otherwise None.
 
     Args:
-        since: the time at which this relay registered its destination, in seconds since 1970; None if it has not.
+        registered_since: the time at which this relay registered its destination, in seconds since 1970; None if it has not.
     """
     destination = sink.registration().destination
-    for other in others:
-        if other.sink != sink.name or other.destination == destination or since is None:
+    for peer in peers:
+        if peer.sink != sink.name or peer.destination == destination or registered_since is None:
             continue
-        came_first = (other.since, other.worker) < (since, own_name)
-        if came_first or (other.waits is None and sink.group is None):
+        came_first = (peer.since, peer.worker) < (registered_since, relay_name)
+        if came_first or (peer.waits is None and sink.group is None):
             return (
-                f"relay {other.worker} delivers it to {other.destination}, this one would deliver it to {destination}:"
+                f"relay {peer.worker} delivers it to {peer.destination}, this one would deliver it to {destination}:"
                 " it waits until that relay has ended, or has the same configuration"
             )
     return None
 
 
-def _no_usable_sink(settings: Settings, broken: list[str]) -> UsageError:
-    if broken:
-        return ConfigError(broken)
-    where = settings.sources.file or "there is no relay.toml here (relay init writes one, --config names another)"
-    return UsageError(f"expected sinks to serve under [sinks.NAME], got none: {where}")
+def _no_usable_sink(settings: Settings, errors: list[str]) -> UsageError:
+    if errors:
+        return ConfigError(errors)
+    location = settings.sources.file or "there is no relay.toml here (relay init writes one, --config names another)"
+    return UsageError(f"expected sinks to serve under [sinks.NAME], got none: {location}")

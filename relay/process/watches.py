@@ -29,16 +29,19 @@ class Activity:
 
     def __init__(self) -> None:
         self._is_busy = False
-        self._before = (time.monotonic(), 0, 0.0)
+        self._last_sample = (time.monotonic(), 0, 0.0)
 
     def is_busy(self, workers: Sequence[Worker]) -> bool:
         now, worked_s = time.monotonic(), sum(worker.worked_s for worker in workers)
         claims = sum(worker.engine.claimed for worker in workers)
-        then, claims_before, worked_before_s = self._before
-        if now - then >= 1.0:
-            rate, share = (claims - claims_before) / (now - then), (worked_s - worked_before_s) / (now - then)
+        sampled_at, claims_before, worked_before_s = self._last_sample
+        if now - sampled_at >= 1.0:
+            rate, share = (
+                (claims - claims_before) / (now - sampled_at),
+                (worked_s - worked_before_s) / (now - sampled_at),
+            )
             self._is_busy = rate > BUSY_CLAIMS_PER_S or (rate > STEADY_CLAIMS_PER_S and share > STEADY_SHARE)
-            self._before = (now, claims, worked_s)
+            self._last_sample = (now, claims, worked_s)
         return self._is_busy
 
 
@@ -54,7 +57,7 @@ class Watches:
         self._workers = workers
         self._is_known = is_known
         self._activities: dict[str, Activity] = {}
-        self._covered: Collection[str] = ()
+        self._covered_sinks: Collection[str] = ()
         """The sinks for which a younger relay listens, or is busy."""
         self._watches: Mapping[str, Watch] = {}
         self._called_until: dict[str, float] = {}
@@ -65,7 +68,7 @@ class Watches:
         """True if other relays may call this one for help."""
         return any(worker.call_for_help for workers in self._workers().values() for worker in workers)
 
-    def called(self, sink: str) -> None:
+    def on_call_for_help(self, sink: str) -> None:
         """Stop standing by for a sink at once, because the relay that listens has no free slot."""
         with self._lock:
             if sink not in self._watches:
@@ -95,7 +98,7 @@ class Watches:
             elif self._activities.setdefault(sink, Activity()).is_busy(workers):
                 watches[sink] = Watch.BUSY
             else:
-                watches[sink] = Watch.STANDS_BY if sink in self._covered and not is_called else Watch.LISTENS
+                watches[sink] = Watch.STANDS_BY if sink in self._covered_sinks and not is_called else Watch.LISTENS
             for worker in workers:
                 worker.sleep.watch = watches[sink]
         self._watches = watches
@@ -108,39 +111,43 @@ class Watches:
         """
         watches = {sink: self._watches.get(sink) for sink in self._workers()}
         return {
-            sink: STAND_BY_S if one == Watch.STANDS_BY else 0.0 for sink, one in watches.items() if one != Watch.BUSY
+            sink: STAND_BY_S if watch == Watch.STANDS_BY else 0.0
+            for sink, watch in watches.items()
+            if watch != Watch.BUSY
         }
 
-    def polled(self, asked_at: float, has_ready: Mapping[str, bool], covered: Collection[str]) -> None:
+    def polled(self, polled_at: float, has_ready: Mapping[str, bool], covered_sinks: Collection[str]) -> None:
         """Wake the workers of the sinks that have ready messages, and let the others sleep on."""
-        self._covered = covered
+        self._covered_sinks = covered_sinks
         for sink, workers in self._workers().items():
             for worker in workers if sink in has_ready else ():
                 if has_ready[sink]:
-                    worker.sleep.wake(told=False)
-                worker.sleep.quiet_until = asked_at + QUIET_S
+                    worker.sleep.wake(notified=False)
+                worker.sleep.quiet_until = polled_at + QUIET_S
 
     def begin_poll(self) -> list[str]:
         """Note a poll of the listener. Return the sinks to ask about: those that it listens for, if a worker sleeps."""
-        ours = {sink: workers for sink, workers in self._workers().items() if self._watches.get(sink) == Watch.LISTENS}
-        for workers in ours.values():
+        watched_sinks = {
+            sink: workers for sink, workers in self._workers().items() if self._watches.get(sink) == Watch.LISTENS
+        }
+        for workers in watched_sinks.values():
             for worker in workers:
-                worker.sleep.watched()
-        return [sink for sink, workers in ours.items() if _is_worth_a_poll(workers)]
+                worker.sleep.note_listener_poll()
+        return [sink for sink, workers in watched_sinks.items() if _is_worth_a_poll(workers)]
 
     def named_by(self, payloads: Iterable[str]) -> set[str]:
         """Return the sinks to wake for notifications with these payloads. One that names no sink is for all."""
-        ours = {sink for sink, watch in self._watches.items() if watch != Watch.STANDS_BY}
+        watched_sinks = {sink for sink, watch in self._watches.items() if watch != Watch.STANDS_BY}
         names = {name for payload in payloads for name in payload.split(",")} - {UNROUTED}
-        return ours & names if all(map(self._is_known, names)) else ours
+        return watched_sinks & names if all(map(self._is_known, names)) else watched_sinks
 
     def wake(self, sinks: Collection[str]) -> None:
         """Wake one sleeping worker of each of these sinks. Those that are at work will look again before they sleep."""
         for sink, workers in self._workers().items():
             if sink in sinks:
-                asleep = [worker for worker in workers if worker.sleep.is_asleep]
+                sleeping_workers = [worker for worker in workers if worker.sleep.is_asleep]
                 for worker in workers:
-                    if worker not in asleep[1:]:
+                    if worker not in sleeping_workers[1:]:
                         worker.wake()
 
     def wake_all(self) -> None:

@@ -16,7 +16,7 @@ from relay.delivery.call_engine import CallEngine
 from relay.delivery.engine import Engine
 from relay.delivery.overlap import SecondEngine
 from relay.delivery.upload_engine import UploadEngine
-from relay.process.sleep import LONGEST_S, LONGEST_SILENCE_S, Sleep, Watch
+from relay.process.sleep import KEEPALIVE_S, MAX_POLL_INTERVAL_S, Sleep, Watch
 from relay.runtime.log import log
 from relay.runtime.shutdown import Shutdown
 from sinks.base import Sink
@@ -25,8 +25,8 @@ from sinks.contract.concurrency import Concurrent, Uploading
 
 def new_queue(database: Database, sink: SinkSettings, worker: str, shared: SharedState | None = None) -> Queue:
     """Return a `ShardQueue` for an ordered sink, and a `RowQueue` otherwise. The arguments are those of `Queue`."""
-    kind = ShardQueue if sink.ordered else RowQueue
-    return kind(database, sink, worker, shared)
+    queue_class = ShardQueue if sink.ordered else RowQueue
+    return queue_class(database, sink, worker, shared)
 
 
 def new_engine(queue: Queue, sink: Sink, **arguments: Any) -> Engine:
@@ -64,18 +64,18 @@ class Worker:
             except Exception:
                 # A bug must not end the relay quietly: log it, and go on slowly.
                 log.exception("worker failed", code="worker_failed", sink=self.engine.name)
-                self._shutdown.wait(LONGEST_S)
+                self._shutdown.wait(MAX_POLL_INTERVAL_S)
         self.engine.close()
 
     def round(self) -> None:
         """Run the engine once. If it claimed nothing, sleep until the next try is due or `wake` is called."""
-        started = time.monotonic()
+        started_at = time.monotonic()
         wait = self.engine.run_once()
         if self.call_for_help and self.sleep.watch in (Watch.LISTENS, Watch.BUSY) and self.engine.is_full:
             self.call_for_help()
         self.idle = wait != 0.0
         if not self.idle:
-            self.worked_s += time.monotonic() - started
+            self.worked_s += time.monotonic() - started_at
             self.sleep.worked(self.engine.waited_s)
             return
         woken_at = self.sleep.begin()
@@ -84,9 +84,13 @@ class Worker:
             self.sleep.wait(due_s or 0.0)
         elif wait is None:
             queue = self.engine.queue
-            limits = (queue.until_recheck(woken_at), due_s, None if queue.shared.circuit.reason is None else LONGEST_S)
-            self.sleep.until_work(min((one for one in limits if one is not None), default=None), self.engine.ping)
-        elif woken_at < started:
+            limits = (
+                queue.until_recheck(woken_at),
+                due_s,
+                None if queue.shared.circuit.reason is None else MAX_POLL_INTERVAL_S,
+            )
+            self.sleep.until_work(min((limit for limit in limits if limit is not None), default=None), self.engine.ping)
+        elif woken_at < started_at:
             self.sleep.wait(wait if due_s is None else min(wait, due_s))
 
 
@@ -95,9 +99,9 @@ class SecondWorker(Worker):
 
     engine: SecondEngine
 
-    def __init__(self, engine: SecondEngine, shutdown: Shutdown, first: Worker) -> None:
+    def __init__(self, engine: SecondEngine, shutdown: Shutdown, first_worker: Worker) -> None:
         super().__init__(engine, shutdown)
-        self._first = first
+        self._first_worker = first_worker
         self._may_be_connected = False
 
     def round(self) -> None:
@@ -107,8 +111,8 @@ class SecondWorker(Worker):
             return
         is_done = self.engine.stand_down()
         if self._may_be_connected:
-            self._first.wake()  # It may have found every remaining message in this worker's shards.
-        if self._shutdown.is_set() or self.sleep.wait(LONGEST_SILENCE_S if is_done else LONGEST_S):
+            self._first_worker.wake()  # It may have found every remaining message in this worker's shards.
+        if self._shutdown.is_set() or self.sleep.wait(KEEPALIVE_S if is_done else MAX_POLL_INTERVAL_S):
             self._may_be_connected = True
         elif self._may_be_connected and is_done:
             self.engine.close()

@@ -40,7 +40,7 @@ class WorkerGroup:
         workers: Sequence[Worker],
         shutdown: Shutdown,
         lease: float,
-        second: Worker | None = None,
+        second_worker: Worker | None = None,
     ) -> None:
         self.destination = destination
         self.lease = lease
@@ -53,9 +53,9 @@ class WorkerGroup:
         self._shutdown = shutdown
         # A worker may wait for the broker for as long as a lease, so `/livez` allows it that much more time.
         self._threads = [shutdown.thread(f"sink {worker.engine.name}", worker.run, slack=lease) for worker in workers]
-        self._second = second
-        if second is not None:
-            self.add(f"sink {second.engine.name}", second.run)
+        self._second_worker = second_worker
+        if second_worker is not None:
+            self.add(f"sink {second_worker.engine.name}", second_worker.run)
 
     def add(self, name: str, run: Callable[[], None]) -> None:
         """Add a thread that calls `run`, to be started by `start`. `run` must return at the group's shutdown signal."""
@@ -75,8 +75,8 @@ class WorkerGroup:
         self._shutdown.stop()
         for worker in self.workers:
             worker.wake()
-        if self._second is not None:
-            self._second.wake()
+        if self._second_worker is not None:
+            self._second_worker.wake()
 
     def ended(self, within: float = 0.0) -> bool:
         """Return whether all threads have ended, after waiting up to `within` seconds for them."""
@@ -85,9 +85,9 @@ class WorkerGroup:
             thread.join(max(0.0, deadline - time.monotonic()))
         return not any(thread.is_alive() for thread in self._threads)
 
-    def has_only_stuck_threads(self, after: float) -> bool:
-        """Return whether every worker has overrun its time limit by more than `after` seconds."""
-        return all(thread.is_stuck(after) for thread in self._threads[: len(self.workers)])
+    def has_only_stuck_threads(self, grace_s: float) -> bool:
+        """Return whether every worker has overrun its time limit by more than `grace_s` seconds."""
+        return all(thread.is_stuck(grace_s) for thread in self._threads[: len(self.workers)])
 
     def healthy(self) -> bool:
         """Return False if a thread has ended although the group was not stopped."""
@@ -95,48 +95,50 @@ class WorkerGroup:
 
 
 def new_worker_group(
-    context: Context, settings: Settings, sink: SinkSettings, destination: str, mark: str = ""
+    context: Context, settings: Settings, sink: SinkSettings, destination: str, name_suffix: str = ""
 ) -> WorkerGroup:
     """Build the threads of one sink, without starting them, and put a new `SharedState` into `context.sinks`.
 
     Args:
         settings: the configuration that `sink` is part of.
         destination: the sink's `fingerprint`.
-        mark: a suffix for the workers' names, to tell them from earlier workers that are still finishing.
+        name_suffix: a suffix for the workers' names, to tell them from earlier workers that are still finishing.
     """
     shared = context.sinks[sink.name] = SharedState(sink)
     shutdown = context.shutdown.child()
     context.pool.size = max(context.pool.size, pool_size(settings))
     database = partial(context.pooled_database, sink=sink.name)
 
-    def build(make: Callable[..., EngineT], number: int, own: Sink) -> EngineT:
-        name = f"{sink.name}/{number}{mark}"
-        return make(
+    def build_engine(engine_factory: Callable[..., EngineT], number: int, sink_instance: Sink) -> EngineT:
+        name = f"{sink.name}/{number}{name_suffix}"
+        return engine_factory(
             new_queue(database(name), sink, f"{context.relay_name}:{name}", shared),
-            own,
+            sink_instance,
             leases=context.leases,
             shutdown=shutdown,
             metrics=context.metrics,
         )
 
     def new_worker(number: int) -> Worker:
-        engine = build(new_engine if sink.source is None else CallEngine, number, sink.new_sink())
-        call = CallForHelp(engine.queue.database, context.relay_name, sink.name) if sink.runs_jobs else None
-        return Worker(engine, shutdown, call)
+        engine = build_engine(new_engine if sink.source is None else CallEngine, number, sink.new_sink())
+        call_for_help = CallForHelp(engine.queue.database, context.relay_name, sink.name) if sink.runs_jobs else None
+        return Worker(engine, shutdown, call_for_help)
 
-    second = None
+    second_worker = None
     if sink.most_workers > sink.workers:
-        own = sink.new_sink()
-        overlap = Overlap(sink.batch_messages, fenced=own.fenced)
-        workers = [Worker(build(partial(FirstEngine, overlap), 0, own), shutdown)]
-        second = SecondWorker(build(partial(SecondEngine, overlap), 1, sink.new_sink()), shutdown, workers[0])
-        overlap.wake_second = second.wake
+        sink_instance = sink.new_sink()
+        overlap = Overlap(sink.batch_messages, fenced=sink_instance.fenced)
+        workers = [Worker(build_engine(partial(FirstEngine, overlap), 0, sink_instance), shutdown)]
+        second_worker = SecondWorker(
+            build_engine(partial(SecondEngine, overlap), 1, sink.new_sink()), shutdown, workers[0]
+        )
+        overlap.wake_second = second_worker.wake
     else:
         workers = [new_worker(number) for number in range(sink.workers)]
-    group = WorkerGroup(destination, workers, shutdown, sink.lease, second)
+    group = WorkerGroup(destination, workers, shutdown, sink.lease, second_worker)
     for number, worker in enumerate(workers):
         if isinstance(worker.engine, CallEngine) and (source := sink.source) is not None:
-            name = f"{sink.name}/{number}{mark}"
+            name = f"{sink.name}/{number}{name_suffix}"
             fetcher = Fetcher(
                 worker.engine.link_fetcher(),
                 source.sink_class(source.config),
@@ -154,6 +156,6 @@ def new_worker_group(
         group.add(name, partial(follow_consumers, database(name), sink, shutdown.wait))
     if sink.window:
         name = f"window {sink.name}"
-        watch = WindowPoller(database(name), sink, context.metrics, workers[0].wake, context.floors)
-        group.add(name, partial(watch.run, shutdown.wait))
+        poller = WindowPoller(database(name), sink, context.metrics, workers[0].wake, context.floors)
+        group.add(name, partial(poller.run, shutdown.wait))
     return group

@@ -27,9 +27,9 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
     "a transfer in steps resends rows that still wait": [
         ("relay/adopt/polling/transfer.py", 'adapter.has("unfinished")', "False")
     ],
-    "a share of no shards": [("relay/claims/shard_share.py", "max(1, with_messages", "max(0, with_messages")],
+    "a share of no shards": [("relay/claims/shard_share.py", "max(1, nonempty_shards", "max(0, nonempty_shards")],
     "suspects stop all claims": [
-        ("relay/delivery/suspects.py", "active.received_at > self._quiet_until + START_WITHIN_S", "True")
+        ("relay/delivery/suspects.py", "active_claim.received_at > self._quiet_until + START_WITHIN_S", "True")
     ],
 }
 

@@ -77,7 +77,7 @@ def test_a_run_ends_although_a_step_of_ours_fails(outbox, name, executor):
     ("name", "when"),
     [
         ("relay.telemetry.metrics.Metrics.took_calls", "len(calls) == 1"),
-        ("relay.delivery.ended_jobs.SettleGroups.of", "arguments[0]"),
+        ("relay.delivery.ended_jobs.SettleGroups.ready_to_settle", "arguments[0]"),
     ],
 )
 def test_ended_jobs_are_settled_although_the_worker_fails_after_collecting_them(outbox, name, when):

@@ -16,7 +16,7 @@ import pytest
 from psycopg.conninfo import make_conninfo
 from psycopg.sql import SQL, Identifier
 
-from relay.process.listener import LONGEST_GAP_S, WakeUps
+from relay.process.listener import MAX_GAP_S, WakeUps
 from relay.runtime.shutdown import Shutdown
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
@@ -73,7 +73,7 @@ def test_a_flood_costs_a_bounded_number_of_claims_and_hides_no_message(outbox: O
         with flood(outbox, text):
             wait_until(lambda: looks(outbox) > AT_START + 20 * WORKERS, timeout=90, interval=0.1)
             # Pauses limit the wake-ups, so a slower machine has fewer of them, and a faster one no more.
-            assert looks(outbox) < AT_START + (10 + WORKERS / LONGEST_GAP_S) * (time.monotonic() - began)
+            assert looks(outbox) < AT_START + (10 + WORKERS / MAX_GAP_S) * (time.monotonic() - began)
             for _ in range(5):
                 outbox.insert()
                 outbox.wait_until_empty()
@@ -121,7 +121,7 @@ def test_wake_ups_get_rarer_while_nothing_comes_of_them() -> None:
     while time.monotonic() < deadline:
         woken.hear()
     # The first six gaps are shorter.
-    assert woken.woken < 6 + 0.5 / LONGEST_GAP_S + 2
+    assert woken.woken < 6 + 0.5 / MAX_GAP_S + 2
 
 
 def test_who_claims_something_is_woken_at_once() -> None:
@@ -140,7 +140,7 @@ def test_a_wake_up_long_after_a_flood_waits_for_nothing() -> None:
     woken = Woken()
     for _ in range(10):
         woken.hear()
-    time.sleep(LONGEST_GAP_S)  # the distance to the last one is what it goes by
+    time.sleep(MAX_GAP_S)  # the distance to the last one is what it goes by
     woken.stopping.seconds.clear()
     woken.wake_ups.wait()
     assert woken.stopping.seconds == []

@@ -25,7 +25,7 @@ from tests.servers.base import LOCALHOST, Server, autocommit, free_port, run_ser
 
 NO_POLLING = """
 from relay.process import listener, registration, sleep, watches
-sleep.SHORTEST_S = sleep.LONGEST_S = 3600.0
+sleep.MIN_POLL_INTERVAL_S = sleep.MAX_POLL_INTERVAL_S = 3600.0
 watches.Watches.waits = lambda _: {}
 listener.PROBE_INTERVAL_S = registration.RENEW_INTERVAL_S = registration.NOTIFY_FOR_S = 3600.0
 """

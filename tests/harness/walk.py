@@ -104,7 +104,7 @@ def walk(database: Database, settings: Settings) -> None:
         expire(settings.database.url, claim.token)
         while reap(database):
             pass
-    with patch("relay.claims.queue.SAMPLED", BATCH), patch.object(parking, "SAMPLED", BATCH):
+    with patch("relay.claims.queue.SAMPLE_WINDOW", BATCH), patch.object(parking, "SAMPLE_WINDOW", BATCH):
         for claims in rows, shards:
             assert claims.find(searches.SAMPLE, BATCH)
         note_destinations(database, settings, rows, shards)
@@ -131,7 +131,7 @@ def settle_parts(claims: RowQueue | ShardQueue, claim: Claim) -> None:
     """Parts of a running claim are delivered, and another worker finds the rest."""
     claims.narrow([claim])
     other = type(claims)(claims.database, claims.shared.settings, "another")
-    assert other.look_for_narrowed() == claim.ordered
+    assert other.refresh_narrowed_claims() == claim.ordered
     for token in (None, uuid4()):
         part = regroup([(claim, claim.ids[:5])], uuid4())
         settlement = claims.decide(part, [DELIVERED] * 5)
@@ -183,8 +183,8 @@ def note_waiting(database: Database, settings: Settings, *queues: RowQueue | Sha
 def note_turns(database: Database, settings: Settings) -> None:
     """Claims choose among priorities and groups, and a limited sink looks ahead for held messages."""
     run(settings.database.url, IN_GROUPS)
-    windows = patch.multiple(ordinary_rows, WINDOW=5 * BATCH, CATCH_UP=5 * BATCH)
-    with windows, patch("relay.claims.holds.MESSAGES", 10 * BATCH):
+    windows = patch.multiple(ordinary_rows, SCAN_ROWS=5 * BATCH, MAX_CATCH_UP_ROWS=5 * BATCH)
+    with windows, patch("relay.claims.holds.MESSAGES_PER_CALL", 10 * BATCH):
         for kind, name in ((RowQueue, "rows"), (ShardQueue, "keys")):
             claims = kind(database, settings.sinks[name], "a worker")
             for _ in range(2):

@@ -85,7 +85,7 @@ def test_a_pod_has_time_for_its_grace_period_its_cleanup_and_on_stop(helm: Helm,
     assert {"name": "OUTBOX_RELAY_STOP_TIMEOUT", "value": f"{allowed_s}s"} in pod["containers"][0]["env"]
     assert allowed_s == 20 + 2 * cleanup_s + 5
     plan = plan_stop(20, allowed_s, cleanup_s)
-    assert (plan.interrupt, plan.give_back > 20 + 2 * cleanup_s) == (20, True)
+    assert (plan.interrupt, plan.release > 20 + 2 * cleanup_s) == (20, True)
 
 
 def test_the_image_has_every_extra_that_the_chart_can_turn_on() -> None:

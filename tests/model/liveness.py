@@ -69,7 +69,7 @@ def _harm(world: World, sinks: list[Destination], seconds: float, logged: int) -
         most = (workers + 2) * REFUSED + 2 * ACCEPTED + 2 * circuit.PROBE_MESSAGES * probes
         if (refusals := _refusals(world, sink)) > most:
             yield f"{sink.name}: {refusals} refused sends in {seconds:.0f} s"
-    each_minute = 2 * circuit.NEWS_PER_MINUTE + destinations.NEWS_PER_MINUTE
+    each_minute = 2 * circuit.MAX_LOGS_PER_MINUTE + destinations.MAX_LOGS_PER_MINUTE
     if (lines := _outage_lines(world) - logged) > relays * len(sinks) * each_minute * (2 + seconds // 60):
         yield f"{lines} log lines about outages in {seconds:.0f} s"
     for (sessions,) in world.sql(SESSIONS):

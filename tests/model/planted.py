@@ -66,7 +66,7 @@ PLANTS: Mapping[str, Plant] = {
         ("hold requests",),
     ),
     "edge too far": Plant(
-        [("relay/claims/commit_horizon.py", "return over if writing else mark", "return mark")],
+        [("relay/claims/commit_horizon.py", "return passed_mark if writers else mark", "return mark")],
         frozenset({"out of order", "stranded"}),
         ("stream_keys", "jobs_keys"),
         ("hold snapshot", "look"),
@@ -186,7 +186,11 @@ PLANTS: Mapping[str, Plant] = {
     "a probe always takes the oldest messages": Plant(
         [
             ("relay/delivery/recovery.py", "self._searches.take()", "None"),
-            ("relay/claims/outages/parking.py", "_Counts(1, 1, OTHERS_PROBED if", "_Counts(10) or (OTHERS_PROBED if"),
+            (
+                "relay/claims/outages/parking.py",
+                "_Counts(1, 1, OTHERS_PROBE_MESSAGES if",
+                "_Counts(10) or (OTHERS_PROBE_MESSAGES if",
+            ),
             ("relay/claims/outages/parking.py", "and result.probes > 1", "and False"),
         ],
         frozenset({"no progress"}),
@@ -218,7 +222,7 @@ PLANTS: Mapping[str, Plant] = {
     ),
     "no check sees waiting jobs": Plant(
         [
-            ("relay/process/health.py", " + WATCHER.stuck_places(self._after)", ""),
+            ("relay/process/health.py", " + WATCHER.stuck_places(self._stuck_after_s)", ""),
             ("relay/admin/status.py", "sink.oldest_due_seconds > max_age", "False"),
         ],
         frozenset({"no alarm"}),
@@ -235,7 +239,13 @@ PLANTS: Mapping[str, Plant] = {
         parts=("schedules",),
     ),
     "a consumer ignores that a key waits": Plant(
-        [("relay/delivery/consuming/store.py", "keys_at < lease.keys_since or keys is None or key in keys", "False")],
+        [
+            (
+                "relay/delivery/consuming/store.py",
+                "keys_read_at < lease.keys_since or keys is None or key in keys",
+                "False",
+            )
+        ],
         frozenset({"out of order"}),
         ("stream_consumer_skip", "stream_consumer_block"),
         ("vacuum",),

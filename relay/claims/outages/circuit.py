@@ -17,11 +17,11 @@ from relay.runtime.timers import Quota
 
 PROBE_MESSAGES = 10
 FIRST_PROBE_S = 0.25
-LONGEST_PROBE_S = 4.0
+MAX_PROBE_INTERVAL_S = 4.0
 """The longest pause between probes, in seconds. A recovery is noticed within this time."""
 LASTING_FAILURES = 5
 """The number of failures in a row after which a broker that throttled counts as down."""
-NEWS_PER_MINUTE = 10
+MAX_LOGS_PER_MINUTE = 10
 """The most outages that are logged in a minute. A broker that throttles can open the circuit five times a second."""
 
 
@@ -30,15 +30,15 @@ class Circuit:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._backoff = Backoff(FIRST_PROBE_S, LONGEST_PROBE_S)
+        self._backoff = Backoff(FIRST_PROBE_S, MAX_PROBE_INTERVAL_S)
         self.reason: str | None = None
         """The error that opened the circuit; None while it is closed."""
         self.probe_messages = PROBE_MESSAGES
         """The size of a probe. It is smaller while the broker takes only a few messages at a time."""
         self.refused_probes = count()
         """Numbers the probes of this outage that were refused whole."""
-        self._news = Quota(NEWS_PER_MINUTE, 60.0)
-        self._announced = False
+        self._log_quota = Quota(MAX_LOGS_PER_MINUTE, 60.0)
+        self._is_outage_logged = False
         """True if the current outage was reported as news."""
         self._probe_at = 0.0
         self._prober: object | None = None
@@ -46,7 +46,7 @@ class Circuit:
         """The database error of each worker that cannot settle its claim. These workers claim nothing meanwhile."""
         self._limit: int | None = None
         """The most messages in a claim while ramping up after an outage; None for no limit."""
-        self._steady: int | None = None
+        self._doubling_limit: int | None = None
         """After throttling, the claim size at which doubling ends. None: it doubles up to the full size."""
 
     @property
@@ -60,22 +60,22 @@ class Circuit:
         with self._lock:
             if reason is None:
                 return self.unsettled.pop(worker, None) is not None
-            news = worker not in self.unsettled
+            is_new = worker not in self.unsettled
             self.unsettled[worker] = reason
-            return news
+            return is_new
 
-    def allowance(self, sender: object, full: int) -> int:
-        """Return how many messages, of `full` at most, this sender may claim now. 0: it must wait.
+    def allowance(self, sender: object, full_size: int) -> int:
+        """Return how many messages, of `full_size` at most, this sender may claim now. 0: it must wait.
 
         While the circuit is open, the first sender to ask after the backoff becomes the only one that may probe.
         """
         with self._lock:
             if self.reason is None:
-                return full if self._limit is None else min(full, self._limit)
+                return full_size if self._limit is None else min(full_size, self._limit)
             if self._prober not in (None, sender) or time.monotonic() < self._probe_at:
                 return 0
             self._prober = sender
-            return min(full, self.probe_messages)
+            return min(full_size, self.probe_messages)
 
     def resign(self, sender: object) -> None:
         """Let another sender probe in place of this one."""
@@ -100,37 +100,37 @@ class Circuit:
             delivered: the number of messages of the batch that the broker accepted.
         """
         with self._lock:
-            news = not self._announced and self._news.take()
-            self._announced |= news
+            should_log = not self._is_outage_logged and self._log_quota.take()
+            self._is_outage_logged |= should_log
             self.reason = reason
             if delivered:
                 self._backoff.reset()
-                self._steady = max(PROBE_MESSAGES, delivered // 2)
+                self._doubling_limit = max(PROBE_MESSAGES, delivered // 2)
                 self.probe_messages = min(PROBE_MESSAGES, 2 * delivered)
             elif self._backoff.failures >= LASTING_FAILURES:
                 self.probe_messages = PROBE_MESSAGES
             self._limit = self.probe_messages
             self._prober = None
             self._probe_at = time.monotonic() + self._backoff.next()
-            return news
+            return should_log
 
-    def worked(self, full: int) -> bool:
-        """After a success, close the circuit and raise the claim size one step towards `full` messages. Return True if
+    def worked(self, full_size: int) -> bool:
+        """After a success, close the circuit and raise the claim size one step towards `full_size` messages. Return True if
         that ends an outage that was logged.
         """
         with self._lock:
             if self._limit is None:
                 return False
-            news, self._announced = self._announced, False
+            should_log, self._is_outage_logged = self._is_outage_logged, False
             self.reason = None
             self.refused_probes = count()
             self._backoff.reset()
             limit = self._limit
             self.probe_messages = min(PROBE_MESSAGES, limit)
-            if self._steady is None or limit < self._steady:
-                self._limit = limit * 2 if self._steady is None else min(limit * 2, self._steady)
+            if self._doubling_limit is None or limit < self._doubling_limit:
+                self._limit = limit * 2 if self._doubling_limit is None else min(limit * 2, self._doubling_limit)
             else:
                 self._limit = limit + PROBE_MESSAGES
-            if self._limit >= full:
-                self._limit = self._steady = None
-            return news
+            if self._limit >= full_size:
+                self._limit = self._doubling_limit = None
+            return should_log

@@ -26,7 +26,7 @@ from sinks.contract.concurrency import Concurrent
 
 LOCAL_PRECEDENCE_S = 2.0
 """Seconds for which a worker's own result overrides the database, where it may not be settled yet."""
-NEWS_PER_MINUTE = 20
+MAX_LOGS_PER_MINUTE = 20
 """The most changes of a sink's destinations that are logged in a minute."""
 
 REFUSED = "(refused messages)"
@@ -34,7 +34,7 @@ REFUSED = "(refused messages)"
 UNTRIED = "(untried messages)"
 """The pool of messages that were set aside because they shared a batch with a refused one."""
 OTHERS = "(other destinations)"
-"""The pool of messages for unavailable destinations beyond `pools.MOST_DESTINATIONS`."""
+"""The pool of messages for unavailable destinations beyond `pools.MAX_DESTINATIONS`."""
 POOLS = frozenset({REFUSED, UNTRIED, OTHERS})
 BY_KEY = "(named by key)"
 """Stands in logs for the name of a destination that depends on a message's key."""
@@ -71,7 +71,7 @@ class DestinationResult:
     """
     probes: int = 0
     """The number of refused messages that were probes."""
-    sorting: bool = False
+    is_selective: bool = False
     """True if it accepts some messages and refuses others, so that each parked message has to be tried."""
     lowest_delivered: int | None = None
     """The lowest id among the messages that were unparked for it and delivered."""
@@ -81,14 +81,14 @@ class DestinationResult:
     """True if messages that wait for it are parked. False for a sink's only destination: the circuit opens."""
     rows: list[Row] = field(default_factory=list)
     """The messages to park. Keyed messages of an ordered sink are not among them: they wait with their key."""
-    is_surplus: bool = False
+    is_overflow: bool = False
     """True if it works but is slow. The worker then unparks its messages as slots become free."""
     news: bool = False
     """True if this claim made the destination unavailable, or available again, and that is to be logged."""
 
     @property
     def works(self) -> bool:
-        return (self.delivered > 0 or self.sorting) and not self.refused
+        return (self.delivered > 0 or self.is_selective) and not self.refused
 
 
 class Destinations:
@@ -101,11 +101,11 @@ class Destinations:
         """The reason for each unavailable destination, by name."""
         self._probed_by_circuit: frozenset[str] = frozenset()
         self.refusals = Refusals()
-        self._news = Quota(NEWS_PER_MINUTE, 60.0)
+        self._log_quota = Quota(MAX_LOGS_PER_MINUTE, 60.0)
         self._are_named_by_key = False
-        self._flowing = False
+        self._is_delivering = False
         self._has_broker = True
-        self._learnt_at = -LOCAL_PRECEDENCE_S
+        self._changed_locally_at = -LOCAL_PRECEDENCE_S
         self.sole: str | None = None
         """The sink's only destination; None if it depends on the message, or is unknown."""
 
@@ -113,12 +113,12 @@ class Destinations:
         """Remember the sink's function that names a message's destination, and set `sole`."""
         self._name_of, self.sole = sink.destination, sink.sole_destination
         self._has_broker = not isinstance(sink, Concurrent) or sink.has_broker
-        self.check_names(Message(0, "x", None, b"{}", None, _AnyHeaders(), UUID(int=0), 1, 0))
+        self.detect_key_in_name(Message(0, "x", None, b"{}", None, _AnyHeaders(), UUID(int=0), 1, 0))
 
     def for_log(self, name: str, reason: str) -> dict[str, str]:
         """Return the log fields `name` and `reason` of a destination, without any message's key."""
         if self._are_named_by_key and name not in POOLS:
-            return {"name": BY_KEY, "reason": unnamed(name, reason)}
+            return {"name": BY_KEY, "reason": mask_name(name, reason)}
         return {"name": name, "reason": reason}
 
     def refresh(self, unavailable: Mapping[str, str], probed_by_circuit: frozenset[str]) -> None:
@@ -131,13 +131,13 @@ class Destinations:
         """
         with self._lock:
             self._probed_by_circuit = probed_by_circuit
-            if time.monotonic() - self._learnt_at >= LOCAL_PRECEDENCE_S:
+            if time.monotonic() - self._changed_locally_at >= LOCAL_PRECEDENCE_S:
                 self.unavailable = dict(unavailable)
 
     @property
     def blocked(self) -> str | None:
         """The reason why the sink delivers nothing, if every destination that was tried is unavailable. Else None."""
-        if self._flowing or not self._has_broker:
+        if self._is_delivering or not self._has_broker:
             return None
         return next((named(name, reason) for name, reason in list(self.unavailable.items()) if name != REFUSED), None)
 
@@ -148,87 +148,87 @@ class Destinations:
         unavailable = self.unavailable
         if not unavailable or unavailable.keys() == {self.sole}:
             return {}
-        skipped: dict[int, Outcome] = {}
-        stuck: set[str | None] = set()
+        outcomes: dict[int, Outcome] = {}
+        stuck_keys: set[str | None] = set()
         for position, (row, message) in enumerate(zip(claim.rows, claim.messages, strict=True)):
-            if row.key in stuck:
-                skipped[position] = BEHIND
-            elif not row.may_pass:
+            if row.key in stuck_keys:
+                outcomes[position] = BEHIND
+            elif not row.bypasses_outage:
                 name = self.name(message)
                 if name is not None and name != self.sole and name in unavailable:
-                    skipped[position] = Skipped(unavailable[name], name)
+                    outcomes[position] = Skipped(unavailable[name], name)
                     if claim.ordered and row.key is not None:
-                        stuck.add(row.key)
-        return skipped
+                        stuck_keys.add(row.key)
+        return outcomes
 
     def results(self, claim: Claim, outcomes: Sequence[Outcome]) -> dict[str, DestinationResult]:
         """Sum up a claim's outcomes by destination, and update the cache. Destinations without trouble are left out."""
-        found: dict[str, DestinationResult] = {}
-        probes = bool([row for row in claim.rows if row.destination is not None])
-        is_usual = not (probes or self.unavailable or self._probed_by_circuit)
-        if is_usual and outcomes.count(DELIVERED) == len(claim.rows):
-            return found
+        results: dict[str, DestinationResult] = {}
+        has_probes = bool([row for row in claim.rows if row.destination is not None])
+        is_healthy = not (has_probes or self.unavailable or self._probed_by_circuit)
+        if is_healthy and outcomes.count(DELIVERED) == len(claim.rows):
+            return results
         for row, outcome in zip(claim.rows, outcomes, strict=True):
             if isinstance(outcome, Defer) and outcome.destination:
-                result = found.setdefault(
+                result = results.setdefault(
                     outcome.destination, DestinationResult(parked=outcome.destination != self.sole)
                 )
                 result.reason = result.reason or outcome.reason
                 if not isinstance(outcome, Skipped):
                     result.refused = True
-                    result.probes += row.may_pass
-            if row.destination is not None and self._has_left(row.destination, outcome):
-                found.setdefault(row.destination, DestinationResult()).untried += 1
-        if is_usual and not found:
-            return found
-        flows = DELIVERED in outcomes
-        self._add_deliveries(found, claim, outcomes)
-        if flows:
-            for name in self._probed_by_circuit - found.keys():
-                found[name] = DestinationResult(delivered=1)
-        self._learn(found, flows=flows)
-        return found
+                    result.probes += row.bypasses_outage
+            if row.destination is not None and self._has_stopped_waiting(row.destination, outcome):
+                results.setdefault(row.destination, DestinationResult()).untried += 1
+        if is_healthy and not results:
+            return results
+        has_deliveries = DELIVERED in outcomes
+        self._add_deliveries(results, claim, outcomes)
+        if has_deliveries:
+            for name in self._probed_by_circuit - results.keys():
+                results[name] = DestinationResult(delivered=1)
+        self._update_cache(results, has_deliveries=has_deliveries)
+        return results
 
-    def _add_deliveries(self, found: dict[str, DestinationResult], claim: Claim, outcomes: Sequence[Outcome]) -> None:
-        sorting = self.refusals.selective | {UNTRIED}
+    def _add_deliveries(self, results: dict[str, DestinationResult], claim: Claim, outcomes: Sequence[Outcome]) -> None:
+        selective_names = self.refusals.selective | {UNTRIED}
         for row, message, outcome in zip(claim.rows, claim.messages, outcomes, strict=True):
             if outcome != DELIVERED:
                 continue
             name = row.destination or self.name(message)
-            if row.destination or name in found or name in self.unavailable:
-                result = found.setdefault(str(name), DestinationResult())
+            if row.destination or name in results or name in self.unavailable:
+                result = results.setdefault(str(name), DestinationResult())
                 # New messages say nothing about the parked ones of a destination that refuses some.
-                result.delivered += bool(row.destination or name not in sorting)
+                result.delivered += bool(row.destination or name not in selective_names)
                 if row.destination and result.lowest_delivered is None:
                     result.lowest_delivered = row.id
-        for name, result in found.items():
-            result.sorting = name in sorting
+        for name, result in results.items():
+            result.is_selective = name in selective_names
 
-    def _has_left(self, source: str, outcome: Outcome) -> bool:
-        """Return whether a message that was unparked for `source` has stopped waiting for it without being delivered.
+    def _has_stopped_waiting(self, parked_for: str, outcome: Outcome) -> bool:
+        """Return whether a message that was unparked for `parked_for` has stopped waiting for it without being delivered.
 
-        It is False if the message was delivered, stays ready, or is parked for `source` again.
+        It is False if the message was delivered, stays ready, or is parked for `parked_for` again.
         """
         if isinstance(outcome, Defer):
-            return outcome.destination not in (None, self.sole, source)
+            return outcome.destination not in (None, self.sole, parked_for)
         return outcome != DELIVERED and outcome is not UNSENT
 
-    def _learn(self, found: Mapping[str, DestinationResult], *, flows: bool) -> None:
+    def _update_cache(self, results: Mapping[str, DestinationResult], *, has_deliveries: bool) -> None:
         with self._lock:
-            known = self.unavailable
-            self._flowing = flows or (self._flowing and bool(known))
-            left = dict(known)
-            for name, result in found.items():
+            old_reasons = self.unavailable
+            self._is_delivering = has_deliveries or (self._is_delivering and bool(old_reasons))
+            new_reasons = dict(old_reasons)
+            for name, result in results.items():
                 if result.works:
-                    result.news = left.pop(name, None) is not None and self._news.take()
+                    result.news = new_reasons.pop(name, None) is not None and self._log_quota.take()
                 elif result.refused:
-                    result.news = name not in known and self._news.take()
-                    left[name] = result.reason
-            if left != known:
-                self._learnt_at = time.monotonic()
-            self.unavailable = left
+                    result.news = name not in old_reasons and self._log_quota.take()
+                    new_reasons[name] = result.reason
+            if new_reasons != old_reasons:
+                self._changed_locally_at = time.monotonic()
+            self.unavailable = new_reasons
 
-    def check_names(self, message: Message) -> None:
+    def detect_key_in_name(self, message: Message) -> None:
         """Note it if this message's destination depends on its key."""
         if self.name(message._replace(key="a")) != self.name(message._replace(key="b")):
             self._are_named_by_key = True
@@ -241,7 +241,7 @@ class Destinations:
             return None
 
 
-def unnamed(destination: str, reason: str) -> str:
+def mask_name(destination: str, reason: str) -> str:
     """Return the reason with an ellipsis in place of the destination's name."""
     return re.sub(rf"(?<!\w){re.escape(destination)}(?!\w)", "…", reason) if destination in reason else reason
 

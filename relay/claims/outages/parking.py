@@ -23,18 +23,18 @@ from relay.basics.statements import statement
 from relay.claims.ctid import Ctids, lock_rows
 from relay.claims.outages.circuit import PROBE_MESSAGES
 from relay.claims.outages.destinations import OTHERS, POOLS, DestinationResult
-from relay.claims.outages.searches import SAMPLED
+from relay.claims.outages.searches import SAMPLE_WINDOW
 from relay.claims.stuck_keys import unpark
 from relay.database.connection import Database
 
 FIRST_PROBE_PAUSE_S = 1.0
-LONGEST_PROBE_PAUSE_S = 10.0
+MAX_PROBE_PAUSE_S = 10.0
 """The longest pause between probes of a destination, in seconds."""
-FEWEST_UNPARKED = 10
+MIN_UNPARK_MESSAGES = 10
 """The smallest batch that is unparked for a destination that works again."""
-MOST_UNPARKED = 1000
+MAX_UNPARK_MESSAGES = 1000
 """The most messages that one settle unparks for a destination that works again."""
-OTHERS_PROBED = 500
+OTHERS_PROBE_MESSAGES = 500
 """The number of random messages in a probe of the pool `OTHERS`. It is large because each message in that pool may have
 a different destination, so one message says little about the rest.
 """
@@ -67,58 +67,67 @@ class Unavailable(NamedTuple):
 
 
 def write_destinations(
-    conn: psycopg.Connection[Any], sink: str, found: Mapping[str, DestinationResult], unknown: UUID | None = None
+    conn: psycopg.Connection[Any],
+    sink: str,
+    results: Mapping[str, DestinationResult],
+    in_doubt_token: UUID | None = None,
 ) -> None:
-    """In a settle's transaction, park messages for failed destinations, and unpark those of recovered ones. `unknown`
+    """In a settle's transaction, park messages for failed destinations, and unpark those of recovered ones. `in_doubt_token`
     is the claim's token if the messages may have been delivered anyway.
     """
     # Sorted, so that all settles lock destinations in the same order and cannot deadlock.
-    for name, result in sorted(found.items()):
-        at = {"sink": sink, "destination": name}
+    for name, result in sorted(results.items()):
+        destination = {"sink": sink, "destination": name}
         if result.rows:
-            parked = {"destination": name, "reason": result.reason, "ctids": lock_rows(conn, sink, result.rows)}
-            conn.execute(statement("claims/destinations/park"), parked | {"keep_token": unknown})
-        failures, is_probed = _lock(conn, at) if result.probes else (0, False)
+            params = {"destination": name, "reason": result.reason, "ctids": lock_rows(conn, sink, result.rows)}
+            conn.execute(statement("claims/destinations/park"), params | {"keep_token": in_doubt_token})
+        failures, is_probed = _lock_destination(conn, destination) if result.probes else (0, False)
         if result.reason:
-            _mark_unavailable(conn, at, result, probe=is_probed)
-        if result.is_surplus:
+            _mark_unavailable(conn, destination, result, probe=is_probed)
+        if result.is_overflow:
             continue
         if result.works or (result.delivered and name in POOLS) or (result.untried and not result.refused):
-            _unpark_more(conn, at, result)
+            _unpark_more(conn, destination, result)
         elif failures and is_probed and not result.delivered and result.probes > 1:
             # A probe of several messages has failed, but the destination may still work: a sink may stop at the first
             # refusal, and one message can fail a whole batch. So a single message is unparked as a further probe. It is
             # the newest or a random one, in turn.
             result.lowest_unparked = min(
-                _unpark(conn, at, _Counts(newest=1) if failures % 2 else _Counts(random=1)), default=None
+                _unpark(conn, destination, _Counts(newest=1) if failures % 2 else _Counts(random=1)), default=None
             )
 
 
 def unpark_due_destinations(database: Database, destinations: int) -> int:
-    """Unpark messages for up to `destinations` destinations whose backoff is over: a probe, or `FEWEST_UNPARKED` if the
+    """Unpark messages for up to `destinations` destinations whose backoff is over: a probe, or `MIN_UNPARK_MESSAGES` if the
     destination works again. Return the number of messages.
     """
-    unparked = 0
+    unparked_count = 0
     with database.transaction() as conn:
-        due = conn.execute(statement("claims/destinations/lock_due"), {"destinations": destinations}).fetchall()
-        for sink, name, failures in due:
-            at = {"sink": sink, "destination": name}
-            count = len(_unpark(conn, at, _probe(name, failures) if failures else _Counts(FEWEST_UNPARKED)))
-            conn.execute(statement("claims/destinations/reschedule"), {**at, "works": False, "unparked": count})
-            unparked += count
-    return unparked
+        due_destinations = conn.execute(
+            statement("claims/destinations/lock_due"), {"destinations": destinations}
+        ).fetchall()
+        for sink, name, failures in due_destinations:
+            destination = {"sink": sink, "destination": name}
+            count = len(
+                _unpark(conn, destination, _probe_counts(name, failures) if failures else _Counts(MIN_UNPARK_MESSAGES))
+            )
+            conn.execute(
+                statement("claims/destinations/reschedule"), {**destination, "works": False, "unparked": count}
+            )
+            unparked_count += count
+    return unparked_count
 
 
-def unpark_surplus(database: Database, sink: str, name: str, messages: int) -> list[int]:
+def unpark_overflow(database: Database, sink: str, name: str, messages: int) -> list[int]:
     """Unpark up to `messages` of the oldest messages that were parked because their destination is slow, and return
     their ids. Nothing is unparked if the destination is unavailable.
     """
-    at = {"sink": sink, "destination": name}
+    destination = {"sink": sink, "destination": name}
     with database.transaction() as conn:
-        if _lock(conn, at)[0] != 0:
+        if _lock_destination(conn, destination)[0] != 0:
             return []
-        ids = _unpark(conn, at, _Counts(messages))
-        conn.execute(statement("claims/destinations/reschedule"), {**at, "works": True, "unparked": len(ids)})
+        ids = _unpark(conn, destination, _Counts(messages))
+        conn.execute(statement("claims/destinations/reschedule"), {**destination, "works": True, "unparked": len(ids)})
     return ids
 
 
@@ -134,86 +143,90 @@ def count_waiting(
     return [Unavailable(*row) for row in database.query(statement("claims/destinations/counts"), limits)]
 
 
-def _probe(name: str, failures: int) -> _Counts:
+def _probe_counts(name: str, failures: int) -> _Counts:
     """Return which messages to unpark as the next probe of a destination.
 
     Each probe has the oldest and the newest message. Every second probe, and every probe of `OTHERS`, adds random ones.
     Otherwise a few messages that are always refused could make a working destination look unavailable.
     """
-    return _Counts(1, 1, OTHERS_PROBED if name == OTHERS else 0 if failures % 2 else PROBE_MESSAGES - 2)
+    return _Counts(1, 1, OTHERS_PROBE_MESSAGES if name == OTHERS else 0 if failures % 2 else PROBE_MESSAGES - 2)
 
 
-def _lock(conn: psycopg.Connection[Any], at: Mapping[str, Any]) -> tuple[int | None, bool]:
+def _lock_destination(conn: psycopg.Connection[Any], destination: Mapping[str, Any]) -> tuple[int | None, bool]:
     """Lock a destination's row, and return two values. The first is its `failures`, or None if it has no row. The
     second is True if messages were unparked for it and their outcome is still awaited.
     """
-    return conn.execute(statement("claims/destinations/lock"), {**at, "max": LONGEST_PROBE_PAUSE_S}).fetchone() or (
+    return conn.execute(
+        statement("claims/destinations/lock"), {**destination, "max": MAX_PROBE_PAUSE_S}
+    ).fetchone() or (
         None,
         False,
     )
 
 
 def _mark_unavailable(
-    conn: psycopg.Connection[Any], at: Mapping[str, Any], result: DestinationResult, *, probe: bool
+    conn: psycopg.Connection[Any], destination: Mapping[str, Any], result: DestinationResult, *, probe: bool
 ) -> None:
-    facts = {
+    params = {
         "reason": result.reason,
         "refused": result.refused,
         "delivered": result.delivered > 0,
         "probe": probe,
-        "failures": int(not result.is_surplus),
+        "failures": int(not result.is_overflow),
         "parked": result.parked,
     }
     conn.execute(
         statement("claims/destinations/mark_unavailable"),
-        {**at, **facts, "base": FIRST_PROBE_PAUSE_S, "max": LONGEST_PROBE_PAUSE_S},
+        {**destination, **params, "base": FIRST_PROBE_PAUSE_S, "max": MAX_PROBE_PAUSE_S},
     )
 
 
-def _unpark_more(conn: psycopg.Connection[Any], at: Mapping[str, Any], result: DestinationResult) -> None:
-    """Unpark the next messages of the destination `at`, after a claim whose outcomes for it are `result`.
+def _unpark_more(conn: psycopg.Connection[Any], destination: Mapping[str, Any], result: DestinationResult) -> None:
+    """Unpark the next messages of the destination `destination`, after a claim whose outcomes for it are `result`.
 
     The usual number is twice `result.delivered + result.untried`. So the batches of a recovered destination double, up
-    to `MOST_UNPARKED`.
+    to `MAX_UNPARK_MESSAGES`.
     """
-    failures, _ = _lock(conn, at)
+    failures, _ = _lock_destination(conn, destination)
     if failures is None:
         return
-    name, works = at["destination"], result.works or result.delivered > 0
-    twice = min(2 * (result.delivered + result.untried), MOST_UNPARKED)
-    if result.sorting:
+    name, works = destination["destination"], result.works or result.delivered > 0
+    doubled_count = min(2 * (result.delivered + result.untried), MAX_UNPARK_MESSAGES)
+    if result.is_selective:
         # The destination accepts some messages and refuses others. After a claim without a delivery, only one message
         # is unparked, because the refusal of a larger batch would not show which message caused it.
-        ids = _unpark(conn, at, _Counts(newest=min(max(1, 2 * result.delivered), MOST_UNPARKED)))
+        ids = _unpark(conn, destination, _Counts(newest=min(max(1, 2 * result.delivered), MAX_UNPARK_MESSAGES)))
     elif failures and not works:
-        ids = _unpark(conn, at, _probe(name, failures))
+        ids = _unpark(conn, destination, _probe_counts(name, failures))
     elif name in POOLS:
         # Some messages of a pool may never be accepted, and must not be chosen again and again. So this takes the
         # newest messages below the lowest id that was just delivered. If there are none, it starts again at the newest
         # message of the pool.
-        choice = _Counts(newest=twice if result.refused else max(twice, FEWEST_UNPARKED))
-        ids = _unpark(conn, at, choice._replace(below=result.lowest_delivered or HIGHEST_ID)) or _unpark(
-            conn, at, choice
+        counts = _Counts(newest=doubled_count if result.refused else max(doubled_count, MIN_UNPARK_MESSAGES))
+        ids = _unpark(conn, destination, counts._replace(below=result.lowest_delivered or HIGHEST_ID)) or _unpark(
+            conn, destination, counts
         )
     else:
-        ids = _unpark(conn, at, _Counts(max(twice, FEWEST_UNPARKED)))
+        ids = _unpark(conn, destination, _Counts(max(doubled_count, MIN_UNPARK_MESSAGES)))
     result.lowest_unparked = min(ids, default=None)
-    conn.execute(statement("claims/destinations/reschedule"), {**at, "works": works, "unparked": len(ids)})
+    conn.execute(statement("claims/destinations/reschedule"), {**destination, "works": works, "unparked": len(ids)})
 
 
-def _unpark(conn: psycopg.Connection[Any], at: Mapping[str, Any], choice: _Counts) -> list[int]:
-    """Unpark the messages that `choice` selects for the locked destination `at`, and return their ids.
+def _unpark(conn: psycopg.Connection[Any], destination: Mapping[str, Any], counts: _Counts) -> list[int]:
+    """Unpark the messages that `counts` selects for the locked destination `destination`, and return their ids.
 
     The candidates are messages that are parked on their own, and the first messages of the stuck keys that wait for the
     destination.
     """
-    wanted = {**at, **choice._asdict(), "sampled": SAMPLED, "from": random.getrandbits(64) - 2**63}
-    singles = dict(conn.execute(statement("claims/destinations/lock_parked"), wanted, binary=True).fetchall())
-    keys = {row[0]: row[1:] for row in conn.execute(statement("claims/destinations/lock_keys"), wanted)}
-    ids = sorted({*singles, *keys})
-    between = ids[choice.oldest : max(0, len(ids) - choice.newest)]
-    ids = list({*ids} - {*between}) + random.sample(between, min(choice.random, len(between)))
-    if ctids := Ctids(singles[one] for one in ids if one in singles):
+    params = {**destination, **counts._asdict(), "sampled": SAMPLE_WINDOW, "from": random.getrandbits(64) - 2**63}
+    ctid_by_id = dict(conn.execute(statement("claims/destinations/lock_parked"), params, binary=True).fetchall())
+    stuck_key_by_id = {row[0]: row[1:] for row in conn.execute(statement("claims/destinations/lock_keys"), params)}
+    ids = sorted({*ctid_by_id, *stuck_key_by_id})
+    middle_ids = ids[counts.oldest : max(0, len(ids) - counts.newest)]
+    ids = list({*ids} - {*middle_ids}) + random.sample(middle_ids, min(counts.random, len(middle_ids)))
+    if ctids := Ctids(ctid_by_id[row_id] for row_id in ids if row_id in ctid_by_id):
         conn.execute(statement("claims/destinations/unpark"), {"ctids": ctids})
-    unpark(conn, [keys[one] for one in ids if one in keys], 1, at["destination"])
+    unpark(
+        conn, [stuck_key_by_id[row_id] for row_id in ids if row_id in stuck_key_by_id], 1, destination["destination"]
+    )
     return ids

@@ -20,7 +20,7 @@ QUIET_S = 60.0
 """Seconds without a refusal after which refusals are no longer taken to be selective."""
 OUTAGE_S = 30.0
 """Seconds of refusing new messages, and accepting none, after which refusals count as an outage."""
-MOST_SCOPES = 1000
+MAX_SCOPES = 1000
 
 Scope = str | None
 """A destination's name, or None for the whole sink."""
@@ -41,16 +41,18 @@ class Refusals:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._suspected: dict[Scope, _Evidence] = {}
-        self._selective: dict[Scope, _Evidence] = {}
+        self._suspected_scopes: dict[Scope, _Evidence] = {}
+        self._selective_scopes: dict[Scope, _Evidence] = {}
 
     @property
     def selective(self) -> frozenset[Scope]:
         """The scopes whose refusals depend on the message."""
         with self._lock:
-            since = time.monotonic() - QUIET_S
-            self._selective = {scope: one for scope, one in self._selective.items() if one.refused_at > since}
-            return frozenset(self._selective)
+            cutoff = time.monotonic() - QUIET_S
+            self._selective_scopes = {
+                scope: evidence for scope, evidence in self._selective_scopes.items() if evidence.refused_at > cutoff
+            }
+            return frozenset(self._selective_scopes)
 
     def probed(self, scope: Scope, accepted: Sequence[bool], *, claimed_at: float, searched: bool) -> None:
         """Note which messages of a probe were accepted, in the order in which they were sent.
@@ -60,21 +62,21 @@ class Refusals:
             searched: True if they followed a probe of the sink that was refused whole.
         """
         with self._lock:
-            evidence = self._suspected.pop(scope, None) or _Evidence()
+            evidence = self._suspected_scopes.pop(scope, None) or _Evidence()
             follows_refusal = searched if scope is None else claimed_at - evidence.refused_at < SAME_PROBE_S
             if accepted[0] and not follows_refusal:
                 return
             evidence.strikes += any(accepted)
             if evidence.strikes >= STRIKES:
-                self._selective[scope] = _Evidence(STRIKES, time.monotonic())
-            elif len(self._suspected) < MOST_SCOPES:
+                self._selective_scopes[scope] = _Evidence(STRIKES, time.monotonic())
+            elif len(self._suspected_scopes) < MAX_SCOPES:
                 evidence.refused_at = -math.inf if any(accepted) else time.monotonic()
-                self._suspected[scope] = evidence
+                self._suspected_scopes[scope] = evidence
 
     def sent(self, scope: Scope, accepted: Sequence[bool], *, new_refused: bool) -> None:
         """Note a send to a selective scope. `new_refused` is True if it refused a message that was never parked."""
         with self._lock:
-            if (evidence := self._selective.get(scope)) is None:
+            if (evidence := self._selective_scopes.get(scope)) is None:
                 return
             now = time.monotonic()
             if not all(accepted):
@@ -82,11 +84,11 @@ class Refusals:
             if any(accepted):
                 evidence.failing_since = math.inf
             elif new_refused and now - evidence.failing_since > OUTAGE_S:
-                del self._selective[scope]
+                del self._selective_scopes[scope]
             elif new_refused:
                 evidence.failing_since = min(evidence.failing_since, now)
 
     def forget(self, scope: Scope) -> None:
         """Stop treating a scope's refusals as selective, because it has accepted a message that it had refused."""
         with self._lock:
-            self._selective.pop(scope, None)
+            self._selective_scopes.pop(scope, None)

@@ -17,13 +17,13 @@ from sinks.base import DELIVERED, Outcome, Reject
 
 FAILING_BATCHES = 3
 """The number of failing batches in a row from which on a search follows each."""
-LONGEST_SEARCH = 512
+MAX_SEARCH_MESSAGES = 512
 """A search that succeeds is followed by one for twice as many of the newest messages, up to this many."""
 TIME_SHARE = 0.05
 """The largest fraction of the time that the claims of failing searches take. In an ordered sink they read a shard."""
 SLOW_S = 0.1
 """`TIME_SHARE` delays the next search only if the claim of a search took longer than this many seconds."""
-SAMPLED = 1000
+SAMPLE_WINDOW = 1000
 """The number of neighbouring messages from which random ones are drawn."""
 
 
@@ -43,7 +43,7 @@ CYCLE = (Search(1), SAMPLE, Search(0, 1), SAMPLE)
 """Failing searches vary in this order. Some take one message, because one message can fail a whole batch."""
 
 
-class Found(NamedTuple):
+class SearchHit(NamedTuple):
     """A ready message that a search found."""
 
     id: int
@@ -56,7 +56,7 @@ class Searches:
     """Decides for one worker whether its next claim is a search."""
 
     def __init__(self) -> None:
-        self._next: Search | None = None
+        self._next_search: Search | None = None
         self._failing_batches = 0
         self._failed_searches = 0
         self._not_before = 0.0
@@ -64,39 +64,41 @@ class Searches:
     @property
     def is_planned(self) -> bool:
         """True if `take` may return a search."""
-        return self._next is not None
+        return self._next_search is not None
 
     def take(self) -> Search | None:
         """Return the search that the next claim must make, if any."""
-        search, self._next = self._next, None
+        search, self._next_search = self._next_search, None
         return search if search is not None and time.monotonic() >= self._not_before else None
 
     def claimed(self, seconds: float) -> None:
         """Note the time that the claim of a search took."""
         self._not_before = time.monotonic() + period_s(seconds, TIME_SHARE) if seconds > SLOW_S else 0.0
 
-    def after_probe(self, first_id: int, earlier: int) -> None:
+    def after_probe(self, first_id: int, earlier_probes: int) -> None:
         """Plan a search, because the broker refused all messages of a probe.
 
         Args:
             first_id: the id of the first message of that probe. The search leaves it out.
-            earlier: the number of earlier probes of this outage that were refused whole. It selects the search from
+            earlier_probes: the number of earlier probes of this outage that were refused whole. It selects the search from
                 `CYCLE`.
         """
-        self._next = CYCLE[earlier % len(CYCLE)]._replace(skip_id=first_id, is_probe=True)
+        self._next_search = CYCLE[earlier_probes % len(CYCLE)]._replace(skip_id=first_id, is_probe=True)
 
     def after_batch(self, search: Search | None, outcomes: Sequence[Outcome]) -> None:
         """Note the outcomes of a batch that left the circuit closed. It is failing if most sends were in vain."""
         if search is not None:
             self.after_search(search, outcomes.count(DELIVERED))
             return
-        in_vain = [
-            one for one in outcomes if one is not DELIVERED and one is not UNSENT and not isinstance(one, Reject)
+        failures = [
+            outcome
+            for outcome in outcomes
+            if outcome is not DELIVERED and outcome is not UNSENT and not isinstance(outcome, Reject)
         ]
-        is_failing = bool(in_vain) and 2 * len(in_vain) > len(outcomes) - outcomes.count(UNSENT)
+        is_failing = bool(failures) and 2 * len(failures) > len(outcomes) - outcomes.count(UNSENT)
         self._failing_batches = self._failing_batches + 1 if is_failing else 0
         if self._failing_batches >= FAILING_BATCHES:
-            self._next = CYCLE[self._failed_searches % len(CYCLE)]
+            self._next_search = CYCLE[self._failed_searches % len(CYCLE)]
 
     def after_search(self, search: Search, delivered: int) -> None:
         """Note the number of messages that a search delivered."""
@@ -104,5 +106,5 @@ class Searches:
             self._failed_searches += 1
             return
         self._not_before = 0.0
-        if not search.is_probe and search.newest <= delivered and search.newest < LONGEST_SEARCH:
-            self._next = Search(max(1, 2 * search.newest))
+        if not search.is_probe and search.newest <= delivered and search.newest < MAX_SEARCH_MESSAGES:
+            self._next_search = Search(max(1, 2 * search.newest))

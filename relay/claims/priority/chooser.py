@@ -12,7 +12,7 @@ from typing import Any
 
 from relay.basics.statements import statement
 from relay.claims.claim import NextShares, Row, payload_bytes
-from relay.claims.priority.choice import Choice, Memory
+from relay.claims.priority.choice import Choice, ChoiceCache
 from relay.claims.priority.groups import View
 from relay.claims.priority.shares import PRIORITIES, Candidate, Shares
 from relay.claims.sink_bounds import SinkBounds
@@ -20,11 +20,11 @@ from relay.claims.watermarks import Watermarks
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 
-CHOICES = 3
+MAX_CHOICES = 3
 """The most times that a worker chooses messages for one claim. If other workers claim the chosen messages first each
 time, the worker takes the oldest messages instead.
 """
-FORGET_EVERY = 4096
+CACHE_LIFETIME_CHOICES = 4096
 """The number of choices after which all searches begin anew, and so find what somebody made ready by hand."""
 
 
@@ -33,11 +33,11 @@ class PriorityChooser:
     chosen messages, and `claimed_oldest` otherwise. Methods raise as `Database.query` does.
     """
 
-    def __init__(self, database: Database, settings: SinkSettings, bounds: SinkBounds, marks: Watermarks) -> None:
+    def __init__(self, database: Database, settings: SinkSettings, bounds: SinkBounds, watermarks: Watermarks) -> None:
         self._database = database
         self._settings = settings
         self.bounds = bounds
-        self._watermarks = marks
+        self._watermarks = watermarks
         self._is_limited = bool(settings.rate or settings.window)
         self.is_enabled = settings.fair_by is not None
         """True once the sink is known to have priorities or groups. Until then, `choose` runs no statement."""
@@ -46,10 +46,10 @@ class PriorityChooser:
         self._is_contested = False
         self._open_turn: int | None = None
         """The `Shares.turn` at the first choice for the coming claim, if `is_exact` holds for that choice; otherwise
-        None. `gave_up` passes it to the limiter if no chosen message could be claimed.
+        None. `abandon_choice` passes it to the limiter if no chosen message could be claimed.
         """
         self._shares = Shares().dumps()
-        self._memory = Memory(0, generation=-1)
+        self._cache = ChoiceCache(0, generation=-1)
 
     @property
     def stop_if_prioritized(self) -> bool:
@@ -69,7 +69,7 @@ class PriorityChooser:
         """Choose the next batches by priority and group."""
         self.is_enabled = self.has_backlog = True
 
-    def choose(self, limit: int, skip: Collection[int] = (), busy_shards: Collection[int] = ()) -> Choice | None:
+    def choose(self, limit: int, skip_ids: Collection[int] = (), busy_shards: Collection[int] = ()) -> Choice | None:
         """Return the choice of up to `limit` messages for the next claim, or None if it should take the oldest.
 
         Args:
@@ -78,15 +78,17 @@ class PriorityChooser:
         self._is_contested = False
         if not (self.is_choosing and (state := self._query("state", {}))):
             return None
-        ((stored, returned, claimed),) = state
+        ((stored_shares, returned_after, claimed_shards),) = state
         self._watermarks.follow(self._database)
         self._watermarks.advance(self._database)
-        view = View(self._query, self._watermarks.snapshot, returned, {*claimed, *busy_shards}, set(skip))
-        if self._memory.generation != view.watermarks.generation or self._memory.choices >= FORGET_EVERY:
-            self._memory = Memory(len(view.watermarks.after), view.watermarks.generation)
-        self._memory.choices += 1
-        shares = Shares.loads(stored if self._is_limited and stored else self._shares)
-        choice = Choice(self._settings, view, self._memory, shares, limit)
+        view = View(
+            self._query, self._watermarks.snapshot, returned_after, {*claimed_shards, *busy_shards}, set(skip_ids)
+        )
+        if self._cache.generation != view.watermarks.generation or self._cache.choices >= CACHE_LIFETIME_CHOICES:
+            self._cache = ChoiceCache(len(view.watermarks.after), view.watermarks.generation)
+        self._cache.choices += 1
+        shares = Shares.loads(stored_shares if self._is_limited and stored_shares else self._shares)
+        choice = Choice(self._settings, view, self._cache, shares, limit)
         self._is_contested = choice.is_contested
         if choice.is_contested and self.is_exact(choice) and self._open_turn is None:
             self._open_turn = shares.turn
@@ -95,12 +97,12 @@ class PriorityChooser:
     def charge_shares(self, choice: Choice, sent: Sequence[Candidate]) -> NextShares | None:
         """Count these messages against their priority and group. Return the result if a limiter has to store it."""
         self._open_turn = None
-        after = choice.shares.turn if self.is_exact(choice) else None
+        expected_turn = choice.shares.turn if self.is_exact(choice) else None
         choice.shares.charge(choice.messages, sent, choice.levels[1:], choice.limit)
         self._shares = choice.shares.dumps()
-        return NextShares(self._shares, after) if self._is_limited else None
+        return NextShares(self._shares, expected_turn) if self._is_limited else None
 
-    def gave_up(self) -> NextShares | None:
+    def abandon_choice(self) -> NextShares | None:
         """Note that no chosen message was claimed. Return the condition under which the limiter lets the worker send
         the oldest messages instead, or None if there is no condition.
 
@@ -110,15 +112,17 @@ class PriorityChooser:
         turn, self._open_turn = self._open_turn, None
         return None if turn is None else NextShares(None, turn)
 
-    def claimed_oldest(self, rows: Sequence[Row], limit: int, *, more: bool = False) -> None:
+    def claimed_oldest(self, rows: Sequence[Row], limit: int, *, has_more: bool = False) -> None:
         """Note a claim of up to `limit` of the oldest messages. One that is over half full may have left a backlog.
 
         Args:
-            more: it is known to have left messages behind.
+            has_more: it is known to have left messages behind.
         """
         is_full = bool(rows) and (2 * len(rows) > limit or rows[0].unread_bytes is not None)
-        self.has_backlog = self._is_contested or more or is_full or 2 * payload_bytes(rows) > self._settings.batch_bytes
+        self.has_backlog = (
+            self._is_contested or has_more or is_full or 2 * payload_bytes(rows) > self._settings.batch_bytes
+        )
 
     def _query(self, name: str, params: dict[str, Any]) -> list[tuple[Any, ...]]:
-        sink = {"sink": self._settings.name, "ordered": self._settings.ordered, "priorities": list(PRIORITIES)}
-        return self._database.query(statement(f"claims/turns/{name}"), sink | params | self.bounds.params())
+        sink_params = {"sink": self._settings.name, "ordered": self._settings.ordered, "priorities": list(PRIORITIES)}
+        return self._database.query(statement(f"claims/turns/{name}"), sink_params | params | self.bounds.params())

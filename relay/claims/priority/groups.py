@@ -18,14 +18,14 @@ from relay.claims.ctid import Ids
 from relay.claims.priority.shares import PRIORITIES, RING, Candidate
 from relay.claims.watermarks import Snapshot
 
-MOST_HINTS = 10_000
+MAX_HINTS = 10_000
 """The number of groups of each level whose hints are kept."""
-RECENT = 32
+RECENT_GROUPS = 32
 """The number of most recently read groups whose hints `Groups.following` uses. It checks each of these groups
 separately from its hint on, and leaves them out of its walk over the other groups. So it does not read their delivered
 messages again.
 """
-WINDOW = 4000
+SCAN_ROWS = 4000
 """The number of rows that a read passes over in all, to find messages that it can use."""
 
 
@@ -36,16 +36,16 @@ class View:
     query: Callable[[str, dict[str, Any]], list[tuple[Any, ...]]]
     """Runs a statement of `sql/claims/turns.sql`. Raises as `Database.query` does."""
     watermarks: Snapshot
-    returned: int | None
+    returned_after: int | None
     """The id before the first ready message that came back under an old id."""
     busy_shards: set[int]
     """The shards that other workers have."""
-    skip: set[int] = field(default_factory=set)
+    skip_ids: set[int] = field(default_factory=set)
     """The ids that are chosen already, or that an earlier try could not claim."""
 
-    def leaving_out(self, keys: Collection[int]) -> dict[str, Any]:
+    def exclusion_params(self, skip_keys: Collection[int]) -> dict[str, Any]:
         """Return the parameters by which a read leaves out what cannot be chosen, and the messages of these keys."""
-        return {"skip": Ids(self.skip), "busy_shards": Ids(self.busy_shards), "keys": Ids(keys)}
+        return {"skip": Ids(self.skip_ids), "busy_shards": Ids(self.busy_shards), "keys": Ids(skip_keys)}
 
 
 class Groups:
@@ -55,39 +55,43 @@ class Groups:
         self._hints: list[dict[int, int]] = [{} for _ in PRIORITIES]
         """For each level and group, the id after which it is read. The group that was read last is at the end."""
 
-    def following(self, view: View, served: Mapping[int, int], count: int) -> dict[int, list[int]]:
-        """Return, for each level, up to `count` groups with ready messages that follow its `served` one."""
+    def next_groups(self, view: View, last_served: Mapping[int, int], count: int) -> dict[int, list[int]]:
+        """Return, for each level, up to `count` groups with ready messages that follow its `last_served` one."""
         ranges: list[tuple[int, int, int, int]] = []
-        floor = min(view.watermarks.after)
-        for level, last in served.items():
-            recent = list(islice(reversed(self._hints[level]), RECENT))
-            bounds = sorted({-RING // 2, last, RING // 2, *recent, *(group + 1 for group in recent)})
-            for _, low, high in sorted(((last - high) % RING, low, high) for low, high in pairwise(bounds)):
-                ranges.append((level, low, high, max(floor, self._hints[level].get(low, 0) if high == low + 1 else 0)))
+        min_watermark = min(view.watermarks.after)
+        for level, last_group in last_served.items():
+            recent_groups = list(islice(reversed(self._hints[level]), RECENT_GROUPS))
+            bounds = sorted(
+                {-RING // 2, last_group, RING // 2, *recent_groups, *(group + 1 for group in recent_groups)}
+            )
+            for _, low, high in sorted(((last_group - high) % RING, low, high) for low, high in pairwise(bounds)):
+                ranges.append(
+                    (level, low, high, max(min_watermark, self._hints[level].get(low, 0) if high == low + 1 else 0))
+                )
         params = dict(zip(("of_levels", "lows", "highs", "afters"), map(Ids, zip(*ranges, strict=True)), strict=True))
-        found: dict[int, list[int]] = {level: [] for level in served}
-        for level, group in view.query("find_groups", params | {"groups": count, "returned": view.returned}):
-            found[level].append(group)
-        return found
+        groups_by_level: dict[int, list[int]] = {level: [] for level in last_served}
+        for level, group in view.query("find_groups", params | {"groups": count, "returned": view.returned_after}):
+            groups_by_level[level].append(group)
+        return groups_by_level
 
     def read(
-        self, view: View, level: int, quotas: Mapping[int, int], keys: Collection[int]
+        self, view: View, level: int, quotas: Mapping[int, int], skip_keys: Collection[int]
     ) -> tuple[list[Candidate], dict[int, int]]:
         """Return the first messages of each group that can be chosen, up to its quota, but none of these keys. Also
         return the id of each group's very first message.
         """
-        hints, floor, horizon = self._hints[level], min(view.watermarks.after), view.watermarks.commit_horizon
+        hints, min_watermark, horizon = self._hints[level], min(view.watermarks.after), view.watermarks.commit_horizon
         params = {
             "level": level,
             "fair_groups": Ids(quotas),
             "quotas": Ids(quotas.values()),
-            "afters": Ids([max(floor, hints.pop(group, 0)) for group in quotas]),
-            "returned": view.returned,
-            "window": WINDOW // len(quotas),
+            "afters": Ids([max(min_watermark, hints.pop(group, 0)) for group in quotas]),
+            "returned": view.returned_after,
+            "window": SCAN_ROWS // len(quotas),
         }
-        rows = view.query("read_groups", params | view.leaving_out(keys))
-        firsts = {row[-1]: row[1] for row in rows if row[0] is None}
-        hints.update((group, min(firsts.get(group, horizon + 1) - 1, horizon)) for group in quotas)
-        for group in list(islice(hints, max(len(hints) - MOST_HINTS, 0))):
+        rows = view.query("read_groups", params | view.exclusion_params(skip_keys))
+        first_ids = {row[-1]: row[1] for row in rows if row[0] is None}
+        hints.update((group, min(first_ids.get(group, horizon + 1) - 1, horizon)) for group in quotas)
+        for group in list(islice(hints, max(len(hints) - MAX_HINTS, 0))):
             del hints[group]
-        return list(map(partial(tuple.__new__, Candidate), [row for row in rows if row[0] is not None])), firsts
+        return list(map(partial(tuple.__new__, Candidate), [row for row in rows if row[0] is not None])), first_ids

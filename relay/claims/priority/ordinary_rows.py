@@ -13,10 +13,10 @@ from operator import attrgetter
 from typing import Any
 
 from relay.claims.ctid import Ids
-from relay.claims.priority.groups import WINDOW, View
+from relay.claims.priority.groups import SCAN_ROWS, View
 from relay.claims.priority.shares import NO_GROUP, NORMAL, Candidate
 
-CATCH_UP = 250_000
+MAX_CATCH_UP_ROWS = 250_000
 """The most rows that the cursors pass for one claim."""
 
 Slice = tuple[int, bool]
@@ -31,45 +31,53 @@ class OrdinaryRows:
     def __init__(self, shards: int) -> None:
         self.cursors = [0] * shards
         """For each shard, an id up to which the only ordinary messages are those that came back."""
-        self.firsts: dict[Slice, int] = {}
+        self.first_ids: dict[Slice, int] = {}
         """The id of the ordinary message that the last `find` found in each slice."""
-        self._resume: dict[Slice, int] = {}
+        self._resume_after: dict[Slice, int] = {}
         """The id after which an unfinished search goes on."""
 
     def find(self, view: View) -> None:
-        """Advance the cursors, and set `firsts`."""
+        """Advance the cursors, and set `first_ids`."""
         horizon, shards = view.watermarks.commit_horizon, range(len(self.cursors))
         self.cursors = list(map(max, self.cursors, view.watermarks.after))
-        passing = {(shard, False): self.cursors[shard] for shard in shards if self.cursors[shard] < horizon}
-        afters = {(shard, False): max(self.cursors[shard], self._resume.get((shard, False), 0)) for shard in shards}
-        if view.returned is not None:
-            afters |= {(shard, True): max(view.returned, self._resume.get((shard, True), 0)) for shard in shards}
-        afters |= passing
-        windows = Ids([(CATCH_UP if one in passing else WINDOW) // len(shards) + 1 for one in afters])
-        found = view.query("find_ordinary", _params(afters) | {"windows": windows})
-        self.firsts = {}
-        for one, (message_id, is_ordinary) in zip(afters, found, strict=True):
+        lagging_cursors = {(shard, False): self.cursors[shard] for shard in shards if self.cursors[shard] < horizon}
+        after_ids = {
+            (shard, False): max(self.cursors[shard], self._resume_after.get((shard, False), 0)) for shard in shards
+        }
+        if view.returned_after is not None:
+            after_ids |= {
+                (shard, True): max(view.returned_after, self._resume_after.get((shard, True), 0)) for shard in shards
+            }
+        after_ids |= lagging_cursors
+        windows = Ids(
+            [(MAX_CATCH_UP_ROWS if slice_ in lagging_cursors else SCAN_ROWS) // len(shards) + 1 for slice_ in after_ids]
+        )
+        rows = view.query("find_ordinary", _params(after_ids) | {"windows": windows})
+        self.first_ids = {}
+        for slice_, (message_id, is_ordinary) in zip(after_ids, rows, strict=True):
             if is_ordinary:
-                self.firsts[one] = message_id
+                self.first_ids[slice_] = message_id
             else:
-                self._resume[one] = message_id or 0
-            if one in passing:
-                self.cursors[one[0]] = horizon if message_id is None else min(message_id - is_ordinary, horizon)
+                self._resume_after[slice_] = message_id or 0
+            if slice_ in lagging_cursors:
+                self.cursors[slice_[0]] = horizon if message_id is None else min(message_id - is_ordinary, horizon)
 
-    def read(self, view: View, messages: int, keys: Collection[int]) -> list[Candidate]:
+    def read(self, view: View, messages: int, skip_keys: Collection[int]) -> list[Candidate]:
         """Return the oldest ordinary messages that can be chosen, up to this many, but none of these keys."""
-        afters = {one: first - 1 for one, first in self.firsts.items() if one[0] not in view.busy_shards}
-        found: list[Candidate] = []
-        while afters and (left := messages - len(found)) > 0:
-            each = min(left, 2 * left // len(afters) + 1)
-            limits = {"each": each, "window": max(WINDOW // len(afters), 10 * each)}
-            rows = view.query("read_ordinary", _params(afters) | limits | view.leaving_out(keys))
-            found += [Candidate(row[0], row[1], row[2], row[3], NORMAL, NO_GROUP) for row in rows]
+        after_ids = {
+            slice_: first_id - 1 for slice_, first_id in self.first_ids.items() if slice_[0] not in view.busy_shards
+        }
+        candidates: list[Candidate] = []
+        while after_ids and (remaining := messages - len(candidates)) > 0:
+            slice_limit = min(remaining, 2 * remaining // len(after_ids) + 1)
+            limits = {"each": slice_limit, "window": max(SCAN_ROWS // len(after_ids), 10 * slice_limit)}
+            rows = view.query("read_ordinary", _params(after_ids) | limits | view.exclusion_params(skip_keys))
+            candidates += [Candidate(row[0], row[1], row[2], row[3], NORMAL, NO_GROUP) for row in rows]
             counts = Counter([(row[2], row[4]) for row in rows])
-            afters = {(row[2], row[4]): row[1] for row in rows if counts[row[2], row[4]] == each}
-        return sorted(found, key=attrgetter("id"))[:messages]
+            after_ids = {(row[2], row[4]): row[1] for row in rows if counts[row[2], row[4]] == slice_limit}
+        return sorted(candidates, key=attrgetter("id"))[:messages]
 
 
-def _params(afters: Mapping[Slice, int]) -> dict[str, Any]:
-    shards, came_back = zip(*afters, strict=True)
-    return {"shards": Ids(shards), "came_back": list(came_back), "afters": Ids(afters.values())}
+def _params(after_ids: Mapping[Slice, int]) -> dict[str, Any]:
+    shards, came_back = zip(*after_ids, strict=True)
+    return {"shards": Ids(shards), "came_back": list(came_back), "afters": Ids(after_ids.values())}

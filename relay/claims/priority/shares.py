@@ -18,8 +18,8 @@ RING = 2**32
 """The number of possible groups, which are signed hashes. Turns go from the highest to the lowest, and round again."""
 GUARANTEED_PERCENT = 10
 """The part of the claimed messages that each priority gets at least, if it has that many messages."""
-MOST_OWED_GROUPS = 200
-MOST_OWED_MESSAGES = 10
+MAX_OWED_GROUPS = 200
+MAX_OWED_MESSAGES = 10
 """The most messages that a group or a priority is owed, unless claims are larger."""
 
 Share = tuple[int, int]
@@ -45,8 +45,8 @@ def whose_turn(levels: Sequence[int], credit: Sequence[int]) -> int:
 
 def note_turn(level: int, levels: Sequence[int], credit: list[int]) -> None:
     """Update `credit` after `level` has had a message, while these sorted levels were waiting."""
-    for lower in levels[1:]:
-        credit[lower] += GUARANTEED_PERCENT - 100 * (lower == level)
+    for lower_level in levels[1:]:
+        credit[lower_level] += GUARANTEED_PERCENT - 100 * (lower_level == level)
 
 
 @dataclass(slots=True)
@@ -84,30 +84,32 @@ class Shares:
         So the guarantees hold for each prefix of the sequence, wherever the byte limit cuts the claim. A level whose
         message is cut off keeps its credit, so that message soon comes first in a later claim.
         """
-        waiting, credit = {level: iter(queues[level]) for level in sorted(queues)}, list(self.credit)
-        while len(waiting) > 1:
-            level = whose_turn(levels := list(waiting), credit)
-            if (message := next(waiting[level], None)) is None:
-                del waiting[level]
+        iterators, credit = {level: iter(queues[level]) for level in sorted(queues)}, list(self.credit)
+        while len(iterators) > 1:
+            level = whose_turn(levels := list(iterators), credit)
+            if (message := next(iterators[level], None)) is None:
+                del iterators[level]
                 continue
             note_turn(level, levels, credit)
             yield message
-        for rest in waiting.values():
-            yield from rest
+        for iterator in iterators.values():
+            yield from iterator
 
-    def charge(self, chosen: Sequence[Candidate], sent: Sequence[Candidate], lower: Iterable[int], limit: int) -> None:
+    def charge(
+        self, chosen: Sequence[Candidate], sent: Sequence[Candidate], lower_levels: Iterable[int], limit: int
+    ) -> None:
         """End a turn in which a claim of up to `limit` messages took those `sent`, of the `chosen` ones.
 
         Args:
-            lower: the levels that waited behind a higher one.
+            lower_levels: the levels that waited behind a higher one.
         """
-        most, of_level = max(limit, MOST_OWED_MESSAGES), Counter([one.level for one in sent])
-        for level in lower:
-            credit = self.credit[level] + len(sent) * GUARANTEED_PERCENT - 100 * of_level[level]
+        max_owed, sent_by_level = max(limit, MAX_OWED_MESSAGES), Counter([message.level for message in sent])
+        for level in lower_levels:
+            credit = self.credit[level] + len(sent) * GUARANTEED_PERCENT - 100 * sent_by_level[level]
             # A level gets more than its guarantee if the higher levels have too few messages. Its credit then falls to
             # minus one message at the lowest, so that the extra messages do not cancel its guarantee later.
-            self.credit[level] = min(max(credit, -100), 50 * most)
-        left_out = Counter([one[-2:] for one in chosen]) - Counter([one[-2:] for one in sent])
-        owed = islice((left_out + self.owed).items(), MOST_OWED_GROUPS)
-        self.owed = Counter({share: min(count, most) for share, count in owed})
+            self.credit[level] = min(max(credit, -100), 50 * max_owed)
+        unsent_by_share = Counter([message[-2:] for message in chosen]) - Counter([message[-2:] for message in sent])
+        owed = islice((unsent_by_share + self.owed).items(), MAX_OWED_GROUPS)
+        self.owed = Counter({share: min(count, max_owed) for share, count in owed})
         self.turn += 1

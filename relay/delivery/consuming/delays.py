@@ -23,11 +23,11 @@ from sinks.base import Defer, Outcome, Retry
 from sinks.contract.outcomes import MISFIT
 from sinks.contract.sources import NO_HANDLER
 
-LONGEST_DELAY_S: Final = 5.0
+MAX_DELAY_S: Final = 5.0
 """The seconds after which a delayed job is set aside. Most first retries have ended by then."""
-MOST_ALLOWANCE: Final = 100_000
+MAX_ALLOWANCE: Final = 100_000
 """The most jobs that are set aside in a row. Each failure halves the allowance."""
-EARNED: Final = 100
+ALLOWANCE_PER_SUCCESS: Final = 100
 """The number of jobs that each success adds to the allowance. If the allowance is used up and no kind has an outage,
 the same number is added after a wait: see `Delays._refill_at`.
 """
@@ -41,16 +41,16 @@ SLOW_CALL_S: Final = 0.02
 SLOW_CALLS: Final = 3
 """A key is slow after this many calls in a row of at least `SLOW_CALL_S`, or once a call has taken `LONG_CALL_S`."""
 LONG_CALL_S: Final = 1.0
-REMEMBERED: Final = 10_000
+MAX_TRACKED_ENTRIES: Final = 10_000
 """The most kinds with failures, and the most slow keys, that are remembered."""
 
 
 class Delays:
-    """One fetcher's allowance, failing kinds and slow keys. Only `note_kinds` may be called from another thread."""
+    """One fetcher's allowance, failing kinds and slow keys. Only `note_successes` may be called from another thread."""
 
     def __init__(self, sink: str) -> None:
         self._sink = sink
-        self.allowance = MOST_ALLOWANCE
+        self.allowance = MAX_ALLOWANCE
         self.outages: dict[str, float] = {}
         """The `time.monotonic()` of the next probe, for each kind that has an outage."""
         self._refill_at = -math.inf
@@ -62,39 +62,39 @@ class Delays:
 
     def note_failure(self, kind: str, outcome: Outcome) -> bool:
         """Note a job that has not succeeded. Return True if an outage begins with it."""
-        if not (count := _failures_in(outcome)):
+        if not (weight := _failure_weight(outcome)):
             return False
-        if len(self._failures) >= REMEMBERED:
+        if len(self._failures) >= MAX_TRACKED_ENTRIES:
             self._failures.clear()
-        self._failures[kind] = failures = self._failures.get(kind, 0) + count
-        self._refill_at = math.inf if isinstance(outcome, Defer) else time.monotonic() + LONGEST_DELAY_S
+        self._failures[kind] = failures = self._failures.get(kind, 0) + weight
+        self._refill_at = math.inf if isinstance(outcome, Defer) else time.monotonic() + MAX_DELAY_S
         if is_new := kind not in self.outages:
-            self.allowance >>= count
+            self.allowance >>= weight
             if failures < OUTAGE_FAILURES:
                 return False
             text = "all jobs of a kind fail, so they stay in the broker until a probe succeeds"
             log.warning(text, code="jobs_held_back", sink=self._sink, kind=kind)
-        self.outages[kind] = time.monotonic() + count * PROBE_INTERVAL_S
+        self.outages[kind] = time.monotonic() + weight * PROBE_INTERVAL_S
         return is_new
 
-    def note_kinds(self, succeeded: Iterable[str]) -> None:
+    def note_successes(self, kinds: Iterable[str]) -> None:
         """Note the kinds of jobs that have succeeded, from the broker or from the outbox."""
-        for kind in succeeded if self._failures or self.outages else ():
+        for kind in kinds if self._failures or self.outages else ():
             self._failures.pop(kind, None)
             if self.outages.pop(kind, None) is not None:
                 log.info("jobs of a kind succeed again", code="jobs_run_again", sink=self._sink, kind=kind)
 
     def earn(self, successes: int) -> None:
-        self.allowance = min(self.allowance + EARNED * successes, MOST_ALLOWANCE)
-        self._refill_at = time.monotonic() + LONGEST_DELAY_S
+        self.allowance = min(self.allowance + ALLOWANCE_PER_SUCCESS * successes, MAX_ALLOWANCE)
+        self._refill_at = time.monotonic() + MAX_DELAY_S
 
     def spend(self, jobs: int) -> int:
         """Take up to `jobs` from the allowance, and return how many that was."""
         if not (self.allowance or self.outages) and time.monotonic() >= self._refill_at:
             self.earn(1)  # If waiting keys fill the memory, no job runs that could earn an allowance.
-        allowed = min(jobs, self.allowance)
-        self.allowance -= allowed
-        return allowed
+        granted_jobs = min(jobs, self.allowance)
+        self.allowance -= granted_jobs
+        return granted_jobs
 
     def take_probe(self, kind: str, now: float) -> bool:
         """Return whether a job of this kind may start."""
@@ -109,15 +109,15 @@ class Delays:
         if seconds < SLOW_CALL_S:
             self._slow_calls.pop(key, None)
             return
-        if len(self._slow_calls) >= REMEMBERED:
+        if len(self._slow_calls) >= MAX_TRACKED_ENTRIES:
             self._slow_calls.clear()
         self._slow_calls[key] = SLOW_CALLS if seconds >= LONG_CALL_S else self._slow_calls.get(key, 0) + 1
 
-    def slow_keys(self, among: Collection[str]) -> list[str]:
-        return [key for key in among if self._slow_calls.get(key, 0) >= SLOW_CALLS]
+    def slow_keys(self, keys: Collection[str]) -> list[str]:
+        return [key for key in keys if self._slow_calls.get(key, 0) >= SLOW_CALLS]
 
 
-def _failures_in(outcome: Outcome) -> int:
+def _failure_weight(outcome: Outcome) -> int:
     """Return the number of failures that an outcome counts as.
 
     A `Reject`, a `Snooze`, a missing handler or a payload for another version of its job shows no outage.

@@ -21,11 +21,11 @@ from uuid import uuid4
 
 from relay.claims.claim import Claim
 from relay.delivery.active import START_WITHIN_S
-from relay.delivery.consuming.delays import LONG_CALL_S, LONGEST_DELAY_S, Delays
+from relay.delivery.consuming.delays import LONG_CALL_S, MAX_DELAY_S, Delays
 from relay.delivery.consuming.fetched import FetchedJob, FetchedJobs
 from relay.delivery.consuming.link import FetcherLink
 from relay.delivery.consuming.rows import SUSPECT_CRASHES
-from relay.delivery.consuming.store import MOST_STORED, Answer, KeyState, Lane, Store
+from relay.delivery.consuming.store import MAX_JOBS_PER_STORE, Answer, KeyState, Lane, Store
 from relay.delivery.consuming.takeovers import Takeover
 from relay.runtime.log import log
 from relay.runtime.shutdown import Shutdown
@@ -41,11 +41,11 @@ HURRIED_TAKEOVER_S: Final = 0.25
 """The seconds after which the outbox takes a running job over if something waits for that job: a rebalance, a stop, or
 the setting aside of the job's key.
 """
-SHORTEST_DELAY_S: Final = 0.05
+MIN_DELAY_S: Final = 0.05
 """The first pause, in seconds, before the outbox is asked again about a waiting key. It grows to `START_WITHIN_S`."""
 
 
-class Way(Enum):
+class Action(Enum):
     """The next step of a job."""
 
     RUN = auto()
@@ -58,7 +58,7 @@ class Way(Enum):
 
 
 class Dispatcher:
-    """Decides the `Way` of one fetcher's jobs, in its thread. `source` returns the fetcher's current source."""
+    """Decides the `Action` of one fetcher's jobs, in its thread. `source` returns the fetcher's current source."""
 
     def __init__(
         self,
@@ -79,7 +79,7 @@ class Dispatcher:
         self.is_full = False
         """True if only the limit on its memory keeps the fetcher from reading more."""
         self._delays = Delays(settings.name)
-        link.on_delivered = self._delays.note_kinds
+        link.on_delivered = self._delays.note_successes
         self._free_keys: dict[str | None, BrokerLease] = {}
         """The keys that the database has just found free, each with the lease under which that answer is valid."""
         self._takeover: Takeover | None = None
@@ -94,80 +94,80 @@ class Dispatcher:
 
     def dispatch(self) -> int:
         """Send each job that is ready on its way. Return the number of lanes that the scheduler got."""
-        fetched, scheduled = self.jobs, 0
+        fetched_jobs, scheduled_lanes = self.jobs, 0
         if self.is_full and self._delays.allowance:
-            self._make_room()
-        if time.monotonic() >= fetched.delayed_until:
-            fetched.end_delays()
-        while fetched.has_ready:
-            runs: dict[BrokerLease, list[Lane]] = {}
-            failing: dict[str, list[Lane]] = {}
-            for lane in fetched.take(self._way_of):
-                way, lease = self._way_of(lane[0])
-                if way is Way.RUN:
-                    runs.setdefault(lease, []).append(lane)
-                elif way is Way.ASK:
+            self._free_memory()
+        if time.monotonic() >= fetched_jobs.delayed_until:
+            fetched_jobs.end_delays()
+        while fetched_jobs.has_ready:
+            runnable_lanes: dict[BrokerLease, list[Lane]] = {}
+            failing_lanes: dict[str, list[Lane]] = {}
+            for lane in fetched_jobs.take(self._next_action):
+                action, lease = self._next_action(lane[0])
+                if action is Action.RUN:
+                    runnable_lanes.setdefault(lease, []).append(lane)
+                elif action is Action.ASK:
                     self._store.ask(lane)
-                elif way is Way.DELAY:
-                    failing.setdefault(lane[0].message.kind, []).append(lane)
-                elif way is Way.STORE:
+                elif action is Action.DELAY:
+                    failing_lanes.setdefault(lane[0].message.kind, []).append(lane)
+                elif action is Action.STORE:
                     for job in lane:
                         job.outcome = Reject(job.record.problem) if job.record.problem else None
                     self._store.store(lane)
                 else:
                     self._drop(lane)
             self._free_keys.clear()
-            for lease, lanes in runs.items():
+            for lease, lanes in runnable_lanes.items():
                 self._schedule(lease, lanes)
-                scheduled += len(lanes)
-            for kind, lanes in failing.items():
+                scheduled_lanes += len(lanes)
+            for kind, lanes in failing_lanes.items():
                 self._probe_or_delay(kind, lanes)
-        return scheduled
+        return scheduled_lanes
 
     def drop_waiting(self, is_leaving: Callable[[BrokerLease], bool]) -> None:
         """Release to the broker each job that is not `taken` and whose lease `is_leaving`. The next consumer then knows
         that the job never ran.
         """
-        fetched, kept = self.jobs, list[FetchedJob]()
-        fetched.end_delays()
-        while fetched.has_ready:
-            for lane in fetched.take(lambda job: job.record.lease):
+        fetched_jobs, kept_jobs = self.jobs, list[FetchedJob]()
+        fetched_jobs.end_delays()
+        while fetched_jobs.has_ready:
+            for lane in fetched_jobs.take(lambda job: job.record.lease):
                 if is_leaving(lane[0].record.lease):
                     self._drop(lane)
                 else:
-                    kept += lane
-        fetched.put_back(kept)
+                    kept_jobs += lane
+        fetched_jobs.put_back(kept_jobs)
 
     def _drop(self, lane: Lane) -> None:
         self._source().release([job.record for job in lane if not job.record.lease.is_lost()])
         self.jobs.remove(lane)
 
-    def _way_of(self, job: FetchedJob) -> tuple[Way, BrokerLease]:
+    def _next_action(self, job: FetchedJob) -> tuple[Action, BrokerLease]:
         record, key = job.record, job.key
         lease = record.lease
         if lease.is_ending or lease.is_lost() or self._shutdown.is_set():
-            return Way.DROP, lease
+            return Action.DROP, lease
         if job.is_set_aside or record.problem or record.crashes >= SUSPECT_CRASHES:
-            return Way.STORE, lease
+            return Action.STORE, lease
         may_wait = key is not None and self._free_keys.get(key) is not lease and self._store.may_wait(key, lease)
         if may_wait or record.may_be_repeated:
-            return Way.ASK, lease
-        return Way.DELAY if job.message.kind in self._delays.outages else Way.RUN, lease
+            return Action.ASK, lease
+        return Action.DELAY if job.message.kind in self._delays.outages else Action.RUN, lease
 
     def _schedule(self, lease: BrokerLease, lanes: Sequence[Lane]) -> None:
         jobs, now, is_stopping = [job for lane in lanes for job in lane], time.monotonic(), self._shutdown.is_set
         cancellation = Cancellation(lease.is_lost, lambda: lease.is_ending or is_stopping())
-        origin = Origin(time.time_ns() // 1000, None, cancellation, self._span(jobs), now + START_WITHIN_S)
+        origin = Origin(time.time_ns() // 1000, None, cancellation, self._trace_context(jobs), now + START_WITHIN_S)
         origin.max_attempts = self._settings.max_attempts
         origin.own_max_attempts = {job.message.id: job.record.max_attempts for job in jobs if job.record.max_attempts}
         for job in jobs:
             job.origin = origin
         for lane in lanes:
-            for job, following in pairwise(lane) if len(lane) > 1 else ():
-                job.next = following
+            for job, next_job in pairwise(lane) if len(lane) > 1 else ():
+                job.next = next_job
         self._scheduler.add(self._feed, [lane[0] for lane in lanes])
 
-    def _span(self, jobs: Sequence[FetchedJob]) -> Context:
+    def _trace_context(self, jobs: Sequence[FetchedJob]) -> Context:
         """Return a context with a trace span for these jobs, which links to their writers."""
         claim = Claim(uuid4(), self._settings.name, [], [job.message for job in jobs], 0)
         with self._metrics.traces.batch(claim, time.monotonic()):
@@ -179,8 +179,8 @@ class Dispatcher:
         now = time.monotonic()
         if self._delays.take_probe(kind, now):
             # The probe is the newest job or a random one, because the oldest may be a run of bad messages.
-            probe, *rest = lanes.pop(random.choice([-1, random.randrange(len(lanes))]))
-            self.jobs.put_back(rest)
+            probe, *later_jobs = lanes.pop(random.choice([-1, random.randrange(len(lanes))]))
+            self.jobs.put_back(later_jobs)
             self._schedule(probe.record.lease, [[probe]])
         for lane in lanes:
             self._delay(lane, self._delays.outages.get(kind, now), is_urgent=self.is_full)
@@ -192,13 +192,15 @@ class Dispatcher:
         (`is_urgent`). Both need the allowance. If the lane's key waits for an operator (`is_blocked`), the lane is set
         aside even without an allowance.
         """
-        first, now = lane[0], time.monotonic()
-        first.delayed_since = min(first.delayed_since, now)
-        if is_blocked or is_urgent or now >= first.delayed_since + LONGEST_DELAY_S:
-            self._set_aside(lane if first.key is None else self.jobs.not_set_aside(first.key), is_free=is_blocked)
-        if first.is_set_aside:
-            if first.key is not None and not is_urgent:  # Count the key as slow, to set it aside sooner next time.
-                self._delays.note_call(first.key, now - first.delayed_since)
+        first_job, now = lane[0], time.monotonic()
+        first_job.delayed_since = min(first_job.delayed_since, now)
+        if is_blocked or is_urgent or now >= first_job.delayed_since + MAX_DELAY_S:
+            self._set_aside(
+                lane if first_job.key is None else self.jobs.not_set_aside(first_job.key), is_free=is_blocked
+            )
+        if first_job.is_set_aside:
+            if first_job.key is not None and not is_urgent:  # Count the key as slow, to set it aside sooner next time.
+                self._delays.note_call(first_job.key, now - first_job.delayed_since)
             self.jobs.put_back(lane)
         else:
             self.jobs.delay(lane, until)
@@ -214,42 +216,42 @@ class Dispatcher:
             job.is_set_aside = True
         return count > 0
 
-    def _make_room(self) -> None:
+    def _free_memory(self) -> None:
         """Free memory: set aside the kinds with an outage, and slow keys if there are fewer keys than slots."""
-        fetched = self.jobs
+        fetched_jobs = self.jobs
         if self._delays.outages:
-            fetched.delayed_until = min(fetched.delayed_until, time.monotonic() + SHORTEST_DELAY_S)
-        has_few_keys = len(fetched.of_key) < max(self._scheduler.slots(), 2)
-        for key in self._delays.slow_keys(fetched.of_key) if has_few_keys else ():
-            is_large = len(fetched.of_key[key]) * len(fetched.of_key) >= fetched.messages // 2
-            if is_large and self._set_aside(fetched.not_set_aside(key)):
+            fetched_jobs.delayed_until = min(fetched_jobs.delayed_until, time.monotonic() + MIN_DELAY_S)
+        has_few_keys = len(fetched_jobs.by_key) < max(self._scheduler.slots(), 2)
+        for key in self._delays.slow_keys(fetched_jobs.by_key) if has_few_keys else ():
+            is_large = len(fetched_jobs.by_key[key]) * len(fetched_jobs.by_key) >= fetched_jobs.messages // 2
+            if is_large and self._set_aside(fetched_jobs.not_set_aside(key)):
                 self._scheduler.withdraw(self._feed)
-                fetched.delayed_until = 0.0
+                fetched_jobs.delayed_until = 0.0
 
     # Take over.
 
     def take_over_long_jobs(self) -> None:
         """Ask the outbox to take over the jobs that have run too long. Only one such request is under way at a time."""
-        now, longest_s = time.monotonic(), min(TAKEOVER_S, self._settings.lease / 3)
+        now, takeover_after_s = time.monotonic(), min(TAKEOVER_S, self._settings.lease / 3)
         if self._takeover is not None or now < self._take_over_at:
             return
-        self._take_over_at = now + SHORTEST_DELAY_S
-        due: dict[FetchedJob, ScheduledCall] = {}
+        self._take_over_at = now + MIN_DELAY_S
+        due_calls: dict[FetchedJob, ScheduledCall] = {}
         for call, job in self._scheduler.old_calls(now - HURRIED_TAKEOVER_S).items():
             if not isinstance(job, FetchedJob) or job not in self.jobs.taken or call.is_cancelled or job.refusals > 1:
                 continue
             if job.key is not None and now >= call.started + LONG_CALL_S:
                 self._delays.note_call(job.key, now - call.started)
-            if now >= call.started + longest_s or job.is_set_aside or job.origin.cancellation.stopping():
-                due[job] = call
-        if due and not self._store.is_failing:
+            if now >= call.started + takeover_after_s or job.is_set_aside or job.origin.cancellation.stopping():
+                due_calls[job] = call
+        if due_calls and not self._store.is_failing:
             # Jobs that were refused together are tried alone, because one of them may be the cause.
-            jobs = [job for job in due if job.refusals][:1] or list(due)[:MOST_STORED]
+            jobs = [job for job in due_calls if job.refusals][:1] or list(due_calls)[:MAX_JOBS_PER_STORE]
             for job in jobs:
                 # The later jobs of this job's key must not start until the outbox has finished this job. So have the
                 # scheduler give back all unstarted jobs that were scheduled together with this one.
                 job.origin.start_by = -math.inf
-            self._takeover = Takeover({job: due[job] for job in jobs})
+            self._takeover = Takeover({job: due_calls[job] for job in jobs})
             self._takeover.bind_calls()
             self._store.take_over(self._takeover)
 
@@ -261,7 +263,7 @@ class Dispatcher:
             self._acknowledge([job for job in takeover.taken if job in self.jobs.taken], are_stored=True)
         for job in () if takeover.has_failed else takeover.calls:
             job.refusals += 1
-        self._end([job for job in takeover.ended if job not in takeover.taken])
+        self._handle_ended([job for job in takeover.ended if job not in takeover.taken])
 
     # End.
 
@@ -271,30 +273,30 @@ class Dispatcher:
         if (takeover := self._takeover) is not None:  # Its jobs wait here until it is known who owns them.
             takeover.ended += [job for job in jobs if job in takeover.calls]
             jobs = [job for job in jobs if job not in takeover.calls]
-        self._end(jobs)
+        self._handle_ended(jobs)
         while self._store.answers:
             if isinstance(answer := self._store.answers.popleft(), Takeover):
                 self._end_takeover(answer)
             elif answer.lane[0] in self.jobs.taken:
-                self._take_answer(answer)
+                self._handle_answer(answer)
 
-    def _end(self, jobs: Sequence[FetchedJob]) -> None:
+    def _handle_ended(self, jobs: Sequence[FetchedJob]) -> None:
         if calls := [job.call for job in jobs if job.call is not None]:
             self._metrics.took_calls(self._settings.name, calls)
-        delivered, taken = [], self.jobs.taken
+        delivered_jobs, taken_jobs = [], self.jobs.taken
         for job in jobs:
-            if job not in taken:  # The job is from before a restart of this thread.
+            if job not in taken_jobs:  # The job is from before a restart of this thread.
                 continue
             if job.outcome is DELIVERED:
-                delivered.append(job)
+                delivered_jobs.append(job)
             else:
-                self._not_delivered(job)
-        if delivered:
-            self._learn_from(delivered)
-            self._acknowledge(delivered)
-            self._report(delivered)
+                self._handle_undelivered(job)
+        if delivered_jobs:
+            self._record_successes(delivered_jobs)
+            self._acknowledge(delivered_jobs)
+            self._report(delivered_jobs)
 
-    def _not_delivered(self, job: FetchedJob) -> None:
+    def _handle_undelivered(self, job: FetchedJob) -> None:
         outcome = job.outcome
         if isinstance(outcome, Failed) and not isinstance(outcome.error, SinkUnavailable):
             outcome = job.outcome = Retry(outcome.reason)
@@ -311,18 +313,18 @@ class Dispatcher:
                 self._scheduler.withdraw(self._feed)
             self._store.store([job])
 
-    def _learn_from(self, delivered: Sequence[FetchedJob]) -> None:
-        delays, fetched, successes = self._delays, self.jobs, len(delivered)
-        delays.note_kinds(job.message.kind for job in delivered)
+    def _record_successes(self, delivered_jobs: Sequence[FetchedJob]) -> None:
+        delays, fetched_jobs, successes = self._delays, self.jobs, len(delivered_jobs)
+        delays.note_successes(job.message.kind for job in delivered_jobs)
         # A key with more than its share of the memory earns no allowance, or its whole backlog would be set aside.
         share = max(2 * self._settings.batch_messages // self._scheduler.slots(), 1)
-        for job in delivered if fetched.of_key else ():
+        for job in delivered_jobs if fetched_jobs.by_key else ():
             if job.key is not None and job.call is not None:
                 delays.note_call(job.key, job.call.ended - job.call.started)
-                successes -= len(fetched.of_key[job.key]) > share
+                successes -= len(fetched_jobs.by_key[job.key]) > share
         delays.earn(successes)
 
-    def _take_answer(self, answer: Answer) -> None:
+    def _handle_answer(self, answer: Answer) -> None:
         self._acknowledge([job for job in answer.lane if job in answer.stored], are_stored=True)
         if not (lane := [job for job in answer.lane if job not in answer.stored]):
             return
@@ -334,7 +336,7 @@ class Dispatcher:
             self.jobs.put_back(lane)
         else:
             now = time.monotonic()
-            until = now + min(max((now - lane[0].delayed_since) / 10, SHORTEST_DELAY_S), START_WITHIN_S)
+            until = now + min(max((now - lane[0].delayed_since) / 10, MIN_DELAY_S), START_WITHIN_S)
             self._delay(
                 lane, until, is_urgent=answer.key is KeyState.LONG_WAIT, is_blocked=answer.key is KeyState.BLOCKED
             )
@@ -344,11 +346,11 @@ class Dispatcher:
         self._source().acknowledge([job.record for job in jobs if now < job.record.lease.until], are_stored=are_stored)
         self.jobs.remove(jobs)
 
-    def _report(self, delivered: Sequence[FetchedJob]) -> None:
-        name, began_us = self._settings.name, [job.message.created_us for job in delivered]
-        self._metrics.count(name, {"delivered": len(delivered)}, began_us, time.time_ns() // 1000)
+    def _report(self, delivered_jobs: Sequence[FetchedJob]) -> None:
+        name, created_us = self._settings.name, [job.message.created_us for job in delivered_jobs]
+        self._metrics.count(name, {"delivered": len(delivered_jobs)}, created_us, time.time_ns() // 1000)
         self._link.note_delivery()
         if log.is_debug:
-            for job in delivered:
-                identity = {"message_id": str(job.message.message_id), "kind": job.message.kind}
-                log.debug("message delivered", code="message_delivered", sink=name, **identity, attempts=1)
+            for job in delivered_jobs:
+                log_fields = {"message_id": str(job.message.message_id), "kind": job.message.kind}
+                log.debug("message delivered", code="message_delivered", sink=name, **log_fields, attempts=1)

@@ -11,7 +11,7 @@ from typing import Final
 from sinks.contract.sources import Record
 from sinks.runtime.scheduling.jobs import ScheduledJob
 
-MOST_TOGETHER: Final = 100
+MAX_LANE_JOBS: Final = 100
 """The most jobs of one key that are taken at once."""
 
 
@@ -43,48 +43,50 @@ class FetchedJobs:
         self._numbers = count()
         self.messages = self.size = 0
         """The number of jobs in all states, and the bytes of their data."""
-        self.of_key: dict[str, dict[FetchedJob, None]] = {}
+        self.by_key: dict[str, dict[FetchedJob, None]] = {}
         """All jobs of each key, in their order."""
         self.taken: set[FetchedJob] = set()
         self.delayed_until = math.inf
         """The `time.monotonic()` at which the delayed jobs should become ready."""
-        self._delayed: list[FetchedJob] = []
-        self._ready: list[FetchedJob] = []
-        self._ahead_of_key: dict[str, int] = {}
+        self._delayed_jobs: list[FetchedJob] = []
+        self._ready_jobs: list[FetchedJob] = []
+        self._active_count_by_key: dict[str, int] = {}
         """The number of each key's jobs that are taken or delayed."""
-        self._behind: dict[str, list[FetchedJob]] = {}
+        self._waiting_by_key: dict[str, list[FetchedJob]] = {}
 
     @property
     def has_ready(self) -> bool:
-        return bool(self._ready)
+        return bool(self._ready_jobs)
 
     def add(self, records: Iterable[Record]) -> None:
-        jobs = [FetchedJob(one, next(self._numbers), one.message.key if self._ordered else None) for one in records]
-        self._ready += jobs
+        jobs = [
+            FetchedJob(record, next(self._numbers), record.message.key if self._ordered else None) for record in records
+        ]
+        self._ready_jobs += jobs
         self.messages += len(jobs)
         self.size += sum([len(job.message.data) for job in jobs])
         for job in jobs if self._ordered else ():
             if job.key is not None:
-                self.of_key.setdefault(job.key, {})[job] = None
+                self.by_key.setdefault(job.key, {})[job] = None
 
-    def take(self, way_of: Callable[[FetchedJob], Hashable]) -> list[list[FetchedJob]]:
+    def take(self, action_of: Callable[[FetchedJob], Hashable]) -> list[list[FetchedJob]]:
         """Take the ready jobs, in lanes. A job without a key is a lane by itself. The first jobs of a key share a lane,
-        as long as `way_of` returns the same for them.
+        as long as `action_of` returns the same for them.
         """
-        ready, self._ready = sorted(self._ready, key=attrgetter("number")), []
-        lanes, of_key = [], dict[str, list[FetchedJob]]()
-        for job in ready:
+        ready_jobs, self._ready_jobs = sorted(self._ready_jobs, key=attrgetter("number")), []
+        lanes, lane_by_key = [], dict[str, list[FetchedJob]]()
+        for job in ready_jobs:
             if (key := job.key) is None:
                 lanes.append([job])
-            elif key not in self._ahead_of_key:
-                lanes.append(of_key.setdefault(key, [job]))
-                self._ahead_of_key[key] = 1
-            elif (lane := of_key.get(key)) and len(lane) < MOST_TOGETHER and way_of(job) == way_of(lane[0]):
+            elif key not in self._active_count_by_key:
+                lanes.append(lane_by_key.setdefault(key, [job]))
+                self._active_count_by_key[key] = 1
+            elif (lane := lane_by_key.get(key)) and len(lane) < MAX_LANE_JOBS and action_of(job) == action_of(lane[0]):
                 lane.append(job)
-                self._ahead_of_key[key] += 1
+                self._active_count_by_key[key] += 1
             else:
-                of_key.pop(key, None)
-                self._behind.setdefault(key, []).append(job)
+                lane_by_key.pop(key, None)
+                self._waiting_by_key.setdefault(key, []).append(job)
                 continue
             self.taken.add(job)
         return lanes
@@ -93,23 +95,23 @@ class FetchedJobs:
         """Make taken jobs wait again, in their places in the order."""
         for job in jobs:
             job.outcome = job.cause = job.call = None
-            (self._ready if job.key is None else self._behind.setdefault(job.key, [])).append(job)
+            (self._ready_jobs if job.key is None else self._waiting_by_key.setdefault(job.key, [])).append(job)
             self._untake(job)
 
     def delay(self, lane: Sequence[FetchedJob], until: float) -> None:
         """Keep a taken lane, and the rest of its key, from being taken until `end_delays`."""
         self.taken.difference_update(lane)
-        self._delayed += lane
+        self._delayed_jobs += lane
         self.delayed_until = min(self.delayed_until, until)
 
     def end_delays(self) -> None:
-        delayed, self._delayed, self.delayed_until = self._delayed, [], math.inf
-        self.taken.update(delayed)
-        self.put_back(delayed)
+        delayed_jobs, self._delayed_jobs, self.delayed_until = self._delayed_jobs, [], math.inf
+        self.taken.update(delayed_jobs)
+        self.put_back(delayed_jobs)
 
     def not_set_aside(self, key: str) -> list[FetchedJob]:
         """Return the jobs of a key that follow the last one that is set aside, in their order."""
-        return list(takewhile(lambda job: not job.is_set_aside, reversed(self.of_key[key])))[::-1]
+        return list(takewhile(lambda job: not job.is_set_aside, reversed(self.by_key[key])))[::-1]
 
     def remove(self, jobs: Iterable[FetchedJob]) -> None:
         for job in jobs:
@@ -117,14 +119,14 @@ class FetchedJobs:
             self.size -= len(job.record.message.data)
             self._untake(job)
             if (key := job.key) is not None:
-                del self.of_key[key][job]
-                if not self.of_key[key]:
-                    del self.of_key[key]
+                del self.by_key[key][job]
+                if not self.by_key[key]:
+                    del self.by_key[key]
 
     def _untake(self, job: FetchedJob) -> None:
         self.taken.remove(job)
         if (key := job.key) is not None:
-            self._ahead_of_key[key] -= 1
-            if not self._ahead_of_key[key]:
-                del self._ahead_of_key[key]
-                self._ready += self._behind.pop(key, ())
+            self._active_count_by_key[key] -= 1
+            if not self._active_count_by_key[key]:
+                del self._active_count_by_key[key]
+                self._ready_jobs += self._waiting_by_key.pop(key, ())

@@ -17,7 +17,7 @@ from typing import Final, cast
 from relay.claims.claim import too_large
 from relay.claims.outcomes import sanitize
 from relay.database.connection import Database
-from relay.delivery.call_engine import MOST_BATCHES
+from relay.delivery.call_engine import MAX_BATCHES
 from relay.delivery.consuming.dispatcher import Dispatcher
 from relay.delivery.consuming.link import FetcherLink
 from relay.delivery.consuming.store import Store
@@ -76,13 +76,13 @@ class Fetcher:
             link, self._feed, self._store, lambda: self._source, shutdown=shutdown, metrics=metrics
         )
         kinds = settings.subscription.kinds
-        self._is_wanted = lru_cache(1024)(lambda kind: any(matches(pattern, kind) for pattern in kinds))
+        self._is_subscribed_kind = lru_cache(1024)(lambda kind: any(matches(pattern, kind) for pattern in kinds))
         self._backoff = Backoff(0.1, 1.0)
         self._fetch_at = 0.0
-        self._reconnect = Interval(RECONNECT_INTERVAL_S)
-        self._wanted = self._received = 0
+        self._reconnect_timer = Interval(RECONNECT_INTERVAL_S)
+        self._last_capacity = self._received_count = 0
         """The number of jobs that the scheduler had room for at the last fetch, and the number of records that came."""
-        self._not_run = 0
+        self._unscheduled_count = 0
         """How many records of the last fetch filled no slot. The next fetch asks for twice as many in addition."""
         self._record_bytes = 1
         self._hidden_until: list[float] = []
@@ -100,7 +100,7 @@ class Fetcher:
             self._dispatcher.collect(early=True)
             self._dispatcher.drop_waiting(lambda _: True)
         finally:
-            self._leave()
+            self._leave_group()
         self._link.end()
         self._store.wake()
 
@@ -134,21 +134,21 @@ class Fetcher:
         dispatcher.take_over_long_jobs()
         may_start = self._link.is_open and not self._is_paused()
         if is_dispatching := self._shutdown.is_set() or (may_start and time.monotonic() >= dispatcher.start_at):
-            scheduled = dispatcher.dispatch()
-            if scheduled < min(self._wanted, self._received):
-                self._not_run = self._received - scheduled
-            self._received = 0
+            scheduled_lanes = dispatcher.dispatch()
+            if scheduled_lanes < min(self._last_capacity, self._received_count):
+                self._unscheduled_count = self._received_count - scheduled_lanes
+            self._received_count = 0
         if dispatcher.jobs.taken or (may_start and not self._shutdown.is_set()):
             delay_s = dispatcher.jobs.delayed_until - time.monotonic() if is_dispatching else math.inf
-            self._fetch(self._room() if may_start and not self._shutdown.is_set() else 0, max(delay_s, 0.0))
+            self._fetch(self._fetch_limit() if may_start and not self._shutdown.is_set() else 0, max(delay_s, 0.0))
         else:
             # Leave the group, so that other consumers get the records, and an operator can rewind the group.
             dispatcher.drop_waiting(lambda _: True)
-            self._leave()
-            self._note_broker(None)
+            self._leave_group()
+            self._set_broker_error(None)
             self._shutdown.wait(BUSY_WAIT_S if not self._is_paused() else IDLE_WAIT_S)
 
-    def _leave(self) -> None:
+    def _leave_group(self) -> None:
         expect_progress_within(3 * self._broker.config.send_timeout)
         self._source.close()
         self._dispatcher.forget()
@@ -167,62 +167,64 @@ class Fetcher:
 
     # Fetch.
 
-    def _room(self) -> int:
-        settings, fetched, self._dispatcher.is_full = self._settings, self._dispatcher.jobs, False
-        if fetched.has_ready or not (room := self._scheduler.room(self._feed)):
+    def _fetch_limit(self) -> int:
+        settings, fetched_jobs, self._dispatcher.is_full = self._settings, self._dispatcher.jobs, False
+        if fetched_jobs.has_ready or not (capacity := self._scheduler.room(self._feed)):
             return 0
-        stuck = [len(job.message.data) for job in self._scheduler.stuck_jobs(self._feed)]
-        size, messages = fetched.size - sum(stuck), fetched.messages - len(stuck)
-        fitting = -((size - MOST_BATCHES * settings.batch_bytes) // self._record_bytes)
-        space = max(0, min(2 * settings.batch_messages - messages, fitting))
-        self._wanted, self._dispatcher.is_full = room, not space
-        return min(room + 2 * self._not_run, space)
+        stuck_sizes = [len(job.message.data) for job in self._scheduler.stuck_jobs(self._feed)]
+        size, messages = fetched_jobs.size - sum(stuck_sizes), fetched_jobs.messages - len(stuck_sizes)
+        limit_by_bytes = -((size - MAX_BATCHES * settings.batch_bytes) // self._record_bytes)
+        limit_by_memory = max(0, min(2 * settings.batch_messages - messages, limit_by_bytes))
+        self._last_capacity, self._dispatcher.is_full = capacity, not limit_by_memory
+        return min(capacity + 2 * self._unscheduled_count, limit_by_memory)
 
-    def _fetch(self, most: int, longest_s: float) -> None:
-        usual_s = BUSY_WAIT_S if self._dispatcher.jobs.taken and (most or self._dispatcher.is_full) else IDLE_WAIT_S
-        wait_s = min(usual_s, longest_s, self._scheduler.until_due(self._feed))
-        if (started := time.monotonic()) < self._fetch_at:
-            self._wake.wait(min(wait_s, self._fetch_at - started))
+    def _fetch(self, max_records: int, max_wait_s: float) -> None:
+        default_wait_s = (
+            BUSY_WAIT_S if self._dispatcher.jobs.taken and (max_records or self._dispatcher.is_full) else IDLE_WAIT_S
+        )
+        wait_s = min(default_wait_s, max_wait_s, self._scheduler.until_due(self._feed))
+        if (now := time.monotonic()) < self._fetch_at:
+            self._wake.wait(min(wait_s, self._fetch_at - now))
             return
         expect_progress_within(3 * self._broker.config.send_timeout)
         try:
-            records = self._source.fetch(most, 0.0 if self._wake.is_set() else wait_s)
+            records = self._source.fetch(max_records, 0.0 if self._wake.is_set() else wait_s)
         except SinkUnavailable as error:
-            self._note_broker(sanitize(error.reason))
+            self._set_broker_error(sanitize(error.reason))
             self._fetch_at = time.monotonic() + self._backoff.next()
             # Replace the broker's client from time to time, because a client reads files, such as a certificate, only
             # when it is made. Do not replace it while jobs are under way, because they would lose their leases.
-            if not self._dispatcher.jobs.taken and self._reconnect.fire():
-                self._leave()
+            if not self._dispatcher.jobs.taken and self._reconnect_timer.fire():
+                self._leave_group()
             return
-        self._note_broker(None)
+        self._set_broker_error(None)
         self._backoff.reset()
         if records:
             self._admit(records)
 
     def _admit(self, records: Sequence[Record]) -> None:
         shadows: list[Record] = []
-        unwanted: list[Record] = []
-        wanted, size, largest = [], 0, self._settings.message_bytes
+        unwanted_records: list[Record] = []
+        wanted_records, size, max_bytes = [], 0, self._settings.message_bytes
         for record in records:
             message = record.message
             size += len(message.data)
             is_known = record.problem is None or record.is_foreign
-            if is_known and (SHADOW in message.headers or not self._is_wanted(message.kind)):
+            if is_known and (SHADOW in message.headers or not self._is_subscribed_kind(message.kind)):
                 # An unwanted record is left to other consumers. A shadow copy is simply acknowledged, because no
                 # consumer would run it.
-                (shadows if SHADOW in message.headers else unwanted).append(record)
+                (shadows if SHADOW in message.headers else unwanted_records).append(record)
                 continue
-            if len(message.data) > largest:
-                record.problem = record.problem or too_large(len(message.data), largest)
-            wanted.append(record)
+            if len(message.data) > max_bytes:
+                record.problem = record.problem or too_large(len(message.data), max_bytes)
+            wanted_records.append(record)
         self._source.acknowledge(shadows)
-        self._pass_over(unwanted)
-        self._dispatcher.jobs.add(wanted)
-        self._not_run = len(shadows) + len(unwanted)
-        self._received, self._record_bytes = len(records), size // len(records) + 1
+        self._pass_over(unwanted_records)
+        self._dispatcher.jobs.add(wanted_records)
+        self._unscheduled_count = len(shadows) + len(unwanted_records)
+        self._received_count, self._record_bytes = len(records), size // len(records) + 1
         if self._settings.ordered:
-            for lease in {record.lease for record in wanted}:
+            for lease in {record.lease for record in wanted_records}:
                 self._store.note_lease(lease)
 
     def _pass_over(self, records: Sequence[Record]) -> None:
@@ -236,11 +238,11 @@ class Fetcher:
             text = "messages of other kinds stay in the queue for another consumer: give each service its own queue"
             log.warning(text, code="messages_passed_over", sink=self.name, kind=records[0].message.kind)
 
-    def _note_broker(self, problem: str | None) -> None:
+    def _set_broker_error(self, problem: str | None) -> None:
         problems, source = self._shared.source_problems, self._broker.config.name
         if problem is not None:
             if self not in problems:
-                self._reconnect.restart()
+                self._reconnect_timer.restart()
                 log.warning("broker cannot be read", code="source_unavailable", sink=self.name, reason=problem)
             problems[self] = f'the broker of sink "{source}" cannot be read: {problem}'
         elif problems.pop(self, None):

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Sequence
 
 from relay.claims.claim import Claim
 from relay.claims.queue import Queue
-from relay.delivery.active import USUAL, ActiveClaim, origin_of
+from relay.delivery.active import NORMAL_PURPOSE, ActiveClaim, origin_of
 from relay.delivery.claimer import Claimer
 from relay.delivery.consuming.takeovers import Takeover
 from relay.delivery.sender import Sender
@@ -37,7 +37,7 @@ class FetcherLink:
         """Set once the fetcher has stopped."""
         self.on_delivered: Callable[[Collection[str]], None] = lambda kinds: None
         """Called in the worker's thread, with the kinds of the outbox's jobs that have succeeded."""
-        self._arrived: deque[ActiveClaim] = deque()
+        self._takeover_claims: deque[ActiveClaim] = deque()
 
     # For the fetcher's thread.
 
@@ -48,16 +48,16 @@ class FetcherLink:
 
     def note_delivery(self) -> None:
         """Close the sink's circuit after a success. The worker cannot, if the outbox has no message for a probe."""
-        self._sender.worked()
+        self._sender.record_success()
 
     def take_over(self, takeover: Takeover, claim: Claim) -> None:
         """Pass the running jobs of a takeover to the worker, together with their new claim."""
-        active = self._claimer.keep_alive(claim, USUAL, takeover.asked_at)
-        active.is_scheduled = True
-        origin = origin_of(active, self.shared.settings.max_attempts, self._shutdown.is_set)
+        active_claim = self._claimer.keep_alive(claim, NORMAL_PURPOSE, takeover.requested_at)
+        active_claim.is_scheduled = True
+        origin = origin_of(active_claim, self.shared.settings.max_attempts, self._shutdown.is_set)
         jobs = list(zip(takeover.taken, claim.messages, strict=True))
         # The claim goes first, because the worker needs it as soon as it can collect one of the jobs.
-        self._arrived.append(active)
+        self._takeover_claims.append(active_claim)
         for job, message in jobs:
             self.scheduler.transfer(job, takeover.calls[job], self._feed, origin, message)
 
@@ -70,11 +70,11 @@ class FetcherLink:
     @property
     def keeps_worker(self) -> bool:
         """True if the worker must go on: a takeover's claim waits for it, or one may still come during the stop."""
-        return (self._shutdown.is_set() and not self.ended.is_set()) or bool(self._arrived)
+        return (self._shutdown.is_set() and not self.ended.is_set()) or bool(self._takeover_claims)
 
-    def receive(self, ended: Sequence[ScheduledJob]) -> None:
+    def receive(self, ended_jobs: Sequence[ScheduledJob]) -> None:
         """Add the claims of takeovers to the worker's. Call this after each `Scheduler.collect`, with its result."""
-        while self._arrived:
-            claim = self._arrived.popleft().claim
+        while self._takeover_claims:
+            claim = self._takeover_claims.popleft().claim
             self._queue.in_flight[claim.token] = claim
-        self.on_delivered({job.message.kind for job in ended if job.outcome is DELIVERED})
+        self.on_delivered({job.message.kind for job in ended_jobs if job.outcome is DELIVERED})

@@ -30,17 +30,21 @@ class StoredRows:
     def __init__(self, settings: SinkSettings) -> None:
         assert settings.source is not None  # noqa: S101 - only such a sink has a fetcher
         self._settings = settings
-        self._names = {"sink": settings.name, "source": settings.source.name, "group": settings.subscription.group}
+        self._common_params = {
+            "sink": settings.name,
+            "source": settings.source.name,
+            "group": settings.subscription.group,
+        }
 
     def row_of(self, job: FetchedJob, outcome: Outcome | None) -> dict[str, Any]:
         """Return the row of a job. `outcome` is None if the job has not ended."""
         message, record = job.message, job.record
         (outcome,) = [None] if outcome is None or isinstance(outcome, Rewrite) else validate([outcome])
-        after_s, max_attempts = 0.0, record.max_attempts
+        delay_s, max_attempts = 0.0, record.max_attempts
         if isinstance(outcome, Retry):
             backoff_s = 0.0 if outcome.has_own_backoff else random.random() * self._settings.backoff.base
-            least_s = backoff_s if outcome.counted else UNCOUNTED_RETRY_S
-            after_s, max_attempts = max(outcome.after, least_s), max_attempts or outcome.max_attempts
+            min_delay_s = backoff_s if outcome.counted else UNCOUNTED_RETRY_S
+            delay_s, max_attempts = max(outcome.after, min_delay_s), max_attempts or outcome.max_attempts
         traced = outcome if isinstance(outcome, Traced) else Traced()
         return {
             "message_id": message.message_id,
@@ -51,7 +55,7 @@ class StoredRows:
             "headers": digits_kept(message.headers).encode() if message.headers else None,
             "created_us": message.created_us,
             "error": sanitize(outcome.reason) if isinstance(outcome, Retry | Reject | Defer) else None,
-            "after": float(after_s),
+            "after": float(delay_s),
             "counted": isinstance(outcome, Reject) or (isinstance(outcome, Retry) and outcome.counted),
             "rejected": isinstance(outcome, Reject),
             # `crashes` may include consumers that did not crash, but only skipped the record because they do not run
@@ -66,12 +70,12 @@ class StoredRows:
     def store_params(self, rows: Sequence[dict[str, Any]]) -> dict[str, Any]:
         """Return the parameters of the statement `store`, for these results of `row_of`."""
         columns = {name: [row[name] for row in rows] for name in rows[0]}
-        return {**self._names, "blocks": self._settings.after_dead == "block", **columns}
+        return {**self._common_params, "blocks": self._settings.after_dead == "block", **columns}
 
     def find_params(self, jobs: Sequence[FetchedJob]) -> dict[str, Any]:
         messages = [job.message for job in jobs]
-        keys = [one.key if one.key is None or is_storable(one.key) else None for one in messages]
-        return {**self._names, "keys": keys, "digests": [_digest_of(one) for one in messages]}
+        keys = [message.key if message.key is None or is_storable(message.key) else None for message in messages]
+        return {**self._common_params, "keys": keys, "digests": [_digest_of(message) for message in messages]}
 
 
 def is_storable(key: str) -> bool:

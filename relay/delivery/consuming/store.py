@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 from relay.basics.statements import statement
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
-from relay.delivery.consuming.delays import LONGEST_DELAY_S
+from relay.delivery.consuming.delays import MAX_DELAY_S
 from relay.delivery.consuming.fetched import FetchedJob
 from relay.delivery.consuming.rows import StoredRows, is_refused, is_storable
 from relay.delivery.consuming.takeovers import Takeover, Takeovers
@@ -32,16 +32,16 @@ from relay.telemetry.metrics import Metrics
 from sinks.base import Reject
 from sinks.contract.sources import UNREADABLE, BrokerLease
 
-MOST_STORED: Final = 100
+MAX_JOBS_PER_STORE: Final = 100
 """Once a statement that stores jobs has this many of them, no further lane is added to it. Storing a job takes an
 advisory lock, and the server's table of locks has a limited size.
 """
-MOST_KEYS: Final = 10_000
+MAX_WAITING_KEYS: Final = 10_000
 """The most waiting keys in memory. With more, the fetcher asks about the keys of each fetch."""
 KEYS_INTERVAL_S: Final = 1.0
 """The fewest seconds between two reads of the waiting keys."""
 OVERFLOW_INTERVAL_S: Final = 10.0
-"""The fewest seconds between two such reads while there are more than `MOST_KEYS`."""
+"""The fewest seconds between two such reads while there are more than `MAX_WAITING_KEYS`."""
 
 Lane = Sequence[FetchedJob]
 
@@ -52,7 +52,7 @@ class KeyState(StrEnum):
     FREE = "free"
     WAITING = "waiting"
     LONG_WAIT = "stuck"
-    """The key waits, and its next retry is more than `LONGEST_DELAY_S` away."""
+    """The key waits, and its next retry is more than `MAX_DELAY_S` away."""
     BLOCKED = "blocked"
     """The key waits for an operator."""
 
@@ -82,26 +82,26 @@ class Store:
         self._rows, self._claims = StoredRows(settings), Takeovers(database, settings, worker)
         self._wake = threading.Event()
         self._takeovers: deque[Takeover] = deque()
-        self._questions: deque[Lane] = deque()
-        self._lanes: deque[Lane] = deque()
+        self._lanes_to_look_up: deque[Lane] = deque()
+        self._lanes_to_store: deque[Lane] = deque()
         self.answers: deque[Answer | Takeover] = deque()
         self.is_failing = False
         """True while a request cannot be answered."""
         self._backoff = Backoff(0.1, 2.0)
-        self._keys: set[str] | None = set()
+        self._waiting_keys: set[str] | None = set()
         """The keys that may wait; None if there are too many."""
-        self._keys_at = -math.inf
-        """The `time.monotonic()` just before `_keys` was read."""
+        self._keys_read_at = -math.inf
+        """The `time.monotonic()` just before `_waiting_keys` was read."""
         self._wants_keys = False
 
     def store(self, lane: Lane) -> None:
         """Store a lane, each job with its `outcome`, unless its lease is lost."""
-        self._lanes.append(lane)
+        self._lanes_to_store.append(lane)
         self._wake.set()
 
     def ask(self, lane: Lane) -> None:
         """Find out whether a lane's key waits, and which of its repeated records are in the outbox."""
-        self._questions.append(lane)
+        self._lanes_to_look_up.append(lane)
         self._wake.set()
 
     def take_over(self, takeover: Takeover) -> None:
@@ -114,15 +114,15 @@ class Store:
     def may_wait(self, key: str, lease: BrokerLease) -> bool:
         """Return False if a key is known not to wait."""
         # Read the time first. The other thread sets it last, so the keys are at least as new as the time.
-        keys_at, keys = self._keys_at, self._keys
-        return keys_at < lease.keys_since or keys is None or key in keys
+        keys_read_at, keys = self._keys_read_at, self._waiting_keys
+        return keys_read_at < lease.keys_since or keys is None or key in keys
 
     def note_lease(self, lease: BrokerLease) -> None:
         """Have the waiting keys read again, unless the last read was well after the lease's `keys_since`."""
-        is_too_many = self._keys is None or len(self._keys) > MOST_KEYS
-        if (is_too_many or lease.keys_since > self._keys_at - KEYS_INTERVAL_S) and not self._wants_keys:
+        is_too_many = self._waiting_keys is None or len(self._waiting_keys) > MAX_WAITING_KEYS
+        if (is_too_many or lease.keys_since > self._keys_read_at - KEYS_INTERVAL_S) and not self._wants_keys:
             interval_s = OVERFLOW_INTERVAL_S if is_too_many else KEYS_INTERVAL_S
-            if time.monotonic() >= self._keys_at + interval_s:
+            if time.monotonic() >= self._keys_read_at + interval_s:
                 self._wants_keys = True
                 self._wake.set()
 
@@ -146,7 +146,7 @@ class Store:
     def _round(self) -> None:
         """Answer some requests. A request stays queued until it has its answer, so an error only delays it."""
         self._wake.clear()
-        if not (self._takeovers or self._questions or self._lanes or self._wants_keys):
+        if not (self._takeovers or self._lanes_to_look_up or self._lanes_to_store or self._wants_keys):
             self._wake.wait(1.0)
         if self._takeovers:
             self._claims.claim(takeover := self._takeovers[0])
@@ -154,10 +154,10 @@ class Store:
             self._answer(self._takeovers, [takeover])
         if self._wants_keys:
             self._read_keys()
-        if self._questions:
-            self._answer(self._questions, self._look_up(list(self._questions.copy())))
-        if self._lanes:
-            self._answer(self._lanes, self._store_next())
+        if self._lanes_to_look_up:
+            self._answer(self._lanes_to_look_up, self._look_up(list(self._lanes_to_look_up.copy())))
+        if self._lanes_to_store:
+            self._answer(self._lanes_to_store, self._store_next())
 
     def _answer(self, requests: deque[Any], answers: Sequence[Answer | Takeover]) -> None:
         for _ in answers:
@@ -168,35 +168,35 @@ class Store:
     # Keys.
 
     def _read_keys(self) -> None:
-        started = time.monotonic()
+        started_at = time.monotonic()
         rows = self._database.query(
-            statement("delivery/consuming/keys"), {"sink": self._settings.name, "rows": MOST_KEYS}
+            statement("delivery/consuming/keys"), {"sink": self._settings.name, "rows": MAX_WAITING_KEYS}
         )
-        self._keys = {key for (key,) in rows} if len(rows) < MOST_KEYS else None
-        self._keys_at, self._wants_keys = started, False
+        self._waiting_keys = {key for (key,) in rows} if len(rows) < MAX_WAITING_KEYS else None
+        self._keys_read_at, self._wants_keys = started_at, False
 
-    def _note_keys(self, stored: Lane) -> None:
-        if self._keys is not None:
-            self._keys |= {job.key for job in stored if job.key is not None}
+    def _note_keys(self, stored_jobs: Lane) -> None:
+        if self._waiting_keys is not None:
+            self._waiting_keys |= {job.key for job in stored_jobs if job.key is not None}
 
     def _look_up(self, lanes: Sequence[Lane]) -> list[Answer]:
-        repeated = [job for lane in lanes for job in lane if job.record.may_be_repeated]
+        repeated_jobs = [job for lane in lanes for job in lane if job.record.may_be_repeated]
         rows = (
-            self._database.query(statement("delivery/consuming/stored"), self._rows.find_params(repeated))
-            if repeated
+            self._database.query(statement("delivery/consuming/stored"), self._rows.find_params(repeated_jobs))
+            if repeated_jobs
             else ()
         )
-        stored = {repeated[nth - 1] for (nth,) in rows}
+        stored_jobs = {repeated_jobs[ordinal - 1] for (ordinal,) in rows}
         keys = {key for lane in lanes if (key := lane[0].key) is not None}
         states: dict[str | None, KeyState] = {}
-        if asked := [key for key in keys if is_storable(key)]:
-            params = {"sink": self._settings.name, "keys": asked, "seconds": LONGEST_DELAY_S}
+        if storable_keys := [key for key in keys if is_storable(key)]:
+            params = {"sink": self._settings.name, "keys": storable_keys, "seconds": MAX_DELAY_S}
             rows = self._database.query(statement("delivery/consuming/waiting"), params)
-            states = {asked[nth - 1]: KeyState(state) for nth, state in rows}
-        if self._keys is not None:
-            self._keys -= keys - states.keys()
-            self._keys |= keys & states.keys()
-        return [Answer(lane, stored.intersection(lane), states.get(lane[0].key, KeyState.FREE)) for lane in lanes]
+            states = {storable_keys[ordinal - 1]: KeyState(state) for ordinal, state in rows}
+        if self._waiting_keys is not None:
+            self._waiting_keys -= keys - states.keys()
+            self._waiting_keys |= keys & states.keys()
+        return [Answer(lane, stored_jobs.intersection(lane), states.get(lane[0].key, KeyState.FREE)) for lane in lanes]
 
     # Storing.
 
@@ -204,12 +204,16 @@ class Store:
         answers: list[Answer] = []
         jobs: list[FetchedJob] = []
         size = 0
-        while len(answers) < len(self._lanes) and len(jobs) < MOST_STORED and size < self._settings.batch_bytes:
-            lane = self._lanes[len(answers)]
-            live = () if lane[0].record.lease.is_lost() else lane
-            answers.append(Answer(lane, set(live)))
-            jobs += live
-            size += sum(len(job.message.data) for job in live)
+        while (
+            len(answers) < len(self._lanes_to_store)
+            and len(jobs) < MAX_JOBS_PER_STORE
+            and size < self._settings.batch_bytes
+        ):
+            lane = self._lanes_to_store[len(answers)]
+            leased_jobs = () if lane[0].record.lease.is_lost() else lane
+            answers.append(Answer(lane, set(leased_jobs)))
+            jobs += leased_jobs
+            size += sum(len(job.message.data) for job in leased_jobs)
         self._store(jobs)
         self._note_keys(jobs)
         return answers
@@ -226,32 +230,32 @@ class Store:
                     self._store([job])
                 return
             message = jobs[0].message
-            bare = message._replace(kind=UNREADABLE, key=None, payload=None, body=message.data, headers={})
-            stand_in = FetchedJob(replace(jobs[0].record, message=bare), 0, None)
+            raw_message = message._replace(kind=UNREADABLE, key=None, payload=None, body=message.data, headers={})
+            substitute_job = FetchedJob(replace(jobs[0].record, message=raw_message), 0, None)
             cause = error.__cause__ if isinstance(error, RelayError) else error
             reason = f"the database refuses its kind, key, headers or payload ({type(cause).__name__})"
-            stand_in.outcome = Reject(jobs[0].record.problem or reason)
-            self._write([stand_in])
+            substitute_job.outcome = Reject(jobs[0].record.problem or reason)
+            self._write([substitute_job])
 
     def _write(self, jobs: Lane) -> None:
         if not jobs:
             return
-        started, rows = time.monotonic(), [self._rows.row_of(job, job.outcome) for job in jobs]
+        started_at, rows = time.monotonic(), [self._rows.row_of(job, job.outcome) for job in jobs]
         results = self._database.query(statement("delivery/consuming/store"), self._rows.store_params(rows))
-        self._metrics.took("settle", self._settings.name, started)
+        self._metrics.took("settle", self._settings.name, started_at)
         self._report(rows, [result for (result,) in results])
 
     def _report(self, rows: Sequence[dict[str, Any]], results: Sequence[str]) -> None:
         name, counts = self._settings.name, Counter[str]()
         for row, result in zip(rows, results, strict=True):
             if result == "dead":
-                identity = {"message_id": str(row["message_id"]), "kind": row["kind"]}
-                log.warning("message is dead", code="message_dead", sink=name, **identity, reason=row["error"])
+                log_fields = {"message_id": str(row["message_id"]), "kind": row["kind"]}
+                log.warning("message is dead", code="message_dead", sink=name, **log_fields, reason=row["error"])
                 counts["dead"] += 1
             elif result == "stored":
                 counts["retried" if row["counted"] else "held"] += 1
-        retried = (row for row, result in zip(rows, results, strict=True) if result == "stored" and row["counted"])
-        log_failed(name, [(None, row["kind"], row["error"]) for row in retried])
+        retried_rows = (row for row, result in zip(rows, results, strict=True) if result == "stored" and row["counted"])
+        log_failed(name, [(None, row["kind"], row["error"]) for row in retried_rows])
         if suspects := sum(row["suspect"] for row in rows):
             text = "messages go to the outbox, because two consumers have died or stalled with them"
             log.warning(text, code="suspects_stored", sink=name, count=suspects)

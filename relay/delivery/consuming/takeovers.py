@@ -40,7 +40,7 @@ class Takeover:
     claim: Claim | None = None
     taken: Sequence[FetchedJob] = ()
     """The job of each of the claim's messages."""
-    asked_at: float = 0.0
+    requested_at: float = 0.0
     """The `time.monotonic()` before the claim was requested."""
     stop_at: float = math.inf
     """The `time.monotonic()` shortly before the claim's lease runs out, while the commit has no answer."""
@@ -81,7 +81,7 @@ class Takeovers:
         Raises:
             RelayError: it is unknown whether the claim exists. Call this again to find out.
         """
-        takeover.asked_at = time.monotonic()
+        takeover.requested_at = time.monotonic()
         if takeover.claim is not None:
             if not extend_claims(self._database, [takeover.claim.token], self._settings.lease):
                 takeover.claim, takeover.taken, takeover.has_failed = None, (), True
@@ -90,9 +90,9 @@ class Takeovers:
             with suppress(_Unclaimable), self._database.transaction() as conn:
                 conn.execute(statement("claims/claims/lock_claims"))
                 jobs = self._store(conn, [job for job in takeover.calls if not job.record.lease.is_lost()])
-                takeover.asked_at = time.monotonic()
+                takeover.requested_at = time.monotonic()
                 takeover.claim, takeover.taken = self._claim(conn, jobs)
-                takeover.stop_at = takeover.asked_at + BrokerLease.SHARE * self._settings.lease
+                takeover.stop_at = takeover.requested_at + BrokerLease.SHARE * self._settings.lease
         except (RelayError, ValueError, RecursionError) as error:
             if takeover.claim is not None:  # Only the commit has failed.
                 raise
@@ -111,15 +111,15 @@ class Takeovers:
     def _claim(self, conn: psycopg.Connection[Any], jobs: Sequence[FetchedJob]) -> tuple[Claim, list[FetchedJob]]:
         """Return the claim, and the jobs in the order of its messages, which may differ from the order of `jobs`."""
         settings, token = self._settings, uuid4()
-        claimed = {"token": token, "worker": self._worker, "lease": settings.lease, "ordered": settings.ordered}
-        params = self._rows.find_params(jobs) | claimed
-        found = conn.execute(statement("delivery/consuming/claim"), params, binary=True).fetchall()
+        claim_params = {"token": token, "worker": self._worker, "lease": settings.lease, "ordered": settings.ordered}
+        params = self._rows.find_params(jobs) | claim_params
+        result_rows = conn.execute(statement("delivery/consuming/claim"), params, binary=True).fetchall()
         # The jobs have started, so a hold no longer applies to them.
-        rows = [Row(*columns)._replace(hold=None) for _, *columns in found]
+        rows = [Row(*columns)._replace(hold=None) for _, *columns in result_rows]
         if not rows or len(rows) != len(jobs) or any(row.must_wait for row in rows):
             raise _Unclaimable
         claim = Claim(token, settings.name, rows, messages_of(rows, {}), time.time_ns() // 1000, payload_bytes(rows))
         if settings.ordered:
             claim.ordered, claim.is_narrowed, claim.shards = True, True, tuple({row.shard or 0 for row in rows})
             claim.has_stuck_key = any(row.send_limit is not None for row in rows)
-        return claim, [jobs[nth - 1] for nth, *_ in found]
+        return claim, [jobs[ordinal - 1] for ordinal, *_ in result_rows]

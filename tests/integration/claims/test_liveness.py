@@ -132,7 +132,7 @@ def check_progress(one, refused):
     )
     one.deliver(one.write(5), within_s=0)
     one.broker.refusal = None
-    one.deliver(bad, within_s=parking.LONGEST_PROBE_PAUSE_S + 2 * STEP_S)
+    one.deliver(bad, within_s=parking.MAX_PROBE_PAUSE_S + 2 * STEP_S)
     assert len(one.broker.accepted) == len({*one.broker.accepted})
     assert one.sink.count("dead") == 0
 
@@ -189,7 +189,7 @@ def test_a_search_keeps_the_order_of_a_key(relay, way):
     one.deliver(good, within_s=900)
     assert one.broker.accepted == sorted(good)
     one.broker.refusal = None
-    one.deliver(stuck, within_s=parking.LONGEST_PROBE_PAUSE_S + 2 * STEP_S)
+    one.deliver(stuck, within_s=parking.MAX_PROBE_PAUSE_S + 2 * STEP_S)
     assert one.broker.accepted == sorted(good) + sorted(stuck)
 
 
@@ -232,7 +232,7 @@ def test_an_outage_costs_only_probes_and_ends_within_a_probe_interval(relay, ord
     assert len([event for event in events if event["code"] != "destination_waiting"]) == 1
     one.broker.refusal = None
     one.deliver(
-        waiting, within_s=(circuit.LONGEST_PROBE_S if way == "sink" else parking.LONGEST_PROBE_PAUSE_S) + STEP_S
+        waiting, within_s=(circuit.MAX_PROBE_INTERVAL_S if way == "sink" else parking.MAX_PROBE_PAUSE_S) + STEP_S
     )
 
 
@@ -272,7 +272,7 @@ def test_a_full_queue_with_a_slow_consumer_gets_few_messages_twice(relay, way):
     assert len(one.broker.accepted) >= 25
     assert one.broker.tries.total() - len(one.broker.accepted) <= 50 + 6 * len(one.broker.accepted)
     assert one.sink.count(where=f"destination = '{destinations.REFUSED}'") == 0
-    assert len(events) <= 2 * circuit.NEWS_PER_MINUTE + 2
+    assert len(events) <= 2 * circuit.MAX_LOGS_PER_MINUTE + 2
 
 
 def test_a_deferral_behind_a_failed_message_of_its_key_keeps_the_circuit_open(relay):
@@ -294,7 +294,7 @@ def test_a_deferral_behind_a_failed_message_of_its_key_keeps_the_circuit_open(re
 )
 def test_a_destination_for_each_key_costs_bounded_rows_and_log_lines(relay, monkeypatch, order, keys):
     if keys < 1000:
-        monkeypatch.setattr(pools, "MOST_DESTINATIONS", 30)
+        monkeypatch.setattr(pools, "MAX_DESTINATIONS", 30)
 
     class PerKey(Broker):
         def answer(self, message):
@@ -307,11 +307,11 @@ def test_a_destination_for_each_key_costs_bounded_rows_and_log_lines(relay, monk
         one.wait(1)
         one.skip(11)
         one.wait(1)
-        assert one.sink.count("destinations") == pools.MOST_DESTINATIONS + 1
+        assert one.sink.count("destinations") == pools.MAX_DESTINATIONS + 1
         one.broker.refusal, before = None, len(one.broker.batches)
-        one.deliver(waiting, within_s=parking.LONGEST_PROBE_PAUSE_S + 5 * STEP_S)
+        one.deliver(waiting, within_s=parking.MAX_PROBE_PAUSE_S + 5 * STEP_S)
     assert len(one.broker.batches) - before <= keys / 500 + 50
-    assert len(events) <= (destinations.NEWS_PER_MINUTE + 10) * (1 + (one.now() - one.began) // 60)
+    assert len(events) <= (destinations.MAX_LOGS_PER_MINUTE + 10) * (1 + (one.now() - one.began) // 60)
     assert {"destination_unavailable", "destination_waiting"} <= {event["code"] for event in events}
     assert "secret" not in str(events)
 

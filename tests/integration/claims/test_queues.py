@@ -45,7 +45,7 @@ def test_where_nothing_is_left_a_failure_is_forgotten(worker: Worker) -> None:
 
 
 def test_a_message_whose_key_is_too_long_is_given_up_unread(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(large_messages, "LONGEST_KEY", 3)
+    monkeypatch.setattr(large_messages, "MAX_KEY_BYTES", 3)
     worker.insert(1)
     fail(worker)
     claim = worker.claim()

@@ -72,7 +72,7 @@ def test_a_narrowed_claim_keeps_its_shard_if_the_key_of_its_message_is_unknown(s
     owner, other = worker_after(sink, "a", "a"), sink.worker()
     owner.narrow([owner.claim(1)])
     sink.sql("delete from relay.outbox where id = 1")
-    other.look_for_narrowed()
+    other.refresh_narrowed_claims()
     assert other.claim(9) is None
 
 

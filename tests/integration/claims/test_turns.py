@@ -156,7 +156,7 @@ def test_tenants_take_turns_whatever_their_backlogs(backlog, limit):
 
 
 def test_more_tenants_than_a_worker_remembers(backlog, monkeypatch):
-    monkeypatch.setattr(groups, "MOST_HINTS", 150)
+    monkeypatch.setattr(groups, "MAX_HINTS", 150)
     sink = backlog(**FAIR)
     sink.write("big", 3000)
     sink.write("small", 1200, tenants=400)
@@ -216,7 +216,7 @@ def test_messages_that_commit_late_or_come_back_are_in_the_next_batch(backlog, o
 @pytest.mark.parametrize("how", ["commits late", "comes back", "loses its priority", "has no group"])
 def test_no_message_overtakes_an_earlier_one_of_its_key_that_no_index_by_key_has(backlog, monkeypatch, how):
     monkeypatch.setattr(watermarks, "ADVANCE_INTERVAL_S", 0.0)
-    monkeypatch.setattr(watermarks, "SHARE", 1e9)
+    monkeypatch.setattr(watermarks, "MAX_TIME_SHARE", 1e9)
     sink = backlog(order="key", shards=1)
     sink.write("low", 100, "low")
     if how == "has no group":
@@ -288,7 +288,7 @@ def test_a_tenant_whose_shard_another_worker_held_gets_its_turn_afterwards(backl
 
 
 def test_at_full_speed_a_claim_reads_few_deep_shards_and_takes_all_their_urgent_messages(backlog, monkeypatch):
-    monkeypatch.setattr(overtaking, "MOST_ROWS", 100)
+    monkeypatch.setattr(overtaking, "MAX_SCAN_ROWS", 100)
     sink = backlog(order="key", shards=4)
     sink.write("ordinary", 2000)
     sink.write("urgent", 80, "urgent")
@@ -307,7 +307,7 @@ def test_at_full_speed_a_claim_leaves_shards_for_the_other_workers(backlog):
 
 @both_orders
 def test_an_ordinary_message_is_found_among_many_that_came_back(backlog, monkeypatch, order):
-    monkeypatch.setattr(ordinary_rows, "WINDOW", 200)
+    monkeypatch.setattr(ordinary_rows, "SCAN_ROWS", 200)
     sink = backlog(order=order)
     sink.write("low", 1000, "low")
     sink.write("ordinary")
@@ -316,7 +316,7 @@ def test_an_ordinary_message_is_found_among_many_that_came_back(backlog, monkeyp
 
 
 def test_a_message_that_was_made_ready_by_hand_is_found_while_the_backlog_lasts(backlog, monkeypatch):
-    monkeypatch.setattr(chooser, "FORGET_EVERY", 5)
+    monkeypatch.setattr(chooser, "CACHE_LIFETIME_CHOICES", 5)
     sink = backlog()
     sink.write("low", 100, "low")
     sink.sink.insert(None, kind="by hand", run_at="2999-01-01")
@@ -375,7 +375,7 @@ def test_buffers_a_delivery_stay_flat_beside_a_held_snapshot(backlog, monkeypatc
     monkeypatch.setattr(queue, "UPKEEP_MESSAGES", 0)
     monkeypatch.setattr(watermarks, "ADVANCE_INTERVAL_S", 0.0)
     monkeypatch.setattr(watermarks, "SCAN_INTERVAL_S", 0.0)
-    monkeypatch.setattr(watermarks, "SHARE", 1e9)
+    monkeypatch.setattr(watermarks, "MAX_TIME_SHARE", 1e9)
     monkeypatch.setattr(start_hint, "FULL_SCAN_SHARE", 1.0)
     sink, buffers = backlog(order=order, **keys), []
 

@@ -178,7 +178,7 @@ def test_no_frequent_statement_reads_more_with_ten_times_the_dead_rows(relay_dat
     for name, value in {
         "ADVANCE_INTERVAL_S": 0,
         "SCAN_INTERVAL_S": 0,
-        "SHARE": 1e9,
+        "MAX_TIME_SHARE": 1e9,
         "FULL_SCAN_INTERVAL_S": 1e9,
     }.items():
         monkeypatch.setattr(watermarks, name, value)

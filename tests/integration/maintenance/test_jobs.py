@@ -357,7 +357,7 @@ def test_it_says_since_when_a_sink_is_delivered_there(relay: Relay) -> None:
     assert since["main"] > 0
     relay.shared.circuit.failed("changed")
     assert relay.registrar.register() == since
-    assert relay.registrar._since == since
+    assert relay.registrar._registered_since == since
 
 
 def test_the_sinks_are_looked_at_now_and_then(relay: Relay) -> None:

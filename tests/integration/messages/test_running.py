@@ -63,7 +63,7 @@ def test_a_run_that_has_ended_is_not_cancelled(desk):
 
 @only_unordered
 def test_the_rows_of_a_relay_that_died_are_deleted_but_for_its_cancellations(desk, monkeypatch):
-    monkeypatch.setattr(reports, "LONG_S", 0.0)
+    monkeypatch.setattr(reports, "LONG_JOB_S", 0.0)
     dies, follows = Stoppable(Capacity(2, 2)), Stoppable(Capacity(1, 1))
     dies.add([message(1), message(2)])
     follows.add([message(3)])
@@ -86,7 +86,7 @@ def test_a_cancel_waits_for_a_message_that_is_given_back(desk, monkeypatch):
 @only_unordered
 def test_only_long_jobs_cost_a_statement_and_a_broker_s_second_delivery_is_stopped_too(desk, monkeypatch):
     monkeypatch.setattr(reports, "REPORT_INTERVAL_S", 0.0)
-    monkeypatch.setattr(reports, "LONG_S", math.inf)
+    monkeypatch.setattr(reports, "LONG_JOB_S", math.inf)
     record, dies, follows = message(1, key="a\0b"), Stoppable(Capacity(1, 1)), Stoppable(Capacity(1, 1))
     first = reports.RunningJobs("dies", lambda: [("main", dies.scheduler)])
     second = reports.RunningJobs("follows", lambda: [("main", follows.scheduler)])
@@ -94,8 +94,8 @@ def test_only_long_jobs_cost_a_statement_and_a_broker_s_second_delivery_is_stopp
     with closing(Database(desk.sink.url)) as database:
         first.report(database)
         assert database.connections == 0
-        monkeypatch.setattr(reports, "LONG_S", 0.0)
-        monkeypatch.setattr(reports, "VALID_S", 3600.0)
+        monkeypatch.setattr(reports, "LONG_JOB_S", 0.0)
+        monkeypatch.setattr(reports, "REPORT_TTL_S", 3600.0)
         first.report(database)
         written = desk.one("select xmin::text from relay.running_jobs")
         first.report(database)

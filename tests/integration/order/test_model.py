@@ -331,7 +331,7 @@ def world_of(ordered, monkeypatch):
     """A factory of a `World`, from the keys of its sink."""
     monkeypatch.setattr(watermarks, "ADVANCE_INTERVAL_S", 0.0)
     monkeypatch.setattr(watermarks, "SCAN_INTERVAL_S", 0.0)
-    monkeypatch.setattr(watermarks, "SHARE", 1e9)
+    monkeypatch.setattr(watermarks, "MAX_TIME_SHARE", 1e9)
     with ExitStack() as opened:
 
         def make(**keys):

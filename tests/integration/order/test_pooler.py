@@ -43,7 +43,7 @@ INSERT = (
 def test_ids_that_another_server_draws_again_are_read_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watermarks, "ADVANCE_INTERVAL_S", 0.0)
     monkeypatch.setattr(watermarks, "SCAN_INTERVAL_S", 0.0)
-    monkeypatch.setattr(watermarks, "SHARE", 1e9)
+    monkeypatch.setattr(watermarks, "MAX_TIME_SHARE", 1e9)
     with ExitStack() as stack:
         old, new = (stack.enter_context(new_cluster()) for _ in range(2))
         for cluster in (old, new):

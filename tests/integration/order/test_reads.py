@@ -33,7 +33,7 @@ def _moves_always(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queue, "UPKEEP_MESSAGES", 0)
     monkeypatch.setattr(watermarks, "ADVANCE_INTERVAL_S", 0.0)
     monkeypatch.setattr(watermarks, "SCAN_INTERVAL_S", 0.0)
-    monkeypatch.setattr(watermarks, "SHARE", 1e9)
+    monkeypatch.setattr(watermarks, "MAX_TIME_SHARE", 1e9)
 
 
 def test_messages_are_claimed_in_id_order_shard_by_shard(ordered: MakeSink) -> None:

@@ -12,7 +12,7 @@ from tests.servers.base import wait_until
 # A relay that stands by finds no job by itself.
 ONLY_WHEN_CALLED = """
 from relay.process import sleep, watches
-sleep.SHORTEST_S = sleep.LONGEST_S = watches.STAND_BY_S = 3600.0
+sleep.MIN_POLL_INTERVAL_S = sleep.MAX_POLL_INTERVAL_S = watches.STAND_BY_S = 3600.0
 """
 SESSIONS = """
 select substring(application_name from '[^ ]+$') from pg_stat_activity

@@ -40,14 +40,14 @@ def test_which_sinks_overlap(outbox, sink, workers):
 def test_two_workers_share_the_messages_of_one_batch():
     overlap = Overlap(100, fenced=False)
     overlap.first_claimed(100, is_divisible=True)
-    assert (overlap.room_of_first(), overlap.room_of_second()) == (50, 0)
+    assert (overlap.capacity_of_first(), overlap.capacity_of_second()) == (50, 0)
     overlap.first_claimed(50, is_divisible=True)
-    assert (overlap.room_of_first(), overlap.room_of_second()) == (50, 50)
+    assert (overlap.capacity_of_first(), overlap.capacity_of_second()) == (50, 50)
     # The backlog ends while the second worker is still sending.
     overlap.first_claimed(20, is_divisible=False)
-    assert (overlap.room_of_first(), overlap.room_of_second()) == (50, 0)
+    assert (overlap.capacity_of_first(), overlap.capacity_of_second()) == (50, 0)
     overlap.second_stopped()
-    assert overlap.room_of_first() == 100
+    assert overlap.capacity_of_first() == 100
 
 
 def test_a_quiet_sink_has_one_worker_and_a_backlog_two(outbox):

@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from relay.claims.outages.circuit import NEWS_PER_MINUTE, PROBE_MESSAGES, Circuit
+from relay.claims.outages.circuit import MAX_LOGS_PER_MINUTE, PROBE_MESSAGES, Circuit
 from tests.harness.clock import replace_clock
 
 FULL = 1000
@@ -133,10 +133,10 @@ def test_a_probe_has_at_most_twice_what_a_throttled_sink_took(delivered: int, pr
 
 def test_a_circuit_that_flaps_is_news_only_a_few_times_and_an_outage_that_stays_is_announced_later() -> None:
     circuit = Circuit()
-    news = [(circuit.failed("too many requests"), circuit.worked(FULL)) for _ in range(NEWS_PER_MINUTE + 5)]
-    assert news == [(True, True)] * NEWS_PER_MINUTE + [(False, False)] * 5
+    news = [(circuit.failed("too many requests"), circuit.worked(FULL)) for _ in range(MAX_LOGS_PER_MINUTE + 5)]
+    assert news == [(True, True)] * MAX_LOGS_PER_MINUTE + [(False, False)] * 5
     assert not circuit.failed("it is down")
-    circuit._news._period.restart(0)
+    circuit._log_quota._period.restart(0)
     assert circuit.failed("it is down")
 
 

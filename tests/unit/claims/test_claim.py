@@ -6,7 +6,7 @@ from uuid import uuid4
 
 import pytest
 
-from relay.claims.claim import EARLIEST, LATEST, messages_of, payload_bytes
+from relay.claims.claim import MAX_TIMESTAMP_US, MIN_TIMESTAMP_US, messages_of, payload_bytes
 from relay.claims.outages.destinations import DestinationResult
 from relay.claims.settlement import FailedRow, Settlement, StuckKey
 from relay.database.connection import EPOCH_2000_US
@@ -39,7 +39,8 @@ def test_what_was_never_tried_is_at_its_first_attempt() -> None:
 
 
 @pytest.mark.parametrize(
-    ("created_at", "readable"), [(EARLIEST, False), (EARLIEST + 1, True), (LATEST - 1, True), (LATEST, False)]
+    ("created_at", "readable"),
+    [(MIN_TIMESTAMP_US, False), (MIN_TIMESTAMP_US + 1, True), (MAX_TIMESTAMP_US - 1, True), (MAX_TIMESTAMP_US, False)],
 )
 def test_a_time_that_no_sink_can_write_is_given_up_unsent(created_at: int, readable: bool) -> None:
     unsent: dict[int, str] = {}

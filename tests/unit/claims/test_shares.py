@@ -6,7 +6,7 @@ from itertools import accumulate, islice, repeat
 import pytest
 
 from relay.claims.batch_size import BatchSizer
-from relay.claims.priority.shares import MOST_OWED_GROUPS, Candidate, Shares
+from relay.claims.priority.shares import MAX_OWED_GROUPS, Candidate, Shares
 
 URGENT, HIGH, NORMAL, LOW = range(4)
 
@@ -56,4 +56,4 @@ def test_groups_that_a_claim_left_out_are_owed_their_messages_within_a_bound():
     shares.charge(chosen, chosen[:3], [], 2000)
     owed = Shares.loads(shares.dumps()).owed
     assert list(owed.items())[:2] == [((NORMAL, 1), 1), ((NORMAL, 2), 2)]
-    assert len(owed) == MOST_OWED_GROUPS
+    assert len(owed) == MAX_OWED_GROUPS

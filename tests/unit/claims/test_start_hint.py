@@ -62,7 +62,7 @@ def test_a_look_everywhere_that_found_old_ids_is_followed() -> None:
     assert (is_full.after, hint.after) == (0, 100)
     scan.found(is_full, 20, 0.0)
     scan.found(hint, 200, 0.0)
-    assert scan._after == 20
+    assert scan._after_id == 20
 
 
 @pytest.mark.parametrize(("took", "pause"), [(0.125, 2.375), (25.0, 5.0)], ids=["a scan", "a wait for a lock"])
@@ -83,7 +83,7 @@ def test_a_look_everywhere_that_found_nothing_leaves_the_hint() -> None:
     scan = hinted()
     scan._full_scan_at = 0.0
     scan.found(scan.start(), None, 0.0)
-    assert scan._after == 100
+    assert scan._after_id == 100
 
 
 def test_what_came_back_is_found_wherever_the_hint_was() -> None:

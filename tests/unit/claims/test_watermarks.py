@@ -59,10 +59,10 @@ def test_a_shard_that_is_not_known_yet_is_passed_by() -> None:
 
 def test_another_server_makes_all_that_was_known_worthless() -> None:
     known = watermarks((10, 10))
-    known.met(7)
-    known.met(7)
+    known.note_server(7)
+    known.note_server(7)
     assert known.snapshot == Snapshot((10, 10), 100, 0, 7)
-    known.met(8)
+    known.note_server(8)
     assert known.snapshot == Snapshot((0, 0), 0, 1, 8)
 
 

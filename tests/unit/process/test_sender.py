@@ -189,10 +189,10 @@ def test_a_sign_of_life_closes_an_open_circuit(
 ) -> None:
     broker = Broker(answer)
     one, circuit = sender(settings, broker)
-    one.nothing_to_send()
+    one.probe_without_message()
     assert broker.did == [], "nobody asks while it is closed"
-    one.broken("down")
-    one.nothing_to_send()
+    one.record_outage("down")
+    one.probe_without_message()
     assert broker.did == (["ask", "close"] if isinstance(answer, Exception) else ["ask"])
     assert circuit.reason is None if reason is None else str(circuit.reason).startswith(reason)
 
@@ -201,16 +201,16 @@ def test_news_is_said_once_and_not_at_a_stop(settings: SinkSettings) -> None:
     stopping = Ending()
     one, circuit = sender(settings, Broker(), stopping)
     with capture_logs() as said:
-        one.broken("line one\nline two")
-        one.broken("again", delivered=50)
-        one.worked()
+        one.record_outage("line one\nline two")
+        one.record_outage("again", delivered=50)
+        one.record_success()
         assert len(said) == 2
-        one.worked()
+        one.record_success()
         stopping.stop()
-        one.broken("held back")
+        one.record_outage("held back")
     assert [event["code"] for event in said] == ["sink_unavailable", "sink_recovered"]
     assert said[0]["reason"] == "line one line two"
-    assert circuit._steady == 25
+    assert circuit._doubling_limit == 25
 
 
 def test_a_sink_that_does_not_close_stops_nothing(settings: SinkSettings) -> None:

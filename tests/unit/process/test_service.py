@@ -42,7 +42,7 @@ def test_an_abort_during_an_outage_waits_for_one_claim_and_not_for_each(service,
     service._context.leases = Mock(active=lambda: [Mock(claim=Mock(sink="main", messages=[1]))] * 3)
     with patch.object(module, "new_queue") as new_queue, capture_logs() as events:
         new_queue().release.side_effect = error
-        service._give_back()
+        service._release_claims()
     assert [event["code"] for event in events] == ["claim_not_released"] * tries
 
 
@@ -80,6 +80,6 @@ def test_a_running_relay_frees_old_garbage(service, monkeypatch):
         yield False
         yield True
 
-    service._signalled = Mock(side_effect=signals())
+    service._wait_for_signal = Mock(side_effect=signals())
     service._wait_for_stop()
     assert replaced() is None

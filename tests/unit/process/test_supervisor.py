@@ -59,7 +59,7 @@ def test_a_sink_fits_the_database_or_not(sink: SinkSettings, known: KnownSink | 
 def served(destination: str | None = HERE, *, runs: bool = False, waits: str | None = None) -> SinkState:
     """One that delivers, or would."""
     one = SinkState("main")
-    one.destination, one.waits = destination, waits
+    one.destination, one.wait_reason = destination, waits
     if runs:
         one.group = WorkerGroup(str(destination), [], Shutdown(), 30.0)
     return one
@@ -101,17 +101,17 @@ def test_what_it_says_of_itself() -> None:
     running = served(runs=True)
     assert running.registration() == SinkRegistration(HERE, None)
     running.destination = THERE
-    running.outdated = True
+    running.is_outdated = True
     assert running.registration() == SinkRegistration(HERE, "restarting with changed settings"), (
         "it goes on where it began"
     )
-    running.waits = "another relay"
+    running.wait_reason = "another relay"
     assert running.registration() == SinkRegistration(HERE, "another relay")
 
 
 def test_one_that_cannot_be_served_anyway_keeps_nobody_waiting() -> None:
     one = served(waits="it is not in the database")
-    one.unfit = "it is not in the database"
+    one.unfit_reason = "it is not in the database"
     assert one.registration() == SinkRegistration(None, "it is not in the database")
 
 
@@ -126,7 +126,7 @@ def test_its_settings_say_where_it_delivers(monkeypatch: pytest.MonkeyPatch) -> 
     one.fail(OSError("it was"))
     one.use(UNORDERED)
     assert (one.settings, one.destination) == (UNORDERED, "sinks.memory.MemorySink")
-    assert not one.broken
+    assert not one.config_error
     assert len(closed) == 1
 
 
@@ -140,5 +140,5 @@ def test_a_sink_that_cannot_be_made_is_broken_and_says_no_secret(monkeypatch: py
     monkeypatch.setattr(MemorySink, "fingerprint", fail)
     one.use(ORDERED)
     assert one.settings is None
-    assert str(one.broken).startswith("OSError: redis://user")
-    assert "secret" not in str(one.broken)
+    assert str(one.config_error).startswith("OSError: redis://user")
+    assert "secret" not in str(one.config_error)

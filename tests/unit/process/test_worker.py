@@ -15,7 +15,7 @@ import pytest
 from relay.delivery.batch_engine import BatchEngine
 from relay.errors import DatabaseUnavailable
 from relay.process import sleep
-from relay.process.sleep import BUSY_POLL_S, LONGEST_S, SHORTEST_S, STAND_BY_S, Watch
+from relay.process.sleep import BUSY_POLL_S, MAX_POLL_INTERVAL_S, MIN_POLL_INTERVAL_S, STAND_BY_S, Watch
 from relay.process.worker import Worker
 from relay.runtime.shutdown import Shutdown
 from tests.harness.clock import replace_time
@@ -78,10 +78,10 @@ def test_it_goes_on_at_once_while_there_is_work() -> None:
 @pytest.mark.parametrize(
     ("idle_for", "least", "most"),
     [
-        (0.0, 0.75 * SHORTEST_S, LONGEST_S),
-        (0.4, 0.75 * 0.1, LONGEST_S),
-        (2.0, 0.75 * 0.5, LONGEST_S),
-        (1000.0, 0.75 * LONGEST_S, LONGEST_S),
+        (0.0, 0.75 * MIN_POLL_INTERVAL_S, MAX_POLL_INTERVAL_S),
+        (0.4, 0.75 * 0.1, MAX_POLL_INTERVAL_S),
+        (2.0, 0.75 * 0.5, MAX_POLL_INTERVAL_S),
+        (1000.0, 0.75 * MAX_POLL_INTERVAL_S, MAX_POLL_INTERVAL_S),
     ],
 )
 def test_it_waits_a_quarter_of_how_long_it_was_idle(idle_for: float, least: float, most: float) -> None:
@@ -98,7 +98,7 @@ def test_it_waits_shortly_at_first(monkeypatch) -> None:
     worker, waits = polling(None)
     replace_time(monkeypatch, sleep, monotonic=lambda: worker.sleep._worked_at)
     worker.round()
-    assert waits.seconds[0] <= SHORTEST_S
+    assert waits.seconds[0] <= MIN_POLL_INTERVAL_S
 
 
 @pytest.mark.parametrize(
@@ -116,10 +116,10 @@ def test_it_polls_only_after_work_that_nobody_told_it_of(monkeypatch, watch, tol
     worker, waits = polling(None, 0.0, 0.0, None, idle_for=100)
     worker.sleep.watch, worker.engine.waited_s = watch, waited_s
     worker.round()
-    worker.sleep.wake(told=told)
+    worker.sleep.wake(notified=told)
     for _ in range(3):
         worker.round()
-    assert (waits.seconds[-1] <= SHORTEST_S) is polls
+    assert (waits.seconds[-1] <= MIN_POLL_INTERVAL_S) is polls
 
 
 def test_a_busy_sink_is_polled_often_because_its_writers_do_not_notify() -> None:
@@ -193,4 +193,4 @@ def test_an_exception_ends_no_worker() -> None:
     engine = Rounds(ValueError("whatever it is"), 0.0, stopping=stopping)
     Worker(engine, stopping).run()
     assert (engine.rounds, engine.closed) == (2, True)
-    assert waits == [LONGEST_S]
+    assert waits == [MAX_POLL_INTERVAL_S]
