@@ -1,4 +1,4 @@
-"""The claim and the settle: which worker may send which messages, and how outcomes are written back.
+"""Claims and settles messages. A claim reserves messages for one worker, and a settle records their outcomes.
 
 Read `claim.py` first, then `queue.py` with its two subclasses: `row_queue.py` for sinks without order, and
 `shard_queue.py` for order by key.

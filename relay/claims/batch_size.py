@@ -1,4 +1,4 @@
-"""The number of messages that the next claim asks for: by their size, and by the time that a send takes."""
+"""Chooses the size of the next claim, based on the size of recent messages and the duration of recent sends."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from sinks.base import Defer, Outcome, Retry
 
 SEND_S = 2.0
-"""The seconds that a send should take at most, so that an urgent message does not wait long for a worker."""
+"""The target for a send's maximum duration, in seconds, so that an urgent message does not wait long for a worker."""
 STEADY_SENDS = 4
 """The number of sends after a *cut* that get twice `SEND_S`. A send is cut if its time runs out before the sink has
 started all its messages. The limit then drops to the number of messages that were started.
@@ -18,28 +18,28 @@ messages, which are often the urgent ones.
 """
 
 UNSENT = Retry("not sent: its batch was cut short", counted=False)
-"""The outcome of a message that stays ready as it is."""
+"""The outcome of a message that was not sent. The settle leaves its row unchanged, so the message stays ready."""
 
 
 class BatchSizer:
     """Limits the rows that a claim locks or reads: fewer while messages are large, and one after a failed claim.
 
     Args:
-        messages: the most messages in a claim.
-        size: the most bytes in a claim.
+        messages: the maximum number of messages in a claim.
+        size: the maximum number of bytes in a claim.
     """
 
     def __init__(self, messages: int, size: int) -> None:
         self._max_messages = messages
         self._max_bytes = size
         self._limit_by_bytes = messages
-        """The most messages that the byte limit is expected to allow."""
+        """The number of messages that are expected to fit into the byte limit."""
         self._limit_after_failure: int | None = None
         """The lowered limit after a failed claim; None if there is none."""
 
     @property
     def limit(self) -> int:
-        """The most messages of the next claim."""
+        """The maximum number of messages in the next claim."""
         return (
             self._limit_by_bytes
             if self._limit_after_failure is None
@@ -54,8 +54,8 @@ class BatchSizer:
     def took(self, messages: int, size: int) -> None:
         """Adapt `limit` after a claim that returned `messages` messages with `size` bytes in all.
 
-        If they filled over half of the byte limit, the next claim takes at most twice as many. A limit that `failed`
-        lowered doubles, or ends if the claim was empty.
+        If the messages filled over half of the byte limit, the next claim takes at most twice as many. If `failed` has
+        lowered the limit, each successful claim doubles it, and an empty claim removes that restriction.
         """
         if self._limit_after_failure is not None:
             self._limit_after_failure = (
@@ -75,30 +75,33 @@ class BatchSizer:
 class SendTimer:
     """Keeps the sends of one worker short.
 
-    A sink that works on one message after another checks `Batch.stopping`, which turns true after `SEND_S`. Any other
-    sink gets smaller batches of a backlog, as long as the time of its sends follows their size.
+    A sink that sends messages one by one checks `Batch.stopping`, which turns true after `SEND_S`. Other sinks cannot
+    be interrupted, so they get smaller batches during a backlog, provided that smaller batches are actually sent
+    faster.
 
     Args:
-        messages: the most messages in a claim.
+        messages: the maximum number of messages in a claim.
         stopping: returns whether the relay is shutting down.
     """
 
     def __init__(self, messages: int, stopping: Callable[[], bool]) -> None:
         self.limit = self._max_messages = messages
-        """The most messages of the next claim."""
+        """The maximum number of messages in the next claim."""
         self._stopping = stopping
         self._target_s = SEND_S
-        """`SEND_S`, or more if the broker takes that long for any batch."""
+        """The target duration of a send. It rises above `SEND_S` if the broker is slow regardless of the batch size."""
         self._slow_send_s: float | None = None
-        """The seconds of the last send, if that lowered the limit."""
+        """The duration of the last send if that send lowered the limit, and otherwise None."""
         self._message_s: float | None = None
-        """The seconds for each message of the send that lowered the limit; None if no slow send has lowered it."""
+        """The seconds per message in the slow send that lowered the limit, or None if no slow send has lowered it."""
         self._started_at = 0.0
         self._cut_at: float | None = None
-        """The time from which `must_stop` is true. It counts from the sink's first check, so one message can start."""
+        """The time at which `must_stop` turns true. The clock starts at the sink's first check, so that at least one
+        message is sent.
+        """
         self._is_cut = False
         self._steady_sends_left = 0
-        """The sends that are left of `STEADY_SENDS`."""
+        """The number of sends that still get extra time after a cut. See `STEADY_SENDS`."""
 
     def start(self) -> None:
         """Note the start of a send."""
@@ -116,7 +119,8 @@ class SendTimer:
         """Adapt `limit` to the send that has ended. Return its outcomes, with `UNSENT` for the messages cut off.
 
         Args:
-            has_backlog: False if the batch had all waiting messages. Smaller batches would then only make some wait.
+            has_backlog: False if the batch contained all waiting messages. A smaller batch would then only delay some
+                of them.
         """
         if self._is_cut:
             marked_outcomes = [
@@ -130,7 +134,8 @@ class SendTimer:
         slow_send_s, self._slow_send_s = self._slow_send_s, None
         message_s = seconds / max(1, len(outcomes))
         if self._message_s is not None and not self._message_s / 2 < message_s < 2 * self._message_s:
-            # The size was not the cause. One slow destination, for example, delays every batch that it is in.
+            # The time per message has changed a lot, so the batch size was not what made the send slow. One slow
+            # destination, for example, delays small and large batches alike.
             self.limit, self._message_s, self._target_s = self._max_messages, None, 2 * seconds
         elif has_backlog and self._cut_at is None and seconds > self._target_s:
             if slow_send_s is None or seconds < 0.75 * slow_send_s:
@@ -151,7 +156,7 @@ class SendTimer:
         self.limit = min(self._max_messages, 2 * self.limit)
 
     def timed_out(self, messages: int) -> None:
-        """Lower `limit` after a send of so many messages has timed out. It grows again with quick sends."""
+        """Lower `limit` to a quarter of the batch that has timed out. Fast sends raise the limit again."""
         self.limit, self._message_s = max(1, messages // 4), None
 
     def start_over(self) -> None:

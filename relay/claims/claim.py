@@ -25,10 +25,11 @@ a worker claims it, so it keeps its place in the order of its key. A requeue rem
 """
 
 OVERFLOW_MARK = " (surplus: "
-"""Marks a name under which the messages of a slow destination are parked.
+"""Marks a destination name under which overflow is parked.
 
-The *surplus* of a slow destination is the messages that it has no room for. Those with a priority or a group are parked
-under names such as `<destination> (surplus: high, group 7)`. See `relay/delivery/surplus.py`.
+The *overflow* of a slow destination is the messages that exceed its capacity. The SQL calls them *surplus*. Messages
+with a priority or a group are parked under names such as `<destination> (surplus: high, group 7)`. See
+`relay/delivery/surplus.py`.
 """
 
 EXHAUSTED = "its last attempt was not finished: the relay that held it was gone for longer than the lease"
@@ -54,7 +55,7 @@ class Row(NamedTuple):
     attempt: int | None
     """The number of this attempt; None for the first, because each non-null value costs the server time."""
     created_at: int
-    """In microseconds since 2000, like the other times of the row."""
+    """The creation time. Like the row's other times, it is in microseconds since 2000."""
     prior_tokens: Sequence[UUID] | None
     """The tokens of earlier claims that may have delivered the message."""
     max_attempts: int | None = None
@@ -71,17 +72,19 @@ class Row(NamedTuple):
     expired: bool | None = None
     """True if `expires_at` had passed when the message was claimed."""
     scheduled_for: int | None = None
-    """The due time of a scheduled message that has never failed. Its latency is measured from there."""
+    """The due time of a scheduled message that has never failed. Its latency is measured from this time."""
     shard: int | None = None
     """None in an unordered sink."""
     send_limit: int | None = None
     """If the key is stuck, the highest message id of that key that may be sent (`upto` in `relay.stuck_keys`)."""
     info: bytes | None = None
-    """The column `facts`. Only the last row of a result has it, and that row is no message: see `ClaimInfo`."""
+    """The column `facts`, which holds a `ClaimInfo` as JSON. It is set only in the last row of a result, which is not a
+    message.
+    """
 
     @property
     def attempts(self) -> int:
-        """The number of this attempt, from 1 on."""
+        """The number of this attempt, starting at 1."""
         return self.attempt or 1
 
     @property
@@ -102,10 +105,11 @@ class Row(NamedTuple):
         return self.send_limit is not None and self.id > self.send_limit
 
     def is_exhausted(self, max_attempts: int) -> bool:
-        """Return whether the message must die unsent: its attempts are used up, and it has `deaths`.
+        """Return whether the message must become dead without a send, because it was claimed during a crash and has no
+        attempts left.
 
         Args:
-            max_attempts: the sink's limit, for a message without one of its own.
+            max_attempts: the sink's limit, which applies unless the message sets its own limit.
         """
         return self.deaths is not None and self.attempts > (self.max_attempts or max_attempts)
 
@@ -134,9 +138,9 @@ class ClaimInfo(TypedDict):
     """The time that `relay.take_rows` took."""
     server: float
     last_id: int
-    """The last message id that was drawn."""
+    """The last value of the sequence of message ids."""
     each: NotRequired[int]
-    """The most messages that were taken from one shard."""
+    """The limit on the number of messages that the claim took from each shard."""
     has_switch: NotRequired[bool]
 
 
@@ -144,7 +148,7 @@ class ClaimResult(NamedTuple):
     """The result of `relay.take_rows` or `relay.take_shards`."""
 
     rows: list[Row]
-    """The claimed rows, in id order. There is no claim if there are none."""
+    """The claimed rows, in id order. If the list is empty, no claim was created."""
     info: ClaimInfo
     snapshot: Snapshot | None = None
     """The watermarks from which the shards were read."""
@@ -153,12 +157,14 @@ class ClaimResult(NamedTuple):
 
     @property
     def has_scanned(self) -> bool:
-        """False if the function took nothing because it saw a priority or a group, or the settle found no claim."""
+        """False if the claim function gave up before its scan. That happens if it sees a priority or a group, or if the
+        settle in the same call finds its claim gone.
+        """
         return not self.info["has_turns"] and (self.info["settled"] is None or self.info["settled"]["ended"])
 
 
 def result_of(result_rows: list[tuple[Any, ...]]) -> ClaimResult:
-    """Read the result of a claim function. It has the messages in the order of the heap, and then a `ClaimInfo`."""
+    """Parse the result of a claim function: the messages in their physical order, followed by a `ClaimInfo`."""
     info = json.loads(result_rows.pop()[-1])
     return ClaimResult(sorted(map(partial(tuple.__new__, Row), result_rows), key=attrgetter("id")), info)
 
@@ -167,10 +173,11 @@ def messages_of(rows: Iterable[Row], unsent: dict[int, str]) -> list[Message]:
     """Return the `Message` that a sink gets for each row.
 
     Args:
-        unsent: receives a message's id with a reason, if its headers or time cannot be decoded, or it is `REFUSED`.
+        unsent: an output parameter. It receives the id and the reason for each message that has the `REFUSED` header,
+            or whose headers or creation time cannot be decoded.
     """
     messages = []
-    new_tuple = tuple.__new__  # A call of `Message` takes twice as long.
+    new_tuple = tuple.__new__  # Calling `Message(...)` takes twice as long.
     for row in rows:
         _, row_id, kind, key, payload, body, raw_headers, message_id, attempt, created_at, tokens = row[:11]
         headers = NO_HEADERS
@@ -232,7 +239,8 @@ class Claim:
     shares: NextShares | None = None
     """Set if priority and fairness made a choice for this claim, in a sink with a rate or a window."""
     is_inferred: bool = False
-    """True if the response to its settle was lost, and only the absence of its messages shows that it committed."""
+    """True if the response to the claim's settle was lost, and the commit was inferred because the messages are gone.
+    """
     sources: Sequence[Mapping[str, Any]] = ()
     """For a regrouped claim that is not stored yet, the claims that its messages come from. See `regrouping.py`."""
     for_handlers: Callable[[Message, int | None], Message] | None = None
@@ -247,9 +255,9 @@ class Claim:
     in a hand-over of keys between ordered sinks, which the code calls a *sink switch*.
     """
     has_stuck_key: bool = False
-    """True if one of its keys is in `relay.stuck_keys`."""
+    """True if one of the claim's keys is in `relay.stuck_keys`."""
     is_narrowed: bool = False
-    """True once other workers may take the other keys of its shards."""
+    """True once the claim reserves only its keys, so that other workers may claim the other keys of its shards."""
     snapshot: Snapshot | None = None
     """The watermarks from which the claim's shards were read. None if the read may have skipped messages of other keys.
     The settle must then not advance the watermarks, because they would pass the skipped messages.
@@ -261,7 +269,7 @@ class Claim:
 
     @property
     def unread_bytes(self) -> int | None:
-        """The size in bytes of its only message, if that was claimed without its data. Otherwise None."""
+        """The size in bytes of the claim's only message, if it was claimed without its data. Otherwise None."""
         return self.rows[0].unread_bytes if self.rows else None
 
     @property
@@ -279,12 +287,12 @@ class Claim:
         self.add_job_headers()
 
     def add_job_headers(self) -> None:
-        """Add to each message the header that a local sink behind the broker needs."""
+        """Add the header that a local sink needs when it later consumes these messages from the broker."""
         if self.for_handlers is not None:
             self.messages[:] = map(self.for_handlers, self.messages, map(attrgetter("max_attempts"), self.rows))
 
     def drop_messages(self) -> None:
-        """Clear `rows`, `messages` and `unsent`, in memory only: the only message was deleted, or has to wait."""
+        """Empty the claim in memory, because its only message was deleted or has to wait."""
         for part in (self.rows, self.messages, self.unsent):
             part.clear()
 
@@ -296,7 +304,7 @@ class LostClaim(Exception):
 
 
 def claim_of(result: ClaimResult, token: UUID, settings: SinkSettings) -> Claim:
-    """Build a claim from an answer with rows. Those that must die without a send are listed in `Claim.unsent`."""
+    """Build a claim from a non-empty result. `Claim.unsent` lists the messages that must die without a send."""
     rows = result.rows
     unsent: dict[int, str] = {}
     if any(map(attrgetter("deaths"), rows)):

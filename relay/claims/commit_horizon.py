@@ -1,7 +1,7 @@
 """The commit horizon: an id or a time before which no further message can appear in the outbox.
 
-An id is drawn, and a time is read, before its transaction commits. So a mark becomes the horizon only once all
-transactions that were writing when it was read have ended.
+A transaction gets its ids and timestamps before it commits, so a row with an old value can still appear later. A value
+therefore becomes the horizon only after the end of all transactions that were writing when the value was read.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ class CommitHorizon(Generic[Mark]):
     """Advances a commit horizon. A *mark* is an id or a time that was read from the database.
 
     `next` is the mark that becomes the horizon once the transactions that were writing at that read have ended. It
-    starts as `first`.
+    starts as `first_mark`.
     """
 
     def __init__(self, first_mark: Mark) -> None:

@@ -27,7 +27,7 @@ prepared statement as a claim with one.
 
 
 def settle_params(claim: Claim, delivered_rows: Sequence[Row], *, has_history: bool) -> dict[str, Any]:
-    """Return the arguments that end this claim, of which these rows were delivered."""
+    """Return the arguments that end this claim and delete its delivered rows."""
     params: dict[str, Any] = NO_SETTLE | {"ended": claim.token}
     if not delivered_rows:
         return params
@@ -46,8 +46,8 @@ def settle_params(claim: Claim, delivered_rows: Sequence[Row], *, has_history: b
 
 
 def _join_lines(texts: Iterable[str | None]) -> str:
-    """Join texts by newlines, without characters that PostgreSQL refuses. One text is much cheaper to send than an
-    array.
+    """Join texts with newlines, and replace the characters that PostgreSQL rejects. A single string is much cheaper to
+    send than an array.
     """
     lines = "\n".join([text.replace("\n", " ") if text else "" for text in texts])
     return lines.replace("\0", " ").encode(errors="replace").decode()

@@ -1,7 +1,7 @@
-"""Parks messages on hold before claims reach them.
+"""Parks held messages before claims reach them.
 
-A claim parks those that it meets. But a rate or a window keeps claims small, so each of these messages
-could need a claim of its own, and free messages would wait behind them.
+A worker normally parks the held messages that it has claimed. But a rate or a window keeps claims small. Each held
+message could then use up a whole claim, and the other messages would wait behind them.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ MIN_MESSAGES_PER_SHARD = 50
 
 
 def park_ahead(database: Database, settings: SinkSettings, after_id: int) -> None:
-    """Check the sink's next ready messages after the id `after_id`, and park the unclaimed ones that a hold matches.
-    Raises as `Database.query` does.
+    """Check the sink's next ready messages after `after_id`, and park the unclaimed ones that a hold matches. Raises as
+    `Database.query` does.
     """
     shards = max(settings.shards, 1)
     scan_params = {

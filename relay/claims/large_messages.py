@@ -63,7 +63,7 @@ def read(database: Database, claim: Claim, max_bytes: int) -> None:
 def _read_kind_and_key(database: Database, claim: Claim, params: dict[str, Any]) -> None:
     """Read the message's kind and key into the claim, or put it into `Claim.unsent` if the key is too long.
 
-    The key is needed whatever the outcome, because later messages may wait for it.
+    The settle needs the key even if the message dies, because later messages of that key may have to wait.
     """
     try:
         kind, size, key = _fetch_row(

@@ -1,4 +1,4 @@
-"""Lets a read of `relay.claims` find the open claims without passing over all the ended ones.
+"""Lets a read of `relay.claims` find the open claims without scanning all the ended ones.
 
 While a session holds an old snapshot, every ended claim stays in the table and its indexes. So claims are indexed by
 the id of the transaction that inserted them, and a reader remembers one such id, the *bound*. It reads all claims from
@@ -37,7 +37,9 @@ class OpenClaims:
         """The highest transaction id of a claim that was seen: the next bound."""
 
     def params(self) -> dict[str, Any]:
-        """Return the statement parameters `server`, `since` and `older_xids`. Connects, and raises as that does."""
+        """Return the statement parameters `server`, `since` and `older_xids`. Connects if necessary, and raises as
+        `Database.connection` does.
+        """
         self._database.connection()
         if self._connection_count != self._database.connections:
             # The database may have been restored on the same server.
@@ -48,7 +50,8 @@ class OpenClaims:
     def advance(self) -> None:
         """Raise the bound to the newest claim that the previous call saw. Raises as `Database.query` does.
 
-        With that delay, few transactions below the bound are still running, and each of them costs an index probe.
+        The bound lags by one call so that few transactions below it are still running. Each such transaction costs
+        every read an extra index lookup.
         """
         self.saw(*self._database.query(statement("claims/claims/open_xids"), self.params())[0])
 
@@ -59,5 +62,5 @@ class OpenClaims:
         bound_xid = self._newest_xid
         older_xids = ",".join({str(xid) for xid in (*claim_xids, *running_xids) if xid < bound_xid})
         self._params = {"server": server, "since": bound_xid, "older_xids": f"{{{older_xids}}}"}
-        # A restored claim may have an id that this server has yet to reach.
+        # A claim that was restored from a dump may have a transaction id that this server has not reached yet.
         self._newest_xid = max([bound_xid, *(xid for xid in claim_xids if xid < next_xid)])

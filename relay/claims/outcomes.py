@@ -1,6 +1,7 @@
 """Turns a claim into the batch for a sink, and validates the sink's outcomes.
 
-A sink may be a plug-in, and its reasons quote brokers, so they are sanitized for the database and the log.
+A sink may be a plug-in, and its failure reasons may quote a broker. So the reasons are sanitized before they reach the
+database or the log.
 """
 
 from __future__ import annotations
@@ -32,9 +33,11 @@ from sinks.contract.declared import Rewrite
 LONGEST_REASON = 500
 """The longest reason that is stored, in characters."""
 LONGEST_RETRY_DELAY_S = 365 * 86_400.0
-"""The most seconds that a sink may ask for as the delay of a retry."""
+"""The maximum retry delay that a sink may request, in seconds."""
 SWITCH_RETRY_S = 600.0
-"""Seconds after which a key that waits for a sink switch is retried, in case the end of the switch missed it."""
+"""Seconds after which a key that waits for a sink switch is retried, in case the end of the switch failed to release
+the key.
+"""
 ON_HOLD = Retry("on hold", counted=False)
 
 
@@ -88,10 +91,11 @@ def _printable(text: str) -> str:
 
 
 def not_sent(claim: Claim, skipped: Mapping[int, Outcome], *, fenced: bool) -> dict[int, Outcome]:
-    """Return the outcomes, by position in the claim, of messages that the sink does not get: those in `skipped`,
-    those that wait for a hold or a sink switch, and those of `Claim.unsent`, which are rejected.
+    """Return preset outcomes, by position in the claim, for the messages that are not passed to the sink. These are the
+    messages in `skipped`, those that wait for a hold or a sink switch, and those in `Claim.unsent`, which are rejected.
 
-    With `fenced`, the sink does get those of `Claim.unsent`, to ask its broker whether an earlier claim delivered them.
+    A fenced sink does receive the messages in `Claim.unsent`, so that it can ask its broker whether an earlier claim
+    delivered them.
     """
     preset_outcomes = {**skipped, **_waiting_outcomes(claim)}
     if claim.unsent and not fenced:
@@ -162,8 +166,7 @@ def batch_of(
 def merge_outcomes(
     claim: Claim, outcomes: Sequence[Outcome], preset_outcomes: Mapping[int, Outcome]
 ) -> Sequence[Outcome]:
-    """Return one outcome for each message of the claim: the one at its position in `preset_outcomes`, or else the next of the
-    sink's `outcomes`.
+    """Merge `preset_outcomes` with the sink's `outcomes`, and return one outcome for each message of the claim.
 
     A message of `Claim.unsent` is rejected, unless the broker has it already or could not be asked.
     """
@@ -188,12 +191,14 @@ def sanitize(reason: object) -> str:
 
 
 def describe_error(error: BaseException) -> str:
-    """Return a reason for an exception of a sink, without a payload."""
+    """Describe a sink's exception without quoting any payload."""
     return sanitize(failed(error).reason)
 
 
 def describe_own_error(error: Exception) -> str:
-    """Return the text of a `RelayError`. Of a bug, return only the type and the place: its text may quote a payload."""
+    """Return the text of a `RelayError`. For any other exception, return only its type and location, because its text
+    may quote a payload.
+    """
     return str(error) if isinstance(error, RelayError) else f"{type(error).__name__} at {error_location(error)}"
 
 

@@ -1,7 +1,8 @@
 """`Queue`, a worker's access to the messages of its sink, and the settle: one transaction that ends a claim and writes
 its outcomes. The subclasses in `row_queue.py` and `shard_queue.py` differ in how they claim.
 
-A claim changes no message. So a message whose attempt does not count needs no write: it is free when the claim ends.
+A claim does not modify its messages. So if an attempt does not count, the message needs no write, and becomes available
+again when the claim ends.
 """
 
 from __future__ import annotations
@@ -132,13 +133,16 @@ class Queue(ABC):
         self._messages_until_upkeep = 0
         """The number of messages until the bounds are next advanced."""
         self.in_flight: dict[UUID, Claim] = {}
-        """This worker's unsettled claims, by token. It may claim their shards again, and then skips their keys."""
+        """This worker's unsettled claims, by token. The worker may claim their shards again, and then skips their keys.
+        """
         self._unconfirmed_token: UUID | None = None
         """The token of the last one-call settle. If its response is lost, there is no transaction id to ask about."""
         self._last_settle_try: tuple[UUID, str] | None = None
         """The claim token and the transaction id of the last try to end a claim."""
         self._settle_time_by_server: dict[float, float] = {}
-        """The time of the last settle, by its server's start time. It shows whether a failover has lost it."""
+        """The time of the last settle, by its server's start time. This time is used to detect that a failover has lost
+        the settle.
+        """
         self._has_history = settings.history is not None
         """True if `relay.sinks` gave the sink a history at the last settle."""
 
@@ -191,7 +195,9 @@ class Queue(ABC):
         return claim
 
     def find(self, search: Search, limit: int) -> list[SearchHit]:
-        """Return up to `limit` ready messages for a search, the newest first. They may be claimed."""
+        """Return up to `limit` ready messages for a search, the newest first. Other workers may already have claimed
+        them.
+        """
         self._watermarks.follow(self._database)
         start_params = {**self._bounds.params(), "watermarks": list(self._watermarks.snapshot.after)}
         search_params = {"sink": self.shared.settings.name, "newest": search.newest, "random": search.random}
@@ -202,10 +208,10 @@ class Queue(ABC):
 
     @abstractmethod
     def claim_hits(self, hits: Sequence[SearchHit], token: UUID) -> Claim | None:
-        """Claim those messages of a search that no other claim has. Return None if there are none.
+        """Claim the messages that a search has found, unless they are already claimed. Return None if none is free.
 
         In an ordered sink, a found message must not overtake earlier ones of its key. So the claim takes the first
-        messages of the found keys instead, and at most `len(found)` of them.
+        messages of the found keys instead, and at most `len(hits)` of them.
         """
 
     @abstractmethod
@@ -213,7 +219,8 @@ class Queue(ABC):
         """Return the seconds to wait before a claim is sure to see all messages that were committed by `since`, a
         `time.monotonic()`. Return None if a claim has seen them already.
 
-        Call it after an empty claim. In an unordered sink, only a full scan sees all messages: see `start_hint.py`.
+        Call this method after an empty claim. In an unordered sink, only a full scan sees all messages: see
+        `start_hint.py`.
         """
 
     @abstractmethod
@@ -227,7 +234,7 @@ class Queue(ABC):
         """Claim the oldest messages. The same call first settles `delivered_claim`, with the parameters `settle`."""
 
     def _call(self, name: str, params: dict[str, Any], conn: psycopg.Connection[Any] | None = None) -> ClaimResult:
-        """Call a claim function, in its own transaction or that of `conn`. `params` add to the usual arguments."""
+        """Call a claim function, in its own transaction or in that of `conn`. `params` override the defaults."""
         settings = self._settings
         defaults = {
             "sink": settings.name,
@@ -288,11 +295,13 @@ class Queue(ABC):
         self._database.run(statement("claims/settle/end_claim"), {"token": token})
 
     def decide(self, claim: Claim, outcomes: Sequence[Outcome]) -> Settlement:
-        """Return what the settle must write for the sink's outcomes."""
+        """Return the changes that the settle must write for the sink's outcomes."""
         return decide(claim, outcomes, self._settings, self.shared.destinations)
 
     def is_one_call(self, claim: Claim, settlement: Settlement) -> bool:
-        """Return whether one statement can settle: all is delivered, no cut-over runs, and it is the first try."""
+        """Return whether a single statement can settle the claim. That requires that all messages were delivered, that
+        no cut-over is running, and that this is the first try.
+        """
         has_ledger = claim.receipts is not None and claim.receipts.ledger is not None
         return settlement.is_plain and not has_ledger and self._unconfirmed_token != claim.token
 
@@ -312,7 +321,9 @@ class Queue(ABC):
         self._after_settle(claim, settlement)
 
     def settle_and_claim(self, claim: Claim, settlement: Settlement, limit: int, token: UUID) -> Claim | None:
-        """Do `settle` and `claim` in one call, which `is_one_call` must allow. Return the new claim, if any."""
+        """Settle a claim and make the next claim in one round trip. Requires `is_one_call`. Return the new claim, if
+        any.
+        """
         params = self._begin_settle(claim, settlement)
         self._unconfirmed_token = claim.token
         result = self._claim_oldest(min(limit, self._sizer.limit), token, params, claim)
@@ -359,7 +370,7 @@ class Queue(ABC):
         Args:
             unknown: the messages may have been delivered, so the claim's token is stored with them.
             reason: stored as their last error, but only with `unknown` or `died`.
-            died: the sink crashed, and one of the messages may be the cause. It raises the `deaths` of each.
+            died: the sink crashed, and one of the messages may be the cause. Each message's `deaths` is incremented.
         """
         with self._database.transaction() as conn, suppress(_AlreadyEnded):
             self._regroup(conn, claim)
@@ -394,14 +405,14 @@ class Queue(ABC):
         return row | moved_params | {"sources": Jsonb(claim.sources)}
 
     def shares_of(self, claim: Claim) -> dict[int, Share]:
-        """Return the priority level and the group, by id, of the claim's messages that have either."""
+        """Return the priority level and the group of each claimed message that has a priority or a group, by id."""
         rows = self._database.query(
             statement("claims/claims/shares"), {"ctids": Ctids([row.ctid for row in claim.rows])}
         )
         return {row_id: (PRIORITIES.index(priority), group) for row_id, priority, group in rows}
 
     def unpark(self, name: str, messages: int) -> list[int]:
-        """Unpark up to so many messages of a slow destination's surplus. Return their ids."""
+        """Unpark up to `messages` messages of a slow destination's overflow, and return their ids."""
         if ids := unpark_overflow(self._database, self._settings.name, name, messages):
             self.shared.start_hint.go_back(min(ids))
         return ids
@@ -410,7 +421,7 @@ class Queue(ABC):
         """Let other workers take the other keys of these claims' shards. The claims must have no `waiting` rows."""
 
     def refresh_narrowed_claims(self) -> bool:
-        """Learn of the claims that other workers have narrowed. Return True if a claim may now find more."""
+        """Read the claims that other workers have narrowed. Return True if a new claim may now find more messages."""
         return False
 
     def close(self) -> None:
@@ -441,7 +452,7 @@ class Queue(ABC):
         raise _AlreadyEnded
 
     def _note_end(self, token: UUID, result: Settled) -> bool:
-        """Keep what `relay.settle_delivered` returned. Return False if it found no claim."""
+        """Record the result of `relay.settle_delivered`. Return False if the claim no longer existed."""
         if not result["ended"]:
             return False
         self._last_settle_try, self._has_history = (token, result["transaction"]), bool(result["has_history"])
@@ -450,15 +461,15 @@ class Queue(ABC):
 
 
 def _with_regroup(name: str, params: dict[str, Any]) -> LiteralString:
-    """Return a statement that settles a claim, in the form that first regroups its messages if `params` say so."""
+    """Return the named statement. If `params` describe a regrouped claim, return the variant that regroups first."""
     return statement(f"{name}_regrouped" if "sources" in params else name)
 
 
 def _write_undelivered(
     conn: psycopg.Connection[Any], claim: Claim, settlement: Settlement, settings: SinkSettings
 ) -> None:
-    """Schedule retries, move dead messages to `relay.dead`, and release those whose attempt does not count. Also list
-    in `relay.arrived` those that an earlier claim had delivered.
+    """Schedule retries, move dead messages to `relay.dead`, and release messages whose attempt does not count. Messages
+    that an earlier claim had already delivered are recorded in `relay.arrived`.
     """
     token_params = {"keep_token": settlement.unknown}
     if settlement.retry:
@@ -489,8 +500,8 @@ def _write_undelivered(
 
 
 def _release(conn: psycopg.Connection[Any], claim: Claim, rows: Sequence[Row], **overrides: Any) -> None:
-    """Update claimed rows without counting an attempt. `overrides` may set `delay` in seconds, `reason` (the last error),
-    `unknown` (store the claim's token) and `died` (raise `deaths`).
+    """Update claimed rows without counting an attempt. `overrides` may set `delay` in seconds, `reason` (the last
+    error), `unknown` (store the claim's token) and `died` (increment `deaths`).
     """
     defaults = {"delay": 0.0, "unknown": False, "died": False, "reason": None, "token": claim.token}
     conn.execute(

@@ -1,4 +1,4 @@
-"""Claims that end in parts. The messages that have ended move to a new claim, which is settled like any other."""
+"""Settles a claim in parts. The finished messages move to a new claim, which is then settled like any other claim."""
 
 from __future__ import annotations
 
@@ -28,7 +28,8 @@ def regroup(parts: Sequence[tuple[Claim, Collection[int]]], token: UUID) -> Clai
         new_claim.messages += compress(claim.messages, is_moved)
         source = {
             "token": str(claim.token),
-            # The taken messages leave the stored claim together. So one id shows whether that claim still has them.
+            # The moved messages leave the stored claim atomically, so one id is enough to check whether the move has
+            # happened.
             "taken_ids": [row.id for row in moved_rows[:1]],
             "taken_shards": list({row.shard for row in (*moved_rows, *claim.waiting)}),
             **columns_of(list(compress(claim.rows, map(not_, is_moved))), ordered=claim.ordered),
@@ -62,7 +63,7 @@ def remove(claim: Claim, ids: Collection[int]) -> None:
 
 
 def columns_of(rows: Sequence[Row], waiting: Sequence[Row] = (), *, ordered: bool) -> dict[str, Any]:
-    """Return `ids`, `ids_by_shard` and `counts` of the row in `relay.claims`. Of `waiting` rows, it has only the shards."""
+    """Return the columns `ids`, `shards` and `counts` for `relay.claims`. `waiting` rows add only their shards."""
     if not ordered:
         return {"ids": [row.id for row in rows], "shards": None, "counts": None}
     ids_by_shard = defaultdict[int | None, list[int]](list, {row.shard: [] for row in waiting})

@@ -19,8 +19,8 @@ from sinks.contract.declared import Declared
 
 
 def write_again(conn: psycopg.Connection[Any], sink: str, rewrites: Sequence[tuple[Row, Declared]]) -> list[Row]:
-    """Write claimed messages again with these options. Return those that stay as they are for now, because a writer's
-    open transaction has their `dedupe_key`.
+    """Reinsert claimed messages with their declared options. Return the rows that cannot be rewritten yet, because a
+    writer's open transaction has locked their `dedupe_key`.
     """
     ctids = lock_rows(conn, sink, [row for row, _ in rewrites])
     options = Jsonb({str(row.id): job_options for row, job_options in rewrites})

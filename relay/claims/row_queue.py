@@ -1,4 +1,4 @@
-"""Claims of single rows, for sinks without order. A claim lists their ids, and changes none of them."""
+"""Claims individual rows, for unordered sinks. A claim lists the rows' ids, and does not modify the rows."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class RowQueue(Queue):
 
     def abandon(self, token: UUID) -> None:
         super().abandon(token)
-        # Its ids are unknown, so the next scan starts at the beginning.
+        # The ids in the abandoned claim are unknown, so the next scan starts at the beginning.
         self._hint.go_back(1)
 
     def _after_settle(self, claim: Claim, settlement: Settlement) -> None:

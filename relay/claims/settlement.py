@@ -1,6 +1,7 @@
 """Decides from a sink's outcomes what the settle writes. It does not touch the database.
 
-A batch that an outage gives back usually gets no `last_error`. Writing it would rewrite the rows at each probe.
+A batch that is released because of an outage usually gets no `last_error`, because every probe would then rewrite the
+rows.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ class FailedRow(NamedTuple):
     after: float = 0.0
     """The minimum delay of the retry, in seconds."""
     has_own_backoff: bool = False
-    """True if `after` is the whole delay."""
+    """True if `after` replaces the sink's backoff."""
     traced: Traced = Traced()
 
 
@@ -39,9 +40,11 @@ class StuckKey(NamedTuple):
     row: Row
     """The key's first message that was not delivered."""
     reason: str | None = None
-    """The error. None if the key is stuck already, and this is a further message of it."""
+    """The error, or None if the key is already stuck and `row` is one of its later messages."""
     attempts: int = 0
-    """The message's attempts so far, which set the length of the backoff; 0 if this one does not count."""
+    """The message's attempts so far, which set the length of the backoff; 0 if this failure does not count as an
+    attempt.
+    """
     after: float = 0.0
     """The minimum delay of the retry, in seconds."""
     counted: bool = True
@@ -51,7 +54,7 @@ class StuckKey(NamedTuple):
     destination: str | None = None
     """The unavailable destination that the message waits for; None if it waits for its backoff."""
     has_own_backoff: bool = False
-    """True if `after` is the whole delay."""
+    """True if `after` replaces the sink's backoff."""
     traced: Traced = Traced()
 
 
@@ -85,13 +88,17 @@ class Settlement:
     on_hold: dict[int, list[Row]] = field(default_factory=dict)
     """Rows to park for an operator's hold, by the hold's id."""
     stuck_keys: list[StuckKey] = field(default_factory=list)
-    """Ordered sinks: keys whose first message was not delivered, or whose death blocks them."""
+    """In an ordered sink, the keys whose first message was not delivered, or that a dead message now blocks."""
     waiting: list[Row] = field(default_factory=list)
-    """Ordered sinks: messages that wait for an earlier one of their key."""
+    """In an ordered sink, the messages that wait for an earlier message of their key."""
     progressed: list[str] = field(default_factory=list)
-    """Ordered sinks: stuck keys whose unparked messages are all delivered or dead, so that the next may follow."""
+    """In an ordered sink, the stuck keys whose unparked messages are all delivered or dead. The settle unparks their
+    next messages.
+    """
     unknown: UUID | None = None
-    """The claim's token, if dead or retried messages may have been delivered anyway. It is stored with them."""
+    """The claim's token, if dead or retried messages may have been delivered anyway. The token is stored with those
+    messages.
+    """
     unavailable: str | None = None
     """The reason why the whole sink is unavailable; None if it is not."""
     destinations: dict[str, DestinationResult] = field(default_factory=dict)
@@ -108,8 +115,8 @@ class Settlement:
 
 
 def decide(claim: Claim, outcomes: Sequence[Outcome], settings: SinkSettings, destinations: Destinations) -> Settlement:
-    """Return what to write for these outcomes. In an ordered claim, a key's messages after a failure
-    count as not sent.
+    """Return the settlement for these outcomes. In an ordered claim, a key's messages after a failure count as not
+    sent.
     """
     destination_results = destinations.results(claim, outcomes)
     needs_more_writes = claim.waiting or claim.has_stuck_key or destination_results
@@ -137,10 +144,10 @@ class _SettlementBuilder:
 
     def add_message(self, row: Row, outcome: Outcome) -> None:
         if isinstance(outcome, Defer) and outcome.destination in (None, self._sole_destination):
-            # Note the outage even if an earlier message of the key decides what becomes of this one.
+            # Record the outage even if this outcome is ignored below because an earlier message of the key has failed.
             reason = named(outcome.destination or "", outcome.reason)
             self.settlement.unavailable = self.settlement.unavailable or reason
-        # In an unordered sink, the key orders nothing.
+        # In an unordered sink, messages with the same key do not wait for each other.
         key = row.key if self._ordered else None
         if key in self._parked_keys:
             self.settlement.waiting.append(row)

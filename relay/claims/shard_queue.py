@@ -1,9 +1,9 @@
-"""Claims of whole shards, for ordered sinks. A claim changes no message, and its owner keeps the shards' keys in order.
+"""Claims whole shards, for ordered sinks. A claim does not modify its messages.
 
-The rule: the owner of a shard reads each key in id order, and sends nothing of a key beyond its first undelivered
-message. The messages behind that one leave the ready index (`run_at = infinity`), and the key's row in
-`relay.stuck_keys` has the id up to which it may be sent. Unparking messages in id order, and raising that id with them,
-is always safe: newer messages that are still ready lie above it.
+The owner of a shard reads each key in id order, and sends none of a key's messages after the first undelivered one. The
+later messages are parked (`run_at = infinity`), and the key's row in `relay.stuck_keys` stores a *send limit*, the
+highest id that may be sent. It is always safe to unpark messages in id order and raise the limit to match, because
+newer messages that are still ready have ids above the limit.
 
 Some workers, such as those that run jobs, finish the messages of a claim one by one. Such a worker may claim its own
 shards again, and then skips the keys that it is still sending. If one of its claims runs for long, the worker *narrows*
@@ -38,7 +38,7 @@ from relay.database.connection import Database
 from relay.runtime.timers import Interval
 
 NARROWED_INTERVAL_S = 0.5
-"""The least seconds between two searches for narrowed claims."""
+"""The minimum number of seconds between two searches for narrowed claims."""
 
 _IdAndKey = tuple[int, str | None]
 """The id and the key of a claimed message."""
@@ -46,7 +46,7 @@ _IdAndKey = tuple[int, str | None]
 
 class ShardQueue(Queue):
     """The queue of an ordered sink. With a small backlog, a claim takes all free shards that have messages. With a
-    large one, it takes a share of them.
+    large backlog, a claim takes only some of the shards.
     """
 
     def __init__(
@@ -141,7 +141,7 @@ class ShardQueue(Queue):
         if self._must_share:
             self._share.recount()
             self._shards_per_claim = min(self._shards_per_claim, self._share.limit)
-        # Take the watermarks before the read, which may or may not see what commits from here on.
+        # Take the watermarks before the read. Later watermarks could cover commits that the read did not see.
         self._last_claim_at, snapshot = time.monotonic(), self._watermarks.snapshot
         if delivered_claim is not None and delivered_claim.snapshot is not None:
             # The settled messages can be skipped, because the claim is made only if their settle succeeds.
@@ -170,7 +170,8 @@ class ShardQueue(Queue):
         if not full_shards:
             self._shards_per_claim = self._settings.shards
         else:
-            # If a few shards hold most of the backlog, the next claim takes only that many shards, and more of each.
+            # If a few shards hold most of the backlog, the next claim takes only that many shards, and more messages
+            # from each.
             is_full = 2 * len(result.rows) > limit or 2 * payload_bytes(result.rows) > self._settings.batch_bytes
             self._shards_per_claim = share(self._settings.shards, self._settings.workers) if is_full else full_shards
         self._chooser.claimed_oldest(result.rows, limit, has_more=full_shards > 0 or has_left_shards)
@@ -178,7 +179,7 @@ class ShardQueue(Queue):
         return result._replace(snapshot=None if shared_claims else snapshot)
 
     def _running_claims(self, delivered_claim: Claim | None) -> dict[UUID, list[_IdAndKey]]:
-        """Return the messages of this worker's claims, by token, as they are once `delivered_claim` is settled."""
+        """Return the messages that this worker still holds after `delivered_claim` is settled, by claim token."""
         settled_ids = set(delivered_claim.ids) if delivered_claim is not None and delivered_claim.sources else set()
         other_claims = [claim for claim in self.in_flight.values() if claim is not delivered_claim]
         rows = {
@@ -222,14 +223,14 @@ class ShardQueue(Queue):
 def share(shards: int, workers: int) -> int:
     """Return the number of shards that a claim takes of a large backlog, unless `ShardShare` allows fewer.
 
-    It is small enough that a new relay finds free shards, and large enough that few claims read each heap page. Of 64
-    shards, one worker takes 16, each of four workers 8, and each of sixteen 2.
+    The number is small enough that a new relay finds free shards, and large enough that few claims read each heap page.
+    Of 64 shards, one worker takes 16, each of four workers 8, and each of sixteen 2.
     """
     return max(1, shards // (4 * workers), min(8, shards // (2 * workers)))
 
 
 def _sharing_params(claims: Mapping[UUID, Sequence[_IdAndKey]]) -> dict[str, Any]:
-    """Return the arguments of `relay.take_shards` that free the shards of these claims, but not their keys."""
+    """Return the arguments that let `relay.take_shards` take the shards of these claims while skipping their keys."""
     rows = [row for claim_rows in claims.values() for row in claim_rows]
     keys = {key: None for _, key in rows if key is not None}
     return {
@@ -240,7 +241,9 @@ def _sharing_params(claims: Mapping[UUID, Sequence[_IdAndKey]]) -> dict[str, Any
 
 
 def _last_ids(claim: Claim) -> dict[int, int]:
-    """Return, by shard, the id up to which a claim has all due messages. It is empty if some were left out."""
+    """Return, by shard, the id up to which the claim contains all due messages. The result is empty if the claim may
+    have left messages out.
+    """
     return {} if claim.waiting or claim.unsent else {row.shard or 0: row.id for row in claim.rows}
 
 
@@ -258,7 +261,7 @@ def _remove_out_of_order_rows(claim: Claim) -> None:
             claim.unsent.pop(row.id, None)
         elif row.key in dead_keys:
             # An earlier message of this key dies in this claim, which may block the key. So this message is neither
-            # sent nor given up, and stays ready.
+            # sent nor marked dead, and stays ready.
             claim.unsent.pop(row.id, None)
         else:
             kept_indexes.append(index)

@@ -28,7 +28,7 @@ class ShardShare:
         self._watermarks = watermarks
         self._timer = Interval(RECOUNT_INTERVAL_S)
         self.workers = settings.workers
-        """The sink's workers in all relays that can deliver it."""
+        """The total number of workers for this sink, across all relays that can deliver its messages."""
         self.limit = settings.shards
         """The number of shards that have messages, divided by `workers`."""
 

@@ -1,4 +1,4 @@
-"""Lets a claim find a sink's returned messages and stuck keys without passing over all those that are gone.
+"""Lets a claim find a sink's returned messages and stuck keys without scanning deleted rows.
 
 A *returned* message has become ready under an id that claims may have passed already, as after a retry or a delay.
 Other modules say that such a message *came back*.

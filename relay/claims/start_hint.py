@@ -1,9 +1,10 @@
 """The id after which a claim of rows starts to scan the index.
 
-While a session holds an old snapshot, vacuum cannot remove delivered messages from the index, and a scan from its left
-end reads all of them. So a worker goes on after the last id that was claimed. Ids commit out of order and other relays
-give messages back, so this is only a hint. A *full* scan starts at the sink's watermark, which a long job or an open
-transaction can hold back. It runs periodically, and usually takes at most 5 % of the time.
+While a session holds an old snapshot, vacuum cannot remove delivered messages from the index, and a scan from the start
+of the index reads all of them. So a worker resumes after the last claimed id. That id is only a hint, because ids
+commit out of order and other relays release messages. A periodic *full* scan finds the messages that the hint has
+skipped, and usually takes at most 5 % of the time. It starts at the sink's watermark, which a long job or an open
+transaction can hold back.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ from relay.runtime.timers import period_s
 FULL_SCAN_SHARE = 0.05
 """The largest fraction of the time that full scans may take."""
 LONGEST_PAUSE_S = 5.0
-"""The longest time between two full scans. A slow claim may only have waited, for a lock or the disk, and messages
-that came back meanwhile wait for the next full scan.
+"""The maximum pause between two full scans, in seconds. The pause grows with a scan's duration, but a slow scan may
+only have waited for a lock or the disk. The cap limits the resulting delay for messages that only a full scan finds.
 """
 SCAN_IN_PROGRESS_WAIT_S = 0.01
-"""The seconds after which a worker asks again while another one runs the full scan."""
+"""The seconds after which a worker checks again while another worker is running the full scan."""
 
 
 class Scan(NamedTuple):
@@ -37,7 +38,7 @@ class Scan(NamedTuple):
 
 class StartHint:
     """The id after which the next claim of an unordered sink scans for messages. The sink's workers in a process share
-    it, so each skips the rows that the others have claimed.
+    the hint, so each skips the rows that the others have claimed.
     """
 
     def __init__(self) -> None:
@@ -63,12 +64,13 @@ class StartHint:
             now = time.monotonic()
             is_full = now >= self._full_scan_at
             if is_full:
-                self._full_scan_at = math.inf  # one at a time
+                self._full_scan_at = math.inf  # Only one worker at a time runs a full scan.
             return Scan(watermark if is_full else max(watermark, self._after_id), is_full, now, watermark)
 
     def found(self, scan: Scan, last_id: int | None, seconds: float) -> None:
         """Move the start of the next scan to after `last_id`, the highest id that `scan` claimed (None if it found
-        nothing). After a full scan, also schedule the next full one, by the `seconds` that it took the server.
+        nothing). After a full scan, also schedule the next full scan, based on the `seconds` that this scan took on the
+        server.
         """
         with self._lock:
             if scan.is_full:
@@ -78,8 +80,8 @@ class StartHint:
             if last_id is not None:
                 self._highest_claimed_id = max(self._highest_claimed_id, last_id)
             if scan.is_full and last_id is not None:
-                # `last_id` may be a returned message (see `sink_bounds.py`), whose id is below the scan's start. The next
-                # scan need not go back that far.
+                # `last_id` may be a returned message (see `sink_bounds.py`), whose id is below the scan's start. The
+                # next scan need not go back that far.
                 self._after_id = max(last_id, scan.after)
             # If this condition is false, `_after_id` was lowered during the scan, as by `go_back`, and must stay low.
             elif scan.after <= max(self._after_id, scan.watermark):
@@ -93,7 +95,7 @@ class StartHint:
                 self._full_scan_at = 0.0
 
     def forget(self) -> None:
-        """Make the next scan a full one, and drop all ids, which may be those of another server."""
+        """Force a full scan, and forget all ids, because they may have come from another server."""
         with self._lock:
             self._after_id = self._highest_claimed_id = 0
             self._full_scan_at, self._full_scan_started = 0.0, -math.inf

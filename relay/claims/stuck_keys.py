@@ -1,7 +1,8 @@
 """Stuck keys: when a message of an ordered sink is not delivered, it is parked with the later ones of its key.
 
-A transaction that parks messages writes the key's row afterwards. One that unparks them locks that row first, and finds
-the messages by a later statement. So nothing is parked without a row in `relay.stuck_keys`.
+Every parked key needs a row in `relay.stuck_keys`, or nothing would unpark its messages. Two rules ensure that. A
+transaction that parks messages writes the key's row afterwards. A transaction that unparks messages locks the key's row
+first, and looks for the messages in a later statement.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 
 UNPARK_MESSAGES = 1000
-"""The most messages that one transaction unparks, for all keys together."""
+"""The maximum number of messages that one transaction unparks, for all keys together."""
 
 
 def write_stuck_keys(conn: psycopg.Connection[Any], sink: str, settlement: Settlement, settings: SinkSettings) -> None:
@@ -56,7 +57,7 @@ def write_stuck_keys(conn: psycopg.Connection[Any], sink: str, settlement: Settl
 
 
 def unpark_keys(conn: psycopg.Connection[Any], sink: str, keys: list[str]) -> None:
-    """Unpark the next messages of stuck keys, inside a settle's transaction; blocked keys stay."""
+    """Unpark the next messages of stuck keys, inside a settle's transaction. Blocked keys are skipped."""
     locked_keys = conn.execute(statement("claims/settle/lock_stuck_keys"), {"sink": sink, "keys": keys}).fetchall()
     unpark(conn, locked_keys, max(1, UNPARK_MESSAGES // len(keys)))
 
@@ -76,12 +77,12 @@ def unpark_due_keys(database: Database, keys: int = UNPARK_MESSAGES, due_from: f
 def unpark(
     conn: psycopg.Connection[Any], locked_keys: list[tuple[Any, ...]], messages: int, destination: str | None = None
 ) -> None:
-    """Unpark the first `messages` parked messages of each locked key. A key with none left is no longer stuck; one
-    whose first message another transaction has locked is tried again later.
+    """Unpark the first `messages` parked messages of each locked key. A key without parked messages is no longer stuck.
+    If another transaction has locked a key's first message, that key is retried later.
 
     Args:
         locked_keys: the sink, hash and digest of each key.
-        destination: the destination that the messages are probes of.
+        destination: the destination that the unparked messages will probe.
     """
     if not locked_keys:
         return

@@ -1,11 +1,11 @@
 """Watermarks: the id after which each shard of an ordered sink is read.
 
-While a session holds an old snapshot, vacuum cannot remove delivered messages from the index, and a scan from its left
-end reads all of them. So each shard has a watermark: an id up to which no message is left. No message may appear below
-it later, or later ones of its key would overtake it. So watermarks stay at or below the commit horizon. A message that
-comes back under an old id is found as `sink_bounds.py` describes.
+While a session holds an old snapshot, vacuum cannot remove delivered messages from the index, and a scan from the start
+of the index reads all of them. So each shard has a watermark: an id up to which no message is left. No message may
+appear below the watermark afterwards, because later messages of its key would overtake it. So watermarks stay at or
+below the commit horizon. A message that comes back under an old id is found as `sink_bounds.py` describes.
 
-After a restart or a failover, the server may draw ids again, and has other names for prepared transactions. So the
+After a restart or a failover, the server may reuse ids, and has other names for prepared transactions. So the
 watermarks are reset with each new connection, and when the server's start time changes: a pooler (PAUSE, RESUME) can
 move a connection to another server.
 """
@@ -38,19 +38,20 @@ class Snapshot(NamedTuple):
     """The watermarks of a sink at one moment."""
 
     after: tuple[int, ...]
-    """For each shard, the id after which it is read: no due message is left up to it."""
+    """For each shard, the id after which reads start. No due message is left at or below that id."""
     commit_horizon: int
     """The id up to which no new message can appear, because all transactions that drew such ids have ended."""
     generation: int
     """The number of resets before this snapshot."""
     server: float = 0.0
-    """The start time of the server whose ids these are, in seconds since 1970; 0 until one was met."""
+    """The start time of the server that these ids come from, in seconds since 1970; 0 until the server is known."""
 
     def raised(self, read_from: Snapshot, last_ids: Mapping[int, int]) -> Snapshot:
-        """Return these watermarks as they are once each shard in `last_ids` is delivered up to its id there.
+        """Return a copy in which each shard's watermark is raised to its last delivered id in `last_ids`.
 
         Args:
-            read_from: the watermarks from which those messages were read. None rises beyond their commit horizon.
+            read_from: the watermarks from which those messages were read. No watermark rises beyond their commit
+                horizon.
         """
         if read_from.generation != self.generation:
             return self
@@ -63,7 +64,8 @@ class Snapshot(NamedTuple):
 
 
 class Watermarks:
-    """For each shard of an ordered sink, the id after which claims read it. The workers of this process share it.
+    """For each shard of an ordered sink, the id after which claims start to read. The sink's workers in this process
+    share one instance.
 
     Raises:
         DatabaseUnavailable: from `advance`.
@@ -85,12 +87,14 @@ class Watermarks:
         self._full_scan_at = time.monotonic() + FULL_SCAN_INTERVAL_S
 
     def acknowledge(self, read_from: Snapshot, last_ids: Mapping[int, int]) -> None:
-        """Raise the watermarks as `Snapshot.raised` says. Call it after that settle has committed."""
+        """Raise the watermarks past delivered messages, as `Snapshot.raised` does. Their settle must have committed."""
         with self._snapshot_lock:
             self.snapshot = self.snapshot.raised(read_from, last_ids)
 
     def forget(self, server: float | None = None) -> None:
-        """Reset all watermarks to 0, because the server may have changed. `server` is the new one, if it is known."""
+        """Reset all watermarks to 0, because the server may have changed. `server` is the new server's start time, if
+        known.
+        """
         with self._snapshot_lock:
             old_snapshot = self.snapshot
             self.snapshot = Snapshot(
@@ -99,13 +103,14 @@ class Watermarks:
         self._advance_at = self._scan_at = 0.0
 
     def note_server(self, server: float) -> None:
-        """Reset all watermarks to 0 if the server's start time, in seconds since 1970, is not the one before."""
+        """Reset all watermarks to 0 if the server's start time, in seconds since 1970, has changed."""
         if server != self.snapshot.server:
             self.forget(server)
 
     def check(self, claim_snapshot: Snapshot, server: float, last_id: int) -> bool:
         """Reset the watermarks if a claim's result shows another server, or an id sequence that was set back. Return
-        False if the claim may have missed messages, because it `claim_snapshot` watermarks above 0 that have been reset since.
+        False if the claim may have missed messages, because `claim_snapshot` had watermarks above 0 that have been
+        reset since.
 
         Args:
             server: the start time of the server that ran the claim, in seconds since 1970.
@@ -117,7 +122,7 @@ class Watermarks:
         return claim_snapshot.generation == self.snapshot.generation or not any(claim_snapshot.after)
 
     def follow(self, database: Database) -> None:
-        """Connect, and reset all watermarks to 0 if this connection is new to them. Raises as connecting does."""
+        """Connect, and reset all watermarks to 0 if the connection is new. Raises as `Database.connection` does."""
         database.connection()
         if self._connections.get(database) != database.connections:
             self._connections[database] = database.connections
@@ -136,7 +141,8 @@ class Watermarks:
     def _advance(self, database: Database, now: float) -> None:
         if now < self._advance_at:
             return
-        # Read the last id before the writers: then each id up to it belongs to a writer or to an ended transaction.
+        # Read the last id before listing the writers. Every id up to the last id then belongs either to a listed writer
+        # or to a transaction that has ended.
         last_id, server = database.query(statement("claims/claims/last_id"))[0]
         self.follow(database)
         self.note_server(server)

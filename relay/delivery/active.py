@@ -16,13 +16,13 @@ from sinks.base import Cancellation, Outcome
 from sinks.contract.concurrency import Origin
 
 START_WITHIN_S = 1.0
-"""The most seconds for which a claimed job waits for its start. It is then given back, so that any worker can claim it.
-A worker that has claims also sleeps no longer than this.
+"""The maximum number of seconds that a claimed job waits to start. The job is then released, so that any worker can
+claim it. A worker that holds claims also sleeps no longer than this.
 """
 
 
 class Purpose(NamedTuple):
-    """Why a claim was made. The defaults are those of a usual claim."""
+    """The reason for a claim. The defaults describe a normal claim, which is neither a search nor a probe."""
 
     search: Search | None = None
     is_probe: bool = False
@@ -40,7 +40,7 @@ class ActiveClaim:
     """The messages that are not settled yet."""
     purpose: Purpose
     received_at: float
-    """The `time.monotonic()` of its arrival."""
+    """The `time.monotonic()` at which the worker received the claim."""
     lease: Lease
     context: Context
     """The context in which the claim's trace span is the current one."""
@@ -51,7 +51,7 @@ class ActiveClaim:
 
 @dataclass(slots=True, eq=False)
 class ClaimOrigin(Origin):
-    """A claim as the scheduler knows it."""
+    """Links the scheduler's jobs to the claim that they came from."""
 
     active: ActiveClaim
 
@@ -76,13 +76,13 @@ class Sent:
     outcomes: Sequence[Outcome]
     """The outcome of each message of `claim`."""
     sink_outcomes: Sequence[Outcome] = ()
-    """The outcomes of the messages that the sink got."""
+    """The outcomes of the messages that were passed to the sink."""
     error: BaseException | None = None
-    """The exception that the sink raised. `sink_outcomes` then has a `Defer` for each message in place of the sink's."""
+    """The exception that the sink raised. `sink_outcomes` then contains a `Defer` for each message."""
     purpose: Purpose = NORMAL_PURPOSE
     certain: bool = True
     """False if an earlier try had an unknown outcome: a copy of that request may still be under way."""
     is_overlapped: bool = False
-    """True if other sends may have run beside this one, so that one of them may have opened the circuit meanwhile."""
+    """True if other sends may have run concurrently, and may have opened the circuit during this send."""
     overflow_names: Collection[str] = ()
-    """The destinations that work but are slow. The settle leaves their messages parked."""
+    """The names under which slow destinations' overflow is parked. The settle leaves those messages parked."""

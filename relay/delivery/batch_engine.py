@@ -1,4 +1,4 @@
-"""The round of a worker whose sink takes whole batches."""
+"""The engine for sinks that send whole batches."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The round of a worker whose messages end one by one: it feeds the outbox's messages to a `Scheduler`."""
+"""The engine for sinks whose messages finish one by one. It feeds the outbox's messages to a `Scheduler`."""
 
 from __future__ import annotations
 
@@ -37,7 +37,9 @@ largest claims do not count, so that huge, slow messages do not stop the others.
 MIN_PREFETCH_S = 0.005
 """The lower bound of `_prefetch_s` without a backlog, in seconds. A claim takes about that long."""
 QUICK_TURN_S = 0.002
-"""If slots become free at shorter intervals than these seconds, a worker must claim far ahead to keep them busy."""
+"""If slots become free at intervals shorter than this many seconds, the worker must prefetch the full amount to keep
+them busy.
+"""
 
 
 class CallEngine(Engine):
@@ -57,11 +59,13 @@ class CallEngine(Engine):
         self._groups = SettleGroups()
         self._to_settle: deque[EndedJobs] = deque()
         self._prefetch_s = PREFETCH_S
-        """The worker claims ahead as many jobs as it finishes in this many seconds."""
+        """The worker prefetches as many jobs as it finishes in this many seconds."""
         self._call_s = 0.0
         """The mean duration, in seconds, of the calls that were collected last."""
         self._pending_split: tuple[Sequence[ScheduledJob], Sequence[ScheduledJob]] | None = None
-        """The lanes of the newest claim, and the jobs that `split_off_waiting` took out of them, for `_start_split`."""
+        """The input for `_start_split`: the newest claim's lanes, and the jobs that `split_off_waiting` removed from
+        them.
+        """
         self._whole_shard_claims: list[ActiveClaim] = []
         """In an ordered sink, the claims that still own their whole shards."""
         self._suspects = Suspects(queue.in_flight)
@@ -127,7 +131,7 @@ class CallEngine(Engine):
             if self._link is not None:
                 self._link.receive(jobs)
         for job in [job for job in jobs if job.cause is CANCELLED]:
-            with suppress(SchemaMismatch):  # The settle reports that.
+            with suppress(SchemaMismatch):  # The settle reports the mismatch.
                 self._calls.retry(partial(self._delete_cancelled, job), lost=LostClaim)
         self._time_calls(jobs)
         self._stuck_job_tokens = {cast(ClaimOrigin, job.origin).active.claim.token for job in stuck_jobs}
@@ -138,8 +142,8 @@ class CallEngine(Engine):
             self._claimer.look_again()
 
     def _delete_cancelled(self, job: ScheduledJob) -> None:
-        """Delete a cancelled job's message. The operator's command has usually done that, but not if the message has a
-        `dedupe_key`, or was still in a broker.
+        """Delete a cancelled job's message. The operator's command has usually deleted the message already, but not if
+        the message has a `dedupe_key`, or was still in a broker.
         """
         claim, row_id = cast(ClaimOrigin, job.origin).active.claim, job.message.id
         shard = next(row.shard or 0 for row in claim.rows if row.id == row_id)
@@ -164,7 +168,7 @@ class CallEngine(Engine):
         for active_claim, row_ids in ids.items():
             if is_written:
                 active_claim.lease.renewed(requested_at)
-            elif len(ids) > 1:  # Perhaps only some of the claims are lost, so settle each alone.
+            elif len(ids) > 1:  # Perhaps only some of the claims are lost, so settle each claim separately.
                 self._write(
                     EndedJobs([job for job in ended_jobs.jobs if cast(ClaimOrigin, job.origin).active is active_claim]),
                     {active_claim: row_ids},
@@ -189,7 +193,7 @@ class CallEngine(Engine):
         if not self._may_claim():
             return 0
         if self._overflow.is_parking and not self._recovery.is_testing:
-            # The last claim had messages for which a slow destination has no room. Many more of those may come before
+            # The last claim had messages beyond a slow destination's capacity. Many more such messages may come before
             # the messages of other destinations, so claim as many as the scheduler can take.
             return self._scheduler.space(self._feed)
         prefetch_s = 0.0 if self._recovery.is_testing else self._prefetch_s
@@ -255,7 +259,7 @@ class CallEngine(Engine):
     def _prefetch_after(self, claim: Claim) -> float:
         """Return the value of `_prefetch_s` after this claim.
 
-        If the claim's newest message has hardly waited, there is no backlog. The worker then claims few jobs ahead,
+        If the claim's newest message has hardly waited, there is no backlog. The worker then prefetches few jobs,
         because another relay may have a free slot for them.
         """
         if not self._settings.runs_jobs or self._call_s < QUICK_TURN_S * self._scheduler.slots():
@@ -270,8 +274,8 @@ class CallEngine(Engine):
         self._whole_shard_claims += [active_claim] if active_claim.claim.ordered else []
 
     def _start_split(self, active_claim: ActiveClaim) -> None:
-        """Settle as unsent the jobs that would wait for their last attempt, and only then start the others. One of
-        those may crash the relay, which uses up an attempt of every claimed job.
+        """Release the jobs that would have to wait on their last attempt, and only then start the other jobs. A started
+        job may crash the relay, and a crash uses up an attempt of every claimed job.
         """
         if self._pending_split is None:
             return
@@ -322,7 +326,7 @@ class CallEngine(Engine):
 
 
 def _is_fragile(claim: Claim, last_attempt_ids: Collection[int]) -> bool:
-    """Return whether a crash would make most of a claim's messages dead or suspect. Messages that only wait for a slot
-    would share that fate, so the worker then claims none ahead.
+    """Return whether a crash would make most of the claim's messages dead or suspect. A crash also counts against
+    messages that are only waiting for a slot, so the worker then stops prefetching.
     """
     return 2 * sum(1 for row in claim.rows if row.deaths or row.id in last_attempt_ids) > len(claim.rows)

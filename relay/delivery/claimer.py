@@ -35,7 +35,7 @@ that takes longer than `SLOW_SKIP_S` seconds, the worker pauses, so that such cl
 
 
 class Claimer:
-    """Makes claims, and keeps each until `end` is called."""
+    """Makes claims, and keeps their leases alive until `end` is called."""
 
     def __init__(
         self, queue: Queue, sender: Sender, recovery: Recovery, calls: DatabaseCalls, leases: Leases, metrics: Metrics
@@ -61,8 +61,9 @@ class Claimer:
         """The seconds that the last claim took."""
 
     def claim(self, capacity: int) -> ActiveClaim | float | None:
-        """Claim up to `capacity` messages, unless a settle has done that. Return None if nothing is due. If the lack of
-        room, `linger`, the circuit, a rate, a window or a database error prevents it, return the seconds to wait.
+        """Claim up to `capacity` messages, or return the claim that the last settle has already made. Return None if
+        nothing is due. Return the seconds to wait if the claim is prevented by a lack of capacity, `linger`, the
+        circuit, a rate, a window or a database error.
         """
         if self.has_next_result:
             next_claim, self._next_claim, self.has_next_result = self._next_claim, None, False
@@ -96,7 +97,7 @@ class Claimer:
         return active_claim
 
     def settle(self, claim: Claim, settlement: Settlement, capacity: int) -> None:
-        """Settle a claim, and raise as `Queue.settle` does. Usually the same round trip claims `capacity` more messages."""
+        """Settle a claim, and raise as `Queue.settle` does. The same round trip may claim `capacity` messages."""
         if self._may_claim_ahead(claim, settlement) and (limit := min(capacity, self._sender.usual_allowance())):
             requested_at, self._unconfirmed_token = time.monotonic(), self._sender.sink.new_token()
             with self._queue.database.pinned():
@@ -115,8 +116,8 @@ class Claimer:
         return active_claim
 
     def keep_alive(self, claim: Claim, purpose: Purpose, requested_at: float) -> ActiveClaim:
-        """Start the heartbeat and the trace span of a claim that was requested at `requested_at`, a `time.monotonic()`. Any
-        thread may call this.
+        """Start the heartbeat and the trace span of a claim that was requested at `requested_at`, a `time.monotonic()`.
+        Any thread may call this.
         """
         context, resources = Context(), ExitStack()
         lease = resources.enter_context(self._leases.renewing(claim, self._shared.settings.lease, requested_at))
@@ -130,14 +131,16 @@ class Claimer:
         active_claim.context.run(active_claim.resources.close)
 
     def stand_down(self) -> bool:
-        """Release whatever would block other workers while this one makes no claims. Return False if that failed."""
+        """Give up the right to probe and any unconfirmed claim, so that this worker blocks no other while it is idle.
+        Return False if the claim could not be released.
+        """
         self._shared.circuit.resign(self._sender)
         with suppress(RelayError):
             self._abandon_unconfirmed()
         return self._unconfirmed_token is None
 
     def expect_nothing(self) -> None:
-        """Let the next `claim` return None at once, because the last one has left nothing."""
+        """Make the next `claim` return None without a query, because the last claim left no backlog."""
         self.has_next_result = True
 
     def look_again(self) -> None:
@@ -146,7 +149,7 @@ class Claimer:
 
     @contextmanager
     def removing(self, ids: Mapping[ActiveClaim, Collection[int]]) -> Iterator[None]:
-        """After the block, forget these messages of each claim, and end the claims that have no others."""
+        """After the block, remove these messages from their claims in memory, and end the claims that become empty."""
         self.look_again()
         try:
             yield

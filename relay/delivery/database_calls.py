@@ -33,9 +33,9 @@ class DatabaseCalls:
 
     Args:
         sink: the sink's name, for the log.
-        wait: waits this many seconds; returns True if the process aborts.
-        unsettled: called with the error while a claim cannot be settled, and with None afterwards.
-        mismatch_s: seconds for which a settle is retried although the schema does not fit it.
+        wait: sleeps for the given number of seconds, and returns True if the process aborts.
+        on_unsettled: called with the error while a claim cannot be settled, and with None afterwards.
+        mismatch_s: seconds for which a settle is retried after a schema mismatch.
     """
 
     def __init__(
@@ -84,7 +84,7 @@ class DatabaseCalls:
         `lost`, or if the process aborts.
 
         Raises:
-            SchemaMismatch: the schema has not fitted the write for `mismatch_s`.
+            SchemaMismatch: the schema mismatch has persisted for `mismatch_s`.
         """
         try:
             self._retrying(self.call, write, "settle")
@@ -117,7 +117,7 @@ class DatabaseCalls:
         return None
 
     def wait(self) -> float:
-        """Count a failed call, and return the seconds to wait: they double with each failure in a row."""
+        """Count a failed call, and return the seconds to wait. The wait doubles with each consecutive failure."""
         return self._backoff.next()
 
     def _log(self, error: RelayError, step: str) -> None:

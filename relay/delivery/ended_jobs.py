@@ -28,9 +28,9 @@ class EndedJobs(NamedTuple):
 
     jobs: Sequence[ScheduledJob]
     active: ActiveClaim | None = None
-    """Their claim, if `Recovery` must see the jobs as one send, as in a probe. With None, each call is one send."""
+    """The jobs' claim, if `Recovery` must see the jobs as one send, as in a probe. With None, each call is one send."""
     error: BaseException | None = None
-    """The unexpected exception of their call."""
+    """The unexpected exception that the jobs' call raised, if any."""
 
 
 @dataclass(slots=True, eq=False)
@@ -42,7 +42,9 @@ class _Group:
 
 
 class SettleGroups:
-    """Keeps the jobs of a probe back until all have ended, because only together do they show an outage."""
+    """Holds back the jobs of a probe until all have ended, because only their combined outcomes show whether there is
+    an outage.
+    """
 
     def __init__(self) -> None:
         self._groups: dict[ScheduledJob, _Group] = {}
@@ -56,7 +58,7 @@ class SettleGroups:
     def expect_probes(
         self, active_claim: ActiveClaim, lanes: Sequence[ScheduledJob], unavailable: Collection[str]
     ) -> None:
-        """Group the jobs of a claim that have to be judged together.
+        """Group the jobs of a claim whose outcomes have to be evaluated together.
 
         If the claim is a probe of the circuit or a search, all its jobs form one group. In a usual claim, the jobs that
         test an unavailable destination form one group for each such destination.
@@ -105,7 +107,7 @@ class SettleGroups:
 
 
 def _split_off_crashes(ended_jobs: EndedJobs) -> list[EndedJobs]:
-    """Give each call that raised an unexpected exception a settle of its own, after that of the other jobs."""
+    """Give each call that raised an unexpected exception a separate settle, after the other jobs."""
     crashes: dict[object, EndedJobs] = {}
     for job in [job for job in ended_jobs.jobs if job.outcome is not DELIVERED]:
         if isinstance(job.outcome, Failed) and not isinstance(job.outcome.error, SinkUnavailable):
@@ -155,7 +157,7 @@ def pool_refused(ended_jobs: EndedJobs, recovery: Recovery) -> None:
 
 def sent_of(ended_jobs: EndedJobs, ids: dict[ActiveClaim, set[int]]) -> Sent:
     """Return the result of ended jobs as a `Sent`. A settle ends one whole claim, so the jobs move to a new claim,
-    unless they are exactly what is left of one.
+    unless they are exactly the remaining messages of a single claim.
 
     Args:
         ids: the message ids of the jobs, by claim.

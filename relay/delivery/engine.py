@@ -81,7 +81,9 @@ class Engine(ABC):
 
     @abstractmethod
     def _capacity(self) -> int:
-        """Return the most messages that the next claim may take. A settle asks too, because it may make that claim."""
+        """Return the maximum size of the next claim. A settle also calls this method, because it may make the next
+        claim in the same round trip.
+        """
 
     def _claim(self, capacity: int) -> ActiveClaim | float | None:
         """Claim up to `capacity` messages, and count the claim. The result is that of `Claimer.claim`."""
@@ -131,7 +133,7 @@ class Engine(ABC):
         return not_sent(active_claim.claim, skipped_outcomes, fenced=self._sender.sink.fenced)
 
     def _take_allowance(self, active_claim: ActiveClaim, messages: int) -> bool:
-        """Take `messages` from the sink's rate and window. If they refuse, release the claim and return False."""
+        """Take `messages` from the sink's rate and window. If refused, release the claim and return False."""
         if self._sender.limiter is None or not messages:
             return True
         try:

@@ -1,5 +1,5 @@
-"""Jobs that have only one attempt left. A crash uses up an attempt of every claimed job, so none of these may wait in a
-claim: it would die without having started.
+"""Protects jobs that have only one attempt left. A crash uses up an attempt of every claimed job. So such a job must
+not wait in a claim, or it could die without having started.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ def split_off_waiting(
 ) -> tuple[list[ScheduledJob], list[ScheduledJob]]:
     """Take out the jobs that are on their last attempt and could not start at once.
 
-    A lane is a chain of jobs that must run in order, and `lanes` has the first job of each. `last_attempt_ids` has the ids of the
-    jobs on their last attempt. Such a job cannot start at once if no slot is free for it, or if it is not the first of
-    its lane. The jobs behind it in its lane are taken out too.
+    A lane is a chain of jobs that must run in order, and `lanes` has the first job of each. `last_attempt_ids` has the
+    ids of the jobs on their last attempt. Such a job cannot start at once if no slot is free for it, or if it is not
+    the first of its lane. The jobs behind it in its lane are taken out too.
 
     Return the lanes that remain, and the jobs that were taken out.
     """

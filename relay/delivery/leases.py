@@ -51,7 +51,9 @@ class Lease:
         self._lost = True
 
     def lost(self) -> bool:
-        """Return whether the lease is lost. A late heartbeat does not undo that: the sink may have stopped half way."""
+        """Return whether the lease is lost. A late renewal does not restore a lost lease, because the sink may already
+        have stopped in the middle of the batch.
+        """
         if not self._lost and time.monotonic() > self._valid_until:
             self._lost, self.expired_at = True, self._valid_until
         return self._lost
@@ -73,7 +75,7 @@ class Leases:
 
         Args:
             seconds: the length of the lease.
-            asked_at: `time.monotonic()` from before the claim was requested.
+            requested_at: `time.monotonic()` from before the claim was requested.
         """
         lease = Lease(claim, seconds, requested_at)
         with self._lock:
@@ -95,7 +97,7 @@ class Leases:
                 self._losing_until[sink] = expired_at + remembered_s
 
     def sinks_losing_leases(self) -> set[str]:
-        """Return the sinks whose leases have lately run out twice, because no renewal reached the database."""
+        """Return the sinks whose leases have recently expired twice, because no renewal reached the database."""
         with self._lock:
             return {sink for sink, until in self._losing_until.items() if time.monotonic() < until}
 
@@ -106,7 +108,7 @@ class Leases:
 
 def extend_claims(database: Database, tokens: Sequence[UUID], lease: float) -> Mapping[UUID, bool]:
     """Make the leases of these claims end `lease` seconds from now. Return, for each claim that still exists, whether
-    it was renewed: one whose row is locked is not.
+    it was renewed. A claim whose row is locked is not renewed.
     """
     return dict(database.query(statement("claims/claims/extend_claims"), {"tokens": list(tokens), "lease": lease}))
 
@@ -117,8 +119,8 @@ class Heartbeat:
     Args:
         database: the heartbeat's access to the database. In a relay, the heartbeat is a guest on the maintenance
             thread's connection, and opens its own only if that one stays busy (see `relay/database/pool.py`).
-        shortest: returns the shortest lease of any sink, in seconds.
-        between: other work for that connection, which is called every `POLL_INTERVAL_S` between the renewals.
+        shortest_lease: returns the shortest lease of any sink, in seconds.
+        between_renewals: other work on the heartbeat's connection. It is called every `POLL_INTERVAL_S`.
         stuck_after: the seconds by which a worker may overrun its time limit. Its leases are then left to run out.
     """
 

@@ -1,7 +1,7 @@
 """The setting `overlap`: during a backlog, a second worker sends a batch while the first waits for the network.
 
-Both are ordinary workers with their own claims, so order and fences work as with `workers = 2`. But the second claims
-only while the first sends large batches, and a crash repeats no more than `batch_messages` messages of the two.
+Both are ordinary workers with their own claims, so order and fences work as with `workers = 2`. But the second worker
+claims only while the first sends large batches, and a crash repeats at most `batch_messages` messages in total.
 """
 
 from __future__ import annotations
@@ -20,7 +20,9 @@ LARGE_BATCH_BYTES: Final = 128 * 1024
 
 
 class Overlap:
-    """Divides `batch_messages` between the two workers. A fenced sink repeats nothing, so each gets the full number."""
+    """Divides `batch_messages` between the two workers, to limit the duplicates after a crash. A fenced sink sends no
+    duplicates, so each of its workers gets the full limit.
+    """
 
     def __init__(self, batch_messages: int, *, fenced: bool) -> None:
         self._full_limit = batch_messages
@@ -30,7 +32,8 @@ class Overlap:
         self.wake_second: Callable[[], None] = lambda: None
 
     def first_claimed(self, messages: int, *, is_divisible: bool) -> None:
-        """Note the first worker's only claim, and wake the second worker if it can help and there is room.
+        """Record the first worker's current claim. Wake the second worker if it can help and the claim leaves capacity
+        for it.
 
         Args:
             is_divisible: True if the claim is part of a backlog that two workers would send faster.
@@ -46,7 +49,7 @@ class Overlap:
             return self._divided_limit if self._is_divided or self._second_is_active else self._full_limit
 
     def capacity_of_second(self) -> int:
-        """Return the most messages of the second worker's next claim, and reserve them until `second_stopped`."""
+        """Return the maximum size of the second worker's next claim, which stays reserved until `second_stopped`."""
         with self._lock:
             self._second_is_active |= self._needs_second
             return self._divided_limit if self._needs_second else 0
@@ -72,7 +75,8 @@ class FirstEngine(_OverlapEngine):
 
     def _start(self, active_claim: ActiveClaim, preset_outcomes: Mapping[int, Outcome]) -> None:
         claim = active_claim.claim
-        # A message above `batch_bytes` calls no second worker, so that two of them are rarely in memory at once.
+        # A single message above `batch_bytes` does not wake the second worker, so that two such messages are rarely in
+        # memory at once.
         is_large = len(claim.rows) > 1 and claim.size >= LARGE_BATCH_BYTES
         # A second worker cannot help with a hot key, and halving that key's batches would slow it down.
         is_spread = not claim.ordered or len(claim.shards) > 1

@@ -23,7 +23,7 @@ from sinks.base import Outcome, SinkUnavailable
 
 
 class Recovery:
-    """The engine reports each send here. While all messages are delivered, that changes nothing."""
+    """Updates the circuit and plans searches, based on the sends that the engine reports."""
 
     def __init__(self, queue: Queue, sender: Sender, shutdown: Shutdown) -> None:
         self._queue = queue
@@ -63,7 +63,7 @@ class Recovery:
         If a refused message is to be parked in a pool (`relay/claims/outages/pools.py`), the returned outcome of that
         message names the pool.
         """
-        # At a stop, a sink defers messages without any fault.
+        # During a shutdown, a sink defers messages even though the broker has not refused them.
         if self._shutdown.is_set() or not result.sink_outcomes or not isinstance(result.error, SinkUnavailable | None):
             return result.outcomes
         search, is_probe = result.purpose

@@ -1,6 +1,6 @@
 """Reports this process's long jobs in `relay.running_jobs`, and stops those that an operator has cancelled.
 
-While no job has run for `LONG_JOB_S`, this costs no statement. Otherwise it costs one a second, for all jobs together.
+No statement runs until a job has run for `LONG_JOB_S`. From then on, one statement per second reports all long jobs.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ CLEANUP_INTERVAL_S: Final = 60.0
 one also reads the old row versions that vacuum has not removed yet.
 """
 MAX_TEXT_LENGTH: Final = 2000
-"""The most characters of a kind or a key that are reported."""
+"""The maximum length of a reported kind or key, in characters."""
 
 
 class RunningJobs:
@@ -47,7 +47,7 @@ class RunningJobs:
         self._cleanup = Interval(CLEANUP_INTERVAL_S)
         self._counter = count(1)
         self._numbers: dict[ScheduledCall, int] = {}
-        """For each job of the last report, the number by which `relay.running_jobs` knows it."""
+        """For each job of the last report, the number that identifies the job in `relay.running_jobs`."""
         self._is_failing = False
 
     def report(self, database: Database) -> None:
@@ -89,8 +89,8 @@ class RunningJobs:
             database.run(statement("delivery/running/delete_leftovers"))
 
     def _write(self, database: Database, sinks: list[str], previous_numbers: list[int]) -> set[int]:
-        """Store the jobs of `_numbers`, which belong to these sinks, in place of those with the numbers `previous_numbers`.
-        Return the numbers of the cancelled ones.
+        """Replace the rows of `previous_numbers` with the jobs in `_numbers`, and return the numbers of the cancelled
+        jobs. `sinks` lists the sink of each job.
         """
         calls, now = list(self._numbers), time.monotonic()
         messages = [call.messages[0] for call in calls]

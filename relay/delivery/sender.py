@@ -1,4 +1,4 @@
-"""A worker's use of its sink: opening it, sending, asking again after a time-out, and updating the circuit."""
+"""Wraps a worker's sink: opens it, sends batches, resolves sends that are in doubt, and updates the circuit."""
 
 from __future__ import annotations
 
@@ -63,11 +63,11 @@ class Sender:
         return self._is_open
 
     def allowance(self, *, continues_probe: bool = False) -> int:
-        """Return how many messages the circuit lets this worker claim now, and open the sink if it is closed. 0 if the
-        worker must wait for a probe, or if the sink cannot be opened.
+        """Return how many messages the circuit lets this worker claim now, and open the sink if it is closed. Return 0
+        if the worker must wait for a probe, or if the sink cannot be opened.
 
         Args:
-            continues_probe: True for the search after a refused probe, which does not wait for the next one.
+            continues_probe: True for the search that follows a refused probe. That search skips the circuit's backoff.
         """
         full_size = self._settings.batch_messages
         limit = (
@@ -78,7 +78,7 @@ class Sender:
         return min(limit, self.timer.limit) if limit and (self._is_open or self._try_open()) else 0
 
     def usual_allowance(self) -> int:
-        """Return what `allowance` would, or 0 if that has to probe or open the sink first."""
+        """Return the same as `allowance`, but return 0 instead of probing or opening the sink."""
         is_healthy = self._is_open and self._circuit.reason is None
         return self._circuit.allowance(self, self.timer.limit) if is_healthy else 0
 
@@ -128,7 +128,8 @@ class Sender:
         is_certain = True
         backoff = Backoff(0.05, 1.0)
         deadline = time.monotonic() + self._settings.lease
-        # Not tenacity: every batch passes here, and whether to try again depends on all earlier errors.
+        # This loop avoids tenacity, because it is on the hot path and the decision to retry depends on all earlier
+        # errors.
         while True:
             expect_progress_within(self.sink.longest_send(batch))
             started_at = time.monotonic()
@@ -162,10 +163,10 @@ class Sender:
             return SendResult(outcomes, is_certain)
 
     def export_counts(self, metrics: Metrics) -> None:
-        """Add to the metrics what the sink's own counters have gained."""
+        """Add the increase of the sink's counters since the last call to the metrics."""
         for name, old_count in self._exported_counts.items():
             if (new_count := getattr(self.sink, name)) != old_count:
-                # A sink that was made anew begins at 0.
+                # A counter restarts at 0 when the sink is recreated.
                 getattr(metrics, name).labels(self._settings.name).inc(
                     new_count - old_count if new_count > old_count else new_count
                 )
@@ -185,7 +186,7 @@ class Sender:
                 self.record_success()
 
     def wait_for_limit(self, allowance: Allowance) -> float:
-        """Return the seconds to wait after the rate limit or the window allowed no message. If it was the window and
+        """Return the seconds to wait after the rate limit or the window allowed no message. If the window is full and
         the circuit is open, also probe the broker.
         """
         if allowance.key == "window":
@@ -193,7 +194,7 @@ class Sender:
         return allowance.wait
 
     def record_outcomes(self, outcomes: Sequence[Outcome]) -> None:
-        """Call `record_success` if one of a batch's outcomes shows that the broker is up. An uncounted retry does not."""
+        """Call `record_success` if any outcome shows that the broker is up. An uncounted retry is no such evidence."""
         for outcome in outcomes:
             is_outage = isinstance(outcome, Defer) and outcome.destination in (None, self.sink.sole_destination)
             if not (is_outage or (isinstance(outcome, Retry) and not outcome.counted)):
@@ -201,13 +202,15 @@ class Sender:
                 return
 
     def record_success(self) -> None:
-        """Close the circuit because the broker responded, and let claims grow again. Log it if the circuit was open."""
+        """Close the circuit because the broker responded, and let claims grow again. Log the recovery if the circuit
+        was open.
+        """
         if self._circuit.worked(self._settings.batch_messages):
             log.info("sink works again", code="sink_recovered", sink=self._settings.name)
 
     def record_outage(self, reason: str, delivered: int = 0) -> None:
         """Open the circuit, tell the rate limiter, and log a new outage. `delivered` is the number of messages of the
-        batch that the broker still took: if there are any, it is throttling and not down.
+        batch that the broker still accepted. If there are any, the broker is throttling and not down.
         """
         if self.limiter is not None:
             self.limiter.failed(throttled=delivered > 0)

@@ -39,7 +39,7 @@ class Settler:
         self._metrics = metrics
 
     def settle(self, result: Sent, capacity: Callable[[], int] = lambda: 0) -> bool:
-        """Write the result of a send. Usually the same round trip claims up to `room()` further messages."""
+        """Write the result of a send. Usually the same round trip claims up to `capacity()` further messages."""
         if result.error is not None:
             return self._settle_error(result, result.error)
         settlement = self._queue.decide(result.claim, result.outcomes)
@@ -62,9 +62,10 @@ class Settler:
         )
 
     def write(self, claim: Claim, write: Callable[[], None]) -> bool:
-        """Call `write` until the database takes it. That blocks the worker, so it claims nothing during an outage."""
+        """Retry `write` until it succeeds. The retries block the worker, so it claims nothing during an outage."""
         is_written = self._calls.retry(write, lost=LostClaim)
-        # If the messages come from several claims, the engine next settles each alone, which reports the lost ones.
+        # If the messages come from several claims, the engine next settles each claim separately, and the lost claims
+        # are reported then.
         if not is_written and len(claim.sources) < 2:
             self._report_lost_claim(claim, "it was gone at the settle")
         return is_written
@@ -95,7 +96,7 @@ class Settler:
         return True
 
     def _settle_error(self, result: Sent, error: BaseException) -> bool:
-        """End a claim whose send raised. An outage counts no attempt."""
+        """End a claim whose send raised an exception. An outage does not count as an attempt."""
         claim = result.claim
         if isinstance(error, ClaimRevoked | LostClaim):
             is_revoked = isinstance(error, ClaimRevoked)
@@ -115,8 +116,8 @@ class Settler:
         return self._write_outcomes(result, settlement, lambda: 0)
 
     def _settle_crash(self, claim: Claim, error: BaseException) -> bool:
-        """Log an unexpected exception of the sink, and end the claim with its messages in doubt. It counts as an
-        attempt only if the claim has a single message.
+        """Log an unexpected exception of the sink, and end the claim with its messages in doubt. The failure counts as
+        an attempt only if the claim has a single message.
         """
         self._metrics.traces.failed("sink_failed")
         cause = {"error": type(error).__name__, "where": error_location(error)}

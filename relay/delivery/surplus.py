@@ -1,4 +1,4 @@
-"""Parks the *surplus* of a slow destination, which is the messages that the destination has no room for.
+"""Parks the *overflow* of a slow destination: the messages that exceed its capacity. The SQL calls them *surplus*.
 
 A parked message stays in the outbox, and claims skip it until it is unparked. So claims reach the messages of the other
 destinations.
@@ -24,7 +24,7 @@ from sinks.runtime.scheduling.scheduler import Scheduler
 
 SLOW_REASON = "it is slow, so this message waits for its turn"
 MAX_NAMES = 100
-"""Once a destination has this many names, further groups are parked under a shared one."""
+"""Once a destination has this many names, further groups are parked under a shared name."""
 ORDINARY: Share = (NORMAL, NO_GROUP)
 
 
@@ -46,7 +46,7 @@ class Overflow:
         return name
 
     def take_turn(self) -> str:
-        """Return the name whose message is unparked next. There must be one."""
+        """Return the name whose message is unparked next. `levels` must not be empty."""
         levels = sorted(set(self.levels.values()))
         level = whose_turn(levels, self._credit)
         note_turn(level, levels, self._credit)
@@ -56,7 +56,7 @@ class Overflow:
 
 
 class OverflowParking:
-    """Parks the messages for which a worker's slow destinations have no room, and unparks them as slots become free."""
+    """Parks the overflow of a worker's slow destinations, and unparks it as slots become free."""
 
     def __init__(self, queue: Queue, scheduler: Scheduler) -> None:
         self._queue = queue
@@ -65,10 +65,10 @@ class OverflowParking:
         self._unparked_ids: set[int] = set()
         """The ids that `refill` unparked last. They have waited for their turn, and are not parked again."""
         self.is_parking = False
-        """True if the last claim had a surplus."""
+        """True if the last claim contained overflow."""
 
     def capacities(self) -> dict[str, int]:
-        """Return how many more messages each slow destination has room for."""
+        """Return how many more messages each slow destination can take."""
         return self._scheduler.slow_destinations(START_WITHIN_S / 2, self._overflows)
 
     def names(self) -> set[str]:
@@ -82,10 +82,10 @@ class OverflowParking:
         }
 
     def mark_for_parking(self, claim: Claim, lanes: Sequence[ScheduledJob]) -> None:
-        """Mark each lane for which a slow destination has no room, with an outcome that makes the settle park it."""
+        """Give each lane beyond a slow destination's capacity an outcome that makes the settle park the lane."""
         capacities, unavailable, overflow = self.capacities(), self._queue.shared.destinations.unavailable, []
         parked_for = {row.id: row.destination for row in claim.rows} if capacities else {}
-        # Messages that were parked before get the room first, because they have waited for their turn already.
+        # Messages that were parked before get the capacity first, because they have waited for their turn already.
         for job in sorted(lanes if capacities else (), key=lambda job: parked_for[job.message.id] is None):
             name = job.destination or ""
             if name in capacities and job.outcome is None and parked_for[job.message.id] not in unavailable:
@@ -94,21 +94,22 @@ class OverflowParking:
                     overflow.append((name, job))
         self.is_parking = bool(overflow)
         self._unparked_ids.difference_update(parked_for)
-        with suppress(RelayError):  # After an error the jobs wait for a slot, and are given back if none comes.
+        # After an error, the jobs wait for a slot, and are released if no slot becomes free in time.
+        with suppress(RelayError):
             shares = self._queue.shares_of(claim) if overflow else {}
             for name, job in overflow:
                 parking_names = self._overflows.get(name) or self._overflows.setdefault(name, Overflow())
                 job.outcome = Skipped(SLOW_REASON, parking_names.name_for(name, shares.get(job.message.id, ORDINARY)))
 
     def refill(self, ended_jobs: Sequence[ScheduledJob]) -> bool:
-        """Unpark messages for the slow destinations whose calls have ended. Return whether there were any."""
+        """Unpark messages for the slow destinations whose calls have ended. Return whether any message was unparked."""
         if not self._overflows:
             return False
         freed_destinations = {
             job.destination or "" for job in ended_jobs if job.call is not None
         } & self._overflows.keys()
         capacities, unparked_ids = self.capacities(), list[int]()
-        with suppress(RelayError):  # The next call that ends tries again, and so does maintenance.
+        with suppress(RelayError):  # The unparking is retried when the next call ends, and by maintenance.
             for name in freed_destinations - self._queue.shared.destinations.unavailable.keys():
                 unparked_ids += self._unpark(self._overflows[name], capacities[name])
                 if not self._overflows[name].levels:

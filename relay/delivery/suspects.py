@@ -50,7 +50,7 @@ class Suspects:
         return suspect is not None and (not suspect.is_scheduled or time.monotonic() < self._quiet_until)
 
     def admit(self, active_claim: ActiveClaim) -> bool:
-        """Make a claim the current suspect. Return False if there is one already."""
+        """Make a claim the current suspect. Return False if there already is a current suspect."""
         if self.current is not None:
             return False
         self._admitted_claim = active_claim
@@ -61,12 +61,14 @@ class Suspects:
         return True
 
     def dismiss(self, stuck_tokens: Collection[UUID]) -> None:
-        """Let the next suspect start if the current one is a stuck job. `stuck_tokens` has the claim tokens of such jobs."""
+        """Let the next suspect start if the current one is a stuck job. `stuck_tokens` lists such jobs' claims."""
         if self._admitted_claim is not None and self._admitted_claim.claim.token in stuck_tokens:
             self._admitted_claim = None
 
     def waiting(self) -> ActiveClaim | float | None:
-        """Return the suspect that may start now, or else the seconds for which it still waits. None if none waits."""
+        """Return the admitted suspect if it may start now, or else the seconds until it may. Return None if no suspect
+        is waiting.
+        """
         if (suspect := self.current) is None or suspect.is_scheduled:
             return None
         remaining_s = self._quiet_until - START_WITHIN_S / 2 - time.monotonic()

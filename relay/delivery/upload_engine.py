@@ -1,4 +1,4 @@
-"""The round of a worker whose sink takes whole batches, but has to upload large payloads first."""
+"""The engine for sinks that send whole batches, but have to upload large payloads first."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ class UploadEngine(CallEngine):
             )
 
     def _share_shards(self, *, has_found_nothing: bool) -> bool:
-        return False  # A broker's fence may rely on one owner of each shard.
+        return False  # A broker's fence may rely on each shard having a single owner.
 
     def _time_calls(self, jobs: Sequence[ScheduledJob]) -> None:
         """Record nothing. The calls of this engine are uploads, and must not count in the metrics as sends."""

@@ -1,8 +1,9 @@
 """The call for help, by which a relay whose slots are full passes a sink's new jobs on to the next relay.
 
-Only one relay listens for a sink, and the others stand by. A full one notifies the next older relay on that relay's own
-channel. That one then listens too, and calls the next in turn when it is full. So a fleet has about as many listeners
-as its load needs. A call that is lost costs only time: relays that stand by take every message that is left waiting.
+Only one relay listens for a sink, and the others stand by. A relay without free slots notifies the next older relay on
+that relay's private channel. The older relay then listens too, and calls the next relay when its own slots are full. So
+a fleet has about as many listeners as its load needs. A lost call only adds latency, because standby relays claim every
+message that is left waiting.
 """
 
 from __future__ import annotations

@@ -33,8 +33,11 @@ class Context:
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
         self.sinks: dict[str, SharedState] = {}
-        """The state that the workers of a sink share, by sink name. It is replaced when they restart."""
-        # The random part keeps a restarted container from being taken for its dead predecessor.
+        """The state that the workers of a sink share, by sink name. An entry is replaced when the sink's workers
+        restart.
+        """
+        # The random suffix distinguishes a restarted container from its predecessor, which may have had the same host
+        # name and pid.
         self.relay_name = f"{socket.gethostname()}:{os.getpid()}:{secrets.token_hex(3)}"
         self.shutdown = Shutdown()
         self.leases = Leases()
@@ -46,22 +49,28 @@ class Context:
         """Returns the current `Floors.params`."""
 
     def pooled_database(self, purpose: str, sink: str) -> Database:
-        """Return a user of the pool for one thread of a sink. `purpose` is as for `database`."""
+        """Return a handle that borrows connections from the pool, for one thread of a sink. `purpose` is shown in
+        `application_name`.
+        """
         return PooledDatabase(self.pool, sink, self._session_name(purpose), self.settings.database.timeout)
 
     def own_database(self, purpose: str, timeout: float | None = None) -> PooledDatabase:
-        """Return a user of the pool that has a connection of its own. The arguments are those of `database`."""
+        """Return a handle to the pool that has a dedicated connection. The arguments are passed to `database`."""
         connection = self.database(purpose, timeout)
         return PooledDatabase(self.pool, "", self._session_name(purpose), connection.timeout, connection)
 
     def guest_database(self, purpose: str, timeout: float | None = None) -> Database:
-        """Return a user for short, rare statements. It has a connection of its own only while maintenance's is busy."""
+        """Return a handle for short, rare statements. It shares the maintenance thread's connection, and uses a
+        separate connection only while that one is busy.
+        """
         guest = self.own_database(purpose, timeout)
         guest.host = self.maintenance.own
         return guest
 
     def heartbeat_database(self) -> Database:
-        """Return the heartbeat's connection. If that fails behind a pooler, the heartbeat takes the listener's way."""
+        """Return the heartbeat's connection. Behind a pooler, it falls back to a direct connection through
+        `listen_url`.
+        """
         default_database, settings = self.guest_database("heartbeat"), self.settings.database
         is_pooled = settings.listen_url not in (None, settings.url)
         return (
@@ -83,11 +92,13 @@ class Context:
         """Return a new connection, which opens at its first use.
 
         Args:
-            what: its purpose, shown in `application_name`. No other connection of the process may have it.
+            what: the purpose of the connection, which is shown in `application_name`. It must be unique within the
+                process.
             timeout: seconds that a statement may take; `database.timeout` of the settings is the upper limit.
-            brief: for few statements: plan each for its parameter values, as `brief` of `Database` describes.
+            brief: True for a connection that runs few statements. Each statement is then planned for its parameter
+                values (see `Database`).
             listen: use `listen_url`, which bypasses a pooler.
-            is_shared: for the pool, whose connections may have the same purpose.
+            is_shared: True for the pool's connections, which may all have the same purpose.
         """
         database = self.settings.database
         return Database(

@@ -18,15 +18,16 @@ from relay.process.supervisor import known_sinks
 from relay.runtime.log import log
 
 MAX_ROUTED_MESSAGES = 20_000
-"""The most messages that one check routes. Its thread also has to act on signals."""
+"""The maximum number of messages that one check routes. A check must be short, because its thread also handles signals.
+"""
 
 
 def is_drained(database: Database, sinks: Sequence[str]) -> bool:
     """Return whether no message of these sinks is due, claimed, or parked for a destination. Messages that are
     scheduled or wait for a backoff do not count.
 
-    It also writes: it routes the messages that have got a route, and advances the sink switches, which may release
-    keys.
+    This function also writes to the database. It routes unrouted messages that now match a route, and advances the sink
+    switches, which may release keys.
     """
     if not (_is_idle(database, sinks) and _is_routed(database)):
         return False
@@ -39,7 +40,7 @@ def _is_routed(database: Database) -> bool:
     """Route the unrouted messages that have a route by now. Return True if there were none."""
     page = route_page(database, 0)
     routed_count = page.routed
-    # Going on behind locked messages would let later ones of their keys overtake them.
+    # Stop at locked messages. Skipping them would let later messages of their keys overtake them.
     while page.next_after and not page.locked and routed_count < MAX_ROUTED_MESSAGES:
         page = route_page(database, page.next_after)
         routed_count += page.routed
@@ -47,7 +48,7 @@ def _is_routed(database: Database) -> bool:
 
 
 def _is_idle(database: Database, sinks: Sequence[str]) -> bool:
-    # Holds first: their release makes messages due.
+    # Check the holds first, because releasing a hold makes messages due.
     return (
         not ended_holds(database)
         and database.query(statement("process/process/is_drained"), {"sinks": list(sinks)})[0][0]
@@ -58,7 +59,7 @@ class Drain:
     """Checks whether the sinks are drained, and logs once each obstacle that an operator has to remove.
 
     Args:
-        served: the state of each sink that has workers in this process.
+        served_sinks: the state of each sink that has workers in this process.
     """
 
     def __init__(
@@ -88,7 +89,7 @@ class Drain:
         return not checks or (all(check() for check in checks) and is_drained(self._database, self.sinks))
 
     def _are_switches_drained(self) -> bool:
-        """Return False if keys go on that have waited in a sink switch for the consumers of a broker."""
+        """Return False if a sink switch has just released keys that were waiting for a broker's consumers."""
         served_sinks = [shared.settings for shared in list(self._served_sinks.values())]
         awaiting_sinks = {
             sink.name: sink
@@ -98,7 +99,7 @@ class Drain:
         }
         if any(sink_switches.look_at_consumers(self._database, sink) for sink in awaiting_sinks.values()):
             return False
-        # The sink's own thread may have been quicker.
+        # Check the outbox again, because the sink's own thread may have released the keys first.
         return not awaiting_sinks or is_drained(self._database, self.sinks)
 
     def _log_obstacles(self) -> None:

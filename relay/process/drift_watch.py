@@ -1,4 +1,4 @@
-"""Compares this relay's configuration with the database, for its log and its registration."""
+"""Compares this relay's configuration with the database, and reports differences in the log and the registration."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from relay.runtime.log import log
 from relay.runtime.timers import Interval
 
 INTERVAL_S, DRIFTING_INTERVAL_S = 30.0, 5.0
-"""Seconds between two comparisons: usually, and while there is a difference."""
+"""Seconds between two comparisons. The shorter interval applies while there is a difference."""
 LOG_INTERVAL_S = 600.0
 
 
 class DriftWatch(MaintenanceJob):
-    """Compares at the start, after each reload, and at intervals."""
+    """Checks for configuration drift at startup, after each reload, and periodically."""
 
     name = "drift"
 

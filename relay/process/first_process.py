@@ -1,7 +1,7 @@
-"""The duty of a container's first process: to collect the processes whose parents have ended.
+"""Reaps orphaned processes when the relay is started as PID 1 of a container.
 
-A relay cannot do that itself, because waiting for any child would take exit codes away from jobs. So it forks, and the
-first process does nothing else.
+The relay cannot reap them itself, because waiting for any child would steal the exit codes of jobs' subprocesses. So
+the process forks. The child runs the relay, and PID 1 only reaps orphans and forwards signals.
 """
 
 from __future__ import annotations
@@ -12,7 +12,9 @@ from contextlib import suppress
 from typing import Final
 
 FROM_KERNEL: Final = 0x80
-"""Linux's `si_code` of a signal that no process has sent, such as that of Ctrl-C. The whole group gets such a one."""
+"""Linux's `si_code` for a signal from the kernel, such as Ctrl-C. The whole process group receives such a signal, so it
+is not forwarded.
+"""
 FORWARDED_SIGNALS: Final = (
     signal.SIGTERM,
     signal.SIGINT,
@@ -24,7 +26,9 @@ FORWARDED_SIGNALS: Final = (
 
 
 def leave_first_process() -> None:
-    """Return in a child if this is process 1, which then ends with that child. Call this before any thread starts."""
+    """If this is PID 1, fork and return only in the child. PID 1 exits when the child does. Call this before any thread
+    starts.
+    """
     if os.getpid() != 1:
         return
     awaited_signals = {*FORWARDED_SIGNALS, signal.SIGCHLD}

@@ -16,7 +16,9 @@ from sinks.runtime.executors import VitalThread
 from sinks.runtime.hosting.watcher import WATCHER
 
 READY_STATES: Final = ("ok", "paused", "waiting")
-"""Sink states that count as ready. If waiting for another relay did not, a rolling update would never end."""
+"""The sink states that count as ready. They include waiting for another relay, because a rolling update stops the old
+relay only after the new relay is ready.
+"""
 
 
 class SinkHealth(NamedTuple):
@@ -27,7 +29,7 @@ class SinkHealth(NamedTuple):
 
 
 class Health:
-    """The health checks of one process and its `children`, by their latest reports. Thread-safe."""
+    """The health checks of one process. Its `children` are judged by their latest reports. Thread-safe."""
 
     def __init__(self, context: Context, supervisor: Supervisor, children: Sequence[ChildRelay] = ()) -> None:
         self._children = children
@@ -79,12 +81,12 @@ class Health:
         elif not self._supervisor.began:
             state = "starting"
         elif not all(worker.engine.schema_fits for worker in self._supervisor.workers):
-            # Unlike a broker's outage, this is mended by replacing the relay.
+            # Unlike a broker's outage, a schema mismatch is fixed by replacing the relay.
             state = "schema does not fit"
         elif not any(health.state in READY_STATES for health in sinks.values()):
             state = "no sink can deliver"
         elif False in import_results:
-            # So is this, and a rolling update must not go on.
+            # A failed import is also fixed by replacing the relay, and must halt a rolling update.
             state = "jobs cannot be imported"
         else:
             state = "starting" if None in import_results else "ready"
@@ -118,6 +120,7 @@ class Health:
             return SinkHealth("paused", sink.paused)
         reason = self._context.sinks[sink.name].unavailable
         if reason is not None and self._supervisor.names_by_key(sink.name):
-            # A broker's error may quote the name in any form.
+            # Hide the whole reason. The destination's name contains a key, and a broker's error may quote that name in
+            # any form.
             reason = f"relay status shows the reason, which may quote a destination {BY_KEY}"
         return SinkHealth("ok") if reason is None else SinkHealth("unavailable", reason)

@@ -1,7 +1,7 @@
 """Tries to import the jobs of a local sink that waits for other relays to end.
 
-Such a relay counts as ready, or a rolling update would never end. Without the trial, a new image whose jobs cannot be
-imported would replace every old one.
+A waiting relay must count as ready, or a rolling update would never finish. Without the trial import, a new image whose
+jobs cannot be imported would count as ready too, and would replace every working relay.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Measures the backlog of a sink that consumes a broker, for this relay's registration.
 
-It has its own thread and connections, so it goes on while every slot hangs or the sink is paused. The supervisor runs
-it only while no older relay has a measurement, so the broker's load does not grow with the number of relays.
+The measurement has its own thread and connections, so it continues while every slot hangs or the sink is paused. A
+relay measures only if no older relay does, so the broker's load does not grow with the number of relays.
 """
 
 from __future__ import annotations
@@ -27,10 +27,12 @@ NO_ANSWER_REASON: Final = f"the broker has not answered for {STALE_S:g} s"
 
 
 class AgeEstimate:
-    """The age of the oldest message in a broker that tells only their number. Times are seconds since 1970.
+    """Estimates the age of the oldest message in a broker that reports only a message count. Times are seconds since
+    1970.
 
-    That message came after the broker was last empty. A broker hands out its oldest messages first, so it also came
-    after the one that was received last. Until one is received, the age is the time since the backlog last shrank.
+    The oldest message was sent after the broker was last empty. A broker delivers its oldest messages first, so that
+    message was also sent after the most recently received message. Until a message is received, the estimate is the
+    time since the backlog last shrank.
     """
 
     def __init__(self, now: float) -> None:
@@ -52,13 +54,14 @@ class AgeEstimate:
 
 
 class LagWatch:
-    """Measures from its creation until `stop`, or until the relay stops."""
+    """Measures the backlog in a background thread, until `stop` is called or the relay stops."""
 
     def __init__(self, sink: SinkSettings, observer: SourceObserver, shutdown: Shutdown) -> None:
         self._sink, self._observer, self._shutdown = sink, observer, shutdown.child()
         self._estimate = AgeEstimate(time.time())
         self._last_report: tuple[float, dict[str, Any] | None] = time.monotonic(), None
-        # Neither a stop nor `/livez` waits for a broker that does not answer.
+        # The thread is not joined and has no time limit, so an unresponsive broker affects neither a shutdown nor
+        # `/livez`.
         VitalThread(self._run, f"lag {sink.name}").start()
 
     def stop(self) -> None:

@@ -1,4 +1,6 @@
-"""The thread that receives notifications from writers. They only lower the latency: polling delivers everything."""
+"""The thread that receives notifications from writers. Notifications only lower the latency, because polling alone
+would deliver every message.
+"""
 
 from __future__ import annotations
 
@@ -26,27 +28,32 @@ from relay.runtime.timers import Interval, period_s
 PROBE_INTERVAL_S = 10.0
 """Seconds between probes, which check that notifications still arrive."""
 ALARMING_USAGE = 0.5
-"""The used fraction of PostgreSQL's notification queue from which writers stop notifying, and a warning is logged."""
+"""When this fraction of PostgreSQL's notification queue is used, writers stop notifying and the relay logs a warning.
+"""
 PROBE_TIMEOUT_S = 5.0
 """Seconds that a probe may take to arrive."""
 MIN_GAP_S, MAX_GAP_S = 0.001, 0.05
-"""The bounds of the pause between two wake-ups, in seconds. It doubles while wake-ups lead to no claim."""
+"""The bounds of the pause between two wake-ups, in seconds. The pause doubles while wake-ups lead to no claim."""
 CHECK_INTERVAL_S = 0.2
-"""Seconds between checks whether the relay stops, or begins or ends to stand by."""
+"""Seconds between checks for a shutdown, and for the relay entering or leaving standby."""
 CLAIM_CHECK_INTERVAL_S = 0.005
 """Seconds between checks whether the last wake-up led to a claim."""
 POLL_REQUEST = ",*"
-"""The end of a payload by which a writer says that the budget of notifications runs out: sql/functions/notify.sql."""
+"""The payload suffix with which a writer asks the relay to poll, because the budget of notifications is running out.
+See sql/functions/notify.sql.
+"""
 ADOPTION_PREFIX = "adopt:"
-"""The beginning of a payload that names an adopted table, and no sink: sql/functions/source_tables.sql."""
+"""The prefix of a payload that names an adopted table instead of a sink. See sql/functions/source_tables.sql."""
 POLL_FOR_S = 1.0
-"""Seconds for which the listener polls after such a request. Writers under load repeat it five times a second."""
+"""Seconds for which the listener polls after a `POLL_REQUEST`. Writers under load repeat the request five times a
+second.
+"""
 POLL_INTERVAL_S, POLL_SHARE = 0.005, 0.1
 """The shortest pause between these polls in seconds, and the largest fraction of the time that they may take."""
 FLOOD_NOTIFICATIONS = 50_000
 """The number of notifications between two probes that counts as a flood. The writers' budget allows far fewer."""
 FLOOD_PAUSE_S = 10.0
-"""Seconds for which the listener hangs up in a flood."""
+"""Seconds for which the listener disconnects during a flood."""
 
 
 class _Flood(Exception):
@@ -54,11 +61,11 @@ class _Flood(Exception):
 
 
 class WakeUps:
-    """Limits how often notifications wake the workers in vain: any role that can connect can send them.
+    """Throttles wake-ups that find no messages, because any role that can connect can send notifications.
 
     Args:
         wake: wakes the workers of these sinks.
-        claims: returns the number of claims that they have made.
+        claims: returns the number of claims that the workers have made.
     """
 
     def __init__(self, wake: Callable[[Collection[str]], None], claims: Callable[[], int], shutdown: Shutdown) -> None:
@@ -72,7 +79,7 @@ class WakeUps:
         """The number of wake-ups in a row that led to no claim."""
 
     def now(self, sinks: Collection[str]) -> None:
-        """Wake these sinks' workers. If the previous wake-up led to no claim, double the pause that `wait` keeps."""
+        """Wake these sinks' workers. If the previous wake-up led to no claim, double the pause in `wait`."""
         self._wasted_wake_ups = self._wasted_wake_ups + 1 if self._claims() == self._claims_at_wake_up else 0
         self._claims_at_wake_up = self._claims()
         self._woken_at = time.monotonic()
@@ -98,9 +105,9 @@ class Listener:
     """Runs LISTEN, and wakes the workers of the sinks that a notification names.
 
     A firewall, or a pooler in transaction mode, can drop notifications without an error. So the listener regularly
-    sends itself a probe, on a channel of its own. While the relay stands by for all its sinks, it keeps its connection
-    but listens only to calls for help, on that channel. While writers leave notifications out, it polls for all its
-    sinks with one statement.
+    sends itself a probe, on a channel of its own. While the relay stands by for all its sinks, the listener keeps its
+    connection but listens only to calls for help, on that channel. While writers skip notifications to stay within
+    their budget, the listener polls for all its sinks with one statement.
 
     Args:
         claims: as in `WakeUps`.
@@ -114,7 +121,9 @@ class Listener:
         self._prober = context.database("probe", listen=True)
         """A second connection, which is open only while a proxy or a pooler is tested."""
         self._is_backend_shared = False
-        """True once a pooler has lent the backend. No second probe follows, because it might miss that."""
+        """True once a pooler was seen to share the backend between clients. The test is not repeated, because a second
+        test might miss the sharing.
+        """
         self._poll_until = 0.0
         self._poll_timer = Interval(POLL_INTERVAL_S)
         self.channel = f"relay_probe_{secrets.token_hex(4)}"
@@ -145,7 +154,8 @@ class Listener:
 
     def _listen(self, backoff: Backoff) -> None:
         conn = self._database.connection()
-        # In a flood a statement gets no answer, only notifications. Without a handler, psycopg would keep them all.
+        # During a flood, a statement's response is delayed behind the notifications. Without a handler, psycopg would
+        # buffer all of them.
         conn.add_notify_handler(self._on_notification)
         if self._database.pooled:
             self._test_pooler(conn)
@@ -157,7 +167,7 @@ class Listener:
             self.is_listening = True
             self._metrics.listener_up.set(1)
             backoff.reset()
-            # What was committed while nobody listened was not heard.
+            # Wake the workers, because notifications were missed while the relay was not listening.
             self._watches.wake_all()
             while self._receive_for(conn, PROBE_INTERVAL_S):
                 self._send_probe(conn, self._database)
@@ -167,7 +177,7 @@ class Listener:
                 )
             )
             while not (self._watches.wants_notifications or self._shutdown.is_set()):
-                self._receive(conn, CHECK_INTERVAL_S)  # It raises if the connection breaks.
+                self._receive(conn, CHECK_INTERVAL_S)  # This call raises if the connection breaks.
 
     def _test_pooler(self, conn: psycopg.Connection[Any]) -> None:
         """Raise `ActionRequired` unless the notifications of other sessions come through the pooler or proxy."""
@@ -176,7 +186,8 @@ class Listener:
         )
         if self._is_backend_shared:
             raise ActionRequired("this pooler does not forward notifications: set listen_url to a direct connection")
-        # Only the probe's channel: should it stay in a lent backend, nobody else notifies there.
+        # Listen only on the probe's channel. If the subscription is left behind in a shared backend, it is harmless,
+        # because nobody else notifies that channel.
         with closing(self._prober):
             self._subscribe_to_probe(conn, self._prober)
 
@@ -211,7 +222,7 @@ class Listener:
             )
 
     def _receive_for(self, conn: psycopg.Connection[Any], seconds: float) -> bool:
-        """Pass notifications on for so many seconds. Return False as soon as they are no longer wanted."""
+        """Forward notifications to the workers for `seconds`. Return False early if the relay stops or stands by."""
         deadline = time.monotonic() + seconds
         while self._watches.wants_notifications and not self._shutdown.is_set():
             if time.monotonic() >= deadline:
@@ -219,7 +230,7 @@ class Listener:
             wait_s = self._poll() if time.monotonic() < self._poll_until else CHECK_INTERVAL_S
             if sinks := self._receive(conn, wait_s):
                 if self._wake_ups.wait():
-                    # One wake-up is for all that came meanwhile.
+                    # Combine all notifications that arrived during the pause into one wake-up.
                     while (more_sinks := self._receive(conn, 0.0)) and time.monotonic() < deadline:
                         sinks |= more_sinks
                     sinks |= more_sinks
@@ -242,8 +253,9 @@ class Listener:
         return min(self._poll_timer.remaining, CHECK_INTERVAL_S)
 
     def _receive(self, conn: psycopg.Connection[Any], seconds: float) -> set[str]:
-        """Return the sinks that the notifications so far are for, after waiting up to `seconds` for the first."""
-        conn.remove_notify_handler(self._on_notification)  # psycopg allows only one of the two ways at a time.
+        """Return the sinks that the pending notifications name. Wait up to `seconds` if none is pending."""
+        # psycopg does not allow a handler together with `notifies()`.
+        conn.remove_notify_handler(self._on_notification)
         notifications = list(conn.notifies(timeout=0.0 if self._payloads else seconds, stop_after=1))
         conn.add_notify_handler(self._on_notification)
         for notification in notifications:
@@ -268,7 +280,7 @@ class Listener:
             self._has_probe_arrived = True
 
     def _pause_for_flood(self) -> None:
-        """Hang up for a while, and wake the workers by the clock meanwhile.
+        """Disconnect for `FLOOD_PAUSE_S`, and wake the workers at fixed intervals meanwhile.
 
         A listener that falls behind wakes nobody in time, and lets PostgreSQL's notification queue fill up.
         """

@@ -1,4 +1,4 @@
-"""Measures this relay's recent work for each sink, for its registration. It runs no query."""
+"""Measures this relay's recent load for each sink, for the registration, without querying the database."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class LoadMeter(MaintenanceJob):
         readings = history[-READINGS:]
         first_reading, last_reading = readings[0], readings[-1]
         if not last_reading.slots and any(worker.engine.has_claims for worker in group.workers):
-            # A batch counts only when it ends, so the period must include the end of one.
+            # A batch counts only when it ends, so the period must include the end of a batch.
             earlier_readings = (
                 reading
                 for reading in reversed(history[: 1 - READINGS])

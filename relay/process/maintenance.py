@@ -1,4 +1,4 @@
-"""The maintenance thread: runs each periodic job at its own interval. A job that fails stops no other."""
+"""The maintenance thread: runs each periodic job at its own interval. A failing job does not stop the others."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class TimedJob:
     timer: Interval = field(default_factory=lambda: Interval(0.0))
     backoff: Backoff = field(default_factory=lambda: Backoff(0.2, MAX_FAILURE_WAIT_S))
     outage: str | None = None
-    """The error of the last run, if that was a transient one of the database, such as a time-out."""
+    """The error of the last run, if it was a transient database error, such as a time-out."""
 
 
 class Maintenance:
@@ -105,7 +105,8 @@ class Maintenance:
                 database, context.relay_name, lambda: [state.last_settles for state in list(context.sinks.values())]
             ),
             LedgerRetention(database),
-            HistoryRetention(database),  # Before the workers start: a settle needs today's partition.
+            # This job runs before the workers start, because a settle needs today's partition.
+            HistoryRetention(database),
             Supervision(database, supervisor, registrar, poll),
             SinkSwitches(database),
             HoldRelease(database),
@@ -147,7 +148,7 @@ class Maintenance:
         self._database.close()
 
     def run_round(self) -> float:
-        """Run each job that is due, and wake the workers if one made messages due. Return the seconds until the next
+        """Run each job that is due, and wake the workers if a job made messages due. Return the seconds until the next
         round.
 
         Raises:
@@ -159,19 +160,21 @@ class Maintenance:
             started_at = time.monotonic()
             results.append(self._run_if_due(timed_job))
             if time.monotonic() - started_at > SLOW_RUN_S:
-                # A locked table makes many jobs wait for their time-out, one after the other.
+                # A locked table can make many jobs time out in a row. Registration and supervision must not wait for
+                # all of them.
                 self._poll.answer = None
                 results += [self._run_if_due(self.jobs[name]) for name in (Registrar.name, Supervision.name)]
         has_freed_messages = any(result.freed for result in results)
         if has_freed_messages:
             self._wake()
         next_due_s = self._next_due.seconds
-        # Rows that are overdue and stay so are locked, perhaps by a writer's long transaction.
+        # Rows that stay overdue are locked, perhaps by a writer's long transaction. Back off to avoid a busy loop.
         is_stalled = not has_freed_messages and next_due_s is not None and next_due_s <= 0
         self._min_wait_s = min(2 * self._min_wait_s, MAX_WAIT_S) if is_stalled else MIN_WAIT_S
         if any(result.next_run_s == 0 for result in results):
             return MIN_WAIT_S
-        # Counted from the last poll, unless that is overdue, so that other rounds do not put it off.
+        # Measure the wait from the last poll, unless the next poll is overdue. Otherwise, rounds without a poll would
+        # postpone the next poll.
         max_wait_s = MAX_WAIT_S * random.uniform(0.8, 1.0)
         if (
             self._poll.polled_at < round_started_at
@@ -189,12 +192,14 @@ class Maintenance:
             result = job.skip() if is_idle else job.run()
         except Exception as error:  # noqa: BLE001 - a bug in one job must not stop the others either
             took_s = time.monotonic() - started_at
-            # If this fails too, it is an outage and ends the round: each further job would wait for its own time-out.
+            # Test the connection. If this query fails too, the database is down, and the exception ends the round.
+            # Otherwise, each remaining job would wait for its own time-out.
             self._database.query(statement("database/database/backend_pid"))
             timed_job.outage = str(error) if isinstance(error, DatabaseUnavailable) else None
             if timed_job.backoff.failures == 0:
                 job.log_failure(describe_own_error(error))
-            # A job that runs into its time-out leaves the thread to the others for a while.
+            # A job that has timed out pauses for about as long as it ran, so that the other jobs get time on this
+            # thread.
             timed_job.timer.restart(max(timed_job.backoff.next(), min(took_s, MAX_FAILURE_WAIT_S)))
             return Result()
         timed_job.backoff.reset()

@@ -1,7 +1,7 @@
 """Warns at a relay's start if its container has too little memory for the byte limits of its sinks and adoptions.
 
-The kernel kills such a relay without a word, and the next relay then reads the same message.
-docs/operations/deploy.md has the sizing rule, and benchmarks/sizing.py measures its two numbers.
+The kernel kills such a relay without any log message, and the next relay then reads the same message.
+docs/operations/deploy.md has the sizing rule, and benchmarks/sizing.py measures the two constants below.
 """
 
 from __future__ import annotations
@@ -18,11 +18,13 @@ from sinks.quantities import about_size
 IDLE_BYTES: Final = 100 * 2**20
 """The memory of a process without messages."""
 COPIES: Final = 6
-"""The bytes of memory for each byte that is being sent. The database driver, the sink and its client all copy it."""
+"""The bytes of memory for each byte that is being sent. The database driver, the sink and its client each copy the
+data.
+"""
 
 
 def warn_of_small_container(settings: Settings, only: Collection[str], processes: int, root: Path = Path("/")) -> None:
-    """Log a warning if full batches and one largest message would exceed the memory limit.
+    """Log a warning if full batches and one message of the maximum size would exceed the memory limit.
 
     Args:
         only: the names of the sinks that the relay serves; empty for all.
@@ -33,9 +35,10 @@ def warn_of_small_container(settings: Settings, only: Collection[str], processes
     batch_bytes = sum(sink.workers * sink.batch_bytes for sink in sinks) + sum(
         adoption.batch_bytes for adoption in adoptions
     )
-    # The rule has room for one largest message, which usually covers the second batches of `overlap` too.
+    # The sizing rule reserves memory for one message of the maximum size. That reserve usually covers the second
+    # batches of `overlap` too.
     overlap_bytes = sum(sink.batch_bytes for sink in sinks if sink.most_workers > sink.workers)
-    # That message is read alone, so it takes the place of a batch.
+    # A message of the maximum size is read alone, so it replaces a batch, and only its excess needs extra memory.
     excesses = [sink.message_bytes - sink.batch_bytes for sink in sinks]
     excesses += [adoption.message_bytes - adoption.batch_bytes for adoption in adoptions]
     reserve_bytes = max([overlap_bytes, *excesses])
@@ -67,7 +70,8 @@ def _memory_limits(root: Path) -> Iterator[int]:
             mount, file = root / "sys/fs/cgroup/memory", "memory.limit_in_bytes"
         else:
             continue
-        # A container may see the host's name of its group, but the group itself at the top of the mount.
+        # Try the parent folders too. A container may see the host's path for its group, while the group itself is
+        # mounted at the root.
         group = PurePosixPath(name.lstrip("/"))
         for folder in (group, *group.parents):
             with suppress(OSError, ValueError):  # "max" means no limit.

@@ -1,6 +1,6 @@
-"""The one statement with which an idle relay asks, each second, whether any job or any worker has something to do.
+"""Checks once a second, with a single statement, whether any maintenance job or worker has something to do.
 
-It only saves statements. If it fails or is slow, each job and each worker asks for itself.
+The poll is only an optimization for idle relays. If it fails or is slow, each job and each worker runs its own query.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ POLLED_JOBS = frozenset(
 
 
 class PollAnswer(NamedTuple):
-    """What a poll tells the other jobs of its round."""
+    """The result of a poll, which the other maintenance jobs of the same round use."""
 
     idle_jobs: Collection[str]
     """The names of the jobs that have nothing to do."""
@@ -39,7 +39,7 @@ class Poll(MaintenanceJob):
 
     Args:
         relay: the name of this relay.
-        floors: where its scans start. It tells them whether there is work.
+        floors: the positions at which the poll's scans start. The poll also tells this object whether there is work.
     """
 
     name = "poll"
@@ -61,7 +61,8 @@ class Poll(MaintenanceJob):
 
     def run(self) -> Result:
         if self._is_first_run:
-            # The workers start in the first round. A locked table would make them wait for this statement.
+            # Skip the first round, in which the workers start. If a table were locked, the poll would delay their
+            # start.
             self._is_first_run = False
             return Result(next_run_s=0)
         self.polled_at, waits = time.monotonic(), self._watches.waits()
@@ -77,10 +78,12 @@ class Poll(MaintenanceJob):
         has_work = bool(last_id != self._last_id or ready_sinks or claims or busy_jobs or (next_due_s or math.inf) < 1)
         self._floors.follow(last_id, now, has_work=has_work)
         if last_id < self._last_id:
-            # The sequence was set back. A claim must see that before new ids pass the watermarks again.
+            # The id sequence was set back. Wake the workers, so that a claim resets the watermarks. Once new ids have
+            # passed the watermarks again, a claim could no longer detect the change.
             self._watches.wake_all()
         self._last_id = last_id
-        # Reading all sessions is expensive. A stalled one leaves a transaction running, or messages waiting.
+        # Reading all sessions is expensive, so look for stalled sessions only if a transaction has kept running, or a
+        # sink has had ready messages, for two polls in a row.
         previously_pending, self._pending = self._pending, {*ready_sinks, *running_xids}
         if previously_pending & self._pending:
             busy_jobs.append("stalled_sessions")

@@ -1,8 +1,8 @@
 """`relay run --processes N`: one command that runs several relays, so that it can use several cores.
 
-The parent is a relay too, and the only one that serves HTTP. It forks its children after the imports, whose memory
-they then share, and before it builds any sink: a child must inherit no thread and no connection. For the same reason
-it cannot replace a child later, so the end of one stops them all.
+The parent is a relay too, and the only one that serves HTTP. It forks after the imports, so that the children share
+that memory. It forks before it builds any sink, because a child must not inherit threads or connections. For the same
+reason, the parent cannot replace a child later, so all processes stop when one of them ends.
 """
 
 from __future__ import annotations
@@ -30,8 +30,10 @@ from relay.telemetry.http import HealthResult
 
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 ABORT_SIGNAL: Final = signal.SIGUSR1
-"""The parent's second stop signal, as a child gets it. A terminal and systemd signal every process themselves, so a
-child that gets SIGTERM twice must not abort."""
+"""The signal that the parent sends to its children when it receives a second stop signal. A second SIGTERM cannot mean
+an abort, because a child often receives two in a graceful stop: one from systemd or a terminal, and one from the
+parent.
+"""
 CHILD_SIGNALS: Final = (*STOP_SIGNALS, ABORT_SIGNAL, signal.SIGHUP)
 REPORT_INTERVAL_S: Final = 0.5
 EXIT_TIMEOUT_S: Final = 10.0
@@ -66,7 +68,7 @@ class ChildRelay:
         """The latest report; None before the first."""
         self._reported_at = math.inf
         self.code: int | None = None
-        """The exit code, or the negative number of the signal that killed it. None while it runs."""
+        """The exit code, or the negative number of the signal that killed the child. None while the child runs."""
 
     def start(self) -> None:
         """Let the child start its relay, and receive its reports from now on."""
@@ -106,7 +108,7 @@ class Parent:
         self._stopping = False
 
     def start(self) -> None:
-        """Let the children start. They wait for this, so that only the parent reports an error that all would have."""
+        """Let the children start. They wait for this call so that a startup error is reported only by the parent."""
         for child in self.children:
             child.start()
 
@@ -158,7 +160,9 @@ class ParentLink:
         self._thread: threading.Thread | None = None
 
     def start(self, report: Callable[[], Report]) -> None:
-        """Send `report()` to the parent until `close`, and accept signals, whose handlers must be set by now."""
+        """Send `report()` to the parent periodically until `close`. Also unblock signals, so their handlers must
+        already be installed.
+        """
         signal.pthread_sigmask(signal.SIG_UNBLOCK, CHILD_SIGNALS)
         self._thread = threading.Thread(target=self._send, args=[report], name="reports", daemon=True)
         self._thread.start()
@@ -184,7 +188,8 @@ class ParentLink:
 
 @contextmanager
 def forked(processes: int, settings: BaseSettings) -> Iterator[Parent | ParentLink]:
-    """Fork until there are so many processes. Each runs the `with` block; a child only after `Parent.start`.
+    """Fork until there are `processes` processes. Each process runs the `with` block, but a child first waits for
+    `Parent.start`.
 
     Raises:
         RelayError: the system refuses another process.
@@ -193,7 +198,8 @@ def forked(processes: int, settings: BaseSettings) -> Iterator[Parent | ParentLi
     if processes > 1:
         _import_sinks(settings)
         gc.freeze()  # A collection writes to every object that it scans, which would copy the shared pages.
-        signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # If it was inherited as ignored, exit codes would be lost.
+        # If SIGCHLD was inherited as ignored, the children's exit codes would be lost.
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     try:
         pipe = _fork_children(parent, processes - 1)
         if pipe is None:
@@ -212,7 +218,7 @@ def forked(processes: int, settings: BaseSettings) -> Iterator[Parent | ParentLi
 
 def _import_sinks(settings: BaseSettings) -> None:
     for name in settings.shards:
-        with suppress(Exception):  # Loading the whole configuration reports it.
+        with suppress(Exception):  # The error is reported later, when the whole configuration is loaded.
             load_sink(settings.sources.at("sinks", name, "type"))
 
 

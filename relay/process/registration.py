@@ -25,7 +25,7 @@ from relay.runtime.log import log
 from relay.runtime.timers import Interval
 
 RENEW_INTERVAL_S = 10.0
-"""Seconds between writes of an unchanged registration. Readers ignore one that is 30 seconds old."""
+"""Seconds between writes of an unchanged registration. Readers ignore a registration that is 30 seconds old."""
 NOTIFY_FOR_S = 30.0
 """Seconds for which writers send notifications after a relay has registered as idle."""
 
@@ -46,9 +46,9 @@ class SinkRegistration(NamedTuple):
     received_seconds: float | None = None
     """If the broker does not tell the backlog's age, the age of the message that this relay received last."""
     loses_leases: bool = False
-    """True if this relay's leases of the sink keep running out, so that work is repeated."""
+    """True if this relay's leases for the sink keep expiring, so that work is repeated."""
     channel: str | None = None
-    """If the sink runs jobs, the channel on which a full relay can call this one for help."""
+    """If the sink runs jobs, the channel on which a relay without free slots can call this relay for help."""
     workers: int = 1
     """The number of this relay's workers that take part in a backlog of the sink."""
     load: Mapping[str, Any] | None = None
@@ -87,8 +87,8 @@ class OtherRelay(NamedTuple):
 
 
 def register(database: Database, registration: Registration) -> dict[str, float]:
-    """Write this relay's row in `relay.relays`. Return, by sink name, when it first registered the sink's current
-    destination, in seconds since 1970.
+    """Write this relay's row in `relay.relays`. Return, by sink name, when the relay first registered the sink's
+    current destination, in seconds since 1970.
     """
     with database.pinned() as pinned:
         conn = pinned.connection()
@@ -170,7 +170,8 @@ class Registrar(MaintenanceJob):
                 workers=shared.settings.most_workers if shared else 1,
             )
         is_idle = not {Watch.LISTENS, Watch.STANDS_BY}.isdisjoint(watches.values())
-        # A fetcher's age and the load change all the time, so they wait for the renewal.
+        # `received_seconds` and `load` change constantly, so they do not trigger a write. The periodic renewal writes
+        # them.
         stable_entries = {name: entry._replace(received_seconds=None, load=None) for name, entry in sinks.items()}
         state = (circuits, stable_entries, self._adoptions.waits(), self.database.connections)
         if state != self._written_state or self._renew_timer.is_due():

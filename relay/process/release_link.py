@@ -1,4 +1,6 @@
-"""The symbolic link, such as `current`, that led to the working directory, and that a deployment may swap."""
+"""Tracks the symbolic link, such as `current`, through which the relay was started. A deployment may point that link to
+a new release.
+"""
 
 from __future__ import annotations
 
@@ -10,14 +12,15 @@ from pathlib import Path
 from sinks.basics.start_folder import START_FOLDER
 
 MAX_LEVELS, MAX_ENTRIES = 3, 200
-"""The bounds of the search for a link: the number of parent directories, and of entries in each."""
+"""The limits of the search for a link: the number of parent directories, and the number of entries per directory."""
 
 
 class ReleaseLink:
     """Remembers the paths that lead to the working directory at the start.
 
     A process knows only its resolved directory. A shell passes the original path as `PWD`, but a supervisor may not.
-    Links in the parent directories are then only a guess, and may be another user's, so they are never followed.
+    Without `PWD`, this class looks for links in the parent directories. Such a link is only a guess, and may belong to
+    another user, so it is used for warnings and never followed.
     """
 
     def __init__(self) -> None:
@@ -39,7 +42,7 @@ class ReleaseLink:
             START_FOLDER.config_folder = os.path.realpath(self._link_path)
 
     def newer_file(self, file: str) -> str | None:
-        """Return the path of `file` through a link, if that is no longer the file that the relay reads."""
+        """Return the path of `file` through a link if that path now leads to a different file than the relay reads."""
         current_path = os.path.realpath(START_FOLDER.locate_config(file))
         paths = (str(folder / file) for folder in self._paths)
         return next((path for path in paths if os.path.exists(path) and os.path.realpath(path) != current_path), None)

@@ -68,15 +68,17 @@ from sinks.runtime.hosting.watcher import WATCHER, Phase
 from sinks.runtime.scheduling.scheduler import Scheduler
 
 FULL_COLLECTION_INTERVAL_S = 60.0
-"""Seconds between full garbage collections. With our threshold Python would wait for hours, and keep the broker clients
-and the exceptions of every outage until then."""
+"""Seconds between full garbage collections. With the threshold from `tune_garbage_collector`, Python would go hours
+without a full collection, and the broker clients and exceptions of every outage would stay in memory.
+"""
 SETTLE_WAIT_S = 0.7
-"""Seconds for the settle after a stopped job's end."""
+"""Seconds that a shutdown waits for the settle after a job has ended."""
 DUPLICATE_SIGNAL_S = 1.0
-"""Seconds in which a relay with jobs takes a further stop signal for a copy of the first. If a whole process group is
-signalled, a parent such as tini or `uv run` passes its own copy on."""
+"""A relay that runs jobs ignores a second stop signal within this many seconds of the first. When a whole process group
+is signalled, a parent such as tini or `uv run` forwards the signal too, so the relay receives it twice.
+"""
 LEAVE_WAIT_S = 1.0
-"""Seconds for fetchers to acknowledge what has ended, and to give the rest back, after the grace period."""
+"""Seconds that fetchers get after the grace period to acknowledge finished jobs and release the others."""
 
 
 def tune_garbage_collector() -> None:
@@ -95,7 +97,7 @@ def _wait_until(wait: Callable[[float | None], object], deadline: float) -> None
 
 
 def _exit_for_patches(library: str) -> NoReturn:
-    """End the process at once. After such patches, its threads could neither work nor stop in order."""
+    """Exit immediately, because monkey-patched threads can neither work nor shut down cleanly."""
     log.error("the application has applied monkey patches", code="process_patched", library=library, remedy=REMEDY)
     os._exit(UsageError.exit_code)
 
@@ -142,7 +144,9 @@ class Service:
         )
         self._shutdown = self._context.shutdown
         self._signals: queue.SimpleQueue[int | None] = queue.SimpleQueue()
-        """Stop signals, and None for any other: a `get` that a signal interrupts at its time-out never times out."""
+        """The stop signals that were received. The handlers of other signals add None, because `SimpleQueue.get` can
+        block for ever if a signal interrupts it just as it times out.
+        """
         listens = settings.database.notify
         self._listener = (
             Listener(self._context, self._watches, self._supervisor.claims, self._adoptions) if listens else None
@@ -227,7 +231,7 @@ class Service:
         return Report(self._health.live(), self._health.ready(), list(self._context.metrics.registry.collect()))
 
     def _on_hangup(self, signum: int, frame: FrameType | None) -> None:
-        # The kernel also sends SIGHUP when the terminal closes. From then on, standard input is no terminal any more.
+        # The kernel also sends SIGHUP when the terminal closes. From then on, standard input is no longer a terminal.
         if self._had_terminal and not os.isatty(0):
             self._had_terminal = False  # The shell passes the signal on once more, which must not abort the stop.
             self._on_signal(signum, frame)
@@ -247,7 +251,7 @@ class Service:
         # Only a SimpleQueue is safe here: a handler may interrupt code that holds any lock.
         self._signals.put(signum)
         if self._is_waiting_for_database or MAIN_THREAD.is_lent:
-            # Neither a database that never answers nor an import that hangs may keep the process.
+            # Interrupt the main thread, so that an unresponsive database or a hanging import cannot prevent the exit.
             self._is_waiting_for_database = MAIN_THREAD.is_lent = False
             raise Stopped
 
@@ -283,7 +287,7 @@ class Service:
             warn_of_small_container(context.settings, self._only, 1 + len(self._parent.children))
         if not (self._parent_link or self._drain or self._had_terminal):
             warn_of_parent_shell(os.getppid())
-        # The heartbeat reports them, because it goes on while a shutdown waits for jobs.
+        # The heartbeat thread reports the running jobs, because it keeps running while a shutdown waits for them.
         jobs = RunningJobs(context.relay_name, self._schedulers)
         heartbeat = Heartbeat(
             context.heartbeat_database(),
@@ -370,7 +374,8 @@ class Service:
         self._supervisor.stop()
         self._adoptions.wake_all()
         is_hurried = self._end_work(deadlines)
-        # Before the claims go back, because a job that does not stop runs until the process ends.
+        # Start the hooks before releasing the claims. A job that does not stop runs until the process exits, so its
+        # claim must be held for as long as possible.
         wait_for_hooks = self._begin_hooks(is_hurried=is_hurried)
         _wait_until(wait_for_hooks, deadlines.release)
         if self._supervisor.alive():
@@ -393,14 +398,16 @@ class Service:
         WATCHER.enter(Phase.GRACE)
         is_hurried = self._wait_for_workers(deadlines.interrupt, deadlines.interrupt)
         settled_by = time.monotonic() + (SETTLE_WAIT_S if WATCHER.runs else 0.0)
-        WATCHER.enter(Phase.CLEANUP)  # Also in a hurry: a job that is killed without it would count as crashed.
+        # Enter this phase even after a second signal, because a job that is killed in an earlier phase would count as
+        # crashed.
+        WATCHER.enter(Phase.CLEANUP)
         is_hurried = is_hurried or self._wait_for_workers(max(deadlines.abandon_sends, settled_by), deadlines.kill)
         WATCHER.kill()
         return is_hurried
 
     def _wait_for_workers(self, deadline: float, hard_deadline: float) -> bool:
-        """Wait for the workers' end until `deadline`, or up to `hard_deadline` while jobs run. Return True if a signal
-        came first.
+        """Wait until the workers end or `deadline` passes. Running jobs extend the wait up to `hard_deadline`. Return
+        True if a signal ended the wait.
         """
         while self._supervisor.alive() and time.monotonic() <= min(deadline, hard_deadline):
             if self._wait_for_signal(0.02):
@@ -410,11 +417,11 @@ class Service:
         return False
 
     def _begin_hooks(self, *, is_hurried: bool) -> Callable[[float | None], object]:
-        """Begin the calls of `on_stop`. Return a function that waits for their end, for at most so many seconds."""
+        """Start the `on_stop` hooks in a thread. Return a function that takes a timeout and waits for the hooks."""
         thread = threading.Thread(target=partial(WATCHER.finish, is_hurried=is_hurried), name="on_stop", daemon=True)
         try:
             thread.start()
-        except RuntimeError:  # The claims must go back even if the jobs have used up all threads.
+        except RuntimeError:  # The claims must be released even if the jobs have used up all threads.
             return lambda seconds: None
         return thread.join
 
@@ -434,7 +441,7 @@ class Service:
                 sink_queue.release(claim, unknown=True, reason=reason)
                 log.warning("claim given back", code="claim_given_back", sink=claim.sink, count=len(claim.messages))
             except LostClaim:
-                pass  # It was settled a moment ago.
+                pass  # The claim was settled a moment ago.
             except RelayError as error:
                 log.warning(
                     "claim was not released: its lease runs out",
@@ -467,5 +474,5 @@ class Service:
         return [(engine.name, engine.scheduler) for engine in engines if isinstance(engine, CallEngine)]
 
     def _can_listen(self) -> bool:
-        # A relay that drains is about to end, so no other should stand by for it.
+        # A draining relay is about to exit, so other relays must not enter standby and rely on it to listen.
         return self._listener is not None and self._listener.is_listening and not self._drain

@@ -1,7 +1,8 @@
 """The sleep of a worker that has found nothing to claim.
 
-A worker sleeps until it is notified. If it finds a message without a notification, notifications do not work, so it
-polls: at once, and then ever more slowly. The maintenance thread makes the slowest poll, for all sinks together.
+A worker sleeps until it is notified. If it finds a message without a notification, notifications do not work, so the
+worker polls, at increasing intervals. Once the interval has reached its maximum, the maintenance thread polls instead,
+for all sinks together.
 """
 
 from __future__ import annotations
@@ -20,24 +21,24 @@ MAX_POLL_INTERVAL_S = 1.0
 IDLE_SHARE = 0.25
 """The pause between polls, as a fraction of the time since polling last found work."""
 BUSY_POLL_S = 0.05
-"""The longest pause in a busy sink, in seconds. Its writers send no notifications."""
+"""The maximum poll interval of a busy sink, in seconds. Writers send no notifications for a busy sink."""
 STAND_BY_S = 0.05
 """The seconds for which a relay that stands by leaves a message to the relay that listens."""
 KEEPALIVE_S = 45.0
-"""The seconds after which a sleeping worker uses its connection, so that no proxy closes that as idle."""
+"""The seconds after which a sleeping worker pings the database, so that a proxy does not close its idle connection."""
 
 
 class Watch(StrEnum):
     """How a relay learns of one sink's new messages. It is stored in the relay's registration."""
 
     LISTENS = "listens"
-    """Writers notify it."""
+    """Writers notify the relay."""
     BUSY = "busy"
-    """It claims so often that notifications would only cost time."""
+    """The relay claims so often that notifications would only cost time."""
     STANDS_BY = "stands_by"
-    """Another relay listens or is busy. This one takes the messages that are left waiting."""
+    """Another relay listens or is busy. This relay takes only the messages that are left waiting."""
     POLLS = "polls"
-    """It receives no notifications."""
+    """The relay polls, because it receives no notifications."""
 
 
 class Sleep:
@@ -46,14 +47,16 @@ class Sleep:
     def __init__(self) -> None:
         self.watch = Watch.POLLS
         self.quiet_until = 0.0
-        """The `time.monotonic()` until which the worker need not poll, because the maintenance thread has."""
+        """The `time.monotonic()` until which the worker need not poll, because the maintenance thread has polled for
+        it.
+        """
         self.is_asleep = False
         """True while the worker waits for messages, and for nothing else."""
         self.woken_at = -math.inf
         self._wake = threading.Event()
         self._notified_at = self._begun_at = self._slept_at = -math.inf
         self._worked_at = self._polled_at = time.monotonic()
-        """When the worker last had work, and when it last had work that it was not told of."""
+        """The times at which the worker last had work, and at which it last found work without a notification."""
 
     def wake(self, *, notified: bool = True) -> None:
         """End the sleep, or prevent the next one. `notified` is False if only a poll has seen the messages."""
@@ -68,7 +71,7 @@ class Sleep:
         self.wake(notified=False)
 
     def interrupt(self) -> None:
-        """End the current sleep without news of a message, as when a send has ended."""
+        """End the current sleep for a reason other than a new message, such as the end of a send."""
         self._wake.set()
 
     def note_listener_poll(self) -> None:
@@ -76,20 +79,23 @@ class Sleep:
         self._notified_at = time.monotonic()
 
     def worked(self, waited_s: float) -> None:
-        """Note the end of a batch, whose oldest message had waited so many seconds for its claim."""
+        """Note the end of a batch, whose oldest message had waited `waited_s` seconds for its claim."""
         self._worked_at = time.monotonic()
-        # A notification may come after its message was claimed, but hardly after the settle.
+        # Check for a missing notification only now. A notification may arrive after its message was claimed, but rarely
+        # after the settle.
         if self._notified_at < self._slept_at and (self.watch != Watch.STANDS_BY or waited_s >= STAND_BY_S):
             self._polled_at = self._worked_at
 
     def begin(self) -> float:
-        """Forget earlier calls of `wake`, and return the time of the last. Call this before `wait` or `until_work`."""
+        """Forget earlier calls of `wake`, and return the time of the last such call. Call this before `wait` or
+        `until_work`.
+        """
         self._begun_at = time.monotonic()
         self._wake.clear()
         return self.woken_at
 
     def wait(self, seconds: float) -> bool:
-        """Sleep for so many seconds. Return True if `wake` ended that."""
+        """Sleep for up to `seconds`. Return True if the worker was woken early."""
         expect_progress_within(seconds)
         return self._wake.wait(seconds)
 
@@ -99,7 +105,7 @@ class Sleep:
         Args:
             ping: uses the worker's connection. If it returns False, the sleep ends too.
         """
-        if timeout_s is None:  # Otherwise the worker has yet to find what it was told of.
+        if timeout_s is None:  # With a timeout, the worker may not yet have found the messages that it was notified of.
             self._slept_at = self._begun_at
         now = time.monotonic()
         last_work_at = self._worked_at if self.watch in (Watch.POLLS, Watch.BUSY) else self._polled_at

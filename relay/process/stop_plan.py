@@ -1,4 +1,4 @@
-"""The times of a shutdown's steps. They fit into the time that a supervisor allows between SIGTERM and SIGKILL."""
+"""Plans the deadlines of a shutdown, so that all steps fit between a process supervisor's SIGTERM and its SIGKILL."""
 
 from __future__ import annotations
 
@@ -6,24 +6,26 @@ import math
 from typing import Final, NamedTuple
 
 DOCKER_TIMEOUT_S: Final = 10.0
-"""The default of Docker and of supervisord. Heroku, Kubernetes and systemd allow more."""
+"""The default stop timeout of Docker and of supervisord. Heroku, Kubernetes and systemd allow more."""
 MIN_DEFAULT_GRACE_S: Final = 3.0
-"""Seconds for jobs to finish. Without a stated timeout, a long `cleanup_timeout` does not take them away."""
+"""The minimum default grace period, in seconds. Unless `--stop-timeout` is given, a long `cleanup_timeout` extends the
+shutdown instead of shortening this period.
+"""
 STEP_S: Final = 1.0
-"""Seconds that are kept for `on_stop`, and again for giving claims back."""
+"""Seconds that are reserved for each of the last two steps: running `on_stop`, and releasing claims."""
 
 
 class StopPlan(NamedTuple):
-    """Each field is in seconds after the stop signal."""
+    """The deadlines of a shutdown, in seconds after the stop signal."""
 
     interrupt: float
     """The end of the grace period, when running jobs are interrupted."""
     abandon_sends: float
     """The end of the wait for sends."""
     kill: float
-    """The end of the wait for jobs. One in a blocking call gets its interrupt only when that call returns."""
+    """The end of the wait for jobs. A job in a blocking call is interrupted only when that call returns."""
     release: float
-    """The end of the wait for `on_stop`, if there are claims to give back."""
+    """The end of the wait for `on_stop`, if there are claims to release."""
     exit: float
     """The end of every other wait."""
 
@@ -32,8 +34,8 @@ def plan_stop(grace_s: float | None, timeout_s: float | None, cleanup_s: float) 
     """Return the plan for a shutdown.
 
     Args:
-        grace_s: `--grace`. Without it, the grace period is all that the timeout leaves.
-        timeout_s: `--stop-timeout`. With neither, it is Docker's. With only a grace period, there is none.
+        grace_s: `--grace`. By default, the grace period is the part of the timeout that the other steps do not need.
+        timeout_s: `--stop-timeout`. The default is Docker's timeout, or no timeout if `--grace` is given.
         cleanup_s: the longest `cleanup_timeout`; 0 for a relay that runs no jobs.
     """
     if timeout_s is None:

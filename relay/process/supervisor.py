@@ -1,7 +1,7 @@
 """Decides which sinks this relay serves, starts and stops their workers, and reloads the configuration.
 
 A sink is served if its configuration is valid and fits the database, and no other relay delivers it to a different
-destination. A sink that cannot be served is checked again every few seconds, and stops no other.
+destination. A sink that cannot be served is checked again every few seconds, and does not affect the other sinks.
 
 The configuration is reloaded on SIGHUP, and when the sinks in the database have changed. A sink whose secret files
 have changed restarts in the same way, but the configuration file is not read for that.
@@ -67,11 +67,13 @@ class SinkState:
     def __init__(self, name: str) -> None:
         self.name = name
         self.configuration: Settings | None = None
-        """The configuration that `settings` come from. After a rejected reload, it is an earlier one."""
+        """The configuration that `settings` come from. After a rejected reload, this is still the earlier
+        configuration.
+        """
         self.has_rejected_secrets = False
         self.settings: SinkSettings | None = None
         self.raw_config: Any = None
-        """What the configuration says about the sink, kept to detect a change."""
+        """The sink's configuration as it was written, which is kept to detect changes."""
         self.config_error: str | None = None
         """The error in the sink's configuration, if any."""
         self.destination: str | None = None
@@ -80,14 +82,14 @@ class SinkState:
         """True if the sink is unordered, but its only destination needs each key's messages in order."""
         self.unfit_reason: str | None = None
         """Why the sink cannot be served, whatever other relays do: `config_error`, or a mismatch with its row in the
-        database. None if it can.
+        database. None if the sink can be served.
         """
         self.wait_reason: str | None = STARTING
-        """Why the sink is not served: `STARTING`, `unfit_reason`, or a conflict with another relay. None if it is served."""
+        """Why the sink is not served: `STARTING`, `unfit_reason`, or a conflict with another relay. Otherwise None."""
         self.paused: str | None = None
         """The reason why the sink is paused in the database, if it is."""
         self.is_outdated = False
-        """True while its workers still run with earlier settings."""
+        """True while the sink's workers still run with earlier settings."""
         self.group: WorkerGroup | None = None
         self.lag_watch: LagWatch | None = None
         """Set while this relay measures the backlog in the broker that the sink consumes."""
@@ -99,8 +101,8 @@ class SinkState:
         return self.settings is not None and self.settings.runs_jobs
 
     def use(self, settings: SinkSettings) -> None:
-        """Store these settings and the sink's fingerprint (`destination`), and clear `config_error`. If the sink's class
-        raises an error, set `config_error` instead.
+        """Store these settings and the sink's fingerprint (`destination`), and clear `config_error`. If the sink's
+        class raises an error, set `config_error` instead.
         """
         try:
             sink = settings.sink_class(settings.config)
@@ -132,7 +134,7 @@ class SinkState:
         self.settings, self.config_error = None, mask_url(f"{type(error).__name__}: {error}")
 
     def registration(self, sent_at: float | None = None) -> SinkRegistration:
-        """Return the sink's entry. `sent_at` is that of its `SourceObserver`."""
+        """Return the sink's entry in the relay's registration. `sent_at` comes from the sink's `SourceObserver`."""
         if self.group is not None:
             sink = self.settings
             consumes = (sink.source.name, sink.subscription.group) if sink and sink.source else None
@@ -142,7 +144,7 @@ class SinkState:
             return SinkRegistration(
                 self.group.destination, wait_reason, consumes=consumes, lag=lag, received_seconds=received_s
             )
-        # An unfit sink registers no destination, so that it keeps no other relay waiting.
+        # A sink that cannot be served registers no destination, so that no other relay waits for it.
         return SinkRegistration(None if self.unfit_reason else self.destination, self.wait_reason or STARTING)
 
 
@@ -173,7 +175,7 @@ class Supervisor:
         """Workers that were replaced, and only wait for their running calls."""
         self._group_numbers = count(1)
         self._lag_watchers: list[OtherRelay] = []
-        """The sinks whose lag other relays measured at the last look."""
+        """The other relays that were measuring a sink's lag when their registrations were last read."""
         self._known_shards: dict[str, int] | None = None
         self._retry_timer = Interval(RETRY_INTERVAL_S)
         self._retry_timer.restart()
@@ -265,14 +267,16 @@ class Supervisor:
         sinks that may not be served or have changed, and start those that are missing.
 
         Args:
-            register: writes this relay's registration, and returns since when it has each sink's destination.
+            register: writes this relay's registration, and returns the time at which each sink's destination was first
+                registered.
             stored_sinks: the result of `known_sinks`, if the caller has just read it.
         """
         stored_sinks = known_sinks(self._database) if stored_sinks is None else stored_sinks
         shards = {name: sink.shards for name, sink in stored_sinks.items()}
         if self._reload_requested or self._known_shards not in (None, shards):
             if self._reload_requested:
-                # Only on request, because the next release's file may name code that this process does not have.
+                # Follow the link only for a requested reload, because the next release's configuration may refer to
+                # code that this process does not have.
                 self._release_link.follow()
             self._reload_requested = False
             self._reload()
@@ -290,7 +294,7 @@ class Supervisor:
     def _reconcile_once(
         self, stored_sinks: Mapping[str, KnownSink], register: Callable[[], Mapping[str, float]]
     ) -> bool:
-        """Go through all sinks. Return True if workers have ended, so that another pass can start new ones."""
+        """Reconcile each sink once. Return True if workers have ended, so that another pass can start new ones."""
         for sink in self._sinks.values():
             sink.unfit_reason = sink.config_error or (
                 unfit(sink.settings, stored_sinks.get(sink.name)) if sink.settings else None
@@ -298,7 +302,8 @@ class Supervisor:
             sink.paused = stored_sinks[sink.name].paused if sink.name in stored_sinks else None
             if sink.group is not None:
                 sink.group.is_paused = sink.paused is not None
-        # Register first, then read: of two relays that start at once, at least one sees the other.
+        # Register before reading the other registrations. If two relays start at once, at least one then sees the
+        # other.
         registered_since = register()
         peers = self._other_relays()
         have_workers_ended = False
@@ -419,10 +424,10 @@ class Supervisor:
         sink.wait_reason = reason
 
     def _stop(self, sink: SinkState) -> bool:
-        """Stop the sink's workers if it may not be served or its settings have changed. Return True if this call saw
-        them end, or stop claiming: a long job must not keep new ones from starting.
+        """Stop the sink's workers if the sink may not be served or its settings have changed. Return True if the
+        workers have ended or only wait for running jobs, because a long job must not delay their replacements.
 
-        New ones start only in the next pass, after their destination is registered.
+        New workers start only in the next pass, after their destination is registered.
         """
         group = sink.group
         if group is None or not (sink.wait_reason or sink.is_outdated):
@@ -463,7 +468,7 @@ class Supervisor:
 
 
 def unfit(sink: SinkSettings, stored_sink: KnownSink | None) -> str | None:
-    """Return how a configured sink differs from the database so that it could claim nothing; None if it fits.
+    """Return the mismatch between a sink's configuration and the database that prevents claims, or None if they match.
 
     Args:
         stored_sink: the sink's row in the database; None if it has none.
@@ -472,13 +477,13 @@ def unfit(sink: SinkSettings, stored_sink: KnownSink | None) -> str | None:
         return "it is not in the database: run relay apply"
     if stored_sink.shards and not sink.shards:
         return (
-            f"the database keeps its order ({stored_sink.shards} shards), the configuration lacks: "
+            f"the sink is ordered in the database ({stored_sink.shards} shards), but the configuration lacks: "
             f'order = "key", shards = {stored_sink.shards}'
         )
     if sink.shards and not stored_sink.shards:
         return (
-            'the configuration has order = "key", the database keeps no order: run relay apply, or, where messages '
-            f"wait, relay reshard {sink.name} {sink.shards}"
+            'the configuration has order = "key", but the sink has no order in the database: run relay apply, or, if '
+            f"messages are waiting, relay reshard {sink.name} {sink.shards}"
         )
     return None
 
@@ -490,7 +495,7 @@ def find_conflict(
     first or already serves it while this relay does not. Otherwise None.
 
     Args:
-        registered_since: the time at which this relay registered its destination, in seconds since 1970; None if it has not.
+        registered_since: the time at which this relay registered its destination, in seconds since 1970, or else None.
     """
     destination = sink.registration().destination
     for peer in peers:

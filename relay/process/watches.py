@@ -1,8 +1,8 @@
-"""Decides how this relay watches each sink for new messages, and passes news of them on to the sink's workers.
+"""Decides how this relay watches each sink for new messages, and wakes the sink's workers when messages arrive.
 
 PostgreSQL runs a transaction in every listening session for each notification. So only one relay listens for a sink:
-the youngest that can deliver it, because in a rolling deployment that one stays. The others stand by, until a relay
-without a free slot calls for their help.
+the youngest relay that can serve the sink, because that relay survives a rolling deployment. The others stand by, until
+a relay without a free slot calls for their help.
 """
 
 from __future__ import annotations
@@ -17,15 +17,19 @@ from relay.process.sleep import BUSY_POLL_S, STAND_BY_S, Watch
 from relay.process.worker import Worker
 
 BUSY_CLAIMS_PER_S = 100
-"""Claims a second above which polling is faster than a notification."""
+"""The number of claims per second above which a sink is busy, because polling is then faster than notifications."""
 STEADY_CLAIMS_PER_S, STEADY_SHARE = 10, 0.5
-"""With slower batches, the same holds above this many claims a second, if they fill this fraction of the time."""
+"""A sink with slower batches is also busy if it exceeds this many claims per second and works for this fraction of the
+time.
+"""
 QUIET_S = 1.3
-"""The seconds for which a poll that found nothing stands in for those of the workers. The next comes within one."""
+"""The seconds for which workers need not poll after the maintenance thread has polled. That thread polls again within
+one second.
+"""
 
 
 class Activity:
-    """Measures the workers of one sink, about once a second."""
+    """Measures, about once a second, whether the workers of one sink are busy."""
 
     def __init__(self) -> None:
         self._is_busy = False
@@ -85,7 +89,7 @@ class Watches:
         return set(self._watches.values()) != {Watch.STANDS_BY}
 
     def update(self, *, can_listen: bool) -> Mapping[str, Watch]:
-        """Decide each sink's watch anew, and return them."""
+        """Recompute and return the `Watch` of each sink."""
         with self._lock:
             return self._update(can_listen=can_listen)
 
@@ -126,7 +130,9 @@ class Watches:
                 worker.sleep.quiet_until = polled_at + QUIET_S
 
     def begin_poll(self) -> list[str]:
-        """Note a poll of the listener. Return the sinks to ask about: those that it listens for, if a worker sleeps."""
+        """Record that the listener is polling. Return the sinks to poll: those that this relay listens for, and that
+        have a sleeping worker.
+        """
         watched_sinks = {
             sink: workers for sink, workers in self._workers().items() if self._watches.get(sink) == Watch.LISTENS
         }
@@ -136,13 +142,15 @@ class Watches:
         return [sink for sink, workers in watched_sinks.items() if _is_worth_a_poll(workers)]
 
     def named_by(self, payloads: Iterable[str]) -> set[str]:
-        """Return the sinks to wake for notifications with these payloads. One that names no sink is for all."""
+        """Return the sinks to wake for notifications with these payloads. A payload that does not name a known sink
+        wakes all sinks.
+        """
         watched_sinks = {sink for sink, watch in self._watches.items() if watch != Watch.STANDS_BY}
         names = {name for payload in payloads for name in payload.split(",")} - {UNROUTED}
         return watched_sinks & names if all(map(self._is_known, names)) else watched_sinks
 
     def wake(self, sinks: Collection[str]) -> None:
-        """Wake one sleeping worker of each of these sinks. Those that are at work will look again before they sleep."""
+        """Wake one sleeping worker of each of these sinks. Busy workers check for messages again before they sleep."""
         for sink, workers in self._workers().items():
             if sink in sinks:
                 sleeping_workers = [worker for worker in workers if worker.sleep.is_asleep]

@@ -62,7 +62,7 @@ class Worker:
             try:
                 self.round()
             except Exception:
-                # A bug must not end the relay quietly: log it, and go on slowly.
+                # A bug must not silently end the worker. Log the exception, and retry after a pause.
                 log.exception("worker failed", code="worker_failed", sink=self.engine.name)
                 self._shutdown.wait(MAX_POLL_INTERVAL_S)
         self.engine.close()
@@ -95,7 +95,9 @@ class Worker:
 
 
 class SecondWorker(Worker):
-    """The second worker of a sink with `overlap`. It never polls, and has connections only around a backlog."""
+    """The second worker of a sink with `overlap`. It never polls, and stays connected only during and shortly after a
+    backlog.
+    """
 
     engine: SecondEngine
 
@@ -111,7 +113,8 @@ class SecondWorker(Worker):
             return
         is_done = self.engine.stand_down()
         if self._may_be_connected:
-            self._first_worker.wake()  # It may have found every remaining message in this worker's shards.
+            # The first worker may have gone to sleep because all remaining messages were in this worker's shards.
+            self._first_worker.wake()
         if self._shutdown.is_set() or self.sleep.wait(KEEPALIVE_S if is_done else MAX_POLL_INTERVAL_S):
             self._may_be_connected = True
         elif self._may_be_connected and is_done:

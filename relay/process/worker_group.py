@@ -31,7 +31,7 @@ class WorkerGroup:
     Args:
         destination: the sink's `fingerprint`.
         lease: the length of its claims' leases, in seconds.
-        second: the worker that `overlap` adds. It is not among `workers`, because notifications must not wake it.
+        second_worker: the worker that `overlap` adds. It is not among `workers`, so notifications do not wake it.
     """
 
     def __init__(
@@ -47,7 +47,8 @@ class WorkerGroup:
         self.workers = workers
         self.fetchers: list[Fetcher] = []
         self.is_paused = False
-        """True while the sink is paused. Fetchers read it here, whereas workers learn it from their claims."""
+        """True while the sink is paused. Fetchers read this flag, whereas workers learn of a pause from their claims.
+        """
         for worker in workers:
             worker.engine.on_backlog = self._wake_sleepers
         self._shutdown = shutdown
@@ -102,7 +103,7 @@ def new_worker_group(
     Args:
         settings: the configuration that `sink` is part of.
         destination: the sink's `fingerprint`.
-        name_suffix: a suffix for the workers' names, to tell them from earlier workers that are still finishing.
+        name_suffix: a suffix for the workers' names, to distinguish them from earlier workers that are still finishing.
     """
     shared = context.sinks[sink.name] = SharedState(sink)
     shutdown = context.shutdown.child()

@@ -1,4 +1,4 @@
-"""The handling of a broker or a destination that fails. A sink that works needs none of it.
+"""Handles failing brokers and destinations.
 
 `circuit.py` stops the workers while the whole broker is down. `destinations.py` knows which single destinations are
 down, and `parking.py` moves their messages out of the claims' way. `refusals.py`, `pools.py` and `searches.py` deal

@@ -2,8 +2,9 @@
 
 closed ──failed──▶ open ──backoff──▶ probing (one worker, few messages) ──worked──▶ ramping up ──▶ closed
 
-An outage is no message's fault, so it counts no attempt. A broker that comes back is not flooded: the size of a claim
-doubles with each success. A probe takes the oldest messages. If it is refused, `searches.py` tries others.
+An outage is not the fault of any message, so it does not count as an attempt. To avoid flooding a broker that has
+recovered, claims start small and double in size with each success. A probe takes the oldest messages. If the broker
+refuses them, `searches.py` tries other messages.
 """
 
 from __future__ import annotations
@@ -22,7 +23,9 @@ MAX_PROBE_INTERVAL_S = 4.0
 LASTING_FAILURES = 5
 """The number of failures in a row after which a broker that throttled counts as down."""
 MAX_LOGS_PER_MINUTE = 10
-"""The most outages that are logged in a minute. A broker that throttles can open the circuit five times a second."""
+"""The maximum number of outages that are logged in a minute. A broker that throttles can open the circuit five times a
+second.
+"""
 
 
 class Circuit:
@@ -36,18 +39,18 @@ class Circuit:
         self.probe_messages = PROBE_MESSAGES
         """The size of a probe. It is smaller while the broker takes only a few messages at a time."""
         self.refused_probes = count()
-        """Numbers the probes of this outage that were refused whole."""
+        """Counts the probes of this outage in which the broker refused every message."""
         self._log_quota = Quota(MAX_LOGS_PER_MINUTE, 60.0)
         self._is_outage_logged = False
-        """True if the current outage was reported as news."""
+        """True if the current outage has been logged."""
         self._probe_at = 0.0
         self._prober: object | None = None
         self.unsettled: dict[object, str] = {}
         """The database error of each worker that cannot settle its claim. These workers claim nothing meanwhile."""
         self._limit: int | None = None
-        """The most messages in a claim while ramping up after an outage; None for no limit."""
+        """The maximum claim size while ramping up after an outage; None for no limit."""
         self._doubling_limit: int | None = None
-        """After throttling, the claim size at which doubling ends. None: it doubles up to the full size."""
+        """After throttling, the claim size at which doubling ends. With None, claims double up to the full size."""
 
     @property
     def unsettled_reason(self) -> str | None:
@@ -56,7 +59,7 @@ class Circuit:
         return None if reason is None else f"claims cannot be settled: {reason}"
 
     def note_unsettled(self, worker: object, reason: str | None) -> bool:
-        """Set a worker's entry in `unsettled`, or remove it with None. Return True if one was added or removed."""
+        """Set a worker's entry in `unsettled`, or remove it with None. Return True if an entry was added or removed."""
         with self._lock:
             if reason is None:
                 return self.unsettled.pop(worker, None) is not None
@@ -65,7 +68,7 @@ class Circuit:
             return is_new
 
     def allowance(self, sender: object, full_size: int) -> int:
-        """Return how many messages, of `full_size` at most, this sender may claim now. 0: it must wait.
+        """Return how many messages this sender may claim now, up to `full_size`. A result of 0 means that it must wait.
 
         While the circuit is open, the first sender to ask after the backoff becomes the only one that may probe.
         """
@@ -115,8 +118,8 @@ class Circuit:
             return should_log
 
     def worked(self, full_size: int) -> bool:
-        """After a success, close the circuit and raise the claim size one step towards `full_size` messages. Return True if
-        that ends an outage that was logged.
+        """After a success, close the circuit and raise the claim size one step towards `full_size` messages. Return
+        True if that ends an outage that was logged.
         """
         with self._lock:
             if self._limit is None:

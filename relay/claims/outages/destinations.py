@@ -1,7 +1,7 @@
 """A relay's cache of the unavailable destinations (queues, topics, streams) of one sink.
 
-The table `relay.destinations` is the source, so that all relays together send one probe at a time. Messages for a
-destination in this cache are parked without being sent, unless they are probes.
+The table `relay.destinations` is the source of truth, so that all relays together send one probe at a time. Messages
+for a destination in this cache are parked without being sent, unless they are probes.
 
 Three names in that table (`POOLS`) are not real destinations. Each names a *pool*: a set of parked messages that are
 probed together, as if they had one destination. No new message is addressed to a pool, so a pool never causes a new
@@ -25,9 +25,11 @@ from sinks.base import DELIVERED, Defer, Message, Outcome, Retry, Sink
 from sinks.contract.concurrency import Concurrent
 
 LOCAL_PRECEDENCE_S = 2.0
-"""Seconds for which a worker's own result overrides the database, where it may not be settled yet."""
+"""Seconds for which a worker's result takes precedence over the database, because its settle may not have committed
+yet.
+"""
 MAX_LOGS_PER_MINUTE = 20
-"""The most changes of a sink's destinations that are logged in a minute."""
+"""The maximum number of state changes of a sink's destinations that are logged per minute."""
 
 REFUSED = "(refused messages)"
 """The pool of messages that were refused while the broker accepts others: see `refusals.py`."""
@@ -37,13 +39,13 @@ OTHERS = "(other destinations)"
 """The pool of messages for unavailable destinations beyond `pools.MAX_DESTINATIONS`."""
 POOLS = frozenset({REFUSED, UNTRIED, OTHERS})
 BY_KEY = "(named by key)"
-"""Stands in logs for the name of a destination that depends on a message's key."""
+"""The placeholder that logs show instead of a destination name that contains a message's key."""
 
 BEHIND = Retry("not sent: an earlier message of its key was not delivered")
 
 
 class _AnyHeaders(dict[str, str]):
-    """Headers that fill any template."""
+    """Dummy headers that have a value for every name, so that any destination template can be rendered."""
 
     def get(self, name: str, default: object = None) -> str:
         return "x"
@@ -60,7 +62,7 @@ class DestinationResult:
     """The outcomes of one claim for one destination."""
 
     reason: str = ""
-    """The reason why the destination is unavailable; empty if no message of the claim found it so."""
+    """The reason why the destination is unavailable. It is empty if none of the claim's messages was deferred."""
     refused: bool = False
     """True if the broker reported the destination as unavailable for a message that this claim sent."""
     delivered: int = 0
@@ -72,19 +74,21 @@ class DestinationResult:
     probes: int = 0
     """The number of refused messages that were probes."""
     is_selective: bool = False
-    """True if it accepts some messages and refuses others, so that each parked message has to be tried."""
+    """True if the destination accepts some messages and refuses others, so that each parked message has to be tried."""
     lowest_delivered: int | None = None
-    """The lowest id among the messages that were unparked for it and delivered."""
+    """The lowest id among the messages that were unparked for the destination and delivered."""
     lowest_unparked: int | None = None
-    """The lowest id among the messages that the settle unparked for it."""
+    """The lowest id among the messages that the settle unparked for the destination."""
     parked: bool = True
-    """True if messages that wait for it are parked. False for a sink's only destination: the circuit opens."""
+    """True if the destination's messages are parked while it is unavailable. False for a sink's only destination, whose
+    outage opens the circuit instead.
+    """
     rows: list[Row] = field(default_factory=list)
     """The messages to park. Keyed messages of an ordered sink are not among them: they wait with their key."""
     is_overflow: bool = False
-    """True if it works but is slow. The worker then unparks its messages as slots become free."""
+    """True if the destination works but is slow. The worker then unparks its messages as slots become free."""
     news: bool = False
-    """True if this claim made the destination unavailable, or available again, and that is to be logged."""
+    """True if this claim has changed the destination's availability, and the change should be logged."""
 
     @property
     def works(self) -> bool:
@@ -162,7 +166,9 @@ class Destinations:
         return outcomes
 
     def results(self, claim: Claim, outcomes: Sequence[Outcome]) -> dict[str, DestinationResult]:
-        """Sum up a claim's outcomes by destination, and update the cache. Destinations without trouble are left out."""
+        """Summarize a claim's outcomes by destination, and update the cache. Destinations that were and still are
+        healthy are omitted.
+        """
         results: dict[str, DestinationResult] = {}
         has_probes = bool([row for row in claim.rows if row.destination is not None])
         is_healthy = not (has_probes or self.unavailable or self._probed_by_circuit)
@@ -197,7 +203,8 @@ class Destinations:
             name = row.destination or self.name(message)
             if row.destination or name in results or name in self.unavailable:
                 result = results.setdefault(str(name), DestinationResult())
-                # New messages say nothing about the parked ones of a destination that refuses some.
+                # If a destination refuses only some messages, delivering a new message does not show that it would
+                # accept the parked messages.
                 result.delivered += bool(row.destination or name not in selective_names)
                 if row.destination and result.lowest_delivered is None:
                     result.lowest_delivered = row.id
@@ -205,9 +212,9 @@ class Destinations:
             result.is_selective = name in selective_names
 
     def _has_stopped_waiting(self, parked_for: str, outcome: Outcome) -> bool:
-        """Return whether a message that was unparked for `parked_for` has stopped waiting for it without being delivered.
+        """Return whether a message that was unparked for `parked_for` has stopped waiting for it, undelivered.
 
-        It is False if the message was delivered, stays ready, or is parked for `parked_for` again.
+        The result is False if the message was delivered, stays ready, or is parked for `parked_for` again.
         """
         if isinstance(outcome, Defer):
             return outcome.destination not in (None, self.sole, parked_for)
@@ -229,7 +236,7 @@ class Destinations:
             self.unavailable = new_reasons
 
     def detect_key_in_name(self, message: Message) -> None:
-        """Note it if this message's destination depends on its key."""
+        """Record whether the destination's name depends on the message's key, so that logs can mask the name."""
         if self.name(message._replace(key="a")) != self.name(message._replace(key="b")):
             self._are_named_by_key = True
 
@@ -237,7 +244,7 @@ class Destinations:
         """Return a message's destination; None if the sink cannot tell."""
         try:
             return self._name_of(message)
-        except Exception:  # noqa: BLE001 - a sink is anybody's code; the send will say what is wrong
+        except Exception:  # noqa: BLE001 - a plug-in may raise anything, and the send reports the error
             return None
 
 
@@ -247,5 +254,5 @@ def mask_name(destination: str, reason: str) -> str:
 
 
 def named(destination: str, reason: str) -> str:
-    """Return the reason, prefixed with the destination's name unless it contains that."""
+    """Return the reason, prefixed with the destination's name unless the reason already contains the name."""
     return reason if destination in reason else f"{destination}: {reason}"

@@ -63,7 +63,7 @@ class Unavailable(NamedTuple):
     seconds: float
     """Seconds since the destination became unavailable."""
     waiting: int
-    """The number of messages that wait for it, up to the limit of the count."""
+    """The number of messages that wait for the destination, capped at the limit given to `count_waiting`."""
 
 
 def write_destinations(
@@ -72,8 +72,8 @@ def write_destinations(
     results: Mapping[str, DestinationResult],
     in_doubt_token: UUID | None = None,
 ) -> None:
-    """In a settle's transaction, park messages for failed destinations, and unpark those of recovered ones. `in_doubt_token`
-    is the claim's token if the messages may have been delivered anyway.
+    """In a settle's transaction, park messages for failed destinations, and unpark those of recovered ones.
+    `in_doubt_token` is the claim's token if the messages may have been delivered anyway.
     """
     # Sorted, so that all settles lock destinations in the same order and cannot deadlock.
     for name, result in sorted(results.items()):
@@ -98,8 +98,8 @@ def write_destinations(
 
 
 def unpark_due_destinations(database: Database, destinations: int) -> int:
-    """Unpark messages for up to `destinations` destinations whose backoff is over: a probe, or `MIN_UNPARK_MESSAGES` if the
-    destination works again. Return the number of messages.
+    """Unpark messages for up to `destinations` destinations whose backoff is over: a probe, or `MIN_UNPARK_MESSAGES` if
+    the destination works again. Return the number of messages.
     """
     unparked_count = 0
     with database.transaction() as conn:
@@ -153,8 +153,8 @@ def _probe_counts(name: str, failures: int) -> _Counts:
 
 
 def _lock_destination(conn: psycopg.Connection[Any], destination: Mapping[str, Any]) -> tuple[int | None, bool]:
-    """Lock a destination's row, and return two values. The first is its `failures`, or None if it has no row. The
-    second is True if messages were unparked for it and their outcome is still awaited.
+    """Lock a destination's row, and return two values. The first is the column `failures`, or None if there is no row.
+    The second is True if messages were unparked for the destination and have no outcome yet.
     """
     return conn.execute(
         statement("claims/destinations/lock"), {**destination, "max": MAX_PROBE_PAUSE_S}
@@ -182,7 +182,7 @@ def _mark_unavailable(
 
 
 def _unpark_more(conn: psycopg.Connection[Any], destination: Mapping[str, Any], result: DestinationResult) -> None:
-    """Unpark the next messages of the destination `destination`, after a claim whose outcomes for it are `result`.
+    """Unpark the destination's next messages, after a claim that had this `result` for the destination.
 
     The usual number is twice `result.delivered + result.untried`. So the batches of a recovered destination double, up
     to `MAX_UNPARK_MESSAGES`.
@@ -213,7 +213,7 @@ def _unpark_more(conn: psycopg.Connection[Any], destination: Mapping[str, Any], 
 
 
 def _unpark(conn: psycopg.Connection[Any], destination: Mapping[str, Any], counts: _Counts) -> list[int]:
-    """Unpark the messages that `counts` selects for the locked destination `destination`, and return their ids.
+    """Unpark the messages that `counts` selects for the locked destination, and return their ids.
 
     The candidates are messages that are parked on their own, and the first messages of the stuck keys that wait for the
     destination.

@@ -1,5 +1,5 @@
-"""Decides which deferred messages are parked in one of the pools that `destinations.py` names, and not for their own
-destination or for the circuit.
+"""Decides which deferred messages are parked in a pool (see `destinations.py`), instead of waiting for their
+destination or for the circuit to close.
 
 If each refused message had its own retry time, thousands of them would keep all workers busy. In a pool, they cost one
 probe at a time. Revisit this if users need a limit on the time until each such message is retried.
@@ -16,11 +16,13 @@ from relay.claims.outages.refusals import Scope
 from sinks.base import DELIVERED, Defer, Outcome
 
 MAX_DESTINATIONS = 200
-"""The most unavailable destinations of a sink that are told apart. With `{key}` in a name, there can be any number."""
+"""The maximum number of a sink's unavailable destinations that are tracked individually. A name template with `{key}`
+can produce any number of destinations.
+"""
 
 
 class Pooling:
-    """The outcomes of one claim. Call `note_evidence`, then `pooled`."""
+    """Assigns the refused messages of one claim to pools. Call `note_evidence`, then `pooled`."""
 
     def __init__(self, destinations: Destinations, claim: Claim, outcomes: Sequence[Outcome]) -> None:
         self._destinations = destinations
@@ -28,7 +30,8 @@ class Pooling:
         self._claim = claim
         self._outcomes = outcomes
         self._sent_positions: defaultdict[Scope, list[int]] = defaultdict(list)
-        """The positions of the messages that the sink got: all under None, and those of each destination."""
+        """The positions of the messages that were passed to the sink, by destination. The key None lists all of them.
+        """
 
     def note_evidence(self, *, claimed_at: float, probe: bool, search: bool) -> None:
         """Tell `Refusals` which messages were accepted.
@@ -62,7 +65,7 @@ class Pooling:
                 self._refusals.probed(scope, accepted, claimed_at=claimed_at, searched=search)
 
     def pooled(self) -> Sequence[Outcome]:
-        """Return the outcomes, with a pool's name in each `Defer` that belongs there."""
+        """Return the outcomes. The `Defer` of each message that belongs in a pool names that pool."""
         if not self._sent_positions:
             return self._outcomes
         outcomes, selective_scopes = list(self._outcomes), self._refusals.selective
@@ -74,7 +77,7 @@ class Pooling:
                     continue
                 if scope is not None and scope not in tracked_names:
                     self._destinations.detect_key_in_name(self._claim.messages[index])
-                # The messages of a pool share one reason.
+                # The messages of a pool share one stored reason, so the reason must not name a single destination.
                 reason = refusal.reason if scope is None else mask_name(scope, refusal.reason)
                 parked_for = self._claim.rows[index].destination
                 is_selective = scope in selective_scopes or (scope is None and parked_for == UNTRIED)
@@ -111,7 +114,7 @@ class Pooling:
         return outcome if refused_scope == scope else None
 
     def _tried_positions(self, positions: Sequence[int]) -> set[int]:
-        """Return those of these positions whose messages the broker has seen, as far as the outcomes show.
+        """Return the positions whose messages the broker has seen, as far as the outcomes show.
 
         A sink may stop at a refusal, and defer the remaining messages without sending them. So a message counts as seen
         only up to the first failure or the last delivery, whichever comes later. A sink may also send different keys in

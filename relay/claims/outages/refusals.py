@@ -1,8 +1,9 @@
-"""Tells an outage from refusals that depend on the message, such as a firewall's 401 for certain payloads.
+"""Distinguishes an outage from refusals that depend on the message, such as a firewall's 401 for certain payloads.
 
-Both look the same in one response. The evidence is a probe whose first message is refused, although it came after a
-pause, while a later message is accepted at once. A broker that is down accepts neither, and one that throttles accepts
-the first. After `STRIKES` such probes in a row, refusals are *selective*: only the refused messages wait.
+A single response looks the same in both cases, so the evidence comes from probes. A probe is a *strike* if the broker
+refuses its first message but accepts a later one. A broker that is down would accept neither. A broker that throttles
+would accept the first message, because a probe follows a pause. After `STRIKES` strikes in a row, the refusals count as
+*selective*, and only the refused messages wait.
 """
 
 from __future__ import annotations
@@ -15,11 +16,15 @@ from dataclasses import dataclass
 
 STRIKES = 3
 SAME_PROBE_S = 0.4
-"""Seconds after a destination's refusal in which a claim belongs to the same probe. Probes are further apart."""
+"""A claim within this many seconds of a destination's refusal counts as part of the same probe. Separate probes are
+further apart than this.
+"""
 QUIET_S = 60.0
 """Seconds without a refusal after which refusals are no longer taken to be selective."""
 OUTAGE_S = 30.0
-"""Seconds of refusing new messages, and accepting none, after which refusals count as an outage."""
+"""Selective refusals count as an outage again once the broker has refused new messages, and accepted none, for this
+many seconds.
+"""
 MAX_SCOPES = 1000
 
 Scope = str | None
@@ -33,7 +38,7 @@ class _Evidence:
     strikes: int = 0
     refused_at: float = -math.inf
     failing_since: float = math.inf
-    """The first refusal of a new message since the last acceptance."""
+    """The time of the first refusal of a new message since the last acceptance."""
 
 
 class Refusals:
@@ -59,7 +64,7 @@ class Refusals:
 
         Args:
             claimed_at: `time.monotonic()` when the messages were claimed.
-            searched: True if they followed a probe of the sink that was refused whole.
+            searched: True if the messages come from a search, which follows a probe that was completely refused.
         """
         with self._lock:
             evidence = self._suspected_scopes.pop(scope, None) or _Evidence()
@@ -74,7 +79,9 @@ class Refusals:
                 self._suspected_scopes[scope] = evidence
 
     def sent(self, scope: Scope, accepted: Sequence[bool], *, new_refused: bool) -> None:
-        """Note a send to a selective scope. `new_refused` is True if it refused a message that was never parked."""
+        """Note a send to a selective scope. `new_refused` is True if the broker refused a message that was never
+        parked.
+        """
         with self._lock:
             if (evidence := self._selective_scopes.get(scope)) is None:
                 return

@@ -1,7 +1,7 @@
 """Searches: claims that take the newest or random messages, because the oldest ones keep failing.
 
-A search follows each probe of the circuit that was refused whole, and each batch in a series of failing ones. So no
-number of failing messages in front keeps back the ones behind them.
+A search follows each probe of the circuit that was completely refused, and each batch in a series of failing batches.
+So failing messages at the head of the queue, however many, cannot block the messages behind them.
 """
 
 from __future__ import annotations
@@ -16,11 +16,13 @@ from relay.runtime.timers import period_s
 from sinks.base import DELIVERED, Outcome, Reject
 
 FAILING_BATCHES = 3
-"""The number of failing batches in a row from which on a search follows each."""
+"""Once this many batches in a row have failed, each failing batch is followed by a search."""
 MAX_SEARCH_MESSAGES = 512
-"""A search that succeeds is followed by one for twice as many of the newest messages, up to this many."""
+"""After a successful search, the next search takes twice as many of the newest messages, up to this limit."""
 TIME_SHARE = 0.05
-"""The largest fraction of the time that the claims of failing searches take. In an ordered sink they read a shard."""
+"""The maximum fraction of a worker's time that is spent claiming for failing searches. In an ordered sink, such a claim
+is expensive because it scans a shard.
+"""
 SLOW_S = 0.1
 """`TIME_SHARE` delays the next search only if the claim of a search took longer than this many seconds."""
 SAMPLE_WINDOW = 1000
@@ -40,7 +42,9 @@ class Search(NamedTuple):
 
 SAMPLE = Search(1, PROBE_MESSAGES - 1)
 CYCLE = (Search(1), SAMPLE, Search(0, 1), SAMPLE)
-"""Failing searches vary in this order. Some take one message, because one message can fail a whole batch."""
+"""The searches that are tried in turn while searches fail. Some take a single message, because one bad message can fail
+a whole batch.
+"""
 
 
 class SearchHit(NamedTuple):
@@ -80,13 +84,15 @@ class Searches:
 
         Args:
             first_id: the id of the first message of that probe. The search leaves it out.
-            earlier_probes: the number of earlier probes of this outage that were refused whole. It selects the search from
-                `CYCLE`.
+            earlier_probes: the number of earlier probes of this outage that were completely refused. It selects the
+                search from `CYCLE`.
         """
         self._next_search = CYCLE[earlier_probes % len(CYCLE)]._replace(skip_id=first_id, is_probe=True)
 
     def after_batch(self, search: Search | None, outcomes: Sequence[Outcome]) -> None:
-        """Note the outcomes of a batch that left the circuit closed. It is failing if most sends were in vain."""
+        """Record the outcomes of a batch that left the circuit closed. The batch counts as failing if most of its sent
+        messages were neither delivered nor rejected.
+        """
         if search is not None:
             self.after_search(search, outcomes.count(DELIVERED))
             return

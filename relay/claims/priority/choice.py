@@ -19,11 +19,13 @@ MAX_TURNS = 100
 the batch. Fewer and longer turns cost fewer index searches for each message.
 """
 MAX_READS = 8
-"""The most reads that fill a claim from one priority. A read is short if groups have fewer messages than a turn."""
+"""The maximum number of reads per priority to fill one claim. Several reads are needed if groups have too few messages
+to fill their turns.
+"""
 
 
 class ChoiceCache:
-    """What a worker has learned in its earlier choices. It holds for one generation of the watermarks."""
+    """The state that a worker keeps between choices. It is valid for one generation of the watermarks."""
 
     def __init__(self, shards: int, generation: int) -> None:
         self.generation = generation
@@ -31,13 +33,15 @@ class ChoiceCache:
         self.groups = Groups()
         self.ordinary = OrdinaryRows(shards)
         self.lagging_keys: defaultdict[int, set[int]] = defaultdict(set)
-        """For each level, the hashes of the keys that are *behind*: at least two earlier messages of the key must be
+        """For each level, the hashes of the keys that are *lagging*: at least two earlier messages of the key must be
         sent before its first chosen message of that level.
         """
 
 
 class Choice:
-    """Up to `limit` chosen messages. Making it notes their turns in `shares`, and raises as `View.query` does."""
+    """Up to `limit` chosen messages. The constructor queries the database, records the turns in `shares`, and raises as
+    `View.query` does.
+    """
 
     def __init__(self, settings: SinkSettings, view: View, cache: ChoiceCache, shares: Shares, limit: int) -> None:
         self.view, self.cache, self.shares, self.limit = view, cache, shares, limit
@@ -47,12 +51,12 @@ class Choice:
         self._rings: dict[int, deque[int]] = {}
         """For each level, the groups that have the next turns."""
         self._complete_levels: set[int] = set()
-        """The levels whose `_rings` have all their groups."""
+        """The levels for which `_rings` lists every waiting group."""
         self._exhausted_shares: set[Share] = set()
         """The shares that have no further message for this choice."""
         self._find_next_groups(range(len(PRIORITIES)), limit // self.quantum + 1)
         self.is_contested = sum(map(len, self._rings.values())) > 1
-        """False if at most one share has messages, so that the oldest are the right ones."""
+        """False if at most one share has messages. The claim can then simply take the oldest messages."""
         self.levels = [level for level, ring in self._rings.items() if ring]
         self.messages = self._fill() if self.is_contested else []
         """The chosen messages. A claim that cannot take all of them must take them from the start of this list, because
@@ -66,8 +70,8 @@ class Choice:
         for level in self.levels:
             capacity -= self._serve(level, capacity, queues[level])
             if 20 * capacity <= self.limit:
-                # `_serve` may leave up to 5 % of its room empty although the level has more messages. Lower levels must
-                # not get that room.
+                # `_serve` may leave up to 5 % of its capacity unused although the level has more messages. Lower levels
+                # must not get that capacity.
                 break
         return list(self.shares.merge(queues))
 
@@ -88,8 +92,8 @@ class Choice:
             self._rings[level] = deque(group for _, group in turn_order)
 
     def _serve(self, level: int, capacity: int, queue: list[Candidate]) -> int:
-        """Add up to `capacity` messages of one level to its `queue`: first what its groups are owed, and then their next
-        turns. Return the number of messages.
+        """Add up to `capacity` messages of one level to `queue`, and return their number. The groups first get the
+        messages that they are owed from earlier turns, and then take their next turns.
         """
         remaining = capacity
         owed_by_group = {
@@ -123,14 +127,15 @@ class Choice:
                 self._rings[level] += [group] if level in self._complete_levels else []
             if len(messages) == len(candidates[group]) < quota:
                 self._exhausted_shares.update([share] if is_turn else [])
-                # A share keeps the rest of its turn only if its messages are in a shard that another worker has.
+                # A share keeps the rest of its turn only if its messages are in a shard that another worker has
+                # claimed.
                 if not (self._is_ordered and first_ids.get(group) and first_ids[group] not in self.view.skip_ids):
                     del self.shares.owed[share]
         return capacity - remaining
 
     def _next_quotas(self, level: int, capacity: int, read_index: int) -> dict[int, int]:
-        """Return the groups of a level that have the next turns, each with its number of messages. After short reads
-        it returns more groups than `capacity` needs.
+        """Return the quota of each group that has one of the level's next turns. If earlier reads came up short, return
+        more groups than `capacity` requires.
         """
         turns = -(-capacity // self.quantum)
         count = min(turns << 2 * read_index, max(capacity, MAX_TURNS))
@@ -147,7 +152,7 @@ class Choice:
         candidates: dict[int, list[Candidate]] = {group: [] for group in quotas}
         view, lagging_keys = self.view, self.cache.lagging_keys[level]
         first_ids = {NO_GROUP: min(self.cache.ordinary.first_ids.values(), default=0)} if level == NORMAL else {}
-        # Half of the choices first read only the keys that are not `lagging_keys`. The parity of the bit count selects that
+        # Half of the choices first read only the keys that are not lagging. The parity of the bit count selects that
         # half, because it has no period. With simple alternation, a group that has a turn in every second choice would
         # always be read in the same way.
         for skip_keys in (lagging_keys, ()) if lagging_keys and self.cache.choices.bit_count() % 2 else ((),):

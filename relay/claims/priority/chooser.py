@@ -1,8 +1,8 @@
 """Decides when a worker chooses messages instead of taking the oldest, and passes the shares from claim to claim.
 
-A sink with a rate or a window keeps its `Shares` in `relay.paces`. They are stored by the statement that allows a
-batch, so all relays together choose as one worker would. In other sinks, each worker keeps its own, because at full
-speed a shared rotation would make workers wait for each other.
+A sink with a rate or a window keeps its `Shares` in `relay.paces`. The rate limiter stores them in the statement that
+admits a batch, so all relays together choose as one worker would. In other sinks, each worker keeps its own shares,
+because at full speed a shared rotation would make workers wait for each other.
 """
 
 from __future__ import annotations
@@ -21,16 +21,18 @@ from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 
 MAX_CHOICES = 3
-"""The most times that a worker chooses messages for one claim. If other workers claim the chosen messages first each
-time, the worker takes the oldest messages instead.
+"""The maximum number of times that a worker chooses messages for one claim. If other workers claim the chosen messages
+first each time, the worker takes the oldest messages instead.
 """
 CACHE_LIFETIME_CHOICES = 4096
-"""The number of choices after which all searches begin anew, and so find what somebody made ready by hand."""
+"""The number of choices after which the cache is discarded, so that the next choice also finds messages that were made
+ready manually.
+"""
 
 
 class PriorityChooser:
-    """One worker's choice of messages. Call `choose` before each claim. After it, call `charge_shares` if it took
-    chosen messages, and `claimed_oldest` otherwise. Methods raise as `Database.query` does.
+    """Chooses the messages for one worker's claims. Call `choose` before each claim. Afterwards, call `charge_shares`
+    if the claim took chosen messages, and `claimed_oldest` otherwise. Methods raise as `Database.query` does.
     """
 
     def __init__(self, database: Database, settings: SinkSettings, bounds: SinkBounds, watermarks: Watermarks) -> None:
@@ -53,7 +55,9 @@ class PriorityChooser:
 
     @property
     def stop_if_prioritized(self) -> bool:
-        """True if a claim of the oldest must take nothing when it sees a priority or a group, and call `enable`."""
+        """True if a claim of the oldest messages must take nothing when it sees a priority or a group. The queue then
+        calls `enable` and claims again.
+        """
         return not self.is_enabled and (self._is_limited or self.has_backlog)
 
     @property
@@ -73,7 +77,7 @@ class PriorityChooser:
         """Return the choice of up to `limit` messages for the next claim, or None if it should take the oldest.
 
         Args:
-            skip, busy_shards: ids and shards to leave out, because an earlier try could not claim them.
+            skip_ids, busy_shards: ids and shards to leave out, because an earlier try could not claim them.
         """
         self._is_contested = False
         if not (self.is_choosing and (state := self._query("state", {}))):
@@ -95,7 +99,9 @@ class PriorityChooser:
         return choice if choice.is_contested else None
 
     def charge_shares(self, choice: Choice, sent: Sequence[Candidate]) -> NextShares | None:
-        """Count these messages against their priority and group. Return the result if a limiter has to store it."""
+        """Charge these messages to their priorities and groups. Return the new shares if a rate limiter must store
+        them.
+        """
         self._open_turn = None
         expected_turn = choice.shares.turn if self.is_exact(choice) else None
         choice.shares.charge(choice.messages, sent, choice.levels[1:], choice.limit)
@@ -113,10 +119,10 @@ class PriorityChooser:
         return None if turn is None else NextShares(None, turn)
 
     def claimed_oldest(self, rows: Sequence[Row], limit: int, *, has_more: bool = False) -> None:
-        """Note a claim of up to `limit` of the oldest messages. One that is over half full may have left a backlog.
+        """Note a claim of up to `limit` of the oldest messages. A claim that is over half full may have left a backlog.
 
         Args:
-            has_more: it is known to have left messages behind.
+            has_more: True if the claim is known to have left messages behind.
         """
         is_full = bool(rows) and (2 * len(rows) > limit or rows[0].unread_bytes is not None)
         self.has_backlog = (

@@ -2,8 +2,8 @@
 
 While a session holds an old snapshot, delivered messages stay in the index. To skip them, a worker keeps a *hint* for
 each level and group that it has read: the id after which the next read starts. Like a watermark, a hint stays at or
-below the commit horizon. If a message has become ready again under an old id, reads start at `View.returned` where that
-is lower than the hint.
+below the commit horizon. If a message has become ready again under an old id, reads start at `View.returned_after`
+where that is lower than the hint.
 """
 
 from __future__ import annotations
@@ -21,30 +21,30 @@ from relay.claims.watermarks import Snapshot
 MAX_HINTS = 10_000
 """The number of groups of each level whose hints are kept."""
 RECENT_GROUPS = 32
-"""The number of most recently read groups whose hints `Groups.following` uses. It checks each of these groups
+"""The number of most recently read groups whose hints `Groups.next_groups` uses. It checks each of these groups
 separately from its hint on, and leaves them out of its walk over the other groups. So it does not read their delivered
 messages again.
 """
 SCAN_ROWS = 4000
-"""The number of rows that a read passes over in all, to find messages that it can use."""
+"""The total number of rows that one read may scan to find eligible messages."""
 
 
 @dataclass(slots=True)
 class View:
-    """What a worker knows about the backlog during one choice."""
+    """A worker's view of the backlog during one choice."""
 
     query: Callable[[str, dict[str, Any]], list[tuple[Any, ...]]]
     """Runs a statement of `sql/claims/turns.sql`. Raises as `Database.query` does."""
     watermarks: Snapshot
     returned_after: int | None
-    """The id before the first ready message that came back under an old id."""
+    """The id just below the first message that has become ready again under an old id, as after a retry."""
     busy_shards: set[int]
-    """The shards that other workers have."""
+    """The shards that other workers have claimed."""
     skip_ids: set[int] = field(default_factory=set)
     """The ids that are chosen already, or that an earlier try could not claim."""
 
     def exclusion_params(self, skip_keys: Collection[int]) -> dict[str, Any]:
-        """Return the parameters by which a read leaves out what cannot be chosen, and the messages of these keys."""
+        """Return the parameters that exclude `skip_ids`, `busy_shards` and the given keys from a read."""
         return {"skip": Ids(self.skip_ids), "busy_shards": Ids(self.busy_shards), "keys": Ids(skip_keys)}
 
 
@@ -53,10 +53,11 @@ class Groups:
 
     def __init__(self) -> None:
         self._hints: list[dict[int, int]] = [{} for _ in PRIORITIES]
-        """For each level and group, the id after which it is read. The group that was read last is at the end."""
+        """For each level and group, the id after which the next read starts. The most recently read group comes last.
+        """
 
     def next_groups(self, view: View, last_served: Mapping[int, int], count: int) -> dict[int, list[int]]:
-        """Return, for each level, up to `count` groups with ready messages that follow its `last_served` one."""
+        """Return, for each level, up to `count` groups that have ready messages and follow the last served group."""
         ranges: list[tuple[int, int, int, int]] = []
         min_watermark = min(view.watermarks.after)
         for level, last_group in last_served.items():
@@ -77,8 +78,8 @@ class Groups:
     def read(
         self, view: View, level: int, quotas: Mapping[int, int], skip_keys: Collection[int]
     ) -> tuple[list[Candidate], dict[int, int]]:
-        """Return the first messages of each group that can be chosen, up to its quota, but none of these keys. Also
-        return the id of each group's very first message.
+        """Return each group's first eligible messages, up to its quota and excluding `skip_keys`. Also return the id of
+        each group's first message, whether eligible or not.
         """
         hints, min_watermark, horizon = self._hints[level], min(view.watermarks.after), view.watermarks.commit_horizon
         params = {

@@ -1,8 +1,9 @@
 """Finds ordinary messages, which have neither a priority nor a group, among the others of a backlog.
 
-They have no index of their own, because every writer would pay for it. So a cursor in each shard passes over the other
-messages once. It stays at or below the commit horizon, so that no new message can appear behind it. What lies above the
-horizon, and what came back under an old id, is searched again and again, in a small step for each claim.
+Ordinary messages have no index of their own, because it would slow down every writer. Instead, each shard has a cursor
+that scans past the other messages once. The cursor stays at or below the commit horizon, so no new message can appear
+behind it. Messages above the horizon, and messages that came back under an old id, are scanned repeatedly, a few rows
+for each claim.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from relay.claims.priority.groups import SCAN_ROWS, View
 from relay.claims.priority.shares import NO_GROUP, NORMAL, Candidate
 
 MAX_CATCH_UP_ROWS = 250_000
-"""The most rows that the cursors pass for one claim."""
+"""The maximum number of rows by which the cursors advance for one claim."""
 
 Slice = tuple[int, bool]
 """One of the two parts of a shard, as the shard and a flag. True selects the messages that came back under an old id,
@@ -30,11 +31,13 @@ class OrdinaryRows:
 
     def __init__(self, shards: int) -> None:
         self.cursors = [0] * shards
-        """For each shard, an id up to which the only ordinary messages are those that came back."""
+        """For each shard, the id up to which no ordinary message is left, except for messages that came back under an
+        old id.
+        """
         self.first_ids: dict[Slice, int] = {}
         """The id of the ordinary message that the last `find` found in each slice."""
         self._resume_after: dict[Slice, int] = {}
-        """The id after which an unfinished search goes on."""
+        """For each slice, the id after which an unfinished scan resumes."""
 
     def find(self, view: View) -> None:
         """Advance the cursors, and set `first_ids`."""
@@ -63,7 +66,7 @@ class OrdinaryRows:
                 self.cursors[slice_[0]] = horizon if message_id is None else min(message_id - is_ordinary, horizon)
 
     def read(self, view: View, messages: int, skip_keys: Collection[int]) -> list[Candidate]:
-        """Return the oldest ordinary messages that can be chosen, up to this many, but none of these keys."""
+        """Return up to `messages` of the oldest eligible ordinary messages, excluding `skip_keys`."""
         after_ids = {
             slice_: first_id - 1 for slice_, first_id in self.first_ids.items() if slice_[0] not in view.busy_shards
         }

@@ -31,20 +31,20 @@ from relay.config.settings import SinkSettings
 
 MAX_SCAN_ROWS = 100_000
 """Limits the estimated number of rows that one claim reads to find the earlier ordinary messages of its chosen keys.
-Beyond it, chosen messages that need much more reading are left out. It does not apply if `PriorityChooser.is_exact` is
-true.
+Beyond the limit, chosen messages that need much more reading are left out. The limit does not apply if
+`PriorityChooser.is_exact` is true.
 """
 MAX_EXTRA_PER_SHARD = 10_000
-"""The number of messages of the chosen keys, beyond those of the claim, at which the read of a shard ends."""
+"""The read of a shard stops once it has found this many more messages of the chosen keys than the claim can take."""
 MAX_LAGGING_KEYS = 1000
-"""The number of keys of each level that a worker remembers as being behind."""
+"""The maximum size of `ChoiceCache.lagging_keys` for each level."""
 
 Chains = Mapping[int, deque[int]]
-"""By `relay.hash_of` a key, the ids of its first ready messages."""
+"""The ids of each key's first ready messages, by the key's `relay.hash_of`."""
 
 
 class Overtaking:
-    """The claims of one worker of an ordered sink that follow the choice of `PriorityChooser`."""
+    """Claims the messages that `PriorityChooser` has chosen, for one worker of an ordered sink."""
 
     def __init__(
         self, settings: SinkSettings, chooser: PriorityChooser, watermarks: Watermarks, share: ShardShare
@@ -97,16 +97,16 @@ class Overtaking:
         return result._replace(rows=rows, shares=self._chooser.charge_shares(choice, messages[: len(rows)]))
 
     def _candidates_within_limits(self, choice: Choice) -> Iterator[Candidate]:
-        """Yield those of the chosen messages that leave shards for the other workers, and that `MAX_SCAN_ROWS` allows."""
+        """Yield the chosen messages that fit within `MAX_SCAN_ROWS` and within this worker's share of the shards."""
         cursors, max_ids = choice.cache.ordinary.cursors, dict[int, int]()
         scanned_ids, max_shards = 0, max(len(cursors) // self._share.workers, 1)
         for message in choice.messages:
             cursor = cursors[message.shard] if message.shard < len(cursors) else 0
             scan_end = max_ids.get(message.shard, cursor)
             extra_ids = 0 if message[-2:] == (NORMAL, NO_GROUP) else max(message.id - scan_end, 0)
-            # `scanned_ids` sums the id ranges to read. All shards draw from one sequence, so a read finds about one row for
-            # each `len(cursors)` ids. Beyond `MAX_SCAN_ROWS`, a message is kept only if it extends the read of its shard by
-            # at most a tenth.
+            # `scanned_ids` sums the id ranges to read. All shards draw from one sequence, so a read finds about one row
+            # for each `len(cursors)` ids. Beyond `MAX_SCAN_ROWS`, a message is kept only if it extends the read of its
+            # shard by at most a tenth.
             is_cheap = scanned_ids <= MAX_SCAN_ROWS * len(cursors) or 10 * extra_ids <= scan_end - cursor
             if is_cheap and (message.shard in max_ids or len(max_ids) < max_shards):
                 scanned_ids, max_ids[message.shard] = scanned_ids + extra_ids, max(scan_end, message.id)
@@ -115,7 +115,7 @@ class Overtaking:
     def _read_keys(
         self, conn: psycopg.Connection[Any], choice: Choice, levels: Mapping[int, Sequence[Candidate]]
     ) -> tuple[Chains, dict[int, int]]:
-        """Return the first messages of the chosen keys, and `Row.send_limit` of those whose key is stuck."""
+        """Return the first messages of the chosen keys, and the `Row.send_limit` of each message whose key is stuck."""
         counts, max_id_by_key, max_id_by_shard = Counter[int](), dict[int, int](), dict[int, int]()
         keys_by_shard: defaultdict[int, set[int]] = defaultdict(set)
         for candidates in levels.values():
@@ -150,7 +150,7 @@ class Overtaking:
 
 
 def _update_lagging_keys(lagging_keys: set[int], candidates: Sequence[Candidate], chains: Chains) -> None:
-    """Keep in `lagging_keys` the keys that have at least two messages before their first `candidates` one."""
+    """Update `lagging_keys`. A key is lagging if at least two of its messages precede its first chosen message."""
     for key, first_id in {
         message.key_hash: message.id for message in reversed(candidates) if message.key_hash is not None
     }.items():

@@ -1,4 +1,4 @@
-"""The account of a sink's priorities and groups: whose turn it is, and what each is owed. It runs no statement."""
+"""Tracks, in memory, whose turn it is among a sink's priorities and groups, and how many messages each is owed."""
 
 from __future__ import annotations
 
@@ -15,15 +15,17 @@ NORMAL = PRIORITIES.index("normal")
 NO_GROUP = 0
 """The group of the messages without a `fair_group`."""
 RING = 2**32
-"""The number of possible groups, which are signed hashes. Turns go from the highest to the lowest, and round again."""
+"""The number of possible groups, which are signed hashes. Turns go from the highest to the lowest, and then wrap
+around.
+"""
 GUARANTEED_PERCENT = 10
-"""The part of the claimed messages that each priority gets at least, if it has that many messages."""
+"""The minimum percentage of the claimed messages that each priority gets, if it has enough messages."""
 MAX_OWED_GROUPS = 200
 MAX_OWED_MESSAGES = 10
-"""The most messages that a group or a priority is owed, unless claims are larger."""
+"""The cap on the number of messages that a group or a priority is owed. If claims are larger, their size is the cap."""
 
 Share = tuple[int, int]
-"""A level and a group. The messages of a share leave oldest first."""
+"""A level and a group. The messages of a share are sent oldest first."""
 
 
 class Candidate(NamedTuple):
@@ -33,7 +35,7 @@ class Candidate(NamedTuple):
     id: int
     shard: int
     key_hash: int | None
-    """`relay.hash_of` its key. None if it has no key, or the sink has no order."""
+    """The `relay.hash_of` of the message's key. None if the message has no key, or the sink is unordered."""
     level: int
     group: int
 
@@ -44,7 +46,7 @@ def whose_turn(levels: Sequence[int], credit: Sequence[int]) -> int:
 
 
 def note_turn(level: int, levels: Sequence[int], credit: list[int]) -> None:
-    """Update `credit` after `level` has had a message, while these sorted levels were waiting."""
+    """Update `credit` after a message of `level` was chosen. `levels` is the sorted list of waiting levels."""
     for lower_level in levels[1:]:
         credit[lower_level] += GUARANTEED_PERCENT - 100 * (lower_level == level)
 
@@ -56,11 +58,15 @@ class Shares:
     turn: int = 0
     """The number of choices so far."""
     credit: list[int] = field(default_factory=lambda: [0, 25, 50, 75])
-    """What each level is owed, in hundredths of a message. Staggered, so that the lower ones do not come in a row."""
+    """The amount that each level is owed, in hundredths of a message. The initial values differ, so that the lower
+    levels do not all get their turns at once.
+    """
     served: list[int] = field(default_factory=lambda: [RING // 2] * len(PRIORITIES))
     """The group of each level that had the last turn."""
     owed: Counter[Share] = field(default_factory=Counter)
-    """The messages that shares could not send in their turns. These go first within their level."""
+    """The number of messages that each share could not send in its earlier turns. Owed messages go first within their
+    level.
+    """
 
     @classmethod
     def loads(cls, text: str) -> Shares:
@@ -74,7 +80,7 @@ class Shares:
         )
 
     def guaranteed(self, level: int, limit: int) -> int:
-        """Return the number of messages that a lower level gets of a claim of `limit`."""
+        """Return the number of messages that a lower level is guaranteed in a claim of `limit` messages."""
         return max(self.credit[level] + limit * GUARANTEED_PERCENT, 0) // 100
 
     def merge(self, queues: Mapping[int, Iterable[Candidate]]) -> Iterator[Candidate]:
@@ -98,7 +104,8 @@ class Shares:
     def charge(
         self, chosen: Sequence[Candidate], sent: Sequence[Candidate], lower_levels: Iterable[int], limit: int
     ) -> None:
-        """End a turn in which a claim of up to `limit` messages took those `sent`, of the `chosen` ones.
+        """Update the credits and debts after a claim of up to `limit` messages. `sent` is the part of `chosen` that the
+        claim took.
 
         Args:
             lower_levels: the levels that waited behind a higher one.

@@ -1,1 +1,1 @@
-"""A broker as a local sink's second source of jobs. Start with `fetcher.py`."""
+"""Consumes jobs from a broker, as a local sink's second source besides the outbox. Start with `fetcher.py`."""

@@ -26,7 +26,7 @@ from sinks.contract.sources import NO_HANDLER
 MAX_DELAY_S: Final = 5.0
 """The seconds after which a delayed job is set aside. Most first retries have ended by then."""
 MAX_ALLOWANCE: Final = 100_000
-"""The most jobs that are set aside in a row. Each failure halves the allowance."""
+"""The maximum number of jobs that are set aside in a row. Each failure halves the allowance."""
 ALLOWANCE_PER_SUCCESS: Final = 100
 """The number of jobs that each success adds to the allowance. If the allowance is used up and no kind has an outage,
 the same number is added after a wait: see `Delays._refill_at`.
@@ -42,7 +42,7 @@ SLOW_CALLS: Final = 3
 """A key is slow after this many calls in a row of at least `SLOW_CALL_S`, or once a call has taken `LONG_CALL_S`."""
 LONG_CALL_S: Final = 1.0
 MAX_TRACKED_ENTRIES: Final = 10_000
-"""The most kinds with failures, and the most slow keys, that are remembered."""
+"""The maximum number of failing kinds, and of slow keys, that are tracked."""
 
 
 class Delays:
@@ -61,7 +61,7 @@ class Delays:
         self._slow_calls: dict[str, int] = {}
 
     def note_failure(self, kind: str, outcome: Outcome) -> bool:
-        """Note a job that has not succeeded. Return True if an outage begins with it."""
+        """Record a failed job. Return True if this failure starts an outage of the job's kind."""
         if not (weight := _failure_weight(outcome)):
             return False
         if len(self._failures) >= MAX_TRACKED_ENTRIES:
@@ -89,7 +89,7 @@ class Delays:
         self._refill_at = time.monotonic() + MAX_DELAY_S
 
     def spend(self, jobs: int) -> int:
-        """Take up to `jobs` from the allowance, and return how many that was."""
+        """Take up to `jobs` from the allowance, and return the number granted."""
         if not (self.allowance or self.outages) and time.monotonic() >= self._refill_at:
             self.earn(1)  # If waiting keys fill the memory, no job runs that could earn an allowance.
         granted_jobs = min(jobs, self.allowance)
@@ -105,7 +105,7 @@ class Delays:
         return True
 
     def note_call(self, key: str, seconds: float) -> None:
-        """Note the duration of a key's call, or of its wait for one. `slow_keys` goes by these."""
+        """Record how long a key's job ran, or waited to run. `slow_keys` is based on these durations."""
         if seconds < SLOW_CALL_S:
             self._slow_calls.pop(key, None)
             return
@@ -120,7 +120,8 @@ class Delays:
 def _failure_weight(outcome: Outcome) -> int:
     """Return the number of failures that an outcome counts as.
 
-    A `Reject`, a `Snooze`, a missing handler or a payload for another version of its job shows no outage.
+    A `Reject`, a `Snooze`, a missing handler and a payload for another version of the job count as 0, because they do
+    not indicate an outage.
     """
     if isinstance(outcome, Defer):
         return 0 if outcome.reason.startswith((NO_HANDLER, MISFIT)) else DEFER_FAILURES

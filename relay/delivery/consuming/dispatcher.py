@@ -4,7 +4,7 @@ A job that succeeds is acknowledged. A job that fails is stored in the outbox fi
 goes for a job that cannot start and is *set aside* in the outbox (`delays.py`), and for a long job that the outbox
 *takes over* while it runs (`takeovers.py`).
 
-A record whose lease is lost is dropped, because the broker gives it out again.
+A record whose lease is lost is dropped, because the broker redelivers it.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from sinks.contract.sources import BrokerLease, Source
 from sinks.runtime.scheduling.jobs import CANCELLED, Feed, ScheduledCall
 
 TAKEOVER_S: Final = 5.0
-"""The seconds after which the outbox takes a running job over, unless a third of the lease is less."""
+"""The seconds after which the outbox takes over a running job. The time is capped at a third of the lease."""
 HURRIED_TAKEOVER_S: Final = 0.25
 """The seconds after which the outbox takes a running job over if something waits for that job: a rebalance, a stop, or
 the setting aside of the job's key.
@@ -58,7 +58,9 @@ class Action(Enum):
 
 
 class Dispatcher:
-    """Decides the `Action` of one fetcher's jobs, in its thread. `source` returns the fetcher's current source."""
+    """Decides the next `Action` for each job of one fetcher, in the fetcher's thread. `source` returns the fetcher's
+    current source.
+    """
 
     def __init__(
         self,
@@ -81,19 +83,21 @@ class Dispatcher:
         self._delays = Delays(settings.name)
         link.on_delivered = self._delays.note_successes
         self._free_keys: dict[str | None, BrokerLease] = {}
-        """The keys that the database has just found free, each with the lease under which that answer is valid."""
+        """The keys that the database has just reported as not waiting, each with the broker lease under which that
+        answer is valid.
+        """
         self._takeover: Takeover | None = None
         self._take_over_at = 0.0
 
     def forget(self) -> None:
-        """Forget all jobs, because the source has given them back."""
+        """Forget all jobs, because the source has released them to the broker."""
         self.jobs, self.is_full = FetchedJobs(ordered=self._settings.ordered), False
         self._free_keys.clear()
 
     # Start.
 
     def dispatch(self) -> int:
-        """Send each job that is ready on its way. Return the number of lanes that the scheduler got."""
+        """Apply the next action to each ready job. Return the number of lanes that were passed to the scheduler."""
         fetched_jobs, scheduled_lanes = self.jobs, 0
         if self.is_full and self._delays.allowance:
             self._free_memory()
@@ -168,7 +172,7 @@ class Dispatcher:
         self._scheduler.add(self._feed, [lane[0] for lane in lanes])
 
     def _trace_context(self, jobs: Sequence[FetchedJob]) -> Context:
-        """Return a context with a trace span for these jobs, which links to their writers."""
+        """Return a context with a trace span for these jobs. The span links to the traces that enqueued the jobs."""
         claim = Claim(uuid4(), self._settings.name, [], [job.message for job in jobs], 0)
         with self._metrics.traces.batch(claim, time.monotonic()):
             return copy_context()
@@ -178,7 +182,7 @@ class Dispatcher:
     def _probe_or_delay(self, kind: str, lanes: list[Lane]) -> None:
         now = time.monotonic()
         if self._delays.take_probe(kind, now):
-            # The probe is the newest job or a random one, because the oldest may be a run of bad messages.
+            # The probe is the newest job or a random one, because the oldest jobs may all be bad messages.
             probe, *later_jobs = lanes.pop(random.choice([-1, random.randrange(len(lanes))]))
             self.jobs.put_back(later_jobs)
             self._schedule(probe.record.lease, [[probe]])
@@ -245,11 +249,12 @@ class Dispatcher:
             if now >= call.started + takeover_after_s or job.is_set_aside or job.origin.cancellation.stopping():
                 due_calls[job] = call
         if due_calls and not self._store.is_failing:
-            # Jobs that were refused together are tried alone, because one of them may be the cause.
+            # If a takeover of several jobs was refused, retry each job alone, because a single job may have caused the
+            # refusal.
             jobs = [job for job in due_calls if job.refusals][:1] or list(due_calls)[:MAX_JOBS_PER_STORE]
             for job in jobs:
                 # The later jobs of this job's key must not start until the outbox has finished this job. So have the
-                # scheduler give back all unstarted jobs that were scheduled together with this one.
+                # scheduler release all unstarted jobs that were scheduled together with this one.
                 job.origin.start_by = -math.inf
             self._takeover = Takeover({job: due_calls[job] for job in jobs})
             self._takeover.bind_calls()
@@ -270,7 +275,8 @@ class Dispatcher:
     def collect(self, *, early: bool = False) -> None:
         """Deal with the jobs that have ended, and with the answers of the database."""
         jobs = cast("list[FetchedJob]", self._scheduler.collect(self._feed, early=early))
-        if (takeover := self._takeover) is not None:  # Its jobs wait here until it is known who owns them.
+        # Jobs in a pending takeover are held back until it is known whether the outbox or the broker owns them.
+        if (takeover := self._takeover) is not None:
             takeover.ended += [job for job in jobs if job in takeover.calls]
             jobs = [job for job in jobs if job not in takeover.calls]
         self._handle_ended(jobs)
@@ -305,7 +311,7 @@ class Dispatcher:
         elif outcome is None:
             self.jobs.put_back([job])
         elif isinstance(outcome, Defer) and outcome.destination is None:
-            # The whole sink cannot run jobs now, so the outbox would be no better place.
+            # The whole sink cannot run jobs now, so moving the job to the outbox would not help.
             self.start_at = time.monotonic() + START_WITHIN_S
             self.jobs.put_back([job])
         else:

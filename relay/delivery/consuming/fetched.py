@@ -1,4 +1,4 @@
-"""The jobs that a fetcher has read from the broker and not yet acknowledged, in the order of their keys."""
+"""The jobs that a fetcher has read from the broker and not yet acknowledged. Each key's jobs stay in order."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from sinks.contract.sources import Record
 from sinks.runtime.scheduling.jobs import ScheduledJob
 
 MAX_LANE_JOBS: Final = 100
-"""The most jobs of one key that are taken at once."""
+"""The maximum number of one key's jobs in a lane."""
 
 
 class FetchedJob(ScheduledJob):
@@ -70,8 +70,8 @@ class FetchedJobs:
                 self.by_key.setdefault(job.key, {})[job] = None
 
     def take(self, action_of: Callable[[FetchedJob], Hashable]) -> list[list[FetchedJob]]:
-        """Take the ready jobs, in lanes. A job without a key is a lane by itself. The first jobs of a key share a lane,
-        as long as `action_of` returns the same for them.
+        """Take the ready jobs, grouped into lanes. A lane is a chain of jobs that run in order. A job without a key is
+        a lane by itself. A key's first jobs share a lane as long as `action_of` returns the same value for them.
         """
         ready_jobs, self._ready_jobs = sorted(self._ready_jobs, key=attrgetter("number")), []
         lanes, lane_by_key = [], dict[str, list[FetchedJob]]()
@@ -92,7 +92,7 @@ class FetchedJobs:
         return lanes
 
     def put_back(self, jobs: Iterable[FetchedJob]) -> None:
-        """Make taken jobs wait again, in their places in the order."""
+        """Return taken jobs to the queue, at their original positions."""
         for job in jobs:
             job.outcome = job.cause = job.call = None
             (self._ready_jobs if job.key is None else self._waiting_by_key.setdefault(job.key, [])).append(job)
@@ -110,7 +110,7 @@ class FetchedJobs:
         self.put_back(delayed_jobs)
 
     def not_set_aside(self, key: str) -> list[FetchedJob]:
-        """Return the jobs of a key that follow the last one that is set aside, in their order."""
+        """Return, in order, the key's jobs that come after its last set-aside job."""
         return list(takewhile(lambda job: not job.is_set_aside, reversed(self.by_key[key])))[::-1]
 
     def remove(self, jobs: Iterable[FetchedJob]) -> None:

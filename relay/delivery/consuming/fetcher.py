@@ -32,22 +32,22 @@ from sinks.basics.patterns import matches
 from sinks.contract.sources import BrokerLease, Consumable, Owner, Record
 
 IDLE_WAIT_S: Final = 0.25
-"""The longest wait for a record, in seconds. A stop or a pause is noticed this late."""
+"""The longest wait for a record, in seconds. The fetcher notices a stop or a pause within this time."""
 BUSY_WAIT_S: Final = 0.02
 """The longest wait for a record while jobs run, in seconds. A job's end cannot interrupt a wait for the broker."""
 RECONNECT_INTERVAL_S: Final = 10.0
-"""Seconds between new clients for a broker that cannot be read. Each one may make a Kafka group rebalance."""
+"""Seconds between reconnections to a broker that cannot be read. Each reconnection may make a Kafka group rebalance."""
 WARNING_INTERVAL_S: Final = 600.0
-"""The fewest seconds between two warnings about messages that are left to other consumers."""
+"""The minimum number of seconds between two warnings about messages that are left to other consumers."""
 
 
 class Fetcher:
     """Runs the messages of a broker in the sink of one worker. `run` and `store_failures` each need a thread.
 
     Args:
-        broker: the sink that names the broker. It is never opened.
+        broker: the sink whose configuration describes the broker. This sink is never opened.
         is_paused: returns whether an operator has paused the local sink.
-        relay_id: the random end of the relay's name.
+        relay_id: the random suffix of the relay's name.
     """
 
     def __init__(
@@ -81,9 +81,11 @@ class Fetcher:
         self._fetch_at = 0.0
         self._reconnect_timer = Interval(RECONNECT_INTERVAL_S)
         self._last_capacity = self._received_count = 0
-        """The number of jobs that the scheduler had room for at the last fetch, and the number of records that came."""
+        """The scheduler's free capacity at the last fetch, and the number of records that the fetch returned."""
         self._unscheduled_count = 0
-        """How many records of the last fetch filled no slot. The next fetch asks for twice as many in addition."""
+        """The number of records of the last fetch that did not fill a slot. To make up for them, the next fetch
+        requests twice that many extra records.
+        """
         self._record_bytes = 1
         self._hidden_until: list[float] = []
         """A heap with one `time.monotonic()` for each message that this fetcher has left to other consumers. The broker
@@ -108,7 +110,7 @@ class Fetcher:
         self._store.run(self.ended.wait)
 
     def _is_drained(self) -> bool:
-        """Return whether the broker has no wanted message left; False in an outage. Any thread may ask."""
+        """Return whether the broker has no message left for this sink, or False during an outage. Thread-safe."""
         if self._dispatcher.jobs.messages:
             return False
         source = cast(Consumable, self._broker).source(self._settings.subscription, Owner())

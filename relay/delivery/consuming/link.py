@@ -1,4 +1,4 @@
-"""What a worker shares with its fetcher: the sink, the scheduler, and the jobs that the outbox takes over."""
+"""The state that a worker shares with its fetcher: the sink, the scheduler, and the jobs that the outbox takes over."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ from sinks.runtime.scheduling.scheduler import Scheduler
 
 
 class FetcherLink:
-    """Connects the two threads. Only the worker opens and closes the sink. `feed` is the worker's feed."""
+    """Connects a worker's thread with its fetcher's thread. Only the worker opens and closes the sink. `feed` is the
+    worker's feed.
+    """
 
     def __init__(
         self,
@@ -47,7 +49,9 @@ class FetcherLink:
         return self._sender.is_open
 
     def note_delivery(self) -> None:
-        """Close the sink's circuit after a success. The worker cannot, if the outbox has no message for a probe."""
+        """Close the sink's circuit after a fetched job has succeeded. The worker cannot close the circuit while the
+        outbox has no message to probe with.
+        """
         self._sender.record_success()
 
     def take_over(self, takeover: Takeover, claim: Claim) -> None:
@@ -56,7 +60,7 @@ class FetcherLink:
         active_claim.is_scheduled = True
         origin = origin_of(active_claim, self.shared.settings.max_attempts, self._shutdown.is_set)
         jobs = list(zip(takeover.taken, claim.messages, strict=True))
-        # The claim goes first, because the worker needs it as soon as it can collect one of the jobs.
+        # Pass on the claim before the jobs, because the worker needs the claim as soon as it can collect one of them.
         self._takeover_claims.append(active_claim)
         for job, message in jobs:
             self.scheduler.transfer(job, takeover.calls[job], self._feed, origin, message)
@@ -69,11 +73,15 @@ class FetcherLink:
 
     @property
     def keeps_worker(self) -> bool:
-        """True if the worker must go on: a takeover's claim waits for it, or one may still come during the stop."""
+        """True if the worker must keep running, because a takeover's claim is waiting for it or may still arrive during
+        the shutdown.
+        """
         return (self._shutdown.is_set() and not self.ended.is_set()) or bool(self._takeover_claims)
 
     def receive(self, ended_jobs: Sequence[ScheduledJob]) -> None:
-        """Add the claims of takeovers to the worker's. Call this after each `Scheduler.collect`, with its result."""
+        """Add the claims of takeovers to the worker's `in_flight`. Call this after each `Scheduler.collect`, with its
+        result.
+        """
         while self._takeover_claims:
             claim = self._takeover_claims.popleft().claim
             self._queue.in_flight[claim.token] = claim

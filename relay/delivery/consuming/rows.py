@@ -1,5 +1,6 @@
-"""A broker's jobs as rows of the outbox: the parameters with which `sql/delivery/consuming.sql` stores and finds
-them."""
+"""Converts a broker's jobs into the parameters with which `sql/delivery/consuming.sql` stores and finds them in the
+outbox.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +29,7 @@ class StoredRows:
     """Builds the parameters for one sink that consumes a broker."""
 
     def __init__(self, settings: SinkSettings) -> None:
-        assert settings.source is not None  # noqa: S101 - only such a sink has a fetcher
+        assert settings.source is not None  # noqa: S101 - only a sink with a source has a fetcher
         self._settings = settings
         self._common_params = {
             "sink": settings.name,
@@ -79,7 +80,7 @@ class StoredRows:
 
 
 def is_storable(key: str) -> bool:
-    """Return False for a key that PostgreSQL refuses, and that no stored message can have."""
+    """Return False if PostgreSQL would reject the key. No stored message can have such a key."""
     return "\0" not in key and (key.isascii() or key.encode(errors="replace").decode() == key)
 
 
@@ -90,5 +91,5 @@ def is_refused(error: Exception) -> bool:
 
 
 def _digest_of(message: Message) -> str:
-    """Return the end of the `dedupe_key` that `relay.store_failure` gives a message."""
+    """Return the suffix of the `dedupe_key` that `relay.store_failure` gives a message."""
     return sha256(message.message_id.bytes + message.kind.encode(errors="replace") + message.data).hexdigest()[:32]

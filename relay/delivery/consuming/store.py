@@ -1,8 +1,8 @@
-"""A fetcher's only use of the database, in a thread of its own: it stores jobs, and knows the keys that wait.
+"""Does a fetcher's database work in a separate thread. It stores jobs in the outbox, and tracks the waiting keys.
 
-A key *waits* while the outbox has one of its stored messages, or a dead one blocks it. Its next messages must not run
-from the broker meanwhile. The store reads the waiting keys when the fetcher gets a new lease, and adds the keys of the
-jobs that it stores. So the database is asked only about keys that have waited.
+A key *waits* while the outbox has one of its stored messages, or while a dead message blocks the key. The key's next
+messages must not run from the broker meanwhile. The store reads the waiting keys when the fetcher gets a new lease, and
+adds the keys of the jobs that it stores. So the database is asked only about keys that have waited.
 """
 
 from __future__ import annotations
@@ -37,17 +37,19 @@ MAX_JOBS_PER_STORE: Final = 100
 advisory lock, and the server's table of locks has a limited size.
 """
 MAX_WAITING_KEYS: Final = 10_000
-"""The most waiting keys in memory. With more, the fetcher asks about the keys of each fetch."""
+"""The maximum number of waiting keys that are cached. Beyond this limit, the fetcher looks up the keys of every fetch
+in the database.
+"""
 KEYS_INTERVAL_S: Final = 1.0
-"""The fewest seconds between two reads of the waiting keys."""
+"""The minimum number of seconds between two reads of the waiting keys."""
 OVERFLOW_INTERVAL_S: Final = 10.0
-"""The fewest seconds between two such reads while there are more than `MAX_WAITING_KEYS`."""
+"""The minimum number of seconds between two reads of the waiting keys while they exceed `MAX_WAITING_KEYS`."""
 
 Lane = Sequence[FetchedJob]
 
 
 class KeyState(StrEnum):
-    """What the outbox says about a key."""
+    """The state of a key in the outbox."""
 
     FREE = "free"
     WAITING = "waiting"
@@ -68,7 +70,8 @@ class Answer(NamedTuple):
 
 
 class Store:
-    """Answers requests in the thread that calls `run`. The fetcher's thread makes them, and takes the `answers`.
+    """Answers requests in the thread that calls `run`. The fetcher's thread submits the requests, and collects the
+    `answers`.
 
     Args:
         worker: the name of the worker that gets the takeovers.
@@ -95,12 +98,14 @@ class Store:
         self._wants_keys = False
 
     def store(self, lane: Lane) -> None:
-        """Store a lane, each job with its `outcome`, unless its lease is lost."""
+        """Request that a lane's jobs be stored with their outcomes. A lane whose broker lease is lost is skipped."""
         self._lanes_to_store.append(lane)
         self._wake.set()
 
     def ask(self, lane: Lane) -> None:
-        """Find out whether a lane's key waits, and which of its repeated records are in the outbox."""
+        """Request a lookup of whether the lane's key is waiting, and of which redelivered records are already in the
+        outbox.
+        """
         self._lanes_to_look_up.append(lane)
         self._wake.set()
 
@@ -118,7 +123,7 @@ class Store:
         return keys_read_at < lease.keys_since or keys is None or key in keys
 
     def note_lease(self, lease: BrokerLease) -> None:
-        """Have the waiting keys read again, unless the last read was well after the lease's `keys_since`."""
+        """Request a refresh of the waiting keys, unless they were last read well after the lease's `keys_since`."""
         is_too_many = self._waiting_keys is None or len(self._waiting_keys) > MAX_WAITING_KEYS
         if (is_too_many or lease.keys_since > self._keys_read_at - KEYS_INTERVAL_S) and not self._wants_keys:
             interval_s = OVERFLOW_INTERVAL_S if is_too_many else KEYS_INTERVAL_S
@@ -127,7 +132,7 @@ class Store:
                 self._wake.set()
 
     def run(self, wait_for_end: Callable[[float], bool]) -> None:
-        """Work until `wait_for_end`, which waits up to so many seconds, returns True."""
+        """Process requests until `wait_for_end` returns True. That function takes a timeout in seconds."""
         pause_s = 0.0
         while not wait_for_end(pause_s):
             expect_progress_within(2.0)

@@ -1,7 +1,7 @@
 """Takeovers: running jobs of a broker get rows and a claim in the outbox, and are then acknowledged.
 
-From then on they are like any other claimed jobs. They no longer delay a rebalance, a reload or the group's position,
-and a fault of the broker does not stop them.
+From then on, these jobs are like any other claimed jobs. They no longer delay a rebalance, a reload or the group's
+position, and a fault of the broker does not stop them.
 
 A takeover that has committed is never undone. Another consumer may have found its rows, and acknowledged their records.
 """
@@ -34,7 +34,7 @@ from sinks.runtime.scheduling.jobs import ScheduledCall
 
 @dataclass(slots=True, eq=False)
 class Takeover:
-    """Jobs that the outbox is asked to take over. Those that are not `taken` afterwards stay the broker's."""
+    """A request for the outbox to take over running jobs. The broker keeps the jobs that are not `taken`."""
 
     calls: Mapping[FetchedJob, ScheduledCall]
     claim: Claim | None = None
@@ -43,14 +43,18 @@ class Takeover:
     requested_at: float = 0.0
     """The `time.monotonic()` before the claim was requested."""
     stop_at: float = math.inf
-    """The `time.monotonic()` shortly before the claim's lease runs out, while the commit has no answer."""
+    """The `time.monotonic()` at which the jobs must stop if the commit is still unconfirmed. It is shortly before the
+    claim's lease expires.
+    """
     has_failed: bool = False
     """True if the takeover has failed through a fault of the database, and not because a job was refused."""
     ended: list[FetchedJob] = field(default_factory=list)
     """The jobs that ended while the request was under way."""
 
     def bind_calls(self) -> None:
-        """Make the jobs stop at `stop_at`. After a commit without an answer, another relay runs them soon after."""
+        """Make the jobs stop at `stop_at`. If the takeover has committed but the response was lost, the claim's lease
+        expires soon after that time, and another relay runs the jobs.
+        """
         for call in self.calls.values():
             lost, stopping = call.origin.cancellation.lost, call.origin.cancellation.stopping
             call.origin = replace(call.origin, cancellation=Cancellation(partial(self._is_lost, lost), stopping))
@@ -59,24 +63,25 @@ class Takeover:
         return has_lost_record() or time.monotonic() >= self.stop_at
 
     def lift_deadline(self) -> None:
-        """Let the jobs go on, because the answer has come. A deadline that has passed stays."""
+        """Remove the jobs' deadline, because the database has answered. A deadline that has already passed is kept."""
         if time.monotonic() < self.stop_at:
             self.stop_at = math.inf
 
 
 class _Unclaimable(Exception):
-    """The transaction has to be rolled back."""
+    """Not all jobs could be claimed, so the transaction has to be rolled back."""
 
 
 class Takeovers:
-    """Stores and claims the jobs of takeovers, for one thread. The claims get the name `worker`."""
+    """Stores and claims the jobs of takeovers, for one thread. `worker` is the name of the claims' owner."""
 
     def __init__(self, database: Database, settings: SinkSettings, worker: str) -> None:
         self._database, self._settings, self._worker = database, settings, worker
         self._rows = StoredRows(settings)
 
     def claim(self, takeover: Takeover) -> None:
-        """Store and claim a takeover's jobs, and set its `claim`. That stays None if the outbox does not take them.
+        """Store and claim a takeover's jobs, and set its `claim`. The claim stays None if the outbox does not take the
+        jobs.
 
         Raises:
             RelayError: it is unknown whether the claim exists. Call this again to find out.
