@@ -55,4 +55,4 @@ def crowding(database: Database, settings: Settings) -> str | None:
 def _pool_threads(sink: SinkSettings) -> int:
     """Return the number of a sink's threads that use the pool."""
     fetchers = 0 if sink.source is None else sink.workers
-    return sink.most_workers + fetchers + bool(sink.window) + sink.awaits_consumers
+    return sink.peak_workers + fetchers + bool(sink.window) + sink.awaits_consumers

@@ -35,7 +35,7 @@ def _build_index(database: Database, on_notice: NoticeCallback) -> None:
         )
     step = ConcurrentStep("create", "outbox_replication", statement("admin/replication/create_index"))
     try:
-        concurrent.run(database.connection(), database.query_apart, step, on_notice)
+        concurrent.run(database.connection(), database.query_on_new_connection, step, on_notice)
     except Error as error:
         raise translated(error, "owner") from error
 

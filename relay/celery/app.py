@@ -15,7 +15,7 @@ from celery.utils import uuid
 from celery.utils.serialization import strtobool
 from kombu.serialization import registry
 
-from relay.basics.private_parts import private_parts
+from relay.basics.private_api import private_api
 from relay.celery import backends, control, locks, plain_apps, transactions
 from relay.celery.addresses import BROKERS
 from relay.celery.databases import database_for, database_of, uses_django
@@ -54,7 +54,7 @@ class Celery(celery.Celery):
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        with private_parts("celery"):
+        with private_api("celery"):
             _ = self._tasks
         if uses_django() or "django" in sys.modules:
             track_connections()

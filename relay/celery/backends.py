@@ -12,14 +12,14 @@ from celery.backends.rpc import RPCBackend
 from kombu.common import maybe_declare
 from kombu.utils.compat import detect_environment
 
-from relay.basics.private_parts import private_parts
+from relay.basics.private_api import private_api
 from relay.celery import transactions
 from relay.celery.background import background_of
 from relay.celery.producer import OutboxProducer, is_sending_group
 from relay.celery.rows import message_id_of
 from relay.errors import UsageError
 
-with private_parts("celery"):
+with private_api("celery"):
     from celery._state import task_join_will_block
 
 ends_chord: Final = ContextVar("outbox_ends_chord", default=False)

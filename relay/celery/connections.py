@@ -12,7 +12,7 @@ from copy import copy
 from functools import partial
 from typing import Any, Final, Literal
 
-from relay.basics.private_parts import private_parts
+from relay.basics.private_api import private_api
 from relay.basics.statements import statement
 
 _IDLE: Final = 0
@@ -111,7 +111,7 @@ class SqlAlchemyConnection(PrivateConnection):
         self._dbapi, self._driver = self.conn.connection.dbapi_connection, self.conn.connection.driver_connection
         if self.conn.dialect.driver != "asyncpg":
             return int(self._driver.fileno())
-        with private_parts("asyncpg"):
+        with private_api("asyncpg"):
             return int(self._driver._transport.get_extra_info("socket").fileno())
 
     def begin(self) -> None:
@@ -161,7 +161,7 @@ class SqlAlchemyConnection(PrivateConnection):
 
         if is_null_pool:
             pool_class = AsyncAdaptedQueuePool if self._engine.dialect.is_async else QueuePool
-            with private_parts("sqlalchemy"):
+            with private_api("sqlalchemy"):
                 pool = pool_class(template._creator, dialect=self._engine.dialect, _dispatch=template.dispatch)
         else:
             pool = template.recreate()
@@ -191,7 +191,7 @@ def _with_pool(engine: Any, pool: Any) -> Any:
 
     engine_copy = copy(engine)
     if isinstance(engine, OptionEngineMixin):  # An engine from `execution_options` uses its parent's pool.
-        with private_parts("sqlalchemy"):
+        with private_api("sqlalchemy"):
             engine_copy._proxied = _with_pool(engine._proxied, pool)
     else:
         engine_copy.pool = pool

@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from relay.basics.private_parts import private_parts, unsupported
+from relay.basics.private_api import private_api, unsupported
 from relay.basics.statements import statement
 from relay.celery.bypasses import log, summarize_names
 from relay.celery.failures import is_database_error, sqlstate_of
@@ -115,7 +115,7 @@ class PsycopgTasks(Tasks):
         super().__init__(conn)
         self._has_begun = conn.info.transaction_status != _IDLE
         """True if the observed commands have left a transaction open. If libpq disagrees, a command was missed."""
-        with private_parts("psycopg"):
+        with private_api("psycopg"):
             _ = conn._num_transactions
             conn._exec_command = partial(self._observe, conn._exec_command)
 
@@ -182,7 +182,7 @@ class DjangoTasks(Tasks):
         conn = self.conn
         if conn.in_atomic_block or not is_in_transaction(conn):
             return False
-        with private_parts("django"):
+        with private_api("django"):
             # Django sets this flag at each commit, and clears it when autocommit is turned on.
             has_committed = conn.run_commit_hooks_on_set_autocommit_on
         return bool(has_committed) and not self._must_roll_back() and not has_written(conn.connection, if_unknown=True)

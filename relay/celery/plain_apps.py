@@ -8,10 +8,10 @@ from typing import Any
 from celery import signals
 from celery.utils.serialization import strtobool
 
-from relay.basics.private_parts import private_parts
+from relay.basics.private_api import private_api
 from relay.celery.bypasses import log
 
-with private_parts("celery"):
+with private_api("celery"):
     from celery import _state
 
     _ = _state._tls.current_app, _state.default_app, _state.connect_on_app_finalize

@@ -16,7 +16,7 @@ from functools import partial
 from itertools import groupby
 from typing import Any, Final
 
-from relay.basics.private_parts import private_parts
+from relay.basics.private_api import private_api
 from relay.celery.joined import ROLLED_BACK, WILL_ROLL_BACK, Tasks, drop, has_failed, has_written, try_insert
 from relay.celery.rows import insert
 from relay.celery.sends import Send, report_outcome, rows_in, send_standalone
@@ -232,7 +232,7 @@ class ConnectionTasks(Tasks):
         event.listen(conn, "before_cursor_execute", self._before_statement)
         # SQLAlchemy's events do not show whether a transaction began implicitly or by the application's `begin()`. So
         # wrap the private method that begins a transaction implicitly.
-        with private_parts("sqlalchemy"):
+        with private_api("sqlalchemy"):
             conn._autobegin = partial(self._autobegin, conn._autobegin)
 
     def is_open(self) -> bool:

@@ -29,7 +29,7 @@ OVERFLOW_MARK = " (surplus: "
 
 The *overflow* of a slow destination is the messages that exceed its capacity. The SQL calls them *surplus*. Messages
 with a priority or a group are parked under names such as `<destination> (surplus: high, group 7)`. See
-`relay/delivery/surplus.py`.
+`relay/delivery/overflow.py`.
 """
 
 EXHAUSTED = "its last attempt was not finished: the relay that held it was gone for longer than the lease"

@@ -42,7 +42,7 @@ from relay.database.connection import Database
 from relay.errors import SchemaMismatch
 from sinks.base import Outcome
 from sinks.receipts import Receipt, Receipts, digest
-from sinks.runtime.scheduling.judge import Judge
+from sinks.runtime.scheduling.failure_classifier import FailureClassifier
 
 UPKEEP_MESSAGES = 1024
 """The number of messages after which a worker advances its `SinkBounds` and the watermarks. These let its claims skip
@@ -69,7 +69,7 @@ class SharedState:
         self.could_open: bool | None = None
         """Whether the last try to open the sink has succeeded; None before the first."""
         self.destinations = Destinations()
-        self.classifier = Judge()
+        self.classifier = FailureClassifier()
         self.start_hint = StartHint()
         """The start of the next scan in an unordered sink."""
         self.watermarks = Watermarks(settings.name, settings.shards or 1)

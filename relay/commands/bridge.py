@@ -81,7 +81,7 @@ class BridgeSetup:
                 table = planner.table_named(self.table_name)
                 settings = self._load("", load)
                 if adoption := next(
-                    (candidate for candidate in settings.adopt.values() if candidate.at.table == table), None
+                    (candidate for candidate in settings.adopt.values() if candidate.adapter.table == table), None
                 ):
                     self._complete_existing(database, settings, adoption)
                 else:

@@ -197,14 +197,14 @@ def finish(options: Globals, name: str, as_json: bool) -> None:
     with adoption_of(options, name) as (database, adoption, sink):
         cutover_status = read_status(database, adoption, options.usable().sinks.get(sink), sample=None)
         failed_gates = [f"{gate.name}: {gate.found}" for gate in cutover_status.gates if not gate.holds]
-        if not failed_gates and (jobs := stranded.count_left(database, name)):
-            failed_gates = [f"reserved: {stranded.left_text(name, jobs)}"]
+        if not failed_gates and (jobs := stranded.count_still_reserved(database, name)):
+            failed_gates = [f"reserved: {stranded.still_reserved_message(name, jobs)}"]
         if failed_gates:
             raise CheckFailed(f'the cut-over "{name}" is not finished: ' + "\n".join(failed_gates))
         steps.finish(database, name, cutover_status.state, log_details(cutover_status))
         head_start.turn_off(database, adoption, print_notice)
-        if jobs := stranded.count_left(database, name):
-            raise CheckFailed(f"the cut-over is finished, but there are {stranded.left_text(name, jobs)}")
+        if jobs := stranded.count_still_reserved(database, name):
+            raise CheckFailed(f"the cut-over is finished, but there are {stranded.still_reserved_message(name, jobs)}")
     text = f'the cut-over "{name}" is finished. Keep [adopt.{name}] as long as its table has jobs, or gets new ones'
     print_result(text, {"adoption": name, "finished": True}, as_json=as_json)
 

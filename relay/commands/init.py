@@ -105,14 +105,14 @@ def _bridge(
     yes: bool,
     no_payload: bool,
 ) -> None:
-    from relay.adopt.planning.plan_sinks import FOR_OWN_TABLES
+    from relay.adopt.planning.plan_sinks import CUSTOM_TABLE_SINKS
     from relay.commands.bridge import BridgeSetup
 
     if len([*filter(None, (sidekiq, kafka, sink))]) > 1:
         raise UsageError("expected one of --sidekiq, --kafka and --sink, got several")
     new_sink: dict[str, Any] = {}
     if sidekiq:
-        new_sink = {"type": "sidekiq", "url": sidekiq.strip(), **FOR_OWN_TABLES["sidekiq"]}
+        new_sink = {"type": "sidekiq", "url": sidekiq.strip(), **CUSTOM_TABLE_SINKS["sidekiq"]}
     elif kafka and kafka.startswith(("redis://", "rediss://")):
         raise UsageError("--kafka: expected HOST:PORT, got the URL of Redis; for Sidekiq, use --sidekiq")
     elif kafka:

@@ -59,7 +59,7 @@ def verify(
         settings = sink_settings(options, sink)
         refusals = table_checks.refusals(database, adoption, reading_jobs=False)
         order_caveat = (
-            adoption.adapter.order_doubt if settings.ordered and isinstance(adoption.adapter, Table) else None
+            adoption.adapter.order_caveat if settings.ordered and isinstance(adoption.adapter, Table) else None
         )
         report = verification.verify(
             database,
@@ -93,7 +93,7 @@ def verify(
         for warning in warnings:
             click.echo(one_line(f"warning: {warning}"))
     if report.reserved:
-        raise CheckFailed(stranded.left_text(name, report.reserved))
+        raise CheckFailed(stranded.still_reserved_message(name, report.reserved))
     if not report.clean:
         hint = "; if the broker deletes old messages, verify a shorter time with --from" * bool(
             report.counts["missing"]

@@ -46,7 +46,7 @@ def ordered_consumers(sources: Sources, name: str) -> dict[str, Consume]:
     return consumers
 
 
-def written_for(sources: Sources, name: str) -> Any:
+def raw_sink_settings(sources: Sources, name: str) -> Any:
     """Return all raw values on which a sink's settings depend. Callers compare the results to detect a change."""
     sink, source = sources.expanded("sinks", name), sources.expanded("sinks", source_name(sources, name) or "")
     return sink, source, is_consumed(sources, name), ordered_consumers(sources, name)

@@ -281,7 +281,7 @@ class SinkSettings(SinkKeys):
         return Subscription(*selection, self.ordered, self.lease, consume.foreign_kind, self.batch_bytes)
 
     @property
-    def most_workers(self) -> int:
+    def peak_workers(self) -> int:
         """The number of workers in one process during a backlog."""
         is_unsuited = self.rate or self.window or self.large_payloads or issubclass(self.sink_class, Concurrent)
         return max(self.workers, 2 if self.overlap and not is_unsuited else 1)

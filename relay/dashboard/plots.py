@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from itertools import count
 from typing import Final, NamedTuple
 
-from relay.adopt.cutover.samples import Sides
+from relay.adopt.cutover.samples import PlotPoint
 from relay.dashboard.formats import about, about_span, moment, number, rounded, span
 from relay.telemetry.stats import Point
 
@@ -74,7 +74,7 @@ class Plot(NamedTuple):
 
 
 def plots(
-    points: Sequence[Point | Sides], start: float, end: float, minutes_per_point: float, layout: Layout = PLOTS
+    points: Sequence[Point | PlotPoint], start: float, end: float, minutes_per_point: float, layout: Layout = PLOTS
 ) -> list[Plot]:
     """Return one `Plot` for each entry of `layout`, drawn from `points`, from `start` to `end` (in seconds since
     1970)."""

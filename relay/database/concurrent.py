@@ -21,12 +21,13 @@ POLL_S: Final = 0.2
 """Seconds between checks of whether another session is still building an index."""
 
 
-def finish(conn: Any, query_apart: Query, on_notice: Callable[[str], None] = lambda text: None) -> None:
+def finish(conn: Any, query_on_new_connection: Query, on_notice: Callable[[str], None] = lambda text: None) -> None:
     """Run the concurrent steps that the database lacks. An index build waits for all transactions that began before it.
 
     Args:
         conn: a connection of psycopg or psycopg2 in autocommit, as the schema's owner. Its errors are not translated.
-        query_apart: runs a statement on a new connection to the same address. It is used only behind a pooler.
+        query_on_new_connection: runs a statement on a new connection to the same address. It is used only behind
+            a pooler.
         on_notice: receives progress messages.
 
     Raises:
@@ -35,16 +36,16 @@ def finish(conn: Any, query_apart: Query, on_notice: Callable[[str], None] = lam
     query = partial(_query, conn)
     if not unfinished(query):
         return
-    with only_builder(conn, query_apart, on_notice):
+    with only_builder(conn, query_on_new_connection, on_notice):
         for step in unfinished(query):
             _run(query, step, on_notice)
         if remaining_steps := unfinished(query):
             raise ActionRequired(f"{remaining_steps[0]} was interrupted by another session; run: relay migrate")
 
 
-def run(conn: Any, query_apart: Query, step: ConcurrentStep, on_notice: Callable[[str], None]) -> None:
+def run(conn: Any, query_on_new_connection: Query, step: ConcurrentStep, on_notice: Callable[[str], None]) -> None:
     """Run one step that belongs to no migration. The other arguments are those of `finish`."""
-    with only_builder(conn, query_apart, on_notice):
+    with only_builder(conn, query_on_new_connection, on_notice):
         _run(partial(_query, conn), step, on_notice)
 
 
@@ -69,25 +70,25 @@ def _progress(query: Query, step: ConcurrentStep) -> str:
     return f"{step}; writers go on" + (f". It waits for the end of these transactions: {blockers}" if blockers else "")
 
 
-def _has_own_session(conn: Any, query_apart: Query) -> bool:
+def _has_own_session(conn: Any, query_on_new_connection: Query) -> bool:
     query = partial(_query, conn)
     if query(statement("database/database/backend_pid"))[0][0] == conn.info.backend_pid:
         return True
     try:
-        return keeps_backend(query, query_apart)
+        return keeps_backend(query, query_on_new_connection)
     except Exception:  # noqa: BLE001 - the pooler may have no second connection, and each driver has its own errors
         return False
 
 
 @contextmanager
-def only_builder(conn: Any, query_apart: Query, on_notice: Callable[[str], None]) -> Iterator[None]:
+def only_builder(conn: Any, query_on_new_connection: Query, on_notice: Callable[[str], None]) -> Iterator[None]:
     """Wait until no other session builds an index, and lift this session's time limits inside the block.
 
     It polls, because a session that waits for a lock holds a snapshot, and a build waits for every older snapshot.
     """
     query = partial(_query, conn)
     # Behind a pooler in transaction mode, a session's lock and settings would leak to other clients.
-    is_own_session = _has_own_session(conn, query_apart)
+    is_own_session = _has_own_session(conn, query_on_new_connection)
     may_build_sql = statement(
         "database/migrate/try_lock_builds" if is_own_session else "database/migrate/nobody_builds"
     )

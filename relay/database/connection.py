@@ -143,7 +143,7 @@ class Database:
             cursor = conn.execute(sql, params, binary=True)
             return [] if cursor.rownumber is None else cursor.fetchall()
 
-    def query_apart(self, sql: LiteralString) -> list[tuple[Any, ...]]:
+    def query_on_new_connection(self, sql: LiteralString) -> list[tuple[Any, ...]]:
         """Run one statement as `query` does, but on a new connection to the same address."""
         database = Database(self._url, timeout=self.timeout, name=self._name, pooled=self.pooled, origin=self._origin)
         with closing(database):

@@ -14,7 +14,7 @@ CONNECTIONS: Final = 16
 """The number of other connections that the probe tries. Several poolers may share one address."""
 
 
-def keeps_backend(query: Query, query_apart: Query) -> bool:
+def keeps_backend(query: Query, query_on_new_connection: Query) -> bool:
     """Return False if a pooler lends the backend of a connection to other clients between transactions.
 
     A LISTEN, a setting or a session's lock would stay in such a backend. So this probe comes first, and leaves nothing
@@ -23,8 +23,10 @@ def keeps_backend(query: Query, query_apart: Query) -> bool:
 
     Args:
         query: runs a statement on the connection.
-        query_apart: runs a statement on a new connection to the same address.
+        query_on_new_connection: runs a statement on a new connection to the same address.
     """
     pid_sql = statement("database/database/backend_pid")
     first_pid = query(pid_sql)
-    return all(query_apart(pid_sql) != first_pid and query(pid_sql) == first_pid for _ in range(CONNECTIONS))
+    return all(
+        query_on_new_connection(pid_sql) != first_pid and query(pid_sql) == first_pid for _ in range(CONNECTIONS)
+    )

@@ -117,7 +117,7 @@ def migrate(
 
 def _run_concurrent_steps(database: Database, on_notice: NoticeCallback) -> None:
     try:
-        concurrent.finish(database.connection(), database.query_apart, on_notice)
+        concurrent.finish(database.connection(), database.query_on_new_connection, on_notice)
     except Error as error:
         raise translated(error, "owner") from error
 

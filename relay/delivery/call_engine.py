@@ -20,7 +20,7 @@ from relay.delivery.consuming.link import FetcherLink
 from relay.delivery.ended_jobs import EndedJobs, SettleGroups, ids_by_claim, pool_refused, sent_of
 from relay.delivery.engine import Engine
 from relay.delivery.last_attempts import last_attempts, split_off_waiting
-from relay.delivery.surplus import OverflowParking
+from relay.delivery.overflow import OverflowParking
 from relay.delivery.suspects import Suspects
 from relay.errors import RelayError, SchemaMismatch
 from relay.runtime.liveness import expect_work_done_by

@@ -15,7 +15,7 @@ from django.conf import settings
 from django.db.backends.base.creation import TEST_DATABASE_PREFIX
 
 from relay.__main__ import LIBRARIES
-from relay.basics.private_parts import private_parts
+from relay.basics.private_api import private_api
 from relay.errors import UsageError
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ def is_test_database(connection: Any) -> bool:
     # Both runners call `setup_test_environment`, which changes only private state. The database's name is not enough,
     # because a real database could have the same prefix.
     utils = sys.modules.get("django.test.utils")
-    with private_parts("django"):
+    with private_api("django"):
         # Another thread may still be importing that module.
         state = utils._TestState if utils and hasattr(utils, "setup_test_environment") else None
     prefix = connection.settings_dict["TEST"]["NAME"] or TEST_DATABASE_PREFIX

@@ -61,7 +61,7 @@ def adopted_tables(database: Database, settings: Settings) -> Iterator[Finding]:
             sinks = [sink for sink in settings.sinks.values() if adoption.sink in (None, sink.name)]
             for warning in filter(None, (dropped_headers_warning(table, sink) for sink in sinks)):
                 yield KINDS["adoption_drops_headers"].found(f'adoption "{name}": {warning}')
-            if (order_warning := table.order_doubt) and any(sink.ordered for sink in sinks):
+            if (order_warning := table.order_caveat) and any(sink.ordered for sink in sinks):
                 yield KINDS["adoption_unordered"].found(
                     f'adoption "{name}": {order_warning}', f"relay adopt plan {name}"
                 )

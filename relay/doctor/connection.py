@@ -66,7 +66,7 @@ def notifications(database: Database, listener: Database, origin: str, timeout: 
     channel = f"relay_probe_{secrets.token_hex(4)}"
     try:
         conn = listener.connection()
-        if listener.pooled and not keeps_backend(listener.query, listener.query_apart):
+        if listener.pooled and not keeps_backend(listener.query, listener.query_on_new_connection):
             yield KINDS["pooler"].found(f"{origin} leads through a pooler in transaction mode", SHOW_URLS)
             return
         conn.execute(statement("process/process/listen_to_probe").replace("$probe", channel).encode(), prepare=False)

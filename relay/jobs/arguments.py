@@ -14,7 +14,7 @@ from typing import Any
 from relay.errors import InvalidMessage
 from relay.write.json_text import json_text
 from sinks.local.arguments.codecs import Mismatch
-from sinks.local.arguments.plan import has_other_keys, is_plain
+from sinks.local.arguments.plan import has_non_string_keys, is_plain
 from sinks.local.definition import JobDefinition
 
 
@@ -38,7 +38,7 @@ def _encode(job: JobDefinition, name: str, value: Any) -> tuple[Any, bool]:
     except Mismatch as error:
         if job.typed or not _is_serializable(value):
             raise InvalidMessage(f"{job.kind}(): {error.path}: {error}") from None
-        if has_other_keys(value):
+        if has_non_string_keys(value):
             _warn(job, f"the keys in {name} arrive as text ({error.path}: {error})")
         return value, False
     if is_converted and not job.typed and _needs_json_default(value) and _is_serializable(value):

@@ -81,7 +81,7 @@ def follow_consumers(database: Database, settings: SinkSettings, wait: Callable[
                 wait(FAILURE_WAIT_S)
 
 
-def look_at_consumers(database: Database, settings: SinkSettings) -> bool:
+def check_consumers_once(database: Database, settings: SinkSettings) -> bool:
     """Run one round of `follow_consumers` without waiting. Return whether any bucket was finished."""
     if not (switches := _sent_buckets(database, settings)):
         return False

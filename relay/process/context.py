@@ -14,7 +14,7 @@ from relay.claims.queue import SharedState
 from relay.config.settings import Settings
 from relay.database.backends import Backends
 from relay.database.connection import Database
-from relay.database.detour import Detour
+from relay.database.fallback import FallbackDatabase
 from relay.database.pool import Pool, PooledDatabase
 from relay.database.scans import NO_FLOORS
 from relay.delivery.leases import Leases
@@ -74,7 +74,9 @@ class Context:
         default_database, settings = self.guest_database("heartbeat"), self.settings.database
         is_pooled = settings.listen_url not in (None, settings.url)
         return (
-            Detour(default_database, self.database("direct heartbeat", listen=True)) if is_pooled else default_database
+            FallbackDatabase(default_database, self.database("direct heartbeat", listen=True))
+            if is_pooled
+            else default_database
         )
 
     def _session_name(self, purpose: str) -> str:

@@ -97,7 +97,7 @@ class Drain:
             for sink in (settings, settings.source)
             if sink and sink.awaits_consumers
         }
-        if any(sink_switches.look_at_consumers(self._database, sink) for sink in awaiting_sinks.values()):
+        if any(sink_switches.check_consumers_once(self._database, sink) for sink in awaiting_sinks.values()):
             return False
         # Check the outbox again, because the sink's own thread may have released the keys first.
         return not awaiting_sinks or is_drained(self._database, self.sinks)

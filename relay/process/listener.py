@@ -182,7 +182,7 @@ class Listener:
     def _test_pooler(self, conn: psycopg.Connection[Any]) -> None:
         """Raise `ActionRequired` unless the notifications of other sessions come through the pooler or proxy."""
         self._is_backend_shared = self._is_backend_shared or not keeps_backend(
-            self._database.query, self._database.query_apart
+            self._database.query, self._database.query_on_new_connection
         )
         if self._is_backend_shared:
             raise ActionRequired("this pooler does not forward notifications: set listen_url to a direct connection")

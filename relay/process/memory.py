@@ -37,7 +37,7 @@ def warn_of_small_container(settings: Settings, only: Collection[str], processes
     )
     # The sizing rule reserves memory for one message of the maximum size. That reserve usually covers the second
     # batches of `overlap` too.
-    overlap_bytes = sum(sink.batch_bytes for sink in sinks if sink.most_workers > sink.workers)
+    overlap_bytes = sum(sink.batch_bytes for sink in sinks if sink.peak_workers > sink.workers)
     # A message of the maximum size is read alone, so it replaces a batch, and only its excess needs extra memory.
     excesses = [sink.message_bytes - sink.batch_bytes for sink in sinks]
     excesses += [adoption.message_bytes - adoption.batch_bytes for adoption in adoptions]

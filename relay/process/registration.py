@@ -167,7 +167,7 @@ class Registrar(MaintenanceJob):
                 watch=watch,
                 loses_leases=name in sinks_losing_leases,
                 channel=self._channel if is_on_call else None,
-                workers=shared.settings.most_workers if shared else 1,
+                workers=shared.settings.peak_workers if shared else 1,
             )
         is_idle = not {Watch.LISTENS, Watch.STANDS_BY}.isdisjoint(watches.values())
         # `received_seconds` and `load` change constantly, so they do not trigger a write. The periodic renewal writes

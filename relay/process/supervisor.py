@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 
 from relay.basics.statements import statement
 from relay.claims.outages.destinations import BY_KEY, Destinations
-from relay.config.consume import written_for
+from relay.config.consume import raw_sink_settings
 from relay.config.load import reload_sink
 from relay.config.masking import mask_url
 from relay.config.settings import Settings, SinkSettings
@@ -123,7 +123,7 @@ class SinkState:
             ConfigError: the new values are missing or invalid. Nothing was changed.
         """
         sources = configuration.sources.copy()
-        raw_config = written_for(sources, self.name)
+        raw_config = raw_sink_settings(sources, self.name)
         if self.config_error or raw_config != self.raw_config:
             self.use(reload_sink(configuration, self.name))
             self.is_outdated = self.group is not None
@@ -378,7 +378,7 @@ class Supervisor:
         for name in sink_names:
             sink = self._sinks.setdefault(name, SinkState(name))
             self._context.metrics.begin(name)
-            raw_config = written_for(settings.sources, name)
+            raw_config = raw_sink_settings(settings.sources, name)
             if raw_config == sink.raw_config and not sink.config_error and name in settings.sinks:
                 sink.configuration = settings
                 continue

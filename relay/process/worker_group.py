@@ -126,7 +126,7 @@ def new_worker_group(
         return Worker(engine, shutdown, call_for_help)
 
     second_worker = None
-    if sink.most_workers > sink.workers:
+    if sink.peak_workers > sink.workers:
         sink_instance = sink.new_sink()
         overlap = Overlap(sink.batch_messages, fenced=sink_instance.fenced)
         workers = [Worker(build_engine(partial(FirstEngine, overlap), 0, sink_instance), shutdown)]

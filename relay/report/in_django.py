@@ -8,7 +8,7 @@ from contextvars import ContextVar
 from functools import wraps
 from typing import Any, Final
 
-from relay.basics.private_parts import private_parts
+from relay.basics.private_api import private_api
 from relay.celery.databases import uses_django
 from relay.celery.joined import DjangoTasks, is_in_transaction
 from relay.celery.sends import Send
@@ -27,7 +27,7 @@ def install() -> None:
     from django.db.backends.base.base import BaseDatabaseWrapper
     from django.db.transaction import atomic
 
-    with private_parts("django"):
+    with private_api("django"):
         _ = atomic()._from_testcase
     register = BaseDatabaseWrapper.on_commit
     call_in_thread: Any = SyncToAsync.__call__

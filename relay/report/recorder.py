@@ -9,7 +9,7 @@ from typing import Any
 
 import celery
 
-from relay.basics.private_parts import private_parts
+from relay.basics.private_api import private_api
 from relay.celery import transactions
 from relay.celery.app import Celery
 from relay.celery.databases import is_alias, uses_django
@@ -20,7 +20,7 @@ from relay.report.sites import call_stack, celery_functions, is_sent_by_celery
 
 
 def install(path: str) -> None:
-    with private_parts("celery"):
+    with private_api("celery"):
         from celery.app.trace import build_tracer  # noqa: F401 - `callers` looks for it on the stack
     ObservedSend.path = path
     _observe_send_task(celery.Celery)

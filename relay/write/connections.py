@@ -14,7 +14,7 @@ from functools import cache
 from inspect import iscoroutinefunction
 from typing import Any, Final, NamedTuple, TypeAlias, cast
 
-from relay.basics.private_parts import private_parts
+from relay.basics.private_api import private_api
 from relay.errors import NoTransaction, UsageError
 from relay.write import sessions
 
@@ -323,7 +323,7 @@ def _sqlalchemy(conn: Any, calls: Sequence[SqlCall], needs_transaction: bool) ->
     _require(not dbapi.autocommit or not needs_transaction, "on a connection whose isolation level is not AUTOCOMMIT")
     _require(not needs_transaction or not _ended_by_sql(dbapi), _SQL_COMMIT_HINT)
     if needs_transaction and dialect.driver == "asyncpg":
-        with private_parts("sqlalchemy"):  # Like psycopg2, SQLAlchemy's adapter misses an SQL COMMIT.
+        with private_api("sqlalchemy"):  # Like psycopg2, SQLAlchemy's adapter misses an SQL COMMIT.
             _require(dbapi._transaction is None or dbapi.driver_connection.is_in_transaction(), _SQL_COMMIT_HINT)
     # Outside a transaction, SQLAlchemy 1.4 commits some statements at once and rolls the others back.
     _require(

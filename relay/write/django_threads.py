@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from inspect import signature
 from typing import Any, Final
 
-from relay.basics.private_parts import private_parts
+from relay.basics.private_api import private_api
 
 _ATTRIBUTE: Final = "_outbox_connections"
 
@@ -51,7 +51,7 @@ def orm_thread(alias: str) -> tuple[Any, Any]:
 
 def _check_executors() -> None:
     """Raise `UnsupportedLibrary` if `orm_thread` could not find an executor's thread."""
-    with private_parts("asgiref"):
+    with private_api("asgiref"):
         from asgiref.current_thread_executor import CurrentThreadExecutor
         from asgiref.sync import AsyncToSync, SyncToAsync
 
@@ -59,11 +59,11 @@ def _check_executors() -> None:
         executor = CurrentThreadExecutor(*[None for _ in signature(CurrentThreadExecutor).parameters])
         _ = executor._broken, executor._work_thread, AsyncToSync.executors
         _ = SyncToAsync.thread_sensitive_context, SyncToAsync.context_to_thread_executor
-    with private_parts("Python"):
+    with private_api("Python"):
         _ = ThreadPoolExecutor()._threads
 
 
 def _register_connection(connection: Any, **__: Any) -> None:
-    with private_parts("django"):  # Celery tasks and the send report track transactions with these attributes.
+    with private_api("django"):  # Celery tasks and the send report track transactions with these attributes.
         _ = connection.savepoint_state, connection.needs_rollback, connection.atomic_blocks
     vars(threading.current_thread()).setdefault(_ATTRIBUTE, {})[connection.alias] = weakref.ref(connection)

@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from functools import cache
 from typing import Any, Final
 
-from relay.basics.private_parts import private_parts
+from relay.basics.private_api import private_api
 from relay.basics.statements import statement
 from relay.errors import UsageError
 
@@ -38,7 +38,7 @@ def write_connection(session: Any, *, atomic: bool) -> Any:
 
     if not _binds(session) and getattr(session.get_bind, "__func__", None) is Session.get_bind:
         return session.connection()
-    with private_parts("sqlalchemy"):
+    with private_api("sqlalchemy"):
         _ = session._flushing, session.dispatch.before_commit.listeners
     chosen_conn = _chosen_connection(session)
     # Request the connection on every write, because a connection joins the session's savepoint only on request.
@@ -61,7 +61,7 @@ def mark_changed(conn: Any) -> None:
     if zope is None:
         return
     # keyrefs() is a copy: other threads add their sessions meanwhile.
-    with private_parts("zope.sqlalchemy"):
+    with private_api("zope.sqlalchemy"):
         references = zope._SESSION_STATE.keyrefs()
     for reference in references:
         if (session := reference()) is not None and conn in _connections(session):
@@ -81,7 +81,7 @@ def _chosen_connection(session: Any) -> Any:
 def _connections(session: Any) -> set[Any]:
     """Return the connections that the session's transaction has used so far."""
     transaction = session.get_transaction()
-    with private_parts("sqlalchemy"):
+    with private_api("sqlalchemy"):
         return {entry[0] for entry in list(transaction._connections.values())} if transaction else set()
 
 

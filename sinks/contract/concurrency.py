@@ -22,7 +22,7 @@ class Capacity(NamedTuple):
 
     calls: int
     """The maximum number of calls for all destinations together."""
-    calls_each: int
+    calls_per_destination: int
     """The maximum number of calls for one destination."""
     messages: int = 1
     """The maximum number of messages in a call."""
@@ -30,7 +30,7 @@ class Capacity(NamedTuple):
     """The maximum number of data bytes in a call with several messages."""
     reserved: int = 0
     """How many of the `calls` are kept for destinations that have no running call."""
-    has_rivals: bool = False
+    has_contention: bool = False
     """True if the sink has other destinations that contend for its slots."""
     is_apart: bool = False
     """True if the destination's calls do not count towards `calls`."""
@@ -43,8 +43,8 @@ class Capacity(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Doubt:
-    """A failure that may be the message's fault or the destination's. The `Judge` turns it into an outcome."""
+class AmbiguousFailure:
+    """A failure that may be the message's fault or the destination's. The `FailureClassifier` decides which."""
 
     reason: str
     after: float = 0.0
@@ -68,13 +68,13 @@ def failed(error: BaseException) -> Failed:
     return Failed(reason, None, error)
 
 
-Result = Outcome | Doubt
+Result = Outcome | AmbiguousFailure
 
 
 def count_failures(results: Sequence[Result]) -> int:
     """Count the failures among a sink's results. A message that only waits, such as a snoozed job, has not failed."""
     return sum(
-        result.counted if isinstance(result, Retry) else isinstance(result, Doubt | Defer | Reject)
+        result.counted if isinstance(result, Retry) else isinstance(result, AmbiguousFailure | Defer | Reject)
         for result in results
         if result is not DELIVERED
     )

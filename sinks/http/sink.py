@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from sinks.base import DELIVERED, Batch, Defer, Message, Reject, SinkConfig, Unsendable
 from sinks.basics.events import Events
-from sinks.contract.concurrency import Call, Capacity, Doubt, Result
+from sinks.contract.concurrency import AmbiguousFailure, Call, Capacity, Result
 from sinks.contract.options import tls_context
 from sinks.doctor import Backlog, Examined, Finding
 from sinks.http.client import BODY_WAIT_S, HttpClient
@@ -68,7 +68,7 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
     def capacity(self, destination: str | None = None) -> Capacity:
         in_flight = self.config.options.in_flight
         targets = len(self._targets)
-        return Capacity(in_flight * targets, in_flight, has_rivals=targets > 1, timeout_s=self.config.send_timeout)
+        return Capacity(in_flight * targets, in_flight, has_contention=targets > 1, timeout_s=self.config.send_timeout)
 
     def fingerprint(self) -> str:
         # Paths are left out, because they may contain secrets.
@@ -158,4 +158,4 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
             text = "sink %s, endpoint %s: a request failed: %s"
             log.warning(text, self.config.name, name, failure.reason, code="http_request_failed")
         outage = Defer(failure.reason, name) if failure.cause is Cause.SUSPECT else None
-        return Doubt(failure.reason, failure.after, outage, may_count=failure.cause is Cause.REFUSED)
+        return AmbiguousFailure(failure.reason, failure.after, outage, may_count=failure.cause is Cause.REFUSED)

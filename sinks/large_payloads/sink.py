@@ -29,7 +29,7 @@ from sinks.base import (
     Sink,
     Unsendable,
 )
-from sinks.contract.concurrency import Call, Capacity, Concurrent, Doubt, Result, Uploading
+from sinks.contract.concurrency import AmbiguousFailure, Call, Capacity, Concurrent, Result, Uploading
 from sinks.doctor import Backlog, Examined, Finding
 from sinks.key_order import NOT_SENT, BatchOutcomes
 from sinks.large_payloads.labels import label_of
@@ -43,9 +43,9 @@ if TYPE_CHECKING:
 COLLECT_AFTER_BYTES: Final = 32 * 2**20
 """The bytes of large payloads after which garbage is collected. Python's own trigger counts objects and not bytes, and
 a client's exception can keep a whole batch alive in a cycle."""
-UPLOADS: Final = Capacity(2, 2, has_rivals=True)
+UPLOADS: Final = Capacity(2, 2, has_contention=True)
 """The number of concurrent uploads for a sink that sends whole batches. Each upload keeps its message in memory."""
-UPLOADS_WITH_SENDS: Final = Capacity(4, 4, has_rivals=True, is_apart=True)
+UPLOADS_WITH_SENDS: Final = Capacity(4, 4, has_contention=True, is_apart=True)
 """The number of concurrent uploads for a sink that sends single calls. A message keeps its slot until it is sent."""
 SLOWEST_UPLOAD: Final = 100_000
 """The bytes per second below which an upload counts as stuck."""
@@ -161,7 +161,9 @@ class LargePayloadSink(Sink, Uploading, Examined):
             pairs = zip(call.messages, all_results, strict=True)
             call.end(
                 [
-                    result if isinstance(result, Doubt) else self._retry_if_too_large(message, result, threshold)
+                    result
+                    if isinstance(result, AmbiguousFailure)
+                    else self._retry_if_too_large(message, result, threshold)
                     for message, result in pairs
                 ]
             )

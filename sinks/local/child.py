@@ -21,7 +21,6 @@ from queue import SimpleQueue
 from types import FrameType
 from typing import Final, cast
 
-from sinks.local.endings import DONE, Failures, RunResult
 from sinks.local.event_loop import ChildLoop
 from sinks.local.execution import Execution
 from sinks.local.frames import is_relay_frame, packages_of
@@ -31,6 +30,7 @@ from sinks.local.lifecycle import start_application
 from sinks.local.options import LocalOptions
 from sinks.local.process import Abandon, Stop, Work, dump_result
 from sinks.local.queries import cancel_all, query_of
+from sinks.local.results import DONE, Failures, RunResult
 from sinks.local.tracing import IS_TESTED, stack_from, stacks, this_thread
 from sinks.runtime.hosting import signals
 from sinks.runtime.hosting.patches import REMEDY, patching_library

@@ -10,7 +10,7 @@ from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Final
 
-from sinks.local.places import safe_points_of
+from sinks.local.safe_points import safe_points_of
 
 if TYPE_CHECKING:
     from sinks.local.options import LocalOptions

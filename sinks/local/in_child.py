@@ -11,9 +11,9 @@ from functools import partial
 
 from sinks import base
 from sinks.contract.concurrency import Call
-from sinks.local.endings import RunResult, no_handler, not_started
 from sinks.local.message import JobFailure, Message, ProcessDied, TimedOut
 from sinks.local.process import Abandon, ChildProcess, Stop, Work
+from sinks.local.results import RunResult, no_handler, not_started
 from sinks.local.runs import Report, Run, Runner
 from sinks.local.tracebacks import describe_error, with_stack
 from sinks.runtime.hosting.watcher import KILL_DELAY_S

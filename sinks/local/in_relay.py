@@ -13,13 +13,13 @@ from functools import partial
 from sinks import base
 from sinks.basics.events import Events
 from sinks.contract.concurrency import Call
-from sinks.local.endings import DONE, Failures
 from sinks.local.event_loop import shared_loop, wait_on_shared_loop
 from sinks.local.execution import Execution
 from sinks.local.handlers import Handler
 from sinks.local.leftovers import free_leftovers
 from sinks.local.loop_watch import Block
 from sinks.local.programs import Programs
+from sinks.local.results import DONE, Failures
 from sinks.local.runs import Report, Run, Runner
 from sinks.local.tracing import this_thread
 from sinks.runtime.executors import Work
@@ -58,12 +58,12 @@ class InRelay(Run):
     def _is_on_loop(self) -> bool:
         return self._execution is not None and self._execution.task is not None
 
-    def stuck_place(self, after: float) -> tuple[str, int] | None:
+    def stuck_location(self, after: float) -> tuple[str, int] | None:
         block = shared_loop().watch.block if self._is_on_loop() else None
         is_blocked = block is not None and time.monotonic() > block.since + after
         if is_blocked and (self in self._runner.stuck_jobs or not _will_time_out(block)):
             return "async handlers", 0
-        return super().stuck_place(after)
+        return super().stuck_location(after)
 
     def end_queries(self) -> bool:
         return self._execution is not None and self._execution.end_queries()

@@ -23,8 +23,8 @@ from sinks.local.frames import (
     may_commit,
     uses_shared_state,
 )
-from sinks.local.places import safe_points_of
 from sinks.local.queries import Canceller, query_of
+from sinks.local.safe_points import safe_points_of
 from sinks.local.tracing import IS_TESTED, TracedThread, stack_from, stacks
 
 PATIENCE_S: Final = 0.25

@@ -19,11 +19,11 @@ from sinks.base import Defer, Delivered, Outcome, Reject, Retry, SinkUnavailable
 from sinks.basics.start_folder import START_FOLDER
 from sinks.local import last_stack
 from sinks.local.definition import Limits
-from sinks.local.endings import DONE, RunResult
 from sinks.local.handlers import HandlerMap
 from sinks.local.lifecycle import log_import_failure
 from sinks.local.message import JobFailure, Message, ProcessDied
 from sinks.local.options import LocalOptions
+from sinks.local.results import DONE, RunResult
 
 START_TIMEOUT_S: Final = 3600.0
 """Seconds for a child's imports and `on_start`, which may download a large model."""

@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 
 from sinks.basics.events import Events
 from sinks.local.frames import module_of
-from sinks.local.places import safe_points_of
+from sinks.local.safe_points import safe_points_of
 from sinks.local.tracing import stack_from, stacks
 
 log = Events("sinks.local")

@@ -22,12 +22,12 @@ from sinks import base
 from sinks.basics.events import Events
 from sinks.contract.concurrency import Call
 from sinks.local.definition import JobBackoff, Limits
-from sinks.local.endings import DONE, Failures, RunResult, internal_error_result
 from sinks.local.execution import LOST
 from sinks.local.frames import packages_of
 from sinks.local.job_log import log_end
 from sinks.local.message import Message
 from sinks.local.options import LocalOptions
+from sinks.local.results import DONE, Failures, RunResult, internal_error_result
 from sinks.runtime.executors import ThreadPool
 from sinks.runtime.hosting.watcher import WATCHER, Phase, Watched
 from sinks.runtime.scheduling.jobs import CANCELLED
@@ -109,7 +109,7 @@ class Run(Watched):
     def _on_cleanup_timeout(self) -> None:
         """Handle a job that has exceeded `cleanup_timeout`. This is repeated at each check."""
 
-    def stuck_place(self, after: float) -> tuple[str, int] | None:
+    def stuck_location(self, after: float) -> tuple[str, int] | None:
         runner = self._runner
         return (f"jobs of sink {runner.sink}", runner.options.concurrency) if self in runner.stuck_jobs else None
 

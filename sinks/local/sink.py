@@ -23,7 +23,6 @@ from sinks.doctor import Backlog, Examined, Finding
 from sinks.local.declarations import Declarations
 from sinks.local.definition import Limits
 from sinks.local.doctor import examine
-from sinks.local.endings import Failures, no_handler, not_started
 from sinks.local.event_loop import wait_on_shared_loop
 from sinks.local.handlers import Handler, HandlerMap, NotImportable
 from sinks.local.in_child import InChild
@@ -32,6 +31,7 @@ from sinks.local.lifecycle import log_import_failure, start_application
 from sinks.local.options import LocalOptions
 from sinks.local.process import ChildProcess, exit_timeout_s
 from sinks.local.programs import patch_subprocess_waits
+from sinks.local.results import Failures, no_handler, not_started
 from sinks.local.runs import Run, Runner
 from sinks.local.tracing import IS_TESTED
 from sinks.runtime.executors import ThreadPool

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from types import CodeType, FrameType
 from typing import Any, Final
 
-from sinks.local.places import resume_offsets, safe_points_of
+from sinks.local.safe_points import resume_offsets, safe_points_of
 
 IS_TESTED: Final = sys.implementation.name == "cpython" and sys.version_info < (3, 16)
 """True on a Python whose bytecode `tests/harness/interrupted.py` has checked. On any other, no thread is watched."""

@@ -11,14 +11,14 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from relay.basics.private_parts import private_parts
+from relay.basics.private_api import private_api
 from sinks.base import BadClient, BadOption, SinkConfig, SinkUnavailable
 from sinks.contract.options import check_files
 from sinks.redis.errors import describe, refused
 from sinks.redis.url import Address, Location
 from sinks.shared.tls_hints import TlsHints
 
-with private_parts("redis"):
+with private_api("redis"):
     _ = redis.Connection()._sock  # This does not connect.
 
 Argument = bytes | str | int

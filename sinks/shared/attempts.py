@@ -9,7 +9,7 @@ ATTEMPTS: Final = "native_attempts"
 """The header with the number of a job's attempts before its move."""
 MAX_ATTEMPTS: Final = "native_max_attempts"
 """The header with a job's maximum number of attempts, including the attempts before its move."""
-MOST_RUNS: Final = 2**31 - 1
+MAX_CONSUMER_RUNS: Final = 2**31 - 1
 """The largest limit that is passed to a consumer."""
 
 
@@ -26,4 +26,4 @@ def runs_left(headers: Mapping[str, Any]) -> int | None:
     max_attempts = headers.get(MAX_ATTEMPTS)
     if type(max_attempts) is not int or type(attempts := headers.get(ATTEMPTS)) is not int or attempts < 0:
         return None
-    return min(max(max_attempts - attempts, 1), MOST_RUNS)
+    return min(max(max_attempts - attempts, 1), MAX_CONSUMER_RUNS)

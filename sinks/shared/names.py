@@ -15,7 +15,7 @@ from sinks.wire import quoted
 Naming = Literal["unchanged", "PascalCase", "camelCase", "snake_case", "kebab-case"]
 
 NAMING_KEYS: Final = ("names", "naming", "name_separator", "name_prefix", "name_suffix")
-MOST_LISTED: Final = 20
+MAX_LISTED_KINDS: Final = 20
 """The maximum number of kinds that one warning lists."""
 
 _BETWEEN_NAMESPACES: Final = re.compile(r"[./:\\]+")
@@ -66,9 +66,11 @@ def name_warnings(options: SinkOptions, kinds: Iterable[str]) -> list[str]:
 
 
 def listed(names: Sequence[str]) -> str:
-    """Return the first `MOST_LISTED` names in quotes, and the number of the others."""
-    omitted_count = len(names) - MOST_LISTED
-    return ", ".join(map(quoted, names[:MOST_LISTED])) + (f" and {omitted_count:,} more" if omitted_count > 0 else "")
+    """Return the first `MAX_LISTED_KINDS` names in quotes, and the number of the others."""
+    omitted_count = len(names) - MAX_LISTED_KINDS
+    return ", ".join(map(quoted, names[:MAX_LISTED_KINDS])) + (
+        f" and {omitted_count:,} more" if omitted_count > 0 else ""
+    )
 
 
 def is_ruby_class(name: str) -> bool:

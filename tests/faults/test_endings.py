@@ -55,8 +55,8 @@ def test_an_exception_that_refuses_changes_or_questions_ends_its_job(outbox, exe
 @pytest.mark.parametrize(
     ("name", "executor"),
     [
-        ("sinks.local.endings.Failures.conclude", "thread"),
-        ("sinks.local.endings.Failures.conclude", "process"),
+        ("sinks.local.results.Failures.conclude", "thread"),
+        ("sinks.local.results.Failures.conclude", "process"),
         ("sinks.local.runs.Run._log_fields", "thread"),
         ("sinks.local.runs.Run._log_fields", "process"),
         ("sinks.local.runs.Run._message", "thread"),

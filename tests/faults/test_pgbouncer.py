@@ -99,4 +99,4 @@ def test_the_probe_finds_transaction_mode_without_a_listen(outbox, round_robin):
     ):
         with listener.transaction(), other.transaction(), third.transaction():
             pass  # The pool has three backends now.
-        assert not keeps_backend(listener.query, listener.query_apart)
+        assert not keeps_backend(listener.query, listener.query_on_new_connection)

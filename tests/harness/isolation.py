@@ -24,7 +24,7 @@ from relay.write import json_text
 from sinks import memory
 from sinks.basics.events import Events
 from sinks.basics.start_folder import START_FOLDER
-from sinks.local import endings, event_loop, lifecycle
+from sinks.local import event_loop, lifecycle, results
 from sinks.runtime.executors import VitalThread
 from sinks.runtime.hosting import signals
 from sinks.runtime.hosting.main_thread import MAIN_THREAD
@@ -33,7 +33,7 @@ from sinks.runtime.hosting.watcher import WATCHER
 
 REGISTERS = (
     lifecycle._completed_start_hooks,
-    endings._logged_missing_kinds,
+    results._logged_missing_kinds,
     jobs._first_definitions,
     memory._delivered,
     memory._hooks,

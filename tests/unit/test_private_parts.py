@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from relay.basics.private_parts import UnsupportedLibrary, private_parts
+from relay.basics.private_api import UnsupportedLibrary, private_api
 
 RENAME = """
 import re, sys
@@ -51,7 +51,7 @@ def python(program, *arguments):
 @pytest.mark.system  # Too slow for the core tier.
 def test_a_moved_part_is_named(library, part, start):
     error = python(RENAME, library, part, start).stderr.splitlines()[-1]
-    assert error.startswith(f"relay.basics.private_parts.UnsupportedLibrary: {library} {version(library)} ")
+    assert error.startswith(f"relay.basics.private_api.UnsupportedLibrary: {library} {version(library)} ")
     assert part in error
 
 
@@ -94,9 +94,9 @@ assert job.error is None
 
 
 def test_a_moved_module_differs_from_a_missing_library():
-    with pytest.raises(UnsupportedLibrary, match=r"redis\.moved"), private_parts("redis"):
+    with pytest.raises(UnsupportedLibrary, match=r"redis\.moved"), private_api("redis"):
         import_module("redis.moved")
-    with pytest.raises(ModuleNotFoundError), private_parts("not_installed"):
+    with pytest.raises(ModuleNotFoundError), private_api("not_installed"):
         import_module("not_installed.part")
 
 

@@ -117,7 +117,7 @@ def install(
         if needs_migration(database):
             # If several relays start together, only the first migrates. A second migration would renew the grants while
             # the first relay is already running.
-            with only_builder(database.connection(), database.query_apart, on_notice):
+            with only_builder(database.connection(), database.query_on_new_connection, on_notice):
                 if needs_migration(database):
                     schema.migrate(database, on_notice=on_notice)
     except ActionRequired as error:
@@ -125,7 +125,7 @@ def install(
             raise OwnerNeeded(all_pending_steps()) from error
         raise
     if any(step.is_automatic for step in all_pending_steps()):
-        with only_builder(database.connection(), database.query_apart, on_notice):
+        with only_builder(database.connection(), database.query_on_new_connection, on_notice):
             for adoption in bridges:
                 _run_steps(database, adoption, on_notice)
     remaining_steps = all_pending_steps()

@@ -164,7 +164,7 @@ def of_adoption(database: Database, adoption: AdoptionSettings, sink: str, rows:
     sample.not_checked["older_rows"] += f"; and rows beyond {MAX_BYTES >> 20} MiB in total"
     if table.options.where or adoption.kinds or adoption.queues:
         sample.not_checked["filtered"] = "whether anything will send the rows outside where, kinds or queues"
-    if order_warning := table.order_doubt:
+    if order_warning := table.order_caveat:
         sample.not_checked["write_order"] = f"the order of other rows: {order_warning}"
     return sample
 
@@ -240,7 +240,7 @@ def of_table(database: Database, name: str, columns: Sequence[str], rows: int) -
     with database.transaction() as conn:
         conn.execute(statement("adopt/comparison/samples/isolate"), prepare=False)
         definition = read_definition(conn, (schema, table))
-        if definition is None or definition.has_own_casts or has_custom_types:
+        if definition is None or definition.has_custom_casts or has_custom_types:
             raise ActionRequired(f"the types of {name} could run their owner's code with this role; use --pending")
         for (raw_arguments,) in (
             ()

@@ -163,7 +163,7 @@ def is_possible(adoption: AdoptionSettings) -> bool:
     return method_of(adoption) is not None
 
 
-def why_none(adoption: AdoptionSettings) -> str:
+def no_head_start_warning(adoption: AdoptionSettings) -> str:
     """Return the warning for an adoption whose head start is not possible: the share to expect, and the reason."""
     reason = adoption.adapter.no_head_start() if adoption.head_start else "head_start is 0"
     return f"{LOW_SHARE_WARNING}: {reason}; see: relay docs migrating/cutover.md#head-start"
@@ -199,7 +199,7 @@ def delay_warnings(adoption: AdoptionSettings) -> list[str]:
     ]
 
 
-def missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[producers.Lack]:
+def missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[producers.MissingPrivileges]:
     """Return each role that lacks a privilege for the head start. The schema need not exist."""
     library = adoption.adapter
     if method_of(adoption) == "condition":
@@ -254,7 +254,7 @@ def turn_on(
         on_notice('new jobs are no longer reserved, because head_start_by does not choose "reservation" or allow it')
         _return_reserved(database, adoption)
     if method is None and (adoption.head_start or adoption.native_workers != "none"):
-        on_notice(one_line(f"warning: {why_none(adoption)}"))
+        on_notice(one_line(f"warning: {no_head_start_warning(adoption)}"))
     for lack in lacks:
         text = lack.worker_warning() if method == "condition" else lack.warning("head start")
         on_notice(one_line(f"warning: {text}"))

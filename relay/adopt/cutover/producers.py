@@ -15,7 +15,7 @@ from relay.adopt.library import Library
 from relay.basics.statements import statement
 
 
-class Lack(NamedTuple):
+class MissingPrivileges(NamedTuple):
     """A role that lacks privileges, so that a trigger cannot process the role's jobs."""
 
     role: str
@@ -34,17 +34,18 @@ class Lack(NamedTuple):
         return f'a claim with the condition fails for role "{self.role}" until you run: {" ".join(self.grants)}'
 
 
-def lacks_of_workers(conn: psycopg.Connection[Any], library: Library) -> list[Lack]:
+def lacks_of_workers(conn: psycopg.Connection[Any], library: Library) -> list[MissingPrivileges]:
     """Return each role that can claim jobs, and cannot yet evaluate a claim condition. The schema need not exist."""
     params = dict(zip(("schema", "table"), library.table, strict=True))
     return [
-        Lack(role, grants, None) for role, grants in conn.execute(statement("adopt/cutover/producers/workers"), params)
+        MissingPrivileges(role, grants, None)
+        for role, grants in conn.execute(statement("adopt/cutover/producers/workers"), params)
     ]
 
 
 def lacks(
     conn: psycopg.Connection[Any], library: Library, objects: Sequence[str], on_native: Sequence[str]
-) -> list[Lack]:
+) -> list[MissingPrivileges]:
     """Return each role that can insert jobs, and lacks something that a trigger needs.
 
     Args:
@@ -63,5 +64,5 @@ def lacks(
             obstacle = f"row security limits {inserts}"
         elif missing_privileges:
             obstacle = f"it lacks {', '.join(missing_privileges)} on the whole table {schema}.{table}"
-        lacking_roles.append(Lack(role, [] if obstacle else grants, obstacle))
+        lacking_roles.append(MissingPrivileges(role, [] if obstacle else grants, obstacle))
     return lacking_roles

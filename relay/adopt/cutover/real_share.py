@@ -174,7 +174,7 @@ def _low_share_reasons(
         yield "sink_full", f"the sink is slower than the new jobs, so {adoption.ahead:,} of them wait (ahead)"
     yield from evidence.reported
     if not head_start.is_possible(adoption):
-        yield "no_head_start", head_start.why_none(adoption)
+        yield "no_head_start", head_start.no_head_start_warning(adoption)
     yield from (("no_trigger", line) for line in head_start.missing(database, adoption))
     if share < 100:
         yield from _few_keys(database, adoption)

@@ -16,7 +16,7 @@ SAMPLE_INTERVAL_S: Final = 15.0
 MAX_POINTS: Final = 180
 
 
-class Sides(NamedTuple):
+class PlotPoint(NamedTuple):
     """One point of a cut-over's plots. Rates are in jobs per second since the point before, and shares in percent."""
 
     at: float
@@ -49,7 +49,7 @@ def add_sample(database: Database, adoption: AdoptionSettings) -> None:
     database.run(statement("adopt/cutover/samples/add"), params | native_counts)
 
 
-def read_sides(database: Database, adoption: str) -> list[Sides]:
+def read_plot_points(database: Database, adoption: str) -> list[PlotPoint]:
     """Return the points of the last day, the oldest first."""
     points = []
     samples = database.query(statement("adopt/cutover/samples/read"), {"adoption": adoption, "most": MAX_POINTS})
@@ -61,7 +61,7 @@ def read_sides(database: Database, adoption: str) -> list[Sides]:
             round(100 * moved / departed_jobs) if departed_jobs >= MIN_MEASURED_JOBS and written >= 0 else None
         )
         points.append(
-            Sides(
+            PlotPoint(
                 sampled_at,
                 share,
                 measured_share,

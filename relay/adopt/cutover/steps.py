@@ -89,7 +89,7 @@ def _rehearse(database: Database, adoption: AdoptionSettings, on_warning: Notice
     params = {"adoption": adoption.name, "sink": adoption.sink}
     with naming_missing_grants(database, adoption), database.transaction() as conn:
         conn.execute(statement("adopt/polling/transfer/begin"), params)
-        obstacles.refuse_no_table(conn, adoption.adapter)
+        obstacles.require_real_table(conn, adoption.adapter)
         table_checks.check(conn, adoption)
         refuse_missing_grants(conn, adoption)
         if conn.info.server_version >= FIRST_VERSION_WITH_STATS_FLUSH:
@@ -144,7 +144,7 @@ def naming_missing_grants(database: Database, adoption: AdoptionSettings) -> Ite
         # The table may be a view, which has no system columns. A rehearsal without jobs would not have failed on that.
         if isinstance(error.__cause__, psycopg.errors.UndefinedColumn):
             with database.transaction() as conn:
-                obstacles.refuse_no_table(conn, adoption.adapter)
+                obstacles.require_real_table(conn, adoption.adapter)
         if not isinstance(error.__cause__, psycopg.errors.InsufficientPrivilege):
             raise
         with database.transaction() as conn:

@@ -23,7 +23,7 @@ GRACE_S: Final = 10.0
 UNKNOWN_HEAD_START_S: Final = 60.0
 """The head start that is assumed for an adoption which this configuration lacks."""
 MAX_WAIT_S: Final = 5.0
-"""Seconds for which `count_left` waits for a relay."""
+"""Seconds for which `count_still_reserved` waits for a relay."""
 
 
 class Fault(NamedTuple):
@@ -67,7 +67,7 @@ def find(database: Database, name: str, adoption: AdoptionSettings | None) -> li
     return faults
 
 
-def count_left(database: Database, name: str) -> int:
+def count_still_reserved(database: Database, name: str) -> int:
     """Return how many of the jobs that are reserved now are still there after a relay has had time to take them.
 
     Later jobs do not count, as some are always reserved while the application writes jobs.
@@ -81,8 +81,8 @@ def count_left(database: Database, name: str) -> int:
         time.sleep(0.1)
 
 
-def left_text(name: str, jobs: int) -> str:
-    """Return the error message for `jobs` jobs that are still reserved according to `count_left`."""
+def still_reserved_message(name: str, jobs: int) -> str:
+    """Return the error message for `jobs` jobs that are still reserved according to `count_still_reserved`."""
     return (
         f'jobs of "{name}" that have not run, and are left in relay.reserved_jobs: {jobs:,}; start a relay, or run: '
         f"relay cutover recover {name}"

@@ -133,7 +133,7 @@ def verify(
         measured_names.discard("out_of_order")
     counts = {name: raw_counts.get(name, 0) if name in measured_names else None for name in (*TOTALS, *PROBLEMS)}
     report = VerifyReport(
-        time_of(start_us), time_of(end_us), method, counts, findings, stranded.count_left(database, adoption)
+        time_of(start_us), time_of(end_us), method, counts, findings, stranded.count_still_reserved(database, adoption)
     )
     with database.transaction() as conn:
         steps.log(conn, adoption, "verify", report.document())

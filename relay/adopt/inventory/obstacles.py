@@ -32,7 +32,7 @@ def relation_problem(conn: psycopg.Connection[Any], table: tuple[str, str]) -> s
     return None
 
 
-def refuse_no_table(conn: psycopg.Connection[Any], library: Library) -> None:
+def require_real_table(conn: psycopg.Connection[Any], library: Library) -> None:
     """Raise `ActionRequired` if the library's main table has a `relation_problem`."""
     # The installed version can decide which relation has the jobs.
     table_checks.adapt(conn, library)

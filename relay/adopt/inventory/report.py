@@ -117,7 +117,7 @@ def read_inventory(
     with _explaining_errors(adoption.adapter), database.transaction() as conn:
         # Jobs can move out of a view or a foreign table, but the rollback of a cut-over cannot restore them there.
         if adoption.cutover is not None or library.table not in table_checks.adapt(conn, library):
-            obstacles.refuse_no_table(conn, library)
+            obstacles.require_real_table(conn, library)
         counts = _read_counts(conn, adoption)
         missing_grants = obstacles.missing_grants(conn, adoption)
         pages = list(sampled(conn, adoption, sample))
@@ -143,8 +143,8 @@ def read_inventory(
     job_examples = examples(adoption, sink, jobs, payload=payload)
     warnings = kind_warnings(adoption, sink, (count.kind for count in counts))
     warnings += [*definer_notes, *_key_warnings(jobs)] if is_custom_cutover else []
-    if isinstance(library, Table) and library.order_doubt and sink and sink.ordered:
-        warnings.append(library.order_doubt)
+    if isinstance(library, Table) and library.order_caveat and sink and sink.ordered:
+        warnings.append(library.order_caveat)
     if isinstance(library, Table) and library.message_id_warning:
         warnings.append(library.message_id_warning)
     if isinstance(library, Table) and sink and (header_warning := dropped_headers_warning(library, sink)):

@@ -66,7 +66,7 @@ class Table(Library):
         self.failing: Sequence[FailingRow] | None = None
         """The rows that statements leave out; None while no expression fails. See `Fragments.failing`."""
         self.definition: Definition | None = None
-        self.order_doubt: str | None = None
+        self.order_caveat: str | None = None
         """A warning if a key's rows may move out of write order; otherwise None."""
         self.floor_column: str | None = None
         """The sort column for the scan floor, the lower bound at which polls start; None if no column is suitable."""
@@ -147,7 +147,7 @@ class Table(Library):
         if definition is None:
             return
         if options.key:
-            order, self.order_doubt = find_write_order(definition, options)
+            order, self.order_caveat = find_write_order(definition, options)
             self._ordered_options = options.model_copy(update={"order": order})
         ascending_columns = [
             column

@@ -13,7 +13,7 @@ import psycopg
 from psycopg.sql import SQL, Identifier
 
 from relay.adopt.cutover import claim_condition, head_start
-from relay.adopt.cutover.producers import Lack
+from relay.adopt.cutover.producers import MissingPrivileges
 from relay.adopt.cutover.steps import read_state
 from relay.adopt.inventory.obstacles import relation_problem
 from relay.adopt.inventory.report import read_inventory
@@ -334,7 +334,7 @@ class Planner:
 
         Returns a warning for each role that inserts jobs, and gets no grant for the head start.
         """
-        privilege_gaps: list[Lack] = []
+        privilege_gaps: list[MissingPrivileges] = []
         with self._database.transaction() as conn:
             conn.execute(statement("adopt/inventory/report/begin"))
             is_valid = not table_checks.problems(conn, adoption.adapter, may_be_hidden=True)
@@ -349,7 +349,7 @@ class Planner:
                 privilege_gaps = head_start.missing_grants(conn, adoption)
                 plan.grants += [*(grant for gap in privilege_gaps for grant in gap.grants), *plan.trigger]
             elif is_valid and adoption.cutover and not _is_compared(adoption):
-                plan.changes.append(f"There is no head start: {head_start.why_none(adoption)}")
+                plan.changes.append(f"There is no head start: {head_start.no_head_start_warning(adoption)}")
             if adoption.cutover:
                 plan.grants.append("grant pg_read_all_stats to relay_worker;")
             plan.problem = (

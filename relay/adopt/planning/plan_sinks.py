@@ -23,7 +23,7 @@ JSON_SINKS: Final = ("sidekiq", "celery", "bullmq")
 HANDLERS_TO_FILL_IN: Final = {"*": "your_module:your_function"}
 BUILT_IN_HANDLERS: Final = {"django_tasks_db": {"*": "relay.django.local:run_task"}}
 """The handlers that the package has for a library's jobs, by the library's name."""
-FOR_OWN_TABLES: Final[Mapping[str, Mapping[str, Any]]] = {
+CUSTOM_TABLE_SINKS: Final[Mapping[str, Mapping[str, Any]]] = {
     "sidekiq": {"naming": "PascalCase"},
     "kafka": {},
     "celery": {},
@@ -79,7 +79,7 @@ def for_custom_table(keys: Mapping[str, Any], requested_type: str | None, existi
         default_type if default_type in configured_types or not configured_types else configured_types[0]
     )
     is_ordered = "key" in keys and sink_type in ("kafka", "redis-stream", "local")
-    return {"type": sink_type, **FOR_OWN_TABLES.get(sink_type, {}), **({"order": "key"} if is_ordered else {})}
+    return {"type": sink_type, **CUSTOM_TABLE_SINKS.get(sink_type, {}), **({"order": "key"} if is_ordered else {})}
 
 
 def for_library(library: type[Library], requested_type: str | None) -> Mapping[str, Any]:
@@ -88,7 +88,7 @@ def for_library(library: type[Library], requested_type: str | None) -> Mapping[s
         return library.suggested_sink
     handlers = {"handlers": BUILT_IN_HANDLERS.get(library.name, HANDLERS_TO_FILL_IN)}
     order = {key: value for key, value in library.suggested_sink.items() if key == "order"}
-    return {"type": requested_type, **FOR_OWN_TABLES[requested_type], **handlers, **order}
+    return {"type": requested_type, **CUSTOM_TABLE_SINKS[requested_type], **handlers, **order}
 
 
 def new_section(existing: Sources, suggested_sink: Mapping[str, Any], name: str) -> str:

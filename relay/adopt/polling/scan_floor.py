@@ -88,7 +88,7 @@ class ScanFloor:
             is_nullable=literal(not (definition and definition.columns[column].not_null)),
         )  # fmt: skip
         params = {"floor": self._floor, "horizon": self._horizon, "table": Identifier(*table.table).as_string(conn)}
-        limit = 1 if next(iter(sql.given.sorting)) == column else MAX_ROWS
+        limit = 1 if next(iter(sql.options.sorting)) == column else MAX_ROWS
         ((lowest_value, self._floor, rows, self._has_nulls, seconds, writers),) = conn.execute(
             query, {**table.values(), **self._adoption.filters, **params, "limit": limit}
         )

@@ -52,7 +52,7 @@ class TableTransfer(Transfer):
 
     def log_risks(self, sinks: Collection[SinkSettings]) -> None:
         name = self.adoption.name
-        if any(sink.ordered for sink in sinks) and (reason := self._table.order_doubt):
+        if any(sink.ordered for sink in sinks) and (reason := self._table.order_caveat):
             log.warning("rows may move out of order", code="adoption_unordered", adoption=name, reason=reason)
         if reason := self._table.message_id_warning:
             log.warning("message ids may repeat", code="adoption_serial_ids", adoption=name, reason=reason)

@@ -11,7 +11,7 @@ from typing import Any
 from starlette.responses import Response
 
 from relay.adopt.cutover import faults, head_start
-from relay.adopt.cutover.samples import Sides, read_sides
+from relay.adopt.cutover.samples import PlotPoint, read_plot_points
 from relay.adopt.cutover.status import STEPS
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
@@ -52,7 +52,7 @@ def cutovers(visit: Visit) -> Response:
     return visit.render("cutovers", adoptions=adoptions, states=states, relays=relays, stats=stats_panel(visit))
 
 
-def _plots(points: list[Sides], share: int) -> list[Plot]:
+def _plots(points: list[PlotPoint], share: int) -> list[Plot]:
     if not points:
         return []
     # Relays take fewer samples of a table that is slow to count.
@@ -77,7 +77,7 @@ def _details(
     return {
         "statistics": database.rows(statement("dashboard/dashboard/native_table"), schema=schema, table=table),
         "warnings": warnings,
-        "plots": _plots(read_sides(database, name), share),
+        "plots": _plots(read_plot_points(database, name), share),
         "sessions": database.rows(statement("adopt/cutover/status/sessions"), **params),
         "log": database.rows(statement("adopt/cutover/status/read_log"), **params),
     }

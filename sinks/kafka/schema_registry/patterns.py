@@ -21,7 +21,7 @@ from typing import Any, Final
 from jsonschema import FormatChecker
 from regress import Regex, RegressError
 
-from relay.basics.private_parts import private_parts
+from relay.basics.private_api import private_api
 from sinks.kafka.schema_registry.registry import SchemaUnavailable
 
 _ACTIVE: Final = ContextVar("ecmascript_patterns", default=False)
@@ -76,7 +76,7 @@ class _Re:
         return getattr(re, name)
 
 
-with private_parts("jsonschema"):
+with private_api("jsonschema"):
     for _name in ("_keywords", "_legacy_keywords", "_utils"):
         _module = import_module(f"jsonschema.{_name}")
         _ = _module.re

@@ -165,8 +165,8 @@ def is_plain(value: Any) -> bool:
     return SCALARS.issuperset(map(type, value)) or all(map(is_plain, value))
 
 
-def has_other_keys(value: Any) -> bool:
+def has_non_string_keys(value: Any) -> bool:
     """Return whether a value contains a non-string key, which JSON would turn into a string."""
     if isinstance(value, Mapping):
-        return not all(isinstance(key, str) for key in value) or any(map(has_other_keys, value.values()))
-    return isinstance(value, list | tuple) and any(map(has_other_keys, value))
+        return not all(isinstance(key, str) for key in value) or any(map(has_non_string_keys, value.values()))
+    return isinstance(value, list | tuple) and any(map(has_non_string_keys, value))

@@ -17,14 +17,14 @@ from typing import Any, Final, NamedTuple
 from bullmq import Job
 from pydantic import ValidationError
 
-from relay.basics.private_parts import private_parts
+from relay.basics.private_api import private_api
 from sinks.base import BadOption, Message, SinkConfig, Unsendable, read_headers
 from sinks.redis.bullmq.options import EXPECTED_QUEUE, BullMqOptions, JobOptions, is_queue_name
 from sinks.shared.attempts import runs_left
 from sinks.shared.preview import Preview
 from sinks.wire import destination_of, digits_kept, idempotency_key
 
-with private_parts("bullmq"):
+with private_api("bullmq"):
     from bullmq.backends import RedisBackend
     from bullmq.redis_connection import SCRIPT_DEFINITIONS, loadScript
 
@@ -70,7 +70,7 @@ def _stub_queue(prefix: str, name: str) -> SimpleNamespace:
     return SimpleNamespace(backend=backend, qualifiedName=backend.qualifiedName)
 
 
-with private_parts("bullmq"):
+with private_api("bullmq"):
     _ = [getattr(_stub_queue("bull", "probe").backend.scripts, name) for name in _SCRIPTS]
 
 

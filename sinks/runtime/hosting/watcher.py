@@ -49,7 +49,7 @@ class Watched(ABC):
         """Kill the processes of the job, because its time to clean up is over, or the relay exits."""
 
     @abstractmethod
-    def stuck_place(self, after: float) -> tuple[str, int] | None:
+    def stuck_location(self, after: float) -> tuple[str, int] | None:
         """For a stuck job, return the resource that it blocks and the number of stuck jobs that this resource
         tolerates. A resource is, for example, a sink's threads or the event loop. Return None if the job is not stuck.
 
@@ -104,8 +104,8 @@ class Watcher:
         self._check()
 
     def stuck_places(self, after: float) -> list[str]:
-        """Return the names of the resources that have too many stuck jobs. See `Watched.stuck_place`."""
-        counts = Counter(filter(None, (run.stuck_place(after) for run in self._running_jobs())))
+        """Return the names of the resources that have too many stuck jobs. See `Watched.stuck_location`."""
+        counts = Counter(filter(None, (run.stuck_location(after) for run in self._running_jobs())))
         return sorted(name for (name, limit), count in counts.items() if count > limit)
 
     def kill(self) -> None:

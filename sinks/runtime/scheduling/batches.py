@@ -13,8 +13,8 @@ from typing import Final
 
 from sinks.base import Batch, Cancellation, Defer, OptionsT_co, Outcome, Retry, Sink, SinkUnavailable
 from sinks.contract.concurrency import Concurrent, Failed, Origin
+from sinks.runtime.scheduling.failure_classifier import RECENT_S, FailureClassifier
 from sinks.runtime.scheduling.jobs import jobs_of, link_lanes
-from sinks.runtime.scheduling.judge import RECENT_S, Judge
 from sinks.runtime.scheduling.scheduler import Scheduler
 
 NOT_STARTED: Final = Defer("not started: the relay is stopping")
@@ -71,5 +71,5 @@ class ScheduledSink(Sink[OptionsT_co], Concurrent):
         return outcomes
 
     @cached_property
-    def _judge(self) -> Judge:
-        return Judge()
+    def _judge(self) -> FailureClassifier:
+        return FailureClassifier()

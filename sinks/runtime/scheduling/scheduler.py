@@ -20,16 +20,17 @@ from typing import Final
 from sinks.base import DELIVERED, Defer, Message, Outcome
 from sinks.contract.concurrency import (
     SMALL_SEND_BYTES,
+    AmbiguousFailure,
     Call,
     Capacity,
     Concurrent,
-    Doubt,
     Failed,
     Origin,
     Result,
     count_failures,
 )
 from sinks.key_order import AFTER_FAILURE
+from sinks.runtime.scheduling.failure_classifier import RECENT_S, FailureClassifier, RecentCalls
 from sinks.runtime.scheduling.jobs import (
     CANCELLED,
     GATHER_S,
@@ -39,7 +40,6 @@ from sinks.runtime.scheduling.jobs import (
     ScheduledCall,
     ScheduledJob,
 )
-from sinks.runtime.scheduling.judge import RECENT_S, Judge, RecentCalls
 
 LOCK_POLL_S: Final = 0.0005
 """Seconds between attempts to get the scheduler's lock when a call ends."""
@@ -95,7 +95,7 @@ class _Destination:
     @property
     def is_full(self) -> bool:
         """True if its own limits allow no further call."""
-        if self.running >= self.capacity.calls_each:
+        if self.running >= self.capacity.calls_per_destination:
             return True
         next_bytes = len(self.waiting[0].message.data) if self.waiting else self.message_bytes
         return self.running > 0 and self.running_bytes + next_bytes > self.recent.byte_limit
@@ -106,7 +106,7 @@ class _Destination:
         if is_accepted:
             recent.byte_limit += call.size / (50 if is_slow else 4)
             return
-        has_timed_out = is_slow and any(isinstance(result, Doubt | Failed) for result in call.results)
+        has_timed_out = is_slow and any(isinstance(result, AmbiguousFailure | Failed) for result in call.results)
         can_send_less = self.running_bytes > max(SMALL_SEND_BYTES, len(call.messages[0].data))
         # If a later call has succeeded, the link is not the cause.
         if has_timed_out and can_send_less and recent.accepted_start <= call.started:
@@ -124,7 +124,7 @@ class Scheduler:
             gets a slot only if it has no running call.
     """
 
-    def __init__(self, sink: Callable[[], Concurrent], judge: Judge, messages: int, size: float) -> None:
+    def __init__(self, sink: Callable[[], Concurrent], judge: FailureClassifier, messages: int, size: float) -> None:
         self._sink = sink
         self._classifier = judge
         self._max_jobs = messages
@@ -163,7 +163,7 @@ class Scheduler:
         with self._lock:
             job_allowance = self._max_jobs - self._running_jobs
             waiting = feed.waiting - sum(len(self._destinations[name].waiting) for name in slow)
-            if capacity.messages > 1 and capacity.has_rivals:
+            if capacity.messages > 1 and capacity.has_contention:
                 prefetch_count = job_allowance  # Only a large fetch fills the calls of many destinations.
             else:
                 prefetch_count = min(
@@ -185,7 +185,11 @@ class Scheduler:
     def usage(self) -> tuple[int, int, int]:
         """Return the slots in use, the slots that one destination may use, and the jobs that wait in their lanes."""
         capacity = self._sink().capacity()
-        return self._used_slots, min(capacity.calls, capacity.calls_each), sum(feed.behind for feed in self._feeds)
+        return (
+            self._used_slots,
+            min(capacity.calls, capacity.calls_per_destination),
+            sum(feed.behind for feed in self._feeds),
+        )
 
     def free_slots(self) -> int:
         """Return the number of further jobs that would start at once."""
@@ -240,7 +244,7 @@ class Scheduler:
                         if job_destination.capacity.keeps_order:
                             job_destination.is_halted = True
             for destination in list(self._destinations.values()):
-                if not destination.capacity.has_rivals and destination.capacity != (
+                if not destination.capacity.has_contention and destination.capacity != (
                     capacity := self._capacity(destination.name)
                 ):
                     destination.capacity, self._startable[destination] = capacity, None
@@ -501,7 +505,7 @@ class Scheduler:
             if is_accepted := DELIVERED in results:
                 self._classifier.accepted(destination.recent, call.started, now)
             destination.adapt_byte_limit(call, is_accepted=is_accepted)
-            if not is_accepted and any(isinstance(result, Doubt) and result.outage for result in results):
+            if not is_accepted and any(isinstance(result, AmbiguousFailure) and result.outage for result in results):
                 destination.recent.failures += 1
                 destination.ambiguous_calls.append(call)
                 owner = self._calls[call][0].feed
@@ -545,7 +549,7 @@ class Scheduler:
         call.failures = count_failures(call.results) if delivered < len(jobs) else 0
         call.results = ()
         self._delivery_rate.add(delivered, call.ended - call.started, call.ended)
-        if destination.capacity.has_rivals:
+        if destination.capacity.has_contention:
             destination.delivery_rate.add(delivered, call.ended - call.started, call.ended)
         if destination.capacity.messages > 1:  # Sinks with several messages in a call adjust their limits as they go.
             destination.capacity = self._capacity(destination.name)
@@ -607,7 +611,7 @@ class Scheduler:
 
     def _capacity(self, name: str | None) -> Capacity:
         capacity = self._sink().capacity(name)
-        if capacity.has_rivals and capacity.calls > self._max_jobs:
+        if capacity.has_contention and capacity.calls > self._max_jobs:
             return capacity._replace(calls=self._max_jobs, reserved=self._max_jobs // 4)
         return capacity
 
@@ -616,7 +620,7 @@ class Scheduler:
         capacity = destination.capacity
         if capacity.is_apart:
             return False
-        if not (destination.running and capacity.has_rivals):
+        if not (destination.running and capacity.has_contention):
             return self._used_slots >= capacity.calls
         return self._used_slots >= capacity.calls - capacity.reserved or self._running_bytes >= self._max_bytes
 
@@ -625,7 +629,7 @@ class Scheduler:
         for destination in list(self._destinations.values()):
             capacity = destination.capacity
             if destination.running and (destination.is_full or self._is_crowded_out(destination)):
-                if capacity.has_rivals and not capacity.keeps_order:
+                if capacity.has_contention and not capacity.keeps_order:
                     destination.full_since = min(destination.full_since, now)
             elif not (
                 destination.running
@@ -634,14 +638,16 @@ class Scheduler:
                 or destination.delivery_rate.count(now)
             ):
                 del self._destinations[destination.name]
-            elif not destination.running or (not destination.waiting and 2 * destination.running < capacity.calls_each):
+            elif not destination.running or (
+                not destination.waiting and 2 * destination.running < capacity.calls_per_destination
+            ):
                 destination.full_since = math.inf
 
     def _remaining_capacity(self, destination: _Destination, now: float) -> int:
         free_capacity = (
             0
             if self._is_crowded_out(destination)
-            else (destination.capacity.calls_each - destination.running) * destination.capacity.messages
+            else (destination.capacity.calls_per_destination - destination.running) * destination.capacity.messages
         )
         free_bytes = min(
             self._max_bytes - self._running_bytes, destination.recent.byte_limit - destination.running_bytes

@@ -20,7 +20,7 @@ ENCODING: Final = "content-encoding"
 STORED_SIZE: Final = "ExtendedPayloadSize"
 """The attribute by which Amazon's extended clients know that the body is a reference."""
 _RESERVED_NAMES = frozenset({"message_id", "kind", "created_at", ENCODING, PACKED})
-MOST_NAMED: Final = MAX_ATTRIBUTES - len(_RESERVED_NAMES)
+MAX_NAMED_HEADERS: Final = MAX_ATTRIBUTES - len(_RESERVED_NAMES)
 """The number of attributes that are always available for headers, after the relay's own attributes."""
 
 ILLEGAL: Final = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")

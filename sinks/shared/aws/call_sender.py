@@ -14,7 +14,7 @@ from typing import Any
 
 from sinks.base import DELIVERED, Defer, Reject, SinkUnavailable, Unsendable
 from sinks.basics.events import Events
-from sinks.contract.concurrency import Call, Doubt, Result, failed
+from sinks.contract.concurrency import AmbiguousFailure, Call, Result, failed
 from sinks.receipts import Receipt, digest
 from sinks.shared.aws.client import AwsClient
 from sinks.shared.aws.entries import Entry, EntryMaker, NotYet
@@ -178,7 +178,7 @@ class CallSender:
             return outcome
         if is_internal_failure(failure):
             self._mark_in_doubt([entry])
-            return Doubt(outcome.reason, outage=outcome)
+            return AmbiguousFailure(outcome.reason, outage=outcome)
         self._unsent_result = outcome  # Defer the unsent messages too, as if the whole request had been refused.
         self.client.concurrency[self._destination_name].throttled()
         return outcome
@@ -202,7 +202,7 @@ class CallSender:
         outage = failed(SinkUnavailable(reason, unknown=True))
         # Report an outage for a FIFO destination. A retry with backoff would let later messages of the group overtake
         # these messages, unless the sink is ordered by key.
-        return outage if self._destination_name.endswith(".fifo") else Doubt(reason, outage=outage)
+        return outage if self._destination_name.endswith(".fifo") else AmbiguousFailure(reason, outage=outage)
 
     def _store_receipt(self, entry: Entry, aws_id: str) -> None:
         if (receipts := self.call.origin.receipts) is not None:

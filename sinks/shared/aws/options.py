@@ -17,7 +17,7 @@ from pydantic import Field, field_validator
 from sinks.base import BadClient, BadOption, SinkConfig
 from sinks.contract.options import check_files
 from sinks.quantities import Size
-from sinks.shared.aws.attributes import MOST_NAMED, is_header_name
+from sinks.shared.aws.attributes import MAX_NAMED_HEADERS, is_header_name
 from sinks.shared.envelopes.cloudevents import StructuredOptions
 from sinks.template import Template
 
@@ -60,8 +60,8 @@ class AwsOptions(StructuredOptions):
             raise ValueError(
                 f'names that AWS allows for an attribute, and that are not the relay\'s: not "{invalid_names[0]}"'
             )
-        if len({*names}) > MOST_NAMED:
-            raise ValueError(f"at most {MOST_NAMED} names: the relay may need the rest of AWS's ten attributes")
+        if len({*names}) > MAX_NAMED_HEADERS:
+            raise ValueError(f"at most {MAX_NAMED_HEADERS} names: the relay may need the rest of AWS's ten attributes")
         return tuple(dict.fromkeys(names))
 
     def location(self) -> dict[str, str]:

@@ -15,7 +15,7 @@ from sinks.references import REFERENCE, Reference, Referring
 from sinks.runtime.executors import ThreadPool
 from sinks.runtime.hosting.watcher import WATCHER
 from sinks.runtime.scheduling.batches import ScheduledSink
-from sinks.shared.aws.attributes import MOST_NAMED
+from sinks.shared.aws.attributes import MAX_NAMED_HEADERS
 from sinks.shared.aws.call_sender import CallSender
 from sinks.shared.aws.client import AwsClient
 from sinks.shared.aws.entries import EntryMaker
@@ -66,12 +66,12 @@ class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, Client
     def capacity(self, destination: str | None = None) -> Capacity:
         in_flight, has_contention = self.config.options.in_flight, self._has_contention
         reserved = (in_flight + 2) // 4 if has_contention else 0
-        calls_each, call_bytes = in_flight - reserved, sys.maxsize
+        calls_per_destination, call_bytes = in_flight - reserved, sys.maxsize
         if destination is not None and (client := self._client) is not None:
             limit = client.concurrency.get(destination)
-            calls_each = min(calls_each, limit.calls if limit else in_flight)
+            calls_per_destination = min(calls_per_destination, limit.calls if limit else in_flight)
             call_bytes = client.call_limit(destination)
-        limits = (in_flight, calls_each, MAX_ENTRIES, call_bytes, reserved, has_contention)
+        limits = (in_flight, calls_per_destination, MAX_ENTRIES, call_bytes, reserved, has_contention)
         return Capacity(*limits, keeps_order=self._keeps_order(destination), timeout_s=self.config.send_timeout)
 
     @property
@@ -90,8 +90,10 @@ class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, Client
         return self._maker.destination_of(message)
 
     def check_references(self) -> None:
-        if len(self.config.options.attributes) >= MOST_NAMED:
-            raise BadOption("attributes", f"at most {MOST_NAMED - 1} names with large_payloads, which needs one more")
+        if len(self.config.options.attributes) >= MAX_NAMED_HEADERS:
+            raise BadOption(
+                "attributes", f"at most {MAX_NAMED_HEADERS - 1} names with large_payloads, which needs one more"
+            )
 
     def body_of(self, message: Message) -> bytes:
         return self._maker.body_of(message)

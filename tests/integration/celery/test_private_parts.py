@@ -10,7 +10,7 @@ from asgiref.sync import ThreadSensitiveContext, async_to_sync, sync_to_async
 from celery.result import denied_join_result
 from django.db import connections, transaction
 
-from relay.basics.private_parts import UnsupportedLibrary
+from relay.basics.private_api import UnsupportedLibrary
 from relay.celery import bind
 from tests.harness.orm_writers import django_database
 

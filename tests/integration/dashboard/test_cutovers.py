@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from relay.adopt.cutover import steps
-from relay.adopt.cutover.samples import add_sample, read_sides
+from relay.adopt.cutover.samples import add_sample, read_plot_points
 from relay.adopt.testing.mover import SteppedMover
 from relay.config.load import load
 from relay.database.connection import Database
@@ -41,7 +41,7 @@ def test_the_plan_and_both_sides_are_shown(stage, started):
     mover.round()
     stage.sql("delete from jobs where id in (select id from jobs limit 45)")  # as native workers
     add_sample(database, adoption)
-    (point,) = read_sides(database, "jobs")
+    (point,) = read_plot_points(database, "jobs")
     assert (mover.moved, point.share, point.measured_share, point.relay_due, point.native_due) == (15, 50, 25, 15, 40)
     assert point.native_rate == pytest.approx(3 * point.relay_rate)
     vera = served.user("vera")

@@ -54,7 +54,7 @@ def test_after_an_install_or_upgrade(database, database_url, installed, how):
             conn.execute(schema_script("1.2.3").encode())
         else:
             conn.execute(migrations.script(FILES[installed:], concurrently=installed > 0).encode())
-            concurrent.finish(conn, query_apart=None)
+            concurrent.finish(conn, query_on_new_connection=None)
     assert_all_name_a_feature(database)
 
 

@@ -236,7 +236,7 @@ def test_the_time_limits_of_a_session_are_lifted_and_restored(relay_database_url
         with ThreadPoolExecutor(1) as pool:
             with writer.transaction():
                 writer.execute(WRITE)
-                done = pool.submit(concurrent.finish, conn, query_apart=None)
+                done = pool.submit(concurrent.finish, conn, query_on_new_connection=None)
                 waited = "select from pg_locks where not granted and waitstart < clock_timestamp() - interval '50 ms'"
                 wait_until(lambda: writer.execute(waited).rowcount or done.done())
             done.result()

@@ -34,7 +34,7 @@ LARGE = {"order": "key", "overlap": True, "batch_messages": 200, "batch_bytes": 
 )
 def test_which_sinks_overlap(outbox, sink, workers):
     outbox.configure({"main": sink}, applied=False)
-    assert load(None, outbox.environment).sinks["main"].most_workers == workers
+    assert load(None, outbox.environment).sinks["main"].peak_workers == workers
 
 
 def test_two_workers_share_the_messages_of_one_batch():

@@ -141,7 +141,7 @@ def test_first_entry_that_is_refused_for_its_queue_stops_the_queue(sqs_stub: Sqs
         others = [message(1000 + number, headers={"queue": "others"}) for number in range(100)]
         outcomes = send(sink, [*(message(number) for number in range(500)), *others])
         calls = [call.queue for call in sqs_stub.sends()]
-        assert calls.count("orders") <= sink.capacity().calls_each, "one round of calls"
+        assert calls.count("orders") <= sink.capacity().calls_per_destination, "one round of calls"
         assert calls.count("others") == 10
         assert sum(isinstance(outcome, Defer) for outcome in outcomes) == 500 - 9 * calls.count("orders")
         sqs_stub.on_send = lambda call: Slow(0.05)

@@ -11,9 +11,9 @@ from relay.claims.outcomes import validate
 from sinks import base
 from sinks.local import Defer, Message, Reject, Retry, Snooze, TimedOut
 from sinks.local.definition import JobBackoff
-from sinks.local.endings import Failures
 from sinks.local.handlers import Handler, HandlerMap
 from sinks.local.options import LocalOptions
+from sinks.local.results import Failures
 from sinks.local.tracebacks import describe_error, format_error
 
 SECRET = "4111-secret"

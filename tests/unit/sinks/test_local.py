@@ -26,11 +26,11 @@ from sinks import base
 from sinks.base import SinkConfig, SinkUnavailable
 from sinks.key_order import AFTER_FAILURE
 from sinks.local import Message, Reject, Retry, Snooze
-from sinks.local.endings import Failures
 from sinks.local.event_loop import shared_loop
 from sinks.local.handlers import HandlerMap, NotImportable, load
 from sinks.local.options import LocalOptions
 from sinks.local.process import describe_exit
+from sinks.local.results import Failures
 from sinks.local.sink import LocalSink
 from sinks.testing import batch, message
 from tests.servers.base import wait_until

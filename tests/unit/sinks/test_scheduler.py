@@ -1,4 +1,4 @@
-"""The scheduler and its judge, with a sink whose calls the test ends by hand."""
+"""The scheduler and its failure classifier, with a sink whose calls the test ends by hand."""
 
 import math
 import random
@@ -10,16 +10,16 @@ from contextvars import Context
 import pytest
 
 from sinks.base import DELIVERED, NEVER, Defer, Reject, Retry, Sink, SinkConfig, SinkOptions
-from sinks.contract.concurrency import Capacity, Concurrent, Doubt, Origin
-from sinks.runtime.scheduling import judge
+from sinks.contract.concurrency import AmbiguousFailure, Capacity, Concurrent, Origin
+from sinks.runtime.scheduling import failure_classifier
+from sinks.runtime.scheduling.failure_classifier import FAILURES_IN_A_ROW, FailureClassifier
 from sinks.runtime.scheduling.jobs import CANCELLED, jobs_of, link_lanes
-from sinks.runtime.scheduling.judge import FAILURES_IN_A_ROW, Judge
 from sinks.runtime.scheduling.scheduler import Scheduler
 from sinks.testing import message
 from tests.harness.clock import replace_clock
 
 DOWN = Defer("502", "a")
-DOUBT = Doubt("502", outage=DOWN)
+DOUBT = AmbiguousFailure("502", outage=DOWN)
 
 
 class ByHand(Sink, Concurrent):
@@ -28,7 +28,7 @@ class ByHand(Sink, Concurrent):
     def __init__(self, capacity, *, ordered=False, most=1000):
         super().__init__(SinkConfig("main", SinkOptions(), ordered=ordered))
         self.limits, self.running = capacity, []
-        self.scheduler = Scheduler(lambda: self, Judge(), most, math.inf)
+        self.scheduler = Scheduler(lambda: self, FailureClassifier(), most, math.inf)
         self.feed = self.scheduler.new_feed(lambda: None)
 
     def send(self, batch):
@@ -75,7 +75,7 @@ def skip(monkeypatch):
 @pytest.mark.parametrize("seed", range(60))
 def test_each_job_ends_once_within_the_limits_and_in_the_order_of_its_lane(seed):
     chance, mode = random.Random(seed), ("unordered", "ordered", "groups")[seed % 3]
-    capacity = Capacity(5, 3, chance.choice([1, 4]), reserved=1, has_rivals=True, keeps_order=mode == "groups")
+    capacity = Capacity(5, 3, chance.choice([1, 4]), reserved=1, has_contention=True, keeps_order=mode == "groups")
     sink, origins, ended, started, added = ByHand(capacity, ordered=mode == "ordered", most=40), [], [], [], 0
     while added < 300 or len(ended) < added:
         if added < 300 and chance.random() < 0.2:
@@ -89,7 +89,12 @@ def test_each_job_ends_once_within_the_limits_and_in_the_order_of_its_lane(seed)
         elif sink.running and chance.random() < 0.9:
             at = chance.randrange(len(sink.running))
             name = sink.running[at].destination
-            failures = [Retry("no"), Reject("no"), Defer("down", name), Doubt("502", outage=Defer("502", name))]
+            failures = [
+                Retry("no"),
+                Reject("no"),
+                Defer("down", name),
+                AmbiguousFailure("502", outage=Defer("502", name)),
+            ]
             started += sink.end(DELIVERED if chance.random() < 0.9 else chance.choice(failures), at).messages
         else:
             if origins and chance.random() < 0.1:
@@ -195,20 +200,20 @@ def test_failures_in_a_row_are_an_outage_however_recent_the_last_delivery_is(ski
 
 
 def test_the_delay_of_a_retry_counts_from_the_first_failure_that_was_no_outage(skip):
-    one = Judge()
+    one = FailureClassifier()
     assert one.outcome(DOUBT, 1, "a", time.monotonic()) == DOWN
     delays = []
     for seconds in (500, 100, 400, 3600):
         skip(seconds)
-        delays.append(one.outcome(Doubt("500"), 1, "a", time.monotonic()).after)
+        delays.append(one.outcome(AmbiguousFailure("500"), 1, "a", time.monotonic()).after)
     assert delays == pytest.approx([0, 10, 50, 0])
 
 
 def test_retries_slow_down_although_too_many_messages_fail_to_remember_them(skip, monkeypatch):
-    monkeypatch.setattr(judge, "REMEMBERED", 10)
-    one = Judge()
+    monkeypatch.setattr(failure_classifier, "REMEMBERED", 10)
+    one = FailureClassifier()
     for _ in range(2):
-        delays = [one.outcome(Doubt("500"), number, "a", time.monotonic()).after for number in range(30)]
+        delays = [one.outcome(AmbiguousFailure("500"), number, "a", time.monotonic()).after for number in range(30)]
         skip(100)
     assert delays == pytest.approx([10] * 30)
 
@@ -288,7 +293,7 @@ def test_a_job_that_is_transferred_is_collected_by_its_new_feed_alone(ends_first
 
 
 def test_a_later_claim_does_not_overtake_the_overdue_rest_of_a_fifo_group():
-    sink = ByHand(Capacity(5, 3, has_rivals=True, keeps_order=True))
+    sink = ByHand(Capacity(5, 3, has_contention=True, keeps_order=True))
     group = [message(number, kind="a", key="group") for number in range(3)]
     earlier_claim = sink.add(group[:2])
     sink.add(group[2:])

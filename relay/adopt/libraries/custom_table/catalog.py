@@ -65,7 +65,7 @@ class Definition:
     referenced_by: list[str]
     """The tables that have a foreign key to this one."""
     rules: list[str]
-    has_own_casts: bool
+    has_custom_casts: bool
     """True if converting a column to text or JSON can run code of its type's owner."""
     columns: dict[str, Column]
     indexes: list[Index]
@@ -82,7 +82,7 @@ class Definition:
     def runs_untrusted_code(self, sql: str) -> bool:
         """Return whether SQL that was drafted from this definition could run user-defined casts or functions."""
         conditions = [index.predicate for index in self.indexes if index.predicate and not index.is_plain]
-        return self.has_own_casts or any(condition in sql for condition in conditions)
+        return self.has_custom_casts or any(condition in sql for condition in conditions)
 
     def is_unique(self, columns: Collection[str]) -> bool:
         """Return whether an index ensures that no two rows have the same values in `columns`."""
@@ -100,13 +100,13 @@ def read_definition(conn: psycopg.Connection[Any], table: tuple[str, str]) -> De
     ).fetchone()
     if table_row is None:
         return None
-    oid, is_table, has_row_security, referenced_by, rules, has_own_casts = table_row
+    oid, is_table, has_row_security, referenced_by, rules, has_custom_casts = table_row
 
     def rows(name: str) -> list[Any]:
         return conn.execute(statement(f"adopt/libraries/custom_table/catalog/{name}"), {"oid": oid}).fetchall()
 
     return Definition(
-        is_table, has_row_security, referenced_by, rules, has_own_casts,
+        is_table, has_row_security, referenced_by, rules, has_custom_casts,
         {row[0]: Column(*row) for row in rows("columns")},
         [Index(*row) for row in rows("indexes")],
         [Check(*row) for row in rows("checks")],

@@ -74,7 +74,7 @@ class Checks:
         """Return the type of each expression, and a text for each one that PostgreSQL refuses."""
         types: dict[Source, str] = {}
         problems = []
-        for key, source in self.sql.given.sources():
+        for key, source in self.sql.options.sources():
             if isinstance(source, Expression):
                 try:
                     (column,) = list(self._run("type", value=raw(source)).description or [])
@@ -91,7 +91,7 @@ class Checks:
 
     def wrong_constants(self) -> Iterator[str]:
         """Yield a text for each state, new value and time zone that does not fit the table."""
-        options, names = self.sql.given, self.sql.names()
+        options, names = self.sql.options, self.sql.names()
         probes = [(key, _sql("valid", jobs=self._jobs, value=names[key])) for key in ("waiting", "running", "failed")]
         for column, value in options.changes.items():
             if not isinstance(value, Expression):
@@ -110,7 +110,7 @@ class Checks:
 
     def hazards(self, definition: Definition) -> Iterator[str]:
         """Yield a text for each reason why jobs would stall, repeat or seem absent later. This reads some jobs."""
-        options, table, names = self.sql.given, ".".join(self.table), self.sql.names()
+        options, table, names = self.sql.options, ".".join(self.table), self.sql.names()
         if not definition.is_unique(self.sql.id_columns()) or isinstance(options.id, Expression):
             values = COMMA.join(map(raw, options.id_parts)) if self.sql.failing is None else names["id"]
             if duplicate := self._run("shared_id", **names, id_values=values).fetchone():
@@ -127,7 +127,7 @@ class Checks:
         yield from self._refused_changes(definition)
 
     def _impossible_states(self, definition: Definition) -> Iterator[str]:
-        state, waiting = self.sql.given.state, self.sql.given.waiting
+        state, waiting = self.sql.options.state, self.sql.options.waiting
         if isinstance(state, str) and isinstance(waiting, tuple):
             for check in filter(_is_plain, definition.checks):
                 if check.columns == [state] and all(
@@ -139,7 +139,7 @@ class Checks:
                     yield f"waiting: expected a state that the constraint {check.name} allows, got none"
 
     def _refused_changes(self, definition: Definition) -> Iterator[str]:
-        changes = self.sql.given.changes
+        changes = self.sql.options.changes
         for name, value in changes.items():
             if definition.columns[name].is_generated or (value == NULL and definition.columns[name].not_null):
                 yield f"done: expected a value that the column {name} can be set to, got one that it refuses"
@@ -191,7 +191,7 @@ class Checks:
 
     def _execute(self, query: Composed) -> psycopg.Cursor[Any]:
         with self.conn.transaction():
-            return self.conn.execute(query, {"time_zone": self.sql.given.time_zone}, prepare=False)
+            return self.conn.execute(query, {"time_zone": self.sql.options.time_zone}, prepare=False)
 
 
 def _is_plain(check: Check) -> bool:

@@ -60,7 +60,7 @@ class DelayColumn(NamedTuple):
 
 def find_delay_column(conn: psycopg.Connection[Any], table: tuple[str, str], sql: Fragments) -> DelayColumn | str:
     """Return the column that a head start can set, or the reason why the table has none. No job is read."""
-    options, reasons = sql.given, []
+    options, reasons = sql.options, []
     table_params = {"schema": table[0], "table": table[1]}
     # If the column also serves in one of these settings, a delay would change the job's id, key or state, or would keep
     # the job hidden after the delay has ended.
@@ -101,14 +101,18 @@ def _candidate_columns(
     """Yield each column that determines the time of `source`, with its format, in order of appearance."""
     words = [source] if isinstance(source, str) else map(name_of, code_tokens(source.sql))
     names = [name for name in dict.fromkeys(words) if name and name in sql.types]
-    zones = [*filter(None, [sql.given.time_zone]), "UTC", *([] if isinstance(source, str) else strings_in(source.sql))]
+    zones = [
+        *filter(None, [sql.options.time_zone]),
+        "UTC",
+        *([] if isinstance(source, str) else strings_in(source.sql)),
+    ]
     for name in names:
         if (type_name := TYPES.get(sql.types[name])) is None:
             continue
         units = [None] if type_name == ZONED else zones if type_name == LOCAL else UNITS_PER_SECOND
         for unit in units:
             column = DelayColumn(name, type_name, sql.time(source), unit)
-            if isinstance(source, str) or _time_round_trips(conn, table, column, names, sql.given.time_zone):
+            if isinstance(source, str) or _time_round_trips(conn, table, column, names, sql.options.time_zone):
                 yield column
                 break
 

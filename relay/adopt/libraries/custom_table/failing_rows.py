@@ -78,7 +78,7 @@ def search(
 
 def _computed_values(unguarded_sql: Fragments) -> list[tuple[str, Composable]]:
     """Return a (setting, SQL) pair for each value that the statements compute for an unfinished job."""
-    options = unguarded_sql.given
+    options = unguarded_sql.options
     expressions = [
         (key, _sql("has_id", value=raw(source)) if key == "id" else raw(source))
         for key, source in options.sources()

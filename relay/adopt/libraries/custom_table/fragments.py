@@ -41,9 +41,9 @@ TRUE: Final = SQL("true")
 
 @dataclass(frozen=True)
 class Fragments:
-    """The SQL fragments for the table settings in `given`."""
+    """The SQL fragments for the table settings in `options`."""
 
-    given: TableOptions
+    options: TableOptions
     types: Mapping[Source, str]
     """The type of each column of the table, and of each expression that has been checked."""
     failing: Collection[str] | None = None
@@ -55,7 +55,7 @@ class Fragments:
 
     def names(self) -> dict[str, Composable]:
         """Return the SQL for the placeholders of `sql/adopt/libraries/table.sql`."""
-        options, parts = self.given, list(enumerate(self.given.id_parts))
+        options, parts = self.options, list(enumerate(self.options.id_parts))
         return {
             **self.values(),
             "since": self.time(options.run_at or options.created_at),
@@ -81,7 +81,7 @@ class Fragments:
 
     def values(self) -> dict[str, Composable]:
         """Return the SQL for each field of a job, by the name of its setting."""
-        options = self.given
+        options = self.options
         return {
             "id": self._id(),
             "kind": self._text(options.kind) if options.kind else literal(options.kind_is),
@@ -100,7 +100,7 @@ class Fragments:
     def waiting(self) -> Composable:
         """Return the condition that a row is a job that waits, whether or not it is due."""
         parts = [sql if isinstance(source, str) else self._guarded(sql) for sql, source in self._waiting_parts()]
-        parts += [part("is_set", self._value(self.given.id))] if isinstance(self.given.id, Expression) else []
+        parts += [part("is_set", self._value(self.options.id))] if isinstance(self.options.id, Expression) else []
         parts += [] if self.failing is None else [self._is_evaluable()]
         return AND.join(parts or [TRUE])
 
@@ -109,14 +109,14 @@ class Fragments:
         return {source: sql for sql, source in self._waiting_parts()}
 
     def running(self) -> Composable:
-        options = self.given
+        options = self.options
         if options.running:
             return self.among(options.running)
         return self._time_condition("future", options.locked_until) if options.locked_until else SQL("false")
 
     def candidates(self) -> Composable:
         """Return a condition that every unfinished job meets. It evaluates no expression, so it cannot fail."""
-        options, unguarded_sql = self.given, Fragments(self.given, self.types)
+        options, unguarded_sql = self.options, Fragments(self.options, self.types)
         waiting = AND.join([sql for sql, source in self._waiting_parts() if isinstance(source, str)] or [TRUE])
         state_sources = (
             options.state,
@@ -132,26 +132,26 @@ class Fragments:
 
     def unfinished(self) -> Composable:
         """Return the condition that a row is a job that waits, runs or has failed, without any guard."""
-        unguarded_sql = Fragments(self.given, self.types)
+        unguarded_sql = Fragments(self.options, self.types)
         waiting = AND.join([sql for sql, _ in self._waiting_parts()] or [TRUE])
         return part(
             "unfinished",
             waiting=waiting,
             running=unguarded_sql.running(),
-            failed=unguarded_sql.among(self.given.failed),
+            failed=unguarded_sql.among(self.options.failed),
         )
 
     def id_columns(self) -> list[str]:
         """Return the columns that a job's id is made of."""
-        if isinstance(self.given.id, Expression):
-            return sorted(name for name in columns_of(self.given.id) if name in self.types)
-        return [source for source in self.given.id_parts if isinstance(source, str)]
+        if isinstance(self.options.id, Expression):
+            return sorted(name for name in columns_of(self.options.id) if name in self.types)
+        return [source for source in self.options.id_parts if isinstance(source, str)]
 
     def row_name(self) -> Composable:
         """Return SQL for a text that identifies a row. It reads only columns, so it works even if `id` fails."""
         text = _as_one_text([raw(source) for source in self.id_columns()])
         # The name is logged, and an id expression may read the payload column, so its columns are hashed.
-        return part("digest", text) if isinstance(self.given.id, Expression) else text
+        return part("digest", text) if isinstance(self.options.id, Expression) else text
 
     def among_ids(self, ids: Composable) -> Composable:
         """Return the condition that a job's id is in `ids`, which is SQL for an array of texts."""
@@ -161,7 +161,7 @@ class Fragments:
         return ID_TYPES.get(self.types.get(source, "bigint"), "bigint")
 
     def _id_condition(self, name: LiteralString, ids: Composable) -> Composable:
-        parts = self.given.id_parts
+        parts = self.options.id_parts
         if len(parts) == 1:
             return part(f"{name}_ids", self._value(parts[0]), ids=ids, type=SQL(self.id_type(parts[0])))
         elements = (
@@ -171,11 +171,11 @@ class Fragments:
         return part(f"{name}_keys", COMMA.join(map(raw, parts)), ids=ids, elements=COMMA.join(elements))
 
     def _id(self) -> Composable:
-        return _as_one_text([self._value(source) for source in self.given.id_parts])
+        return _as_one_text([self._value(source) for source in self.options.id_parts])
 
     def _waiting_parts(self) -> Iterator[tuple[Composable, Source]]:
         """Yield the conditions that a waiting job meets, without guards, each with its column or expression."""
-        options, unguarded_sql = self.given, Fragments(self.given, self.types)
+        options, unguarded_sql = self.options, Fragments(self.options, self.types)
         if options.state and isinstance(options.waiting, tuple):
             yield unguarded_sql.among(options.waiting), options.state
         yield from ((part("empty", raw(source)), source) for source in options.empty)
@@ -219,13 +219,13 @@ class Fragments:
         """Return the condition that a row has one of these states."""
         if isinstance(states, Expression):
             return self._value(states)
-        if self.given.state is None or not states:
+        if self.options.state is None or not states:
             return SQL("false")
-        return part("among", self._value(self.given.state), values=COMMA.join(map(literal, states)))
+        return part("among", self._value(self.options.state), values=COMMA.join(map(literal, states)))
 
     def new_value(self, column: str) -> Composable:
         """Return the value that `done` gives a column."""
-        value = self.given.changes[column]
+        value = self.options.changes[column]
         if isinstance(value, Expression):
             return raw(value)
         if value == NOW:
@@ -233,10 +233,10 @@ class Fragments:
         return literal(None if value == NULL else value)
 
     def _changes(self) -> Iterator[Composable]:
-        return (part("set", self.new_value(column), column=identifier(column)) for column in self.given.changes)
+        return (part("set", self.new_value(column), column=identifier(column)) for column in self.options.changes)
 
     def _notify(self) -> Composable:
-        notify = self.given.notify
+        notify = self.options.notify
         return raw(notify) if isinstance(notify, Expression) else part("notify", self._id(), channel=literal(notify))
 
 

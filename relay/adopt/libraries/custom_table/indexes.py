@@ -32,7 +32,7 @@ def missing_indexes(table: Table) -> Iterator[str]:
 
 
 def needed_indexes(table: Table) -> Iterator[NeededIndex]:
-    options, definition = table.sql.given, table.definition
+    options, definition = table.sql.options, table.definition
     if definition is None or not definition.is_table:
         return
     order = {source: is_descending for source, is_descending in options.sorting.items() if isinstance(source, str)}

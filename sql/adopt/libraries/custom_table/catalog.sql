@@ -14,7 +14,7 @@ select c.oid, c.relkind in ('r', 'p') as is_table, c.relrowsecurity,
                  join pg_proc p on p.oid = k.castfunc
                  join pg_language l on l.oid = p.prolang
                 where a.attrelid = c.oid and l.lanname not in ('internal', 'c')
-                  and p.pronamespace <> 'pg_catalog'::regnamespace) as has_own_casts
+                  and p.pronamespace <> 'pg_catalog'::regnamespace) as has_custom_casts
   from pg_class c join pg_namespace n on n.oid = c.relnamespace
  where n.nspname = %(schema)s and c.relname = %(table)s
 

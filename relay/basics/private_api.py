@@ -17,7 +17,7 @@ class UnsupportedLibrary(ActionRequired):
 
 
 @contextmanager
-def private_parts(library: str) -> Iterator[None]:
+def private_api(library: str) -> Iterator[None]:
     """Raise `UnsupportedLibrary` if the block fails to find an attribute, module or key of the library.
 
     Import or read each private part in such a block at start-up. That matters most for a part that we only override or

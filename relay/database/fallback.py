@@ -8,7 +8,7 @@ from relay.database.connection import Database
 from relay.errors import RelayError
 
 
-class Detour(Database):
+class FallbackDatabase(Database):
     """Runs queries on one of two connections, and changes to the other after each failure.
 
     The application or its jobs can occupy all of a pooler's server connections. A direct connection still works then.

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple, TypeVar
 
 from sinks.base import Defer, Outcome, Retry, SinkUnavailable
-from sinks.contract.concurrency import Doubt, Failed, Result
+from sinks.contract.concurrency import AmbiguousFailure, Failed, Result
 
 RECENT_S: Final = 1.0
 """A destination counts as working if it accepted a call at most this many seconds before a failed call's start."""
@@ -45,7 +45,7 @@ class _FailureTimes(NamedTuple):
     last: float
 
 
-class Judge:
+class FailureClassifier:
     """The evidence about one sink's destinations and failed messages. Several schedulers may share it."""
 
     def __init__(self) -> None:
@@ -69,7 +69,7 @@ class Judge:
 
     def outcome(self, result: Result, message_id: int, destination: str | None, started: float) -> Outcome:
         """Return the outcome of a message whose call began at `started`."""
-        if isinstance(result, Doubt):
+        if isinstance(result, AmbiguousFailure):
             recent = self.recent(destination)
             with self._lock:
                 result = self._resolve(result, message_id, recent, started)
@@ -78,7 +78,7 @@ class Judge:
             return Defer(result.reason, destination)  # The broker has accepted a later call, so it is not down.
         return result
 
-    def _resolve(self, failure: Doubt, message_id: int, recent: RecentCalls, started: float) -> Outcome:
+    def _resolve(self, failure: AmbiguousFailure, message_id: int, recent: RecentCalls, started: float) -> Outcome:
         now, previous_failure = time.monotonic(), self._failures.get(message_id)
         is_singled_out = previous_failure is not None and recent.accepted_start > previous_failure.last
         is_down = recent.failures >= FAILURES_IN_A_ROW or recent.accepted_end < max(
