@@ -181,13 +181,13 @@ begin
 end
 $$;
 
-COMMENT ON FUNCTION relay.add_attempt(past jsonb, has_failed boolean, attempt bigint, error text, traceback text) IS 'The latest twenty failed attempts, with one more if has_failed.';
+COMMENT ON FUNCTION relay.add_attempt(past jsonb, has_failed boolean, attempt bigint, error text, traceback text) IS 'If has_failed, append an entry to a list of failed attempts, and keep the latest twenty.';
 
 CREATE FUNCTION relay.add_token(tokens uuid[], token uuid) RETURNS uuid[]
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN CASE WHEN (token IS NULL) THEN tokens ELSE (array_append(tokens, token))[GREATEST((COALESCE(cardinality(tokens), 0) - 98), 1):] END;
 
-COMMENT ON FUNCTION relay.add_token(tokens uuid[], token uuid) IS 'Prior tokens and one more, the latest hundred; a null token changes nothing.';
+COMMENT ON FUNCTION relay.add_token(tokens uuid[], token uuid) IS 'Append a token to prior_tokens, and keep the latest hundred. A null token changes nothing.';
 
 CREATE FUNCTION relay.advance_ids() RETURNS bigint
     LANGUAGE plpgsql SECURITY DEFINER
@@ -221,7 +221,7 @@ begin
 end
 $_$;
 
-COMMENT ON FUNCTION relay.advance_ids() IS 'Let the new ids of all tables follow the used ones; answers the highest id of a message, or null where new ones follow it.';
+COMMENT ON FUNCTION relay.advance_ids() IS 'Advance all sequences past the ids in use. Returns the highest message id, or null if its sequence was not behind.';
 
 CREATE FUNCTION relay.hash_of(key text, message_id uuid) RETURNS bigint
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
@@ -293,7 +293,7 @@ CREATE FUNCTION relay.cancel_task(message_id uuid) RETURNS boolean
 declare
   v_ctids tid[];
 begin
-  -- To catch the error of relay.lock_unsent instead would cost a second subtransaction for each task.
+  -- Check the level here, because catching the error from relay.lock_unsent would cost a second subtransaction per task.
   if current_setting('transaction_isolation') not in ('read committed', 'read uncommitted') then
     return null;
   end if;
@@ -481,15 +481,15 @@ ALTER TABLE ONLY relay.outbox ALTER COLUMN destination SET STATISTICS 0;
 ALTER TABLE ONLY relay.outbox ALTER COLUMN failed_attempts SET STATISTICS 0;
 ALTER TABLE ONLY relay.outbox ALTER COLUMN error_texts SET STATISTICS 0;
 
-COMMENT ON TABLE relay.outbox IS 'Live messages, one row a message and sink. Delivered rows leave at once.';
+COMMENT ON TABLE relay.outbox IS 'Pending messages, with one row per message and sink. A row is deleted when its message is delivered.';
 
 COMMENT ON COLUMN relay.outbox.id IS 'Order of insertion. Ids may commit out of order.';
 
-COMMENT ON COLUMN relay.outbox.sink IS 'Where it goes. Left out, the routes decide; "unrouted" = none matched.';
+COMMENT ON COLUMN relay.outbox.sink IS 'The sink that delivers the message. If omitted, the routes choose it. "unrouted" means that no route matched.';
 
-COMMENT ON COLUMN relay.outbox.shard IS 'Slice of the sink''s keys; 0 for unordered sinks. Set by the trigger.';
+COMMENT ON COLUMN relay.outbox.shard IS 'The shard of the message, or 0 in an unordered sink. Set by the trigger.';
 
-COMMENT ON COLUMN relay.outbox.kind IS 'What it is: order.created, SendReceipt.';
+COMMENT ON COLUMN relay.outbox.kind IS 'The type of the message, such as order.created or SendReceipt.';
 
 COMMENT ON COLUMN relay.outbox.key IS 'Ordering key; null = no order.';
 
@@ -497,53 +497,53 @@ COMMENT ON COLUMN relay.outbox.payload IS 'JSON text; reaches the broker byte fo
 
 COMMENT ON COLUMN relay.outbox.body IS 'Anything that is not JSON, instead of a payload.';
 
-COMMENT ON COLUMN relay.outbox.headers IS 'JSON object of further facts for the consumer.';
+COMMENT ON COLUMN relay.outbox.headers IS 'A JSON object with metadata for the consumer.';
 
 COMMENT ON COLUMN relay.outbox.message_id IS 'Idempotency key: the same on every copy that is ever sent.';
 
-COMMENT ON COLUMN relay.outbox.run_at IS 'Not before this time; null = as soon as possible.';
+COMMENT ON COLUMN relay.outbox.run_at IS 'The earliest time to send the message. Null means now, and infinity means that the relay has parked it.';
 
-COMMENT ON COLUMN relay.outbox.due_at IS 'When a message that came back became due; null = when it was created.';
+COMMENT ON COLUMN relay.outbox.due_at IS 'When the message became due, for example after a delay or a requeue. Null if it has been due since its insert.';
 
-COMMENT ON COLUMN relay.outbox.attempts IS 'How often it was tried, outages not counted.';
+COMMENT ON COLUMN relay.outbox.attempts IS 'The number of failed attempts. Outages of the broker do not count.';
 
-COMMENT ON COLUMN relay.outbox.max_attempts IS 'Dead after so many; null = as its sink says.';
+COMMENT ON COLUMN relay.outbox.max_attempts IS 'The number of attempts after which the message is dead. If null, the setting of its sink applies.';
 
-COMMENT ON COLUMN relay.outbox.dedupe_key IS 'At most one live message a sink has it, unless on_duplicate says otherwise.';
+COMMENT ON COLUMN relay.outbox.dedupe_key IS 'Deduplication key. By default, a sink has at most one pending message with this value. See on_duplicate.';
 
-COMMENT ON COLUMN relay.outbox.prior_tokens IS 'Claims that ended without anybody learning their outcome.';
+COMMENT ON COLUMN relay.outbox.prior_tokens IS 'The tokens of earlier claims whose outcome is unknown. If set, the broker may already have the message.';
 
-COMMENT ON COLUMN relay.outbox.last_error IS 'What the sink said the last time.';
+COMMENT ON COLUMN relay.outbox.last_error IS 'The latest error, or other reason why the message was not delivered.';
 
-COMMENT ON COLUMN relay.outbox.past_errors IS 'Why it was dead before it was requeued, oldest first.';
+COMMENT ON COLUMN relay.outbox.past_errors IS 'Earlier errors, oldest first. Both retries and requeues from relay.dead add entries.';
 
 COMMENT ON COLUMN relay.outbox.created_at IS 'When it was written.';
 
-COMMENT ON COLUMN relay.outbox.deaths IS 'Claims of it that ended with their relay, or with a crash of the sink; null = none.';
+COMMENT ON COLUMN relay.outbox.deaths IS 'The number of relay or sink crashes while this message was claimed, including expired leases. Null means none.';
 
 COMMENT ON COLUMN relay.outbox.destination IS 'Unavailable destination that the message waits for (run_at is infinity), or that it probes (run_at is null).';
 
-COMMENT ON COLUMN relay.outbox.native IS 'Of an adopted job during a cut-over: its row in its own table, so that it can go back there.';
+COMMENT ON COLUMN relay.outbox.native IS 'The original row of a job that a cut-over has moved, so that a rollback can restore it.';
 
-COMMENT ON COLUMN relay.outbox.expires_at IS 'From this time on it is not sent, and goes to relay.dead as expired.';
+COMMENT ON COLUMN relay.outbox.expires_at IS 'After this time, the message is moved to relay.dead as expired instead of being sent.';
 
-COMMENT ON COLUMN relay.outbox.on_duplicate IS 'keep, replace or debounce: what becomes of waiting messages with its dedupe_key.';
+COMMENT ON COLUMN relay.outbox.on_duplicate IS 'How the message is merged with pending messages that have its dedupe_key: keep, replace or debounce.';
 
-COMMENT ON COLUMN relay.outbox.max_wait IS 'With debounce: how long after created_at it is due at the latest.';
+COMMENT ON COLUMN relay.outbox.max_wait IS 'The longest time after created_at for which a debounce can postpone the message.';
 
-COMMENT ON COLUMN relay.outbox.copies IS 'To how many sinks it was written; null = to one.';
+COMMENT ON COLUMN relay.outbox.copies IS 'The number of sinks to which the message was written. Null means one.';
 
-COMMENT ON COLUMN relay.outbox.hold IS 'The hold (relay.holds) that it waits for; run_at is infinity.';
+COMMENT ON COLUMN relay.outbox.hold IS 'The id of the hold (relay.holds) for which the message is parked.';
 
 COMMENT ON COLUMN relay.outbox.claim_token IS 'Deprecated: only relays of schemas 1 to 7 set it. See relay.claims.ids.';
 
 COMMENT ON COLUMN relay.outbox.priority IS 'urgent, high, normal or low; null = normal.';
 
-COMMENT ON COLUMN relay.outbox.fair_group IS 'Hash of the value of its sink''s fair_by; null = it has no group. Set by the trigger.';
+COMMENT ON COLUMN relay.outbox.fair_group IS 'A hash of the fairness group, computed by the trigger from relay.sinks.fair_by. Null if there is no group.';
 
-COMMENT ON COLUMN relay.outbox.failed_attempts IS 'The latest twenty failed attempts, oldest first. An entry without a failure has failed like the next one.';
+COMMENT ON COLUMN relay.outbox.failed_attempts IS 'The latest twenty failed attempts, oldest first. An entry without "failure" had the same error as the next entry.';
 
-COMMENT ON COLUMN relay.outbox.error_texts IS 'Their tracebacks with the texts of exceptions, if the sink allows that. Grant it like the payload.';
+COMMENT ON COLUMN relay.outbox.error_texts IS 'Tracebacks that include exception messages, if the sink allows them. Restrict access as for the payload.';
 
 COMMENT ON COLUMN relay.outbox.returned_xid IS 'The transaction that last made the message ready under an old id.';
 
@@ -903,8 +903,8 @@ begin
   v_old := array(
     select o.ctid from relay.outbox o
      where o.sink = new.sink and o.dedupe_key = new.dedupe_key and o.id < new.id and relay.may_merge(o, new));
-  -- Claims are ruled out before any row is locked. After "set constraints immediate" the commit can be far away, and a settle
-  -- would wait for it. That remains possible only if a claim of rows commits in the instant before the lock.
+  -- Check for claims before locking any row. After "set constraints immediate", the locks may be held for a long time, and would block the
+  -- claim's settle. That can still happen, but only if a claim commits between this check and the lock.
   if v_old = '{}' or cardinality(relay.unclaimed(v_old, false)) < cardinality(v_old) then
     return null;
   end if;
@@ -915,7 +915,8 @@ begin
   if new.on_duplicate = 'keep' then
     v_old := array[v_new];
   else
-    -- Without order the new message takes the place of the old: else, under a backlog, a busy key would never reach the front.
+    -- In an unordered sink, the new message inherits the old message's position. Otherwise, a message that is replaced often would never
+    -- reach the front of a backlog.
     select o.ctid into v_first from relay.outbox o, relay.outbox n, relay.sinks s
      where o.ctid = any(v_old) and n.ctid = v_new and s.name = new.sink
        and coalesce(o.run_at, n.run_at) is null and s.shards = 0
@@ -956,9 +957,9 @@ declare
   v_bucket text;
   v_groups text;
 begin
-  -- Not 0, as for keys (relay.hash_of): a writer must not hold this lock by a key of a strict sink.
-  -- Two at once would fail with "tuple concurrently updated". A lock on the tables would come too late: both have
-  -- written by then, and would wait for each other.
+  -- Concurrent compilations would fail with "tuple concurrently updated", so this lock serializes them. A table lock would deadlock,
+  -- because both transactions have already written to the tables.
+  -- Use hash seed 1, so that this lock differs from the per-key locks of strict sinks, which use seed 0.
   perform pg_advisory_xact_lock(hashtextextended('relay.compile_routes', 1));
 
   select string_agg(format(E'\n      case when %s then %L end', t.condition, t.sink), ',' order by t.sink)
@@ -983,7 +984,7 @@ begin
     from relay.sinks s where s.shards > 0;
   select format($if$
   if new.key is not null and new.due_at is null and new.sink operator(pg_catalog.=) any (array[%s]) then
-    -- The id must be drawn under the lock: then ids of one key commit in their order. What comes back keeps its id.
+    -- Assign the id under the lock, so that the messages of a key commit in id order. A reinserted message keeps its id.
     perform pg_catalog.pg_advisory_xact_lock(relay.hash_of(new.key, null));
     new.id := pg_catalog.nextval('relay.outbox_id_seq'::pg_catalog.regclass);
   end if;$if$, string_agg(quote_literal(s.name), ', ' order by s.name))
@@ -1012,7 +1013,7 @@ declare
   v_broken pg_catalog.text;
   v_listeners pg_catalog.int8;%s
 begin
-  -- The usual message passes this one test, which stands for all those below it.
+  -- Fast path: this condition is false for a typical valid message, which then skips the detailed checks.
   if pg_catalog.num_nonnulls(new.sink, new.body, new.run_at, new.max_attempts, new.dedupe_key, new.priority)
        operator(pg_catalog.>) 0
      or new.payload is null or new.kind operator(pg_catalog.=) ''
@@ -1032,7 +1033,7 @@ begin
       end if;
     end if;
     v_broken := case
-      when new.kind is null then null  -- The column refuses it.
+      when new.kind is null then null  -- The NOT NULL constraint reports this case.
       when pg_catalog.octet_length(new.dedupe_key) operator(pg_catalog.>) 1024 then 'outbox_dedupe_key_check'
       when pg_catalog.jsonb_typeof(new.headers) operator(pg_catalog.<>) 'object' then 'outbox_headers_check'
       when new.kind operator(pg_catalog.=) '' or pg_catalog.char_length(new.kind) operator(pg_catalog.>) 255
@@ -1058,7 +1059,8 @@ begin
     new.shard := %s;%s%s
   end if;
 
-  -- A role that may not read the sequence assumes that relays listen.
+  -- The sequence encodes until when relays listen (high bits), and for which sinks (low 31 bits). If the writer may not read the sequence,
+  -- assume that relays listen for all sinks.
   v_listeners := case when pg_catalog.has_sequence_privilege('relay.listeners'::pg_catalog.regclass::pg_catalog.oid, 'select')
                       then pg_catalog.pg_sequence_last_value('relay.listeners') else 9223372036854775807 end;
   if v_listeners operator(pg_catalog.>) 0 then
@@ -1068,19 +1070,20 @@ begin
                     operator(pg_catalog.&) 1) operator(pg_catalog.=) 0
                  and new.sink operator(pg_catalog.!~~) '%%,%%' then false
             when pg_catalog.current_setting('relay.notify', true) operator(pg_catalog.=) 'off' then false
-            -- A transaction pays only once. As a condition, the call needs no executor, and is false.
+            -- The budget is charged once per transaction, so later rows notify directly. A call inside the condition is cheaper than
+            -- PERFORM, and "is null" makes the result false.
             when pg_catalog.current_setting('relay.has_notified', true) operator(pg_catalog.=) 'on'
             then pg_catalog.pg_notify('relay', pg_catalog.left(new.sink, 1024)) is null
-            -- A transaction that has notified cannot be prepared.
+            -- A transaction that has sent NOTIFY cannot be prepared, so notifications are opt-in if two-phase commit is enabled.
             when pg_catalog.current_setting('max_prepared_transactions') operator(pg_catalog.=) '0'
                  or pg_catalog.current_setting('relay.notify', true) operator(pg_catalog.=) 'on'
-            -- This saves the call while relay.notify() is silent, which is if 200 to 400 ms of its budget are spent.
+            -- Skip relay.notify() while it would send nothing, which is when 200 to 400 ms of its budget are spent.
             then (case when pg_catalog.has_sequence_privilege('relay.notify_budget'::pg_catalog.regclass::pg_catalog.oid, 'select')
                        then pg_catalog.abs(pg_catalog.pg_sequence_last_value('relay.notify_budget') operator(pg_catalog.-) 300
                               operator(pg_catalog.-) (1000 operator(pg_catalog.*) pg_catalog.date_part('epoch', pg_catalog.clock_timestamp())))
                             operator(pg_catalog.<) 100 end) is not true end)
     then
-      new.claim_token := '00000000-0000-0000-0000-000000000000';  -- It asks relay.route_special() to notify.
+      new.claim_token := '00000000-0000-0000-0000-000000000000';  -- Ask relay.route_special() to notify.
     end if;
   end if;
   return new;
@@ -1100,7 +1103,7 @@ CREATE FUNCTION relay.dedupe_kind(kind text, headers jsonb) RETURNS text
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN CASE WHEN ((headers ->> 'relay.dedupe'::text) = 'kind'::text) THEN kind ELSE NULL::text END;
 
-COMMENT ON FUNCTION relay.dedupe_kind(kind text, headers jsonb) IS 'The only kind among which a new message can be a duplicate. Null: every kind.';
+COMMENT ON FUNCTION relay.dedupe_kind(kind text, headers jsonb) IS 'The kind to which a message''s deduplication is limited, or null if it applies across all kinds.';
 
 CREATE FUNCTION relay.digest_key() RETURNS trigger
     LANGUAGE plpgsql
@@ -1137,7 +1140,7 @@ begin
 end
 $_$;
 
-COMMENT ON FUNCTION relay.enqueue(kind text, args json, run_at timestamp with time zone, max_attempts integer, dedupe_key text, headers jsonb, key text, sink text, expires_at timestamp with time zone, on_duplicate text, max_wait interval) IS 'Write a job in the caller''s transaction; answers its message_id, or null where a live message has its dedupe_key.';
+COMMENT ON FUNCTION relay.enqueue(kind text, args json, run_at timestamp with time zone, max_attempts integer, dedupe_key text, headers jsonb, key text, sink text, expires_at timestamp with time zone, on_duplicate text, max_wait interval) IS 'Write a job in the caller''s transaction. Returns its message_id, or null if a pending message has the same dedupe_key.';
 
 CREATE FUNCTION relay.enqueue_with_priority(kind text, args json, priority text, run_at timestamp with time zone DEFAULT NULL::timestamp with time zone, max_attempts integer DEFAULT NULL::integer, dedupe_key text DEFAULT NULL::text, headers jsonb DEFAULT NULL::jsonb, key text DEFAULT NULL::text, sink text DEFAULT NULL::text, expires_at timestamp with time zone DEFAULT NULL::timestamp with time zone, on_duplicate text DEFAULT NULL::text, max_wait interval DEFAULT NULL::interval) RETURNS uuid
     LANGUAGE plpgsql
@@ -1271,13 +1274,13 @@ COMMENT ON COLUMN relay.stuck_keys.key IS 'The key.';
 
 COMMENT ON COLUMN relay.stuck_keys.upto IS 'Messages of the key with a higher id must wait.';
 
-COMMENT ON COLUMN relay.stuck_keys.retry_at IS 'When the next waiting message is let go; null = blocked until a person releases it.';
+COMMENT ON COLUMN relay.stuck_keys.retry_at IS 'When the next parked message is released. Null if the key is blocked until an operator releases it.';
 
 COMMENT ON COLUMN relay.stuck_keys.reason IS 'Why its first message was not delivered.';
 
-COMMENT ON COLUMN relay.stuck_keys.since IS 'Since when.';
+COMMENT ON COLUMN relay.stuck_keys.since IS 'When the key became stuck.';
 
-COMMENT ON COLUMN relay.stuck_keys.key_digest IS 'Another hash of the key: it stands for it where the key is too long.';
+COMMENT ON COLUMN relay.stuck_keys.key_digest IS 'The SHA-256 of the key. The primary key uses it, because the key itself may be too long to index.';
 
 COMMENT ON COLUMN relay.stuck_keys.destination IS 'Unavailable destination of its first message; null = the message itself failed.';
 
@@ -1306,7 +1309,7 @@ CREATE FUNCTION relay.first_stuck_keys(sink text, server timestamp with time zon
           LIMIT 1));
 END;
 
-COMMENT ON FUNCTION relay.first_stuck_keys(sink text, server timestamp with time zone, since bigint, earlier bigint[]) IS 'The transactions of some stuck keys of the sink, the oldest among them; no row if none is stuck. The bound is that of relay.open_claims.';
+COMMENT ON FUNCTION relay.first_stuck_keys(sink text, server timestamp with time zone, since bigint, earlier bigint[]) IS 'The transaction ids of some of the sink''s stuck keys, including the oldest. Returns no row if no key is stuck.';
 
 CREATE FUNCTION relay.free_key(sink text, dedupe_key text) RETURNS boolean
     LANGUAGE plpgsql
@@ -1324,8 +1327,8 @@ begin
   if not found then
     return true;
   end if;
-  -- The steps of relay.unclaimed, which refuses to run above READ COMMITTED. There a claim that is younger than the snapshot
-  -- is missed. Its settle then waits for this transaction, and nothing is lost.
+  -- This repeats the steps of relay.unclaimed, which refuses to run above READ COMMITTED. At those levels, we miss a claim that is newer
+  -- than our snapshot. That is safe: the claim's settle only has to wait for this transaction.
   if v_expired.run_at is null and (select s.shards > 0 from relay.sinks s where s.name = $1) then
     perform pg_advisory_xact_lock_shared(hashtext('relay shard of ' || $1), v_expired.shard);
   end if;
@@ -1336,13 +1339,13 @@ begin
   update relay.outbox set on_duplicate = 'keep' where ctid = v_expired.place;
   return true;
 exception
-  -- Leaving the block by an error releases its locks: a settle must not wait for this transaction.
+  -- The exception releases the locks that this block took, so that no settle has to wait for the caller's transaction.
   when no_data_found then
     return v_expired.is_cancelled;
 end
 $_$;
 
-COMMENT ON FUNCTION relay.free_key(sink text, dedupe_key text) IS 'Make room in the unique index if an expired message has this dedupe_key. False: it is claimed. A cancelled job keeps it while it runs.';
+COMMENT ON FUNCTION relay.free_key(sink text, dedupe_key text) IS 'Release the dedupe_key of an expired message. Returns false if that message is claimed. A cancelled job keeps its dedupe_key while it runs.';
 
 CREATE FUNCTION relay.group_of(new relay.outbox) RETURNS integer
     LANGUAGE plpgsql
@@ -1374,7 +1377,7 @@ begin
 end
 $_$;
 
-COMMENT ON FUNCTION relay.has_duplicate(sink text, dedupe_key text, kind text) IS 'Whether a message has this dedupe_key, and this kind unless that is null. False: only expired ones. Null: none.';
+COMMENT ON FUNCTION relay.has_duplicate(sink text, dedupe_key text, kind text) IS 'True if a pending message has this dedupe_key (and kind, if given), false if only expired messages do, and null if none does.';
 
 CREATE FUNCTION relay.has_scheduled_jobs() RETURNS boolean
     LANGUAGE sql STABLE SECURITY DEFINER
@@ -1462,7 +1465,7 @@ begin
 end
 $$;
 
-COMMENT ON FUNCTION relay.holds_of(sink text, ctids tid[]) IS 'By the id of each message at these ctids that is on hold, the id of one of its holds.';
+COMMENT ON FUNCTION relay.holds_of(sink text, ctids tid[]) IS 'A JSON object that maps the id of each held message at these ctids to the id of a matching hold.';
 
 CREATE TABLE relay.claims (
     token uuid NOT NULL,
@@ -1479,23 +1482,23 @@ CREATE TABLE relay.claims (
 WITH (fillfactor='50', autovacuum_vacuum_scale_factor='0', autovacuum_vacuum_threshold='500', autovacuum_vacuum_cost_delay='0', vacuum_truncate=off);
 ALTER TABLE ONLY relay.claims ALTER COLUMN ids SET STORAGE EXTERNAL;
 
-COMMENT ON TABLE relay.claims IS 'Leases: one row a batch, so that a heartbeat is one small update.';
+COMMENT ON TABLE relay.claims IS 'The claimed batches and their leases. Each batch is one row, so renewing a lease is one small update.';
 
-COMMENT ON COLUMN relay.claims.token IS 'Fresh for every claim. Whoever cannot show it may write nothing.';
+COMMENT ON COLUMN relay.claims.token IS 'The unique id of the claim. A worker needs it to renew or settle the claim.';
 
 COMMENT ON COLUMN relay.claims.sink IS 'Sink of the messages.';
 
-COMMENT ON COLUMN relay.claims.shards IS 'Shards that are claimed as a whole; null = single rows. No two claims of a sink have the same one.';
+COMMENT ON COLUMN relay.claims.shards IS 'The claimed shards of an ordered sink, or null for an unordered sink.';
 
 COMMENT ON COLUMN relay.claims.counts IS 'How many of the messages are in each of the shards.';
 
-COMMENT ON COLUMN relay.claims.worker IS 'Who holds it: host, process, a random part of this start, loop.';
+COMMENT ON COLUMN relay.claims.worker IS 'The worker that holds the claim: its host, process id, a random id of the relay, and its thread.';
 
-COMMENT ON COLUMN relay.claims.claimed_at IS 'Since when.';
+COMMENT ON COLUMN relay.claims.claimed_at IS 'When the claim was made.';
 
-COMMENT ON COLUMN relay.claims.locked_until IS 'Until when, unless a heartbeat comes.';
+COMMENT ON COLUMN relay.claims.locked_until IS 'When the lease expires, unless it is renewed.';
 
-COMMENT ON COLUMN relay.claims.ids IS 'Its messages, those of the first shard first. Nobody else may send them.';
+COMMENT ON COLUMN relay.claims.ids IS 'The ids of the claimed messages, grouped by shard. No other worker may send them.';
 
 COMMENT ON COLUMN relay.claims.created_xid IS 'The id of the transaction that inserted the claim.';
 
@@ -1503,7 +1506,7 @@ CREATE FUNCTION relay.is_claimed(sink text, id bigint) RETURNS boolean
     LANGUAGE sql STABLE
     RETURN (EXISTS (SELECT FROM relay.claims c WHERE ((c.sink = is_claimed.sink) AND (is_claimed.id = ANY (c.ids)))));
 
-COMMENT ON FUNCTION relay.is_claimed(sink text, id bigint) IS 'A look without locks: the answer can be out of date at once.';
+COMMENT ON FUNCTION relay.is_claimed(sink text, id bigint) IS 'Whether a message is claimed. Takes no lock, so the result can be out of date immediately.';
 
 CREATE FUNCTION relay.is_job_id(message_id uuid) RETURNS boolean
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
@@ -1577,7 +1580,7 @@ CREATE FUNCTION relay.job_ids(message_ids uuid[]) RETURNS uuid[]
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN ARRAY(SELECT id.id FROM unnest(job_ids.message_ids) id(id) WHERE relay.is_job_id(id.id));
 
-COMMENT ON FUNCTION relay.job_ids(message_ids uuid[]) IS 'The ids of a batch that the index of a day of the history has.';
+COMMENT ON FUNCTION relay.job_ids(message_ids uuid[]) IS 'The job ids among a batch''s message ids. The history indexes only these.';
 
 CREATE FUNCTION relay.job_state(message_id uuid) RETURNS TABLE(sink text, state text, attempts integer, run_at timestamp with time zone)
     LANGUAGE plpgsql STABLE SECURITY DEFINER
@@ -1589,7 +1592,8 @@ CREATE FUNCTION relay.job_state(message_id uuid) RETURNS TABLE(sink text, state 
     AS $_$
 #variable_conflict use_column
 declare
-  -- The days of earlier releases have no such ids, and no index. The day of the upgrade has only the ids.
+  -- Skip the daily tables of earlier releases, which have neither job ids nor their index. Include the day of the upgrade, which can have
+  -- job ids but lacks the index.
   v_since constant timestamptz := (
     select least(min(to_date(substring(c.relname from '^history_([0-9]{8})_'), 'YYYYMMDD')), (now() at time zone 'UTC')::date + 1) - 1
       from pg_inherits i join pg_class c on c.oid = i.inhrelid
@@ -1650,7 +1654,7 @@ begin
            union all
           select 3, d.id, d.sink, case when d.expired then 'expired' else 'dead' end, d.attempts, null from dead d
            union all
-          -- If no relay says what the sink is, its receipts do: a local sink has none.
+          -- If no relay reports the sink's type, infer it from the broker's receipts: a local sink has none.
           select 3, b.id, b.sink, case when coalesce(s.is_local, not b.has_receipts) then 'done' else 'sent' end,
                  coalesce((b.failures -> b.id::text ->> 0)::integer, 0), null
             from delivered b left join served s using (sink)) f (place, id, sink, state, attempts, run_at)
@@ -1723,14 +1727,14 @@ declare
   v_day date;
   v_name text;
 begin
-  -- A cut-over that is just being started holds this lock, so the next statement sees it.
+  -- A transaction that starts a cut-over holds this lock. Waiting for it ensures that the query below sees the new cut-over.
   lock table only relay.ledger in share update exclusive mode;
   if relay.is_replicating() then
     return;
   end if;
   select min(c.started_at)::date into v_first from relay.cutovers c where c.finished_at is null;
   if v_first is not null then
-    -- It takes the rows of days whose partition could not be made: during a replication, or because of an event trigger.
+    -- The default partition is used when replication or an event trigger has prevented the creation of a daily partition.
     if to_regclass('relay.ledger_default') is null then
       create table relay.ledger_default (like relay.ledger, primary key (adoption, at, id));
       alter table relay.ledger attach partition relay.ledger_default default;
@@ -1738,7 +1742,7 @@ begin
     for v_day in select current_date + n from generate_series(0, 3) n loop
       v_name := 'ledger_' || to_char(v_day, 'YYYYMMDD');
       continue when to_regclass('relay.' || v_name) is not null;
-      -- Attaching a partition reads the default one under a lock. So once that has rows, it takes all until no cut-over runs.
+      -- Attaching a partition scans the default partition under a lock. So once the default partition has rows, attach no more.
       exit when exists (select from relay.ledger_default);
       execute format('create table relay.%I (like relay.ledger, primary key (adoption, at, id))', v_name);
       execute format('alter table relay.ledger attach partition relay.%I for values from (%L) to (%L)',
@@ -1757,7 +1761,7 @@ begin
         return;
     end;
   end loop;
-  -- The upgrade has left this key if a cut-over was running. Migration 44 gives the reason for its removal.
+  -- Migration 44 drops this primary key and explains why, but has to leave it in place if a cut-over is running.
   if v_first is null and to_regclass('relay.ledger_pkey') is not null then
     alter table relay.ledger drop constraint ledger_pkey;
   end if;
@@ -1798,13 +1802,13 @@ begin
 end
 $$;
 
-COMMENT ON FUNCTION relay.lagging_sequences() IS 'The sequences that would give out an id which a table has already, with that id.';
+COMMENT ON FUNCTION relay.lagging_sequences() IS 'The sequences that are behind the ids in their tables, each with the highest id found.';
 
 CREATE FUNCTION relay.like_of(pattern text) RETURNS text
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN replace(replace(replace(replace(replace(pattern, '\'::text, '\\'::text), '%'::text, '\%'::text), '_'::text, '\_'::text), '*'::text, '%'::text), '?'::text, '_'::text);
 
-COMMENT ON FUNCTION relay.like_of(pattern text) IS 'A pattern of kinds in the words of LIKE.';
+COMMENT ON FUNCTION relay.like_of(pattern text) IS 'Convert a pattern of kinds, with the wildcards * and ?, to a LIKE pattern.';
 
 CREATE FUNCTION relay.lock_all(dedupe_key text, sink text) RETURNS tid[]
     LANGUAGE plpgsql
@@ -1815,7 +1819,7 @@ begin
 end
 $$;
 
-COMMENT ON FUNCTION relay.lock_all(dedupe_key text, sink text) IS 'Lock the live messages with a dedupe_key against claims; null, and no lock, if it is too late.';
+COMMENT ON FUNCTION relay.lock_all(dedupe_key text, sink text) IS 'Lock the pending messages with a dedupe_key against claims. Returns null and keeps no lock if it is too late.';
 
 CREATE FUNCTION relay.lock_job(jid text) RETURNS tid[]
     LANGUAGE plpgsql
@@ -1826,7 +1830,7 @@ begin
 end
 $$;
 
-COMMENT ON FUNCTION relay.lock_job(jid text) IS 'Lock the copies of a Sidekiq job against claims; none, and no lock, if it is too late.';
+COMMENT ON FUNCTION relay.lock_job(jid text) IS 'Lock the copies of a Sidekiq job against claims. Returns an empty array and keeps no lock if it is too late.';
 
 CREATE FUNCTION relay.lock_kind(kind text, dedupe_key text, sink text) RETURNS tid[]
     LANGUAGE plpgsql
@@ -1839,7 +1843,7 @@ declare
   v_ctids tid[] := '{}';
 begin
   if current_setting('transaction_isolation') not like 'read %' then
-    return relay.lock_unsent($2, $3);  -- It refuses.
+    return relay.lock_unsent($2, $3);  -- This call raises the error about the isolation level.
   end if;
   for v_copy in
     select live.*
@@ -1848,7 +1852,7 @@ begin
                        else array(select distinct o.sink from relay.outbox o where o.dedupe_key = $2 order by 1) end) named (sink)
      cross join lateral (select o.id, o.sink from relay.outbox o where o.sink = named.sink and o.dedupe_key = $2 and o.kind = $1) live
   loop
-    -- A loop fetches ahead, so each row is locked by a statement of its own.
+    -- Lock each row in a separate statement, because the loop's query prefetches rows and would lock them too early.
     v_ctids := v_ctids || array(select o.ctid from relay.outbox o
                                  where o.sink = v_copy.sink and o.dedupe_key = $2 and o.id = v_copy.id and o.kind = $1 for update);
     if cardinality(relay.unclaimed(v_ctids, true)) < cardinality(v_ctids)
@@ -1862,13 +1866,13 @@ begin
   end if;
   return v_ctids;
 exception
-  -- Leaving the block by an error gives its locks back: a settle must not wait for this transaction.
+  -- The exception releases the locks that this block took, so that no settle has to wait for the caller's transaction.
   when no_data_found then
     return '{}';
 end
 $_$;
 
-COMMENT ON FUNCTION relay.lock_kind(kind text, dedupe_key text, sink text) IS 'Lock the messages of one kind with a dedupe_key against claims; none, and no lock, if it is too late.';
+COMMENT ON FUNCTION relay.lock_kind(kind text, dedupe_key text, sink text) IS 'Lock the messages with a kind and dedupe_key against claims. Returns an empty array and keeps no lock if it is too late.';
 
 CREATE FUNCTION relay.lock_unsent(dedupe_key text DEFAULT NULL::text, sink text DEFAULT NULL::text, jid text DEFAULT NULL::text, task_id uuid DEFAULT NULL::uuid) RETURNS tid[]
     LANGUAGE plpgsql
@@ -1895,14 +1899,14 @@ begin
        where o.headers ? 'sidekiq' and o.message_id between (jid || '00000000')::uuid and (jid || 'ffffffff')::uuid
          for update;
   elsif task_id is not null then
-    -- A chord would wait for ever for a member that no worker has seen.
+    -- Members of a Celery chord are excluded, because the chord would wait forever for a deleted member.
     open v_copies for
       select o.ctid, o.prior_tokens from relay.outbox o
        where o.message_id = task_id and o.headers ? 'celery' and o.headers @> '{"celery": {"client": 1}}'
          and not o.headers @> '{"celery": {"in_chord": true}}'
          for update;
   else
-    -- A database for development or tests may have no sinks applied. There the messages themselves name the sinks.
+    -- In a development or test database, relay.sinks may be empty. The sink names then come from the messages.
     open v_copies for
       select live.*
         from unnest(case when sink is not null then array[sink]
@@ -1913,7 +1917,7 @@ begin
        cross join lateral (
              select o.ctid, o.prior_tokens from relay.outbox o where o.sink = named.sink and o.dedupe_key = dedupe_key for update) live;
   end if;
-  -- Row by row: the next lock can take long, and a settle would wait as long for a claimed row that is locked already.
+  -- Check each row before locking the next. Otherwise, we could hold a claimed row while we wait for a lock, and so block its settle.
   loop
     fetch v_copies into v_ctid, v_prior_tokens;
     exit when not found;
@@ -1930,7 +1934,7 @@ begin
   end if;
   return v_ctids;
 exception
-  -- Leaving the block by an error gives its locks back: a settle must not wait for this transaction.
+  -- The exception releases the locks that this block took, so that no settle has to wait for the caller's transaction.
   when no_data_found then
     return null;
 end
@@ -1978,7 +1982,7 @@ begin
 end
 $$;
 
-COMMENT ON FUNCTION relay.make_history_table(sink text, day date) IS 'Make that table if it is missing; answers its name.';
+COMMENT ON FUNCTION relay.make_history_table(sink text, day date) IS 'Create the table for one day of a sink''s history if it is missing, and return its name.';
 
 CREATE FUNCTION relay.mark_returned() RETURNS trigger
     LANGUAGE plpgsql
@@ -2009,7 +2013,7 @@ CREATE FUNCTION relay.names_sinks(sink text) RETURNS boolean
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN ((sink ~ '^[a-z0-9_-]+(,[a-z0-9_-]+)*$'::text) AND ((length(sink) <= 63) OR ((length(sink) <= 1024) AND (sink !~ '[^,]{64}'::text))));
 
-COMMENT ON FUNCTION relay.names_sinks(sink text) IS 'Whether these are names of sinks, of at most 63 characters, joined by commas, 1024 characters in all.';
+COMMENT ON FUNCTION relay.names_sinks(sink text) IS 'Whether the text is a comma-separated list of valid sink names: at most 63 characters each, and 1024 in total.';
 
 CREATE FUNCTION relay.newly_claimed(sink text, known uuid[]) RETURNS bigint[]
     LANGUAGE plpgsql
@@ -2026,7 +2030,7 @@ begin
 end
 $_$;
 
-COMMENT ON FUNCTION relay.newly_claimed(sink text, known uuid[]) IS 'Messages in claims of a sink at this moment, without those of claims that the caller knows.';
+COMMENT ON FUNCTION relay.newly_claimed(sink text, known uuid[]) IS 'The ids of the sink''s currently claimed messages, excluding the claims whose tokens are in "known".';
 
 CREATE FUNCTION relay.note_source_tables() RETURNS boolean
     LANGUAGE plpgsql SECURITY DEFINER
@@ -2273,7 +2277,7 @@ begin
 end
 $_$;
 
-COMMENT ON FUNCTION relay.publish(kind text, payload json, key text, headers jsonb, message_id uuid, sink text, expires_at timestamp with time zone) IS 'Write an event in the caller''s transaction; answers its message_id.';
+COMMENT ON FUNCTION relay.publish(kind text, payload json, key text, headers jsonb, message_id uuid, sink text, expires_at timestamp with time zone) IS 'Write an event in the caller''s transaction, and return its message_id.';
 
 CREATE FUNCTION relay.publish_with_priority(kind text, payload json, priority text, key text DEFAULT NULL::text, headers jsonb DEFAULT NULL::jsonb, message_id uuid DEFAULT NULL::uuid, sink text DEFAULT NULL::text, expires_at timestamp with time zone DEFAULT NULL::timestamp with time zone) RETURNS uuid
     LANGUAGE plpgsql
@@ -2305,7 +2309,7 @@ CREATE FUNCTION relay.size_of(key text, payload json, body bytea, headers jsonb,
     LANGUAGE sql STABLE PARALLEL SAFE
     RETURN (CASE WHEN stored THEN ((COALESCE(octet_length(body), pg_column_size(payload)))::bigint + COALESCE(pg_column_size(headers), 0)) ELSE ((COALESCE(octet_length(body), CASE WHEN (pg_column_compression(payload) IS NULL) THEN pg_column_size(payload) ELSE octet_length((payload)::text) END))::bigint + COALESCE(octet_length((headers)::text), 0)) END + COALESCE(octet_length(key), 0));
 
-COMMENT ON FUNCTION relay.size_of(key text, payload json, body bytea, headers jsonb, stored boolean) IS 'The bytes of a message. With "stored", as it is stored: that needs no decompression.';
+COMMENT ON FUNCTION relay.size_of(key text, payload json, body bytea, headers jsonb, stored boolean) IS 'The size of a message in bytes. If "stored" is true, returns the stored size, which needs no decompression.';
 
 CREATE TABLE relay.holds (
     id bigint NOT NULL,
@@ -2326,7 +2330,7 @@ ALTER TABLE ONLY relay.holds ALTER COLUMN reason SET STATISTICS 0;
 
 COMMENT ON TABLE relay.holds IS 'Messages that an operator has stopped. All conditions of a row must match; null matches all.';
 
-COMMENT ON COLUMN relay.holds.id IS 'Its number.';
+COMMENT ON COLUMN relay.holds.id IS 'The id of the hold.';
 
 COMMENT ON COLUMN relay.holds.sink IS 'Sink of the messages.';
 
@@ -2340,9 +2344,9 @@ COMMENT ON COLUMN relay.holds.header_values IS 'The header has one of these valu
 
 COMMENT ON COLUMN relay.holds.reason IS 'Why, in the words of the operator.';
 
-COMMENT ON COLUMN relay.holds.role IS 'Who made it.';
+COMMENT ON COLUMN relay.holds.role IS 'The database role that created the hold.';
 
-COMMENT ON COLUMN relay.holds.since IS 'Since when.';
+COMMENT ON COLUMN relay.holds.since IS 'When the hold was created.';
 
 COMMENT ON COLUMN relay.holds.until IS 'When it ends. Relays then release its messages, and delete this row.';
 
@@ -2573,7 +2577,7 @@ CREATE FUNCTION relay.remember(past text[], last text, next text, attempts integ
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN CASE WHEN ((last IS NULL) OR (attempts < 1) OR (NOT (last IS DISTINCT FROM next))) THEN past ELSE (array_append(past, ((('up to attempt '::text || (attempts)::text) || ': '::text) || last)))[GREATEST((COALESCE(cardinality(past), 0) - 18), 1):] END;
 
-COMMENT ON FUNCTION relay.remember(past text[], last text, next text, attempts integer) IS 'Past errors of a message whose last one is about to be replaced after so many attempts.';
+COMMENT ON FUNCTION relay.remember(past text[], last text, next text, attempts integer) IS 'Append the last error to past_errors, unless the next error is the same. Keeps the latest twenty.';
 
 CREATE FUNCTION relay.reschedule(dedupe_key text, run_at timestamp with time zone, sink text DEFAULT NULL::text) RETURNS boolean
     LANGUAGE plpgsql SECURITY DEFINER
@@ -2594,7 +2598,7 @@ begin
 end
 $_$;
 
-COMMENT ON FUNCTION relay.reschedule(dedupe_key text, run_at timestamp with time zone, sink text) IS 'As relay.cancel, but gives them another run_at; null = now.';
+COMMENT ON FUNCTION relay.reschedule(dedupe_key text, run_at timestamp with time zone, sink text) IS 'Set run_at (null means now) of the pending messages with a dedupe_key. Returns false if it is too late or none exists.';
 
 CREATE FUNCTION relay.reschedule_job(jid text, run_at timestamp with time zone) RETURNS boolean
     LANGUAGE plpgsql SECURITY DEFINER
@@ -2676,7 +2680,7 @@ CREATE FUNCTION relay.returned_after(sink text, server timestamp with time zone,
   LIMIT 1000) unseen;
 END;
 
-COMMENT ON FUNCTION relay.returned_after(sink text, server timestamp with time zone, since bigint, earlier bigint[], after bigint) IS 'An id up to which no message of the sink is ready again after claims have passed it.';
+COMMENT ON FUNCTION relay.returned_after(sink text, server timestamp with time zone, since bigint, earlier bigint[], after bigint) IS 'A lower bound for finding returned messages: no message of the sink up to this id has become ready again.';
 
 CREATE FUNCTION relay.route() RETURNS trigger
     LANGUAGE plpgsql
@@ -2685,7 +2689,7 @@ declare
   v_broken pg_catalog.text;
   v_listeners pg_catalog.int8;
 begin
-  -- The usual message passes this one test, which stands for all those below it.
+  -- Fast path: this condition is false for a typical valid message, which then skips the detailed checks.
   if pg_catalog.num_nonnulls(new.sink, new.body, new.run_at, new.max_attempts, new.dedupe_key, new.priority)
        operator(pg_catalog.>) 0
      or new.payload is null or new.kind operator(pg_catalog.=) ''
@@ -2705,7 +2709,7 @@ begin
       end if;
     end if;
     v_broken := case
-      when new.kind is null then null  -- The column refuses it.
+      when new.kind is null then null  -- The NOT NULL constraint reports this case.
       when pg_catalog.octet_length(new.dedupe_key) operator(pg_catalog.>) 1024 then 'outbox_dedupe_key_check'
       when pg_catalog.jsonb_typeof(new.headers) operator(pg_catalog.<>) 'object' then 'outbox_headers_check'
       when new.kind operator(pg_catalog.=) '' or pg_catalog.char_length(new.kind) operator(pg_catalog.>) 255
@@ -2731,7 +2735,8 @@ begin
     new.shard := 0;
   end if;
 
-  -- A role that may not read the sequence assumes that relays listen.
+  -- The sequence encodes until when relays listen (high bits), and for which sinks (low 31 bits). If the writer may not read the sequence,
+  -- assume that relays listen for all sinks.
   v_listeners := case when pg_catalog.has_sequence_privilege('relay.listeners'::pg_catalog.regclass::pg_catalog.oid, 'select')
                       then pg_catalog.pg_sequence_last_value('relay.listeners') else 9223372036854775807 end;
   if v_listeners operator(pg_catalog.>) 0 then
@@ -2741,26 +2746,27 @@ begin
                     operator(pg_catalog.&) 1) operator(pg_catalog.=) 0
                  and new.sink operator(pg_catalog.!~~) '%,%' then false
             when pg_catalog.current_setting('relay.notify', true) operator(pg_catalog.=) 'off' then false
-            -- A transaction pays only once. As a condition, the call needs no executor, and is false.
+            -- The budget is charged once per transaction, so later rows notify directly. A call inside the condition is cheaper than
+            -- PERFORM, and "is null" makes the result false.
             when pg_catalog.current_setting('relay.has_notified', true) operator(pg_catalog.=) 'on'
             then pg_catalog.pg_notify('relay', pg_catalog.left(new.sink, 1024)) is null
-            -- A transaction that has notified cannot be prepared.
+            -- A transaction that has sent NOTIFY cannot be prepared, so notifications are opt-in if two-phase commit is enabled.
             when pg_catalog.current_setting('max_prepared_transactions') operator(pg_catalog.=) '0'
                  or pg_catalog.current_setting('relay.notify', true) operator(pg_catalog.=) 'on'
-            -- This saves the call while relay.notify() is silent, which is if 200 to 400 ms of its budget are spent.
+            -- Skip relay.notify() while it would send nothing, which is when 200 to 400 ms of its budget are spent.
             then (case when pg_catalog.has_sequence_privilege('relay.notify_budget'::pg_catalog.regclass::pg_catalog.oid, 'select')
                        then pg_catalog.abs(pg_catalog.pg_sequence_last_value('relay.notify_budget') operator(pg_catalog.-) 300
                               operator(pg_catalog.-) (1000 operator(pg_catalog.*) pg_catalog.date_part('epoch', pg_catalog.clock_timestamp())))
                             operator(pg_catalog.<) 100 end) is not true end)
     then
-      new.claim_token := '00000000-0000-0000-0000-000000000000';  -- It asks relay.route_special() to notify.
+      new.claim_token := '00000000-0000-0000-0000-000000000000';  -- Ask relay.route_special() to notify.
     end if;
   end if;
   return new;
 end
 $$;
 
-COMMENT ON FUNCTION relay.route() IS 'Compiled from relay.routes and relay.sinks: 1b69ad1e3baa1e3794dc2f5fce51b8b8';
+COMMENT ON FUNCTION relay.route() IS 'Compiled from relay.routes and relay.sinks: 8947a95890a04bd9f511e10f98612496';
 
 CREATE FUNCTION relay.route_special() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER
@@ -2779,7 +2785,7 @@ declare
   v_duplicate boolean;
   v_any_expired boolean := false;
 begin
-  -- relay.route() asks through this unused column, so that no writer needs a privilege to change the budget.
+  -- relay.route() requests a notification through this otherwise unused column, because writers may not update the budget themselves.
   if new.claim_token = '00000000-0000-0000-0000-000000000000' then
     new.claim_token := null;
     perform relay.notify(new.sink);
@@ -2788,12 +2794,12 @@ begin
     new.returned_xid := pg_current_xact_id()::text::bigint;
   end if;
   if new.copies = 0 then
-    return new;  -- The probe of relay.is_key_taken.
+    return new;  -- This row is a trial insert by relay.is_key_taken().
   end if;
   if (new.on_duplicate is not null or new.max_wait is not null) and new.due_at is null and new.copies is null then
     perform relay.check_on_duplicate(new);
   end if;
-  -- Sink by sink: of a join the planner may make a walk through the whole index.
+  -- Look up each sink separately. With a join, the planner might scan the whole index.
   foreach v_sink in array v_named loop
     if cardinality(array_positions(v_named, v_sink)) > 1 then
       raise exception using errcode = 'check_violation',
@@ -2805,7 +2811,7 @@ begin
       continue when v_duplicate;
       v_any_expired := v_any_expired or v_duplicate is not null;
     elsif new.on_duplicate = 'keep' and new.due_at is null and new.copies is null and v_level like 'read %' then
-      -- The writer is told "duplicate". The row is inserted all the same: the other one may be claimed before the commit.
+      -- The writer sees a duplicate, but a copy is still inserted, because the existing message may be claimed before this commit.
       if exists (select from relay.outbox o
                   where o.sink = v_sink and o.dedupe_key = new.dedupe_key and relay.may_merge(o, new)) then
         v_kept := v_kept || v_sink;
@@ -2834,7 +2840,7 @@ begin
     if v_is_fair then
       new.fair_group := relay.group_of(new);
     end if;
-    -- Strict order, as in relay.route(), which could not apply it to a list of sinks.
+    -- Enforce strict order here, because relay.route() could not do so while `sink` was a list.
     if v_strict and new.key is not null and new.due_at is null then
       perform pg_advisory_xact_lock(relay.hash_of(new.key, null));
       new.id := nextval('relay.outbox_id_seq');
@@ -2845,13 +2851,13 @@ begin
   end if;
   if v_any_expired then
     if not relay.free_key(new.sink, new.dedupe_key) then
-      -- The expired message is claimed and must not be changed. With on_duplicate the new one fits beside it.
+      -- The expired message is claimed and must not be changed. Setting on_duplicate exempts the new row from the unique index.
       new.on_duplicate := 'keep';
     end if;
   end if;
   if new.dedupe_key is not null and new.on_duplicate is null and (v_level <> 'serializable' or v_any_expired)
      and relay.dedupe_kind(new.kind, new.headers) is not null then
-    -- So does a message beside one of another kind.
+    -- The new row also needs that exemption if deduplication is per kind, and a message of another kind has the dedupe_key.
     if exists (select from relay.outbox o
                 where o.sink = new.sink and o.dedupe_key = new.dedupe_key and o.on_duplicate is null and o.kind <> new.kind) then
       if v_level = 'serializable' and relay.has_duplicate(new.sink, new.dedupe_key, new.kind) then
@@ -2861,7 +2867,7 @@ begin
     end if;
   end if;
   if new.on_duplicate = 'debounce' and new.run_at is not null then
-    -- The wait began with the first of the messages that this one replaces.
+    -- max_wait counts from the earliest message that the new message replaces.
     new.max_wait := least(new.created_at + new.max_wait,
                           case when v_level like 'read %' then
                             (select min(o.created_at + o.max_wait) from relay.outbox o
@@ -2904,7 +2910,7 @@ COMMENT ON COLUMN relay.routes.hi IS 'One past its last bucket.';
 
 COMMENT ON COLUMN relay.routes.shadow IS 'True: its copies are sent for comparison only.';
 
-COMMENT ON COLUMN relay.routes.kind_like IS 'The pattern in the words of LIKE.';
+COMMENT ON COLUMN relay.routes.kind_like IS 'The column kind, converted to a LIKE pattern.';
 
 CREATE TABLE relay.sinks (
     name text NOT NULL,
@@ -2926,27 +2932,27 @@ CREATE TABLE relay.sinks (
     CONSTRAINT sinks_shards_check CHECK (((shards >= 0) AND (shards <= 1024)))
 );
 
-COMMENT ON TABLE relay.sinks IS 'Destinations, written by "relay apply" from the configuration file.';
+COMMENT ON TABLE relay.sinks IS 'The configured sinks, written by "relay apply".';
 
 COMMENT ON COLUMN relay.sinks.name IS 'Name in the configuration file.';
 
-COMMENT ON COLUMN relay.sinks.shards IS 'Slices of its keys; 0 = unordered, every message is in shard 0.';
+COMMENT ON COLUMN relay.sinks.shards IS 'The number of shards. 0 means that the sink is unordered, and all its messages are in shard 0.';
 
-COMMENT ON COLUMN relay.sinks.max_attempts IS 'Attempts of a message that names none itself.';
+COMMENT ON COLUMN relay.sinks.max_attempts IS 'The default for messages that do not set max_attempts.';
 
-COMMENT ON COLUMN relay.sinks.hand_over IS 'So many seconds before its time the broker may have a scheduled message, with its time; null = the relay waits.';
+COMMENT ON COLUMN relay.sinks.hand_over IS 'How many seconds early a scheduled message may be sent to a broker that delays it. If null, the relay waits.';
 
 COMMENT ON COLUMN relay.sinks.strict IS 'True: transactions that write one key wait for each other, so that ids commit in order.';
 
 COMMENT ON COLUMN relay.sinks.resharding IS 'True: "relay reshard" is moving its messages, and nothing of it is claimed.';
 
-COMMENT ON COLUMN relay.sinks.paused_at IS 'Since when nothing is claimed for it; null = it runs.';
+COMMENT ON COLUMN relay.sinks.paused_at IS 'When the sink was paused, or null if it is not paused.';
 
 COMMENT ON COLUMN relay.sinks.paused_reason IS 'Why, in the words of whoever paused it.';
 
 COMMENT ON COLUMN relay.sinks.awaits_consumers IS 'True: a hand-over from this sink also waits for its consumer groups.';
 
-COMMENT ON COLUMN relay.sinks.history IS 'Delivered messages are kept at least so long; null = they are not kept.';
+COMMENT ON COLUMN relay.sinks.history IS 'The minimum time for which delivered messages are kept. Null if the sink keeps no history.';
 
 COMMENT ON COLUMN relay.sinks.fair_by IS 'Template for the group of a new message, such as {header.tenant}; null = no groups.';
 
@@ -2955,7 +2961,7 @@ CREATE FUNCTION relay.routes_digest() RETURNS text
     SET search_path TO 'pg_catalog', 'pg_temp'
     RETURN md5(concat_ws(';'::text, (SELECT p.prosrc FROM pg_proc p WHERE (p.oid = ('relay.route()'::regprocedure)::oid)), (SELECT string_agg(concat_ws(','::text, r.kind, r.sink, r.lo, r.hi), ';'::text ORDER BY (r.kind COLLATE "C"), (r.sink COLLATE "C"), r.lo) AS string_agg FROM relay.routes r), (SELECT string_agg(concat_ws(','::text, s.name, s.shards, s.strict, s.fair_by), ';'::text ORDER BY (s.name COLLATE "C")) AS string_agg FROM relay.sinks s)));
 
-COMMENT ON FUNCTION relay.routes_digest() IS 'Of relay.route(), and of what it is compiled from.';
+COMMENT ON FUNCTION relay.routes_digest() IS 'A digest of the source of relay.route(), and of the routes and sinks from which it is generated.';
 
 CREATE FUNCTION relay.run_schedule(name text, tick text, OUT outcome text, OUT message_id uuid) RETURNS record
     LANGUAGE plpgsql SECURITY DEFINER
@@ -3017,7 +3023,7 @@ begin
 end
 $$;
 
-COMMENT ON FUNCTION relay.set_identities(back boolean) IS 'Give one table the identity that its publications need; back: also take it where none needs it. True: ask again for the next; false: it is locked; null: nothing to do, or somebody else is at it.';
+COMMENT ON FUNCTION relay.set_identities(back boolean) IS 'Give one table the replica identity that its publications need. With "back", also reset an unneeded full identity. Returns true after a change, false if the table is locked, and null if nothing is left to do or another session is doing it.';
 
 CREATE FUNCTION relay.set_run_at(places tid[], at timestamp with time zone) RETURNS void
     LANGUAGE plpgsql
@@ -3041,7 +3047,7 @@ begin
 end
 $_$;
 
-COMMENT ON FUNCTION relay.set_run_at(places tid[], at timestamp with time zone) IS 'Reschedule unclaimed rows. A time that has come leaves parked messages where they are.';
+COMMENT ON FUNCTION relay.set_run_at(places tid[], at timestamp with time zone) IS 'Reschedule unclaimed rows. If the new time is not in the future, parked messages stay parked.';
 
 CREATE FUNCTION relay.settle_delivered(token uuid, places tid[], lowest bigint, bits bytea, ids bigint[], bytes bigint, destinations text, positions text) RETURNS json
     LANGUAGE plpgsql STRICT
@@ -3061,7 +3067,7 @@ declare
   v_deleted bigint;
   v_bits constant bigint := 8 * length(bits)::bigint;
 begin
-  -- The database decides on the history, so that a relay with an older configuration leaves no gap.
+  -- Read the history setting from the database, so that a relay with an outdated configuration leaves no gap in the history.
   delete from relay.claims c where c.token = token
   returning c.sink, c.worker, c.claimed_at, c.shards, c.counts, c.ids,
             (select s.history is not null from relay.sinks s where s.name = c.sink) as has_history
@@ -3070,10 +3076,10 @@ begin
     return '{"ended": false}';
   end if;
   v_needs_history := coalesce(v_claim.has_history, false);
-  -- The first pass trusts the ctids. If rows have moved, as by VACUUM FULL, a second one finds and locks them by id.
+  -- The first pass uses the caller's ctids. If rows have moved, they are locked by id, and a second pass uses their new ctids.
   while places <> '{}' loop
     if v_needs_history then
-      -- Only a row that was never updated still names the transaction that wrote it.
+      -- xmin identifies the writer's transaction only if the row was never updated.
       with batch as materialized (
         select array_agg(o.id) as ids, array_agg(o.message_id) as message_ids, array_agg(o.kind) as kinds,
                array_agg(o.key) as keys, array_agg(o.payload) as payloads, array_agg(o.body) as bodies,
@@ -3095,7 +3101,7 @@ begin
       select not v_is_locked and batch.ids is distinct from ids into v_needs_history from batch;
     end if;
     if v_is_locked or (v_bits > 0 and not v_needs_history) then
-      -- A condition on id outside the CASE would tempt the planner to use an index.
+      -- The CASE hides the conditions on id from the planner, which might otherwise use an index instead of the ctids.
       delete from relay.outbox o
        where o.ctid = any(places)
          and case when v_is_locked then true
@@ -3104,7 +3110,7 @@ begin
       get diagnostics v_deleted = row_count;
       exit when v_is_locked or v_deleted = cardinality(places);
     end if;
-    -- The shard is given because by ids alone the planner reads a whole shard once statistics are stale.
+    -- Look up each row by shard and id. Given only the ids and stale statistics, the planner would scan a whole shard.
     places := array(
       select found.place
         from unnest(v_claim.ids,
@@ -3120,7 +3126,7 @@ begin
                 for update) found);
     v_is_locked := true;
   end loop;
-  -- The server's start and the time show after a failover whether this commit was lost.
+  -- After a failover, the relay uses `server` and `at` to find out whether this commit was lost.
   return json_build_object('ended', true, 'transaction', pg_current_xact_id()::text, 'has_history', v_claim.has_history,
                            'server', date_part('epoch', pg_postmaster_start_time()), 'at', date_part('epoch', clock_timestamp()));
 end
@@ -3152,7 +3158,7 @@ CREATE FUNCTION relay.shard_of(key text, message_id uuid, shards integer) RETURN
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN (COALESCE(abs(((relay.hash_of(key, message_id) >> 32) % (NULLIF(shards, 0))::bigint)), (0)::bigint))::smallint;
 
-COMMENT ON FUNCTION relay.shard_of(key text, message_id uuid, shards integer) IS 'Shard of a message in a sink with so many shards; 0 in an unordered sink.';
+COMMENT ON FUNCTION relay.shard_of(key text, message_id uuid, shards integer) IS 'The shard of a message, given the number of shards of its sink. Always 0 in an unordered sink.';
 
 CREATE FUNCTION relay.shards_if_running(sink text) RETURNS TABLE(shards integer)
     LANGUAGE sql STABLE
@@ -3187,7 +3193,7 @@ declare
   v_day constant date := (new.delivered_at at time zone 'UTC')::date;
   v_name constant text := relay.history_table(new.sink, v_day);
 begin
-  -- Not a property of the columns: a dump with it could not be restored on a server without lz4.
+  -- lz4 is not set on the columns, because a dump could then not be restored on a server without lz4.
   begin
     perform set_config('default_toast_compression', 'lz4', true);
   exception
@@ -3201,7 +3207,7 @@ begin
   if to_regclass(format('relay.%I', v_name)) is null or relay.is_replicating() then
     return new;
   end if;
-  -- Column by column: with "($1).*" the whole row is copied once for each of them.
+  -- Pass each column separately, because expanding a row parameter would copy the whole row once per column.
   execute format('insert into relay.%I values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)',
                  v_name)
     using new.batch, new.sink, new.claimed_at, new.delivered_at, new.worker, new.bytes, new.ids, new.message_ids, new.kinds,
@@ -3257,7 +3263,7 @@ begin
     return 'duplicate';
   end if;
 
-  -- No hand-over begins between the look for one and the insert.
+  -- This lock prevents a hand-over from starting between the following check and the insert.
   lock table relay.outbox in row exclusive mode;
   if v_is_ordered and exists (select from relay.handovers h where h.old_sink = source) then
     update relay.handovers h
@@ -3283,7 +3289,7 @@ begin
     return 'dead';
   end if;
 
-  -- With due_at, claims find a message below their watermarks, and a strict sink does not give it another id.
+  -- Setting due_at lets claims find a reserved id below their watermarks, and stops a strict sink from assigning a new id.
   insert into relay.outbox as o (id, sink, kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts, dedupe_key,
                                  last_error, created_at, due_at, deaths, failed_attempts, error_texts)
   overriding system value
@@ -3291,8 +3297,8 @@ begin
           max_attempts, v_dedupe_key, left(error, 500), v_created_at, case when v_reserved_id is not null then v_created_at end,
           case when suspect then 2 end, v_failed, v_texts)
   returning o.id into v_id;
-  -- In an ordered sink the key waits, and not the message. The next claim parks the message. The key may be stuck already at a
-  -- later message, which waits for a hand-over.
+  -- In an ordered sink, the retry time is stored on the key, and the next claim parks the message. The key may already be stuck at a later
+  -- message, which waits for a hand-over.
   if v_is_ordered and v_retry_at > clock_timestamp() then
     insert into relay.stuck_keys as stuck (sink, key_hash, key, upto, retry_at, reason)
     values (sink, relay.hash_of(key, null), key, v_id - 1, v_retry_at, left(error, 500))
@@ -3407,7 +3413,7 @@ begin
   -- This must be the first lock: see lock_outbox in database/migrate.sql.
   -- Whoever pauses the sink also sees by this lock that a claim is under way, and waits for it.
   lock table relay.claims in row exclusive mode;
-  -- A try is repeated if other workers took all its rows first.
+  -- Try again if other workers claimed all the selected rows first.
   for v_try in 1 .. 10 loop
     exit when settled ->> 'ended' = 'false';
 
@@ -3576,7 +3582,7 @@ begin
         message = 'relay.take_shards: expected isolation level read committed, got ' || current_setting('transaction_isolation');
     end if;
 
-    -- 2. Lock shards. One that another worker is claiming is skipped, so there is no deadlock.
+    -- 2. Lock shards. Skip any shard that another worker is claiming, so that there is no deadlock.
     v_locked := '{}';
     while v_next <= cardinality(v_free) and cardinality(v_locked) is distinct from max_shards loop
       if pg_try_advisory_xact_lock(hashtext('relay shard of ' || sink), v_free[v_next]) then
@@ -3696,7 +3702,7 @@ begin
 end
 $$;
 
-COMMENT ON FUNCTION relay.unclaimed(places tid[], wait boolean) IS 'Of rows that the caller has locked: those that no claim has. wait = false leaves out shards that are just being claimed.';
+COMMENT ON FUNCTION relay.unclaimed(places tid[], wait boolean) IS 'Return the unclaimed rows among those that the caller has locked. If wait is false, omit shards that are being claimed.';
 
 CREATE FUNCTION relay.wake() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER
@@ -3746,7 +3752,7 @@ CREATE FUNCTION relay.weight_of(key text, payload json, body bytea, headers json
     LANGUAGE sql STABLE PARALLEL SAFE
     RETURN CASE WHEN (without_data OR (deaths >= 2)) THEN 'Infinity'::double precision ELSE (relay.size_of(key, payload, body, headers, false))::double precision END;
 
-COMMENT ON FUNCTION relay.weight_of(key text, payload json, body bytea, headers jsonb, deaths integer, without_data boolean) IS 'The bytes that a message takes of its batch; infinity if it must come alone.';
+COMMENT ON FUNCTION relay.weight_of(key text, payload json, body bytea, headers jsonb, deaths integer, without_data boolean) IS 'The bytes that a message counts towards the size of its batch, or infinity if it must be claimed alone.';
 
 CREATE FUNCTION relay.withdraw(places tid[]) RETURNS void
     LANGUAGE plpgsql
@@ -3763,7 +3769,7 @@ begin
 end
 $$;
 
-COMMENT ON FUNCTION relay.withdraw(places tid[]) IS 'Call it before these rows are deleted or rescheduled: their keys must not wait for them.';
+COMMENT ON FUNCTION relay.withdraw(places tid[]) IS 'Record that these rows are about to be deleted or rescheduled, so that their stuck keys stop waiting for them.';
 
 CREATE TABLE relay.actions (
     id bigint NOT NULL,
@@ -3796,7 +3802,7 @@ COMMENT ON COLUMN relay.actions.name IS 'Such as "requeue".';
 
 COMMENT ON COLUMN relay.actions.filter IS 'What the operator asked for.';
 
-COMMENT ON COLUMN relay.actions.chosen IS 'The filter as of the count: it leaves out what came later.';
+COMMENT ON COLUMN relay.actions.chosen IS 'The filter, restricted so that it excludes anything that was added after the count.';
 
 COMMENT ON COLUMN relay.actions.counted IS 'How many things matched; the count stops at 10,001.';
 
@@ -3814,7 +3820,7 @@ COMMENT ON COLUMN relay.actions.runner IS 'Token of the thread that runs it. A t
 
 COMMENT ON COLUMN relay.actions.changed_at IS 'When it last made progress.';
 
-COMMENT ON COLUMN relay.actions.outcome IS 'How many things had which fate so far.';
+COMMENT ON COLUMN relay.actions.outcome IS 'The number of items processed so far, by outcome.';
 
 COMMENT ON COLUMN relay.actions.error IS 'Why it stopped.';
 
@@ -3844,7 +3850,7 @@ COMMENT ON COLUMN relay.arrived.sink IS 'Where it had arrived.';
 
 COMMENT ON COLUMN relay.arrived.message_id IS 'As in relay.outbox.';
 
-COMMENT ON COLUMN relay.arrived.found_at IS 'When a relay found that out.';
+COMMENT ON COLUMN relay.arrived.found_at IS 'When a relay found that the broker already had the message.';
 
 CREATE TABLE relay.audit (
     id bigint NOT NULL,
@@ -3871,9 +3877,9 @@ COMMENT ON COLUMN relay.audit.at IS 'When it was changed.';
 
 COMMENT ON COLUMN relay.audit.role IS 'Database role that was logged in.';
 
-COMMENT ON COLUMN relay.audit.os_user IS 'User of the operating system, as the command said.';
+COMMENT ON COLUMN relay.audit.os_user IS 'The operating system user, as reported by the client.';
 
-COMMENT ON COLUMN relay.audit.host IS 'Host, as the command said.';
+COMMENT ON COLUMN relay.audit.host IS 'The host name, as reported by the client.';
 
 COMMENT ON COLUMN relay.audit.run IS 'The same in all rows of one run of a command.';
 
@@ -3914,9 +3920,9 @@ CREATE TABLE relay.cutover_log (
 
 COMMENT ON TABLE relay.cutover_log IS 'Every step of a cut-over.';
 
-COMMENT ON COLUMN relay.cutover_log.person IS 'User of the operating system and host, as the command said.';
+COMMENT ON COLUMN relay.cutover_log.person IS 'The operating system user and host, as reported by the client.';
 
-COMMENT ON COLUMN relay.cutover_log.details IS 'Figures of that moment: native jobs that were due, messages that waited.';
+COMMENT ON COLUMN relay.cutover_log.details IS 'The numbers of due native jobs and pending messages at the time of the step.';
 
 ALTER TABLE relay.cutover_log ALTER COLUMN id ADD GENERATED ALWAYS AS IDENTITY (
     SEQUENCE NAME relay.cutover_log_id_seq
@@ -3962,19 +3968,19 @@ CREATE TABLE relay.cutovers (
     CONSTRAINT cutovers_share_check CHECK (((share >= 0) AND (share <= 100)))
 );
 
-COMMENT ON TABLE relay.cutovers IS 'Adoptions whose jobs move by share. An adoption that is not here moves all.';
+COMMENT ON TABLE relay.cutovers IS 'The rollout state of each cut-over. An adoption without a row here moves all its jobs.';
 
 COMMENT ON COLUMN relay.cutovers.share IS 'Percentage of the jobs that relays take.';
 
 COMMENT ON COLUMN relay.cutovers.shadow IS 'True: relays send a copy of each new job, which nobody may run.';
 
-COMMENT ON COLUMN relay.cutovers.ledger IS 'The same in all rows: it tells this database from others that share a broker.';
+COMMENT ON COLUMN relay.cutovers.ledger IS 'An id that distinguishes this database from others that share a broker. It is the same in all rows.';
 
 COMMENT ON COLUMN relay.cutovers.changed_at IS 'When it got this share.';
 
-COMMENT ON COLUMN relay.cutovers.inserts IS 'What the server had counted of inserts into the native table at the last look.';
+COMMENT ON COLUMN relay.cutovers.inserts IS 'The number of inserts into the native table at the last check, from the server statistics.';
 
-COMMENT ON COLUMN relay.cutovers.inserted_at IS 'When a look found more of them than the one before.';
+COMMENT ON COLUMN relay.cutovers.inserted_at IS 'When a check last found new inserts into the native table.';
 
 CREATE TABLE relay.dead (
     id bigint NOT NULL,
@@ -4011,7 +4017,7 @@ ALTER TABLE ONLY relay.dead ALTER COLUMN past_errors SET STATISTICS 0;
 ALTER TABLE ONLY relay.dead ALTER COLUMN failed_attempts SET STATISTICS 0;
 ALTER TABLE ONLY relay.dead ALTER COLUMN error_texts SET STATISTICS 0;
 
-COMMENT ON TABLE relay.dead IS 'Messages given up, kept until a person requeues or discards them.';
+COMMENT ON TABLE relay.dead IS 'Messages that have failed permanently or expired. They stay until an operator requeues or discards them.';
 
 COMMENT ON COLUMN relay.dead.id IS 'The id that it had in relay.outbox, and gets back when it is requeued.';
 
@@ -4031,7 +4037,7 @@ COMMENT ON COLUMN relay.dead.headers IS 'As in relay.outbox.';
 
 COMMENT ON COLUMN relay.dead.message_id IS 'As in relay.outbox.';
 
-COMMENT ON COLUMN relay.dead.attempts IS 'How often it was tried.';
+COMMENT ON COLUMN relay.dead.attempts IS 'The number of failed attempts.';
 
 COMMENT ON COLUMN relay.dead.max_attempts IS 'As in relay.outbox.';
 
@@ -4039,13 +4045,13 @@ COMMENT ON COLUMN relay.dead.dedupe_key IS 'As in relay.outbox.';
 
 COMMENT ON COLUMN relay.dead.prior_tokens IS 'As in relay.outbox: kept, so that a requeued message is still fenced.';
 
-COMMENT ON COLUMN relay.dead.error IS 'Why it was given up.';
+COMMENT ON COLUMN relay.dead.error IS 'The final error.';
 
-COMMENT ON COLUMN relay.dead.past_errors IS 'Why it was dead before, oldest first.';
+COMMENT ON COLUMN relay.dead.past_errors IS 'Earlier errors, oldest first, as in relay.outbox.';
 
 COMMENT ON COLUMN relay.dead.created_at IS 'When the message was written.';
 
-COMMENT ON COLUMN relay.dead.died_at IS 'When it was given up.';
+COMMENT ON COLUMN relay.dead.died_at IS 'When the message was moved to this table.';
 
 COMMENT ON COLUMN relay.dead.deaths IS 'As in relay.outbox.';
 
@@ -4102,7 +4108,7 @@ CREATE TABLE relay.delayed_jobs (
 WITH (autovacuum_vacuum_scale_factor='0', autovacuum_vacuum_threshold='2000', vacuum_truncate=off);
 ALTER TABLE ONLY relay.delayed_jobs ALTER COLUMN job_id SET STATISTICS 0;
 
-COMMENT ON TABLE relay.delayed_jobs IS 'The jobs that a head start has delayed, until a relay gives them their own time back.';
+COMMENT ON TABLE relay.delayed_jobs IS 'Jobs that a head start has delayed, until a relay restores their original time.';
 
 COMMENT ON COLUMN relay.delayed_jobs.due_at IS 'When the job would have been due, but not before its insert.';
 
@@ -4110,7 +4116,7 @@ COMMENT ON COLUMN relay.delayed_jobs.source IS 'The native table.';
 
 COMMENT ON COLUMN relay.delayed_jobs.original IS 'The value that the application gave the delayed column.';
 
-COMMENT ON COLUMN relay.delayed_jobs.delayed IS 'The value that the trigger gave it. With any other value, the note is void.';
+COMMENT ON COLUMN relay.delayed_jobs.delayed IS 'The value that the trigger wrote to the delayed column. If that column has changed since, this row is ignored.';
 
 CREATE TABLE relay.destinations (
     sink text NOT NULL,
@@ -4131,13 +4137,13 @@ COMMENT ON COLUMN relay.destinations.sink IS 'Sink.';
 
 COMMENT ON COLUMN relay.destinations.destination IS 'Queue, topic or stream, as the sink names it.';
 
-COMMENT ON COLUMN relay.destinations.reason IS 'What the broker said the last time.';
+COMMENT ON COLUMN relay.destinations.reason IS 'The latest error from the broker.';
 
 COMMENT ON COLUMN relay.destinations.since IS 'Since when it is unavailable.';
 
-COMMENT ON COLUMN relay.destinations.retry_at IS 'When the next probe is let go; null = it is the only one of its sink: messages stay ready, and the circuit probes.';
+COMMENT ON COLUMN relay.destinations.retry_at IS 'When the next probe is due. Null for the only destination of a sink, which the circuit breaker probes instead.';
 
-COMMENT ON COLUMN relay.destinations.failures IS 'Probes that failed in a row; 0 = it works again, and waiting messages are let go.';
+COMMENT ON COLUMN relay.destinations.failures IS 'The number of consecutive failed probes. 0 means that the destination works, and its messages are being unparked.';
 
 CREATE TABLE relay.figures (
     read_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
@@ -4152,7 +4158,7 @@ COMMENT ON TABLE relay.figures IS 'The newest reading of the gauges of all sinks
 
 COMMENT ON COLUMN relay.figures.read_at IS 'When it was stored.';
 
-COMMENT ON COLUMN relay.figures.worker IS 'Who read it. The turn is theirs.';
+COMMENT ON COLUMN relay.figures.worker IS 'The relay that collected this reading, and that normally collects the next.';
 
 COMMENT ON COLUMN relay.figures.exported IS 'True: that process serves /metrics.';
 
@@ -4171,11 +4177,11 @@ CREATE TABLE relay.figures_minutes (
     latency_p99 double precision
 );
 
-COMMENT ON TABLE relay.figures_minutes IS 'The first reading of each minute of the last 24 hours. No row: nobody counted.';
+COMMENT ON TABLE relay.figures_minutes IS 'The first reading of each minute in the last 24 hours. Minutes without a reading have no row.';
 
 COMMENT ON COLUMN relay.figures_minutes.minute IS 'When the minute began.';
 
-COMMENT ON COLUMN relay.figures_minutes.sink IS 'Whose; * = all sinks together.';
+COMMENT ON COLUMN relay.figures_minutes.sink IS 'The sink, or * for the total of all sinks.';
 
 COMMENT ON COLUMN relay.figures_minutes.due IS 'Messages that could be claimed.';
 
@@ -4187,7 +4193,7 @@ COMMENT ON COLUMN relay.figures_minutes.oldest_due_seconds IS 'Age of the oldest
 
 COMMENT ON COLUMN relay.figures_minutes.delivered IS 'Messages a second that all relays delivered in the minute before.';
 
-COMMENT ON COLUMN relay.figures_minutes.failed IS 'The same for messages that were retried, held or given up.';
+COMMENT ON COLUMN relay.figures_minutes.failed IS 'Messages per second that were retried, held or moved to relay.dead in the previous minute.';
 
 COMMENT ON COLUMN relay.figures_minutes.latency_p50 IS 'Median of the seconds from insert to acknowledgement; null = no delivery.';
 
@@ -4205,7 +4211,7 @@ WITH (autovacuum_vacuum_scale_factor='0', autovacuum_vacuum_threshold='2000', va
 
 COMMENT ON TABLE relay.figures_tallies IS 'What each relay did since its previous row, every few seconds. Kept for two minutes.';
 
-COMMENT ON COLUMN relay.figures_tallies.told_at IS 'When it said so.';
+COMMENT ON COLUMN relay.figures_tallies.told_at IS 'When the relay reported these counters.';
 
 COMMENT ON COLUMN relay.figures_tallies.worker IS 'The relay.';
 
@@ -4235,19 +4241,19 @@ COMMENT ON TABLE relay.handovers IS 'Buckets whose messages wait in a new sink f
 
 COMMENT ON COLUMN relay.handovers.id IS 'Messages with a lower id went by the old routes, all later ones by the new.';
 
-COMMENT ON COLUMN relay.handovers.old_kinds IS 'Patterns of LIKE: the routes that lost the buckets.';
+COMMENT ON COLUMN relay.handovers.old_kinds IS 'The LIKE patterns of the routes that lost the buckets.';
 
-COMMENT ON COLUMN relay.handovers.new_kinds IS 'Patterns of LIKE: the routes that got them.';
+COMMENT ON COLUMN relay.handovers.new_kinds IS 'The LIKE patterns of the routes that gained the buckets.';
 
-COMMENT ON COLUMN relay.handovers.reason IS 'What relay.stuck_keys says of the keys that wait for it.';
+COMMENT ON COLUMN relay.handovers.reason IS 'The value of relay.stuck_keys.reason for keys that wait for this hand-over.';
 
-COMMENT ON COLUMN relay.handovers.buckets IS 'Those that still wait.';
+COMMENT ON COLUMN relay.handovers.buckets IS 'The buckets that are still waiting.';
 
-COMMENT ON COLUMN relay.handovers.unsent IS 'Of these: the old sink may still have messages. The others wait for its consumers.';
+COMMENT ON COLUMN relay.handovers.unsent IS 'The waiting buckets for which the old sink may still have messages. The others wait for its consumers.';
 
 COMMENT ON COLUMN relay.handovers.changed_at IS 'When a bucket last stopped waiting.';
 
-COMMENT ON COLUMN relay.handovers.next_id IS 'The next of the ids below this row''s own that are reserved for relay.store_failure. Null if none are reserved.';
+COMMENT ON COLUMN relay.handovers.next_id IS 'The next message id in the range that is reserved for relay.store_failure. Null if no range is reserved.';
 
 CREATE TABLE relay.head_starts (
     adoption text NOT NULL,
@@ -4261,9 +4267,9 @@ WITH (vacuum_truncate=off);
 
 COMMENT ON TABLE relay.head_starts IS 'Until when relays reserve the new jobs of a share. Producers read it in a trigger.';
 
-COMMENT ON COLUMN relay.head_starts.share IS 'Percentage of the jobs. It follows a lower share only after the last end.';
+COMMENT ON COLUMN relay.head_starts.share IS 'The percentage of jobs that get a head start. A reduction takes effect only after the last time in "ends".';
 
-COMMENT ON COLUMN relay.head_starts.ends IS 'The latest first: a new job gets it as its time. A job with exactly one of these times is due for relays at once.';
+COMMENT ON COLUMN relay.head_starts.ends IS 'The end times of head starts, latest first. New jobs are delayed until the latest. Relays treat jobs with these times as due.';
 
 COMMENT ON COLUMN relay.head_starts.claim_condition IS 'The digest of the claim condition that fits the relays'' configuration.';
 
@@ -4306,13 +4312,13 @@ ALTER TABLE ONLY relay.history_batches ALTER COLUMN headers SET STATISTICS 0;
 ALTER TABLE ONLY relay.history_batches ALTER COLUMN destinations SET STATISTICS 0;
 ALTER TABLE ONLY relay.history_batches ALTER COLUMN failures SET STATISTICS 0;
 
-COMMENT ON TABLE relay.history_batches IS 'Delivered messages, one row a settle. The view relay.history has one a message.';
+COMMENT ON TABLE relay.history_batches IS 'Delivered messages, with one row per settled batch. The view relay.history has one row per message.';
 
 COMMENT ON COLUMN relay.history_batches.batch IS 'Order of the settles. Batches may commit out of order, but not those of a key.';
 
 COMMENT ON COLUMN relay.history_batches.bytes IS 'Size of the claim''s payloads, bodies, headers and keys.';
 
-COMMENT ON COLUMN relay.history_batches.failures IS 'By id, of messages that were tried before: attempts, errors, prior tokens.';
+COMMENT ON COLUMN relay.history_batches.failures IS 'The attempts, errors and prior tokens of messages that had failed before, keyed by id.';
 
 CREATE VIEW relay.history AS
  SELECT b.sink,
@@ -4441,21 +4447,21 @@ ALTER TABLE ONLY relay.relays ALTER COLUMN adoptions SET STATISTICS 0;
 
 COMMENT ON TABLE relay.relays IS 'Relay processes that run now. Nothing depends on it for correctness.';
 
-COMMENT ON COLUMN relay.relays.worker IS 'Host, process and a random part of this start.';
+COMMENT ON COLUMN relay.relays.worker IS 'The name of the relay: its host, process id, and a random id that changes with each start.';
 
 COMMENT ON COLUMN relay.relays.started_at IS 'When it started.';
 
-COMMENT ON COLUMN relay.relays.seen_at IS 'When it last said that it is there.';
+COMMENT ON COLUMN relay.relays.seen_at IS 'When the relay last refreshed this row.';
 
-COMMENT ON COLUMN relay.relays.idle_until IS 'Until when writers should NOTIFY, because it waits; null = it is busy and polls.';
+COMMENT ON COLUMN relay.relays.idle_until IS 'Until when the idle relay wants notifications from writers. Null while it is busy and polls.';
 
-COMMENT ON COLUMN relay.relays.circuits IS 'Sinks that it finds unwell: name to reason.';
+COMMENT ON COLUMN relay.relays.circuits IS 'The sinks whose circuit breaker is open, as a map from name to reason.';
 
 COMMENT ON COLUMN relay.relays.host IS 'Host that it runs on.';
 
 COMMENT ON COLUMN relay.relays.version IS 'Its release.';
 
-COMMENT ON COLUMN relay.relays.backend_pid IS 'Server process of the session that says that it is there: gone with it; null = behind a pooler, nobody can tell.';
+COMMENT ON COLUMN relay.relays.backend_pid IS 'The backend that refreshes this row. The relay counts as gone when that backend ends. Null behind a pooler.';
 
 COMMENT ON COLUMN relay.relays.sinks IS 'Its sinks: name to {destination: fingerprint of where it delivers, since: when it first said so, in seconds since 1970, waits: why it does not serve it now, or null}.';
 
@@ -4541,11 +4547,11 @@ CREATE TABLE relay.moves (
     native_ids text[]
 );
 
-COMMENT ON TABLE relay.moves IS 'Jobs that became messages during a cut-over, one row a batch; and messages that were taken back.';
+COMMENT ON TABLE relay.moves IS 'Batches of jobs that a cut-over has moved to the outbox, and of messages that were withdrawn again.';
 
-COMMENT ON COLUMN relay.moves.ids IS 'Of the messages in relay.outbox.';
+COMMENT ON COLUMN relay.moves.ids IS 'The ids of the messages in relay.outbox.';
 
-COMMENT ON COLUMN relay.moves.native_ids IS 'Of their jobs; null = these messages were taken back, and are not to be sent.';
+COMMENT ON COLUMN relay.moves.native_ids IS 'The ids of the native jobs. Null if the messages were withdrawn and will not be sent.';
 
 ALTER TABLE relay.moves ALTER COLUMN nth ADD GENERATED ALWAYS AS IDENTITY (
     SEQUENCE NAME relay.moves_nth_seq
@@ -4568,9 +4574,9 @@ CREATE TABLE relay.native_sessions (
 
 COMMENT ON TABLE relay.native_sessions IS 'Sessions that used the native table of a cut-over, relays not counted.';
 
-COMMENT ON COLUMN relay.native_sessions.address IS 'Of the client; empty: the same host, or hidden from the relay''s role.';
+COMMENT ON COLUMN relay.native_sessions.address IS 'The client address. Empty for a local connection, or if the relay may not see the address.';
 
-COMMENT ON COLUMN relay.native_sessions.writes IS 'Whether it was seen to write there.';
+COMMENT ON COLUMN relay.native_sessions.writes IS 'Whether the session was seen writing to the native table.';
 
 CREATE SEQUENCE relay.notify_budget
     START WITH 0
@@ -4588,7 +4594,7 @@ CREATE TABLE relay.own_changes (
 )
 WITH (vacuum_truncate=off);
 
-COMMENT ON TABLE relay.own_changes IS 'How many rows relays have updated or deleted in adopted tables: the sum of a table''s rows.';
+COMMENT ON TABLE relay.own_changes IS 'Counters of the rows that relays have updated or deleted in adopted tables. Sum all slots to get the total of a table.';
 
 COMMENT ON COLUMN relay.own_changes.native IS 'Schema and name of the adopted table.';
 
@@ -4664,11 +4670,11 @@ WITH (fillfactor='20', autovacuum_vacuum_scale_factor='0', autovacuum_vacuum_thr
 
 COMMENT ON TABLE relay.paces IS 'Token bucket and window of each sink that has a rate or a window.';
 
-COMMENT ON COLUMN relay.paces.sink IS 'Whose.';
+COMMENT ON COLUMN relay.paces.sink IS 'The name of the sink.';
 
-COMMENT ON COLUMN relay.paces.taken IS 'Messages that were allowed to be sent, ever.';
+COMMENT ON COLUMN relay.paces.taken IS 'The total number of messages that the limits have allowed so far.';
 
-COMMENT ON COLUMN relay.paces.rate IS 'Messages a second, as the relay that sent last has it configured.';
+COMMENT ON COLUMN relay.paces.rate IS 'The configured messages per second, according to the relay that sent last.';
 
 COMMENT ON COLUMN relay.paces.slowed_to IS 'Messages a second during a slow start; null = the whole rate.';
 
@@ -4676,13 +4682,13 @@ COMMENT ON COLUMN relay.paces.slowed_at IS 'When an outage or throttling last lo
 
 COMMENT ON COLUMN relay.paces.tokens IS 'Messages that the rate allowed at tokens_at.';
 
-COMMENT ON COLUMN relay.paces.tokens_at IS 'Since then the bucket fills.';
+COMMENT ON COLUMN relay.paces.tokens_at IS 'When tokens was last computed. The bucket refills from this time on.';
 
 COMMENT ON COLUMN relay.paces.asked_at IS 'When a relay last began to read the broker.';
 
 COMMENT ON COLUMN relay.paces.answered_at IS 'When a read last ended, also one that failed.';
 
-COMMENT ON COLUMN relay.paces.consumed IS 'At most taken - consumed messages wait in the broker or are on their way there.';
+COMMENT ON COLUMN relay.paces.consumed IS 'How many of the taken messages are known to be consumed. The rest may be in flight or waiting in the broker.';
 
 COMMENT ON COLUMN relay.paces.depth_limit IS 'The depth of the window, as the relay that read last has it configured.';
 
@@ -4692,13 +4698,13 @@ COMMENT ON COLUMN relay.paces.age IS 'Last read: seconds that the oldest of them
 
 COMMENT ON COLUMN relay.paces.memory IS 'Last read: the part of its memory that the broker used, from 0 to 1.';
 
-COMMENT ON COLUMN relay.paces.state IS 'Of the window. read: its depth decides; blind: open, because reads failed for too long; all others: closed.';
+COMMENT ON COLUMN relay.paces.state IS 'The state of the window: "read" limits by depth, "blind" is open after prolonged read failures, and all others are closed.';
 
 COMMENT ON COLUMN relay.paces.failure IS 'Why the last read failed; null = it did not.';
 
 COMMENT ON COLUMN relay.paces.failed_since IS 'Since when reads fail.';
 
-COMMENT ON COLUMN relay.paces.shares IS 'Whose turn it is among the priorities and groups, and what each is owed.';
+COMMENT ON COLUMN relay.paces.shares IS 'The state of the scheduler for priority and fairness: the current turn, and the credit of each priority and group.';
 
 CREATE TABLE relay.processed_messages (
     digest uuid NOT NULL,
@@ -4741,13 +4747,13 @@ CREATE TABLE relay.replays (
 ALTER TABLE ONLY relay.replays ALTER COLUMN command SET STATISTICS 0;
 ALTER TABLE ONLY relay.replays ALTER COLUMN key SET STATISTICS 0;
 
-COMMENT ON TABLE relay.replays IS 'Runs of "relay replay". Each moves on in the transaction that writes its messages.';
+COMMENT ON TABLE relay.replays IS 'The runs of "relay replay". Progress is saved in the same transaction that writes the messages.';
 
-COMMENT ON COLUMN relay.replays.id IS 'What the header relay.replay of its messages says.';
+COMMENT ON COLUMN relay.replays.id IS 'The value of the header relay.replay in the replayed messages.';
 
 COMMENT ON COLUMN relay.replays.command IS 'The command that continues it.';
 
-COMMENT ON COLUMN relay.replays.last_batch IS 'Where it ends; null = it seeds its target, and ends by giving it routes.';
+COMMENT ON COLUMN relay.replays.last_batch IS 'The last history batch to replay. Null if the replay seeds a new sink, and ends by adding its routes.';
 
 COMMENT ON COLUMN relay.replays.batch IS 'Batches before this one are done.';
 
@@ -4797,11 +4803,11 @@ CREATE TABLE relay.rewinds (
 
 COMMENT ON TABLE relay.rewinds IS 'Each time that a relay found commits missing, as after a failover or a restore.';
 
-COMMENT ON COLUMN relay.rewinds.noticed_at IS 'When the relay found that out.';
+COMMENT ON COLUMN relay.rewinds.noticed_at IS 'When the relay noticed the loss.';
 
 COMMENT ON COLUMN relay.rewinds.worker IS 'The relay.';
 
-COMMENT ON COLUMN relay.rewinds.kept_until IS 'Commits up to this time are there; null = the database is older than this relay.';
+COMMENT ON COLUMN relay.rewinds.kept_until IS 'Commits up to this time have survived. Null if the database went back to before the relay started.';
 
 COMMENT ON COLUMN relay.rewinds.known_until IS 'The time of the latest commit that the relay knows to be lost.';
 
@@ -4996,15 +5002,15 @@ CREATE TABLE relay.withdrawn (
 )
 WITH (autovacuum_vacuum_scale_factor='0', autovacuum_vacuum_threshold='500', vacuum_truncate=off);
 
-COMMENT ON TABLE relay.withdrawn IS 'Messages that have left the line of a stuck key, until a relay has let the key go on.';
+COMMENT ON TABLE relay.withdrawn IS 'Messages of stuck keys that were cancelled or rescheduled. A relay reads these rows to release the keys.';
 
-COMMENT ON COLUMN relay.withdrawn.nth IS 'Order of the notes.';
+COMMENT ON COLUMN relay.withdrawn.nth IS 'The order in which the rows were added.';
 
 COMMENT ON COLUMN relay.withdrawn.sink IS 'As in relay.stuck_keys.';
 
 COMMENT ON COLUMN relay.withdrawn.key_hash IS 'As in relay.stuck_keys.';
 
-COMMENT ON COLUMN relay.withdrawn.id IS 'Of the message.';
+COMMENT ON COLUMN relay.withdrawn.id IS 'The id of the message in relay.outbox.';
 
 ALTER TABLE relay.withdrawn ALTER COLUMN nth ADD GENERATED ALWAYS AS IDENTITY (
     SEQUENCE NAME relay.withdrawn_nth_seq

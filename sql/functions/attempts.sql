@@ -1,7 +1,7 @@
--- The record of a message's failed attempts, which travels with its row.
+-- The list of failed attempts that is stored in a message's row.
 
--- An attempt that fails like the one before it takes that one's error and traceback over, so they are stored once. The entries of
--- failed_attempts and error_texts that belong together have the same time.
+-- If consecutive attempts fail in the same way, only the latest entry keeps the error and traceback, which saves space. Corresponding
+-- entries of the columns failed_attempts and error_texts have the same timestamp.
 create or replace function relay.add_attempt(past jsonb, has_failed boolean, attempt bigint, error text, traceback text) returns jsonb
 language plpgsql stable set search_path = pg_catalog, pg_temp
 as $$
@@ -23,4 +23,4 @@ begin
                                     'at', to_char(statement_timestamp() at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"'));
 end
 $$;
-comment on function relay.add_attempt is 'The latest twenty failed attempts, with one more if has_failed.';
+comment on function relay.add_attempt is 'If has_failed, append an entry to a list of failed attempts, and keep the latest twenty.';

@@ -12,10 +12,11 @@ begin
      and (select true from relay.stuck_keys k where k.sink = o.sink and k.key_hash = relay.hash_of(o.key, null) limit 1);
 end
 $$;
-comment on function relay.withdraw is 'Call it before these rows are deleted or rescheduled: their keys must not wait for them.';
+comment on function relay.withdraw is
+  'Record that these rows are about to be deleted or rescheduled, so that their stuck keys stop waiting for them.';
 
--- A claim of rows skips locked rows. A claim of shards locks no row, but skips a shard whose advisory lock is taken. With both
--- locks held, a new snapshot shows every claim that was quicker.
+-- The caller's row locks keep out the claims of unordered sinks, which skip locked rows. The claims of ordered sinks lock shards instead,
+-- so this function takes the shards' advisory locks too. With both locks held, a new snapshot shows every earlier claim.
 create or replace function relay.unclaimed(places tid[], wait boolean) returns tid[]
 language plpgsql volatile set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
@@ -42,10 +43,10 @@ begin
 end
 $$;
 comment on function relay.unclaimed is
-  'Of rows that the caller has locked: those that no claim has. wait = false leaves out shards that are just being claimed.';
+  'Return the unclaimed rows among those that the caller has locked. If wait is false, omit shards that are being claimed.';
 
--- The header relay.at is a time that the broker would have waited for. Headers that are too deep to be sent stay as they are:
--- to build them again can exceed the server's stack, and fail all other rows too.
+-- Rescheduling removes the header relay.at, which would make the broker wait until the old time. Headers that are nested too deeply to be
+-- sent are left unchanged, because rebuilding them could overflow the server's stack and fail the whole statement.
 create or replace function relay.set_run_at(places tid[], at timestamptz) returns void
 language plpgsql set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
@@ -64,11 +65,11 @@ begin
   end if;
 end
 $$;
-comment on function relay.set_run_at is 'Reschedule unclaimed rows. A time that has come leaves parked messages where they are.';
+comment on function relay.set_run_at is 'Reschedule unclaimed rows. If the new time is not in the future, parked messages stay parked.';
 
--- The rule for when it is too late to change a message: a relay has claimed a copy, the broker may have one, or another sink has
--- had its copy. The caller names the message by a Sidekiq `jid`, by a Celery `task_id`, or by a `dedupe_key`. With a `sink`, only
--- that sink's copy counts.
+-- It is too late to change a message if any of its copies is claimed, may have reached the broker, or has already left the outbox. The
+-- caller identifies the message by a Sidekiq `jid`, a Celery `task_id`, or a `dedupe_key`. If `sink` is given, only that sink's copy
+-- counts.
 create or replace function relay.lock_unsent(dedupe_key text default null, sink text default null, jid text default null,
                                              task_id uuid default null) returns tid[]
 language plpgsql
@@ -93,14 +94,14 @@ begin
        where o.headers ? 'sidekiq' and o.message_id between (jid || '00000000')::uuid and (jid || 'ffffffff')::uuid
          for update;
   elsif task_id is not null then
-    -- A chord would wait for ever for a member that no worker has seen.
+    -- Members of a Celery chord are excluded, because the chord would wait forever for a deleted member.
     open v_copies for
       select o.ctid, o.prior_tokens from relay.outbox o
        where o.message_id = task_id and o.headers ? 'celery' and o.headers @> '{"celery": {"client": 1}}'
          and not o.headers @> '{"celery": {"in_chord": true}}'
          for update;
   else
-    -- A database for development or tests may have no sinks applied. There the messages themselves name the sinks.
+    -- In a development or test database, relay.sinks may be empty. The sink names then come from the messages.
     open v_copies for
       select live.*
         from unnest(case when sink is not null then array[sink]
@@ -111,7 +112,7 @@ begin
        cross join lateral (
              select o.ctid, o.prior_tokens from relay.outbox o where o.sink = named.sink and o.dedupe_key = dedupe_key for update) live;
   end if;
-  -- Row by row: the next lock can take long, and a settle would wait as long for a claimed row that is locked already.
+  -- Check each row before locking the next. Otherwise, we could hold a claimed row while we wait for a lock, and so block its settle.
   loop
     fetch v_copies into v_ctid, v_prior_tokens;
     exit when not found;
@@ -128,7 +129,7 @@ begin
   end if;
   return v_ctids;
 exception
-  -- Leaving the block by an error gives its locks back: a settle must not wait for this transaction.
+  -- The exception releases the locks that this block took, so that no settle has to wait for the caller's transaction.
   when no_data_found then
     return null;
 end
@@ -143,7 +144,8 @@ begin
   return relay.lock_unsent(dedupe_key, sink);
 end
 $$;
-comment on function relay.lock_all is 'Lock the live messages with a dedupe_key against claims; null, and no lock, if it is too late.';
+comment on function relay.lock_all is
+  'Lock the pending messages with a dedupe_key against claims. Returns null and keeps no lock if it is too late.';
 
 create or replace function relay.cancel(dedupe_key text, sink text default null) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
@@ -159,7 +161,7 @@ $$;
 comment on function relay.cancel is
   'Delete the waiting messages with a dedupe_key, in the caller''s transaction. False: too late, or there are none.';
 
--- It returns false for an expired message, which would not be sent at any time.
+-- Returns false for an expired message, because a new run_at would not get it sent.
 create or replace function relay.reschedule(dedupe_key text, run_at timestamptz, sink text default null) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off
 as $$
@@ -176,7 +178,8 @@ begin
   return v_ctids <> '{}';
 end
 $$;
-comment on function relay.reschedule is 'As relay.cancel, but gives them another run_at; null = now.';
+comment on function relay.reschedule is
+  'Set run_at (null means now) of the pending messages with a dedupe_key. Returns false if it is too late or none exists.';
 
 create or replace function relay.cancel_task(message_id uuid) returns boolean
 language plpgsql security definer
@@ -185,7 +188,7 @@ as $$
 declare
   v_ctids tid[];
 begin
-  -- To catch the error of relay.lock_unsent instead would cost a second subtransaction for each task.
+  -- Check the level here, because catching the error from relay.lock_unsent would cost a second subtransaction per task.
   if current_setting('transaction_isolation') not in ('read committed', 'read uncommitted') then
     return null;
   end if;
@@ -208,7 +211,8 @@ begin
   return coalesce(relay.lock_unsent(jid => jid), '{}');
 end
 $$;
-comment on function relay.lock_job(text) is 'Lock the copies of a Sidekiq job against claims; none, and no lock, if it is too late.';
+comment on function relay.lock_job(text) is
+  'Lock the copies of a Sidekiq job against claims. Returns an empty array and keeps no lock if it is too late.';
 
 create or replace function relay.cancel_job(jid text) returns boolean
 language plpgsql security definer

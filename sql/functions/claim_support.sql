@@ -1,6 +1,13 @@
--- What claims read, and the triggers that keep it true. The claims themselves are in take.sql.
+-- Helper functions and triggers for the claim functions in take.sql.
 --
--- The names of arguments are released, and stay. Their callers use clearer ones: `places` are ctids, and `earlier` are older_xids.
+-- A message is "ready" if its run_at is null. Workers read ready messages in id order, and remember how far they have read. A "returned"
+-- message has become ready under an id that workers may have passed, for example for a retry. Its due_at is set, and returned_xid holds the
+-- transaction that made it ready.
+--
+-- Several functions take a scan bound, which lets them skip dead index entries. They read only the rows of transactions from `since` on,
+-- and of the older transactions listed in `earlier`. The bound is valid only on the server whose start time is `server`.
+--
+-- Released argument names cannot change, so callers use clearer names: `ctids` for `places`, and `older_xids` for `earlier`.
 
 create or replace function relay.open_claims(server timestamptz, since bigint, earlier bigint[])
 returns table (token uuid, sink text, shards smallint[], ids bigint[], locked_until timestamptz, created_xid bigint)
@@ -17,9 +24,11 @@ end;
 comment on function relay.open_claims is
   'The claims of transactions from "since" on, and of the "earlier" ones. All claims, unless "server" is this server''s start time.';
 
--- `after` is the id before the first returned message of some snapshot. `server`, `since` and `earlier` describe that snapshot, as for
--- relay.open_claims. Only messages that it could not see are read. If they are many, the search for the first one is cheaper.
--- The condition is that of outbox_newly_returned. With a plain "run_at is null", the planner may read all of another index.
+-- Updates `after`, the id just before the first returned message in an earlier snapshot. The scan bound describes that snapshot, so only
+-- messages that have returned since then are read. If there are 1000 or more, the result is 0, because searching from the start is then
+-- cheaper.
+-- The condition repeats the predicate of the index outbox_newly_returned. With a plain "run_at is null", the planner might scan the whole
+-- of another index.
 create or replace function relay.returned_after(sink text, server timestamptz, since bigint, earlier bigint[], after bigint)
 returns table (id bigint)
 language sql stable parallel restricted
@@ -38,7 +47,8 @@ begin atomic
            where after > 0
            limit 1000) unseen;
 end;
-comment on function relay.returned_after is 'An id up to which no message of the sink is ready again after claims have passed it.';
+comment on function relay.returned_after is
+  'A lower bound for finding returned messages: no message of the sink up to this id has become ready again.';
 
 create or replace function relay.first_stuck_keys(sink text, server timestamptz, since bigint, earlier bigint[])
 returns table (created_xid bigint)
@@ -57,12 +67,11 @@ begin atomic
            where k.sink collate "C" = first_stuck_keys.sink and coalesce(k.created_xid, 0) = running.xid limit 1);
 end;
 comment on function relay.first_stuck_keys is
-  'The transactions of some stuck keys of the sink, the oldest among them; no row if none is stuck. The bound is that of relay.open_claims.';
+  'The transaction ids of some of the sink''s stuck keys, including the oldest. Returns no row if no key is stuck.';
 
--- Two claims at once look for free messages, and each may have begun before the other can be seen. So each looks again
--- once it has locked the rows that it wants: who had locked them before is either visible by then, or took nothing.
--- This needs a snapshot that is younger than the locks. A volatile function gets one, but not at a level at which the
--- whole transaction has only one.
+-- A transaction can miss a concurrent claim that has not committed yet. It therefore calls this function after locking its rows: by then,
+-- any previous holder of those locks has either committed its claim or claimed nothing.
+-- The check needs a snapshot that is newer than the locks. A volatile function gets a new snapshot, but only at READ COMMITTED.
 create or replace function relay.newly_claimed(sink text, known uuid[]) returns bigint[]
 language plpgsql volatile set search_path = pg_catalog, pg_temp
 as $$
@@ -77,18 +86,18 @@ begin
 end
 $$;
 comment on function relay.newly_claimed is
-  'Messages in claims of a sink at this moment, without those of claims that the caller knows.';
+  'The ids of the sink''s currently claimed messages, excluding the claims whose tokens are in "known".';
 
 create or replace function relay.is_claimed(sink text, id bigint) returns boolean
 language sql stable
 return exists (select from relay.claims c where c.sink = is_claimed.sink and is_claimed.id = any(c.ids));
-comment on function relay.is_claimed is 'A look without locks: the answer can be out of date at once.';
+comment on function relay.is_claimed is 'Whether a message is claimed. Takes no lock, so the result can be out of date immediately.';
 
 -- The generated column relay.routes.kind_like has the same expression, and sinks/basics/patterns.py has the rule for Python.
 create or replace function relay.like_of(pattern text) returns text
 language sql immutable parallel safe
 return replace(replace(replace(replace(replace(pattern, E'\\', E'\\\\'), '%', E'\\%'), '_', E'\\_'), '*', '%'), '?', '_');
-comment on function relay.like_of is 'A pattern of kinds in the words of LIKE.';
+comment on function relay.like_of is 'Convert a pattern of kinds, with the wildcards * and ?, to a LIKE pattern.';
 
 -- Headers are compared as jsonb: the text of a hostile value can be longer than the server allows.
 create or replace function relay.matches(kind text, key text, headers jsonb,
@@ -125,7 +134,8 @@ end
 $$;
 comment on function relay.hold_of is 'A hold in force that matches a message, found by index; null = there is none.';
 
--- This cuts batches, so it must be cheap, and may count a payload's length word too. `Row.size` is exact, for `message_bytes`.
+-- Claims call this function to limit a batch's size, so it is cheap rather than exact: it may include the payload's length header. The
+-- limit `message_bytes` is checked against `Row.size`, which is exact.
 create or replace function relay.size_of(key text, payload json, body bytea, headers jsonb, stored boolean) returns bigint
 language sql stable parallel safe
 return case when stored then coalesce(octet_length(body), pg_column_size(payload))::bigint + coalesce(pg_column_size(headers), 0)
@@ -133,11 +143,12 @@ return case when stored then coalesce(octet_length(body), pg_column_size(payload
                                                    else octet_length(payload::text) end)::bigint
                  + coalesce(octet_length(headers::text), 0) end
        + coalesce(octet_length(key), 0);
-comment on function relay.size_of is 'The bytes of a message. With "stored", as it is stored: that needs no decompression.';
+comment on function relay.size_of is
+  'The size of a message in bytes. If "stored" is true, returns the stored size, which needs no decompression.';
 
--- Workers remember up to which id they have read each priority and group. A message that changes either must count as one that
--- came back, or a later message of its key could overtake it. This is an "after" trigger, because one that runs before would make
--- every update of the table lock its rows first.
+-- Workers remember up to which id they have read each priority and group. A message whose priority or group changes must be marked as
+-- returned, or a later message of its key could overtake it. This is an AFTER trigger, because a BEFORE trigger would make every update of
+-- the table lock its rows first.
 create or replace function relay.mark_returned() returns trigger
 language plpgsql set search_path = pg_catalog, pg_temp
 as $$
@@ -149,7 +160,8 @@ end
 $$;
 comment on function relay.mark_returned is 'Sets due_at of a ready message whose priority or group was changed by hand.';
 
--- A message that an update has made ready must tell claims of that, also if an earlier release or a person wrote the update.
+-- Claims find returned messages by returned_xid. This trigger sets that column for updates that omit it, such as manual updates and those
+-- of earlier releases.
 create or replace function relay.stamp_returned() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$

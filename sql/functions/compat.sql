@@ -1,7 +1,7 @@
 -- Functions that only earlier releases need.
 
--- A relay of schema 2 sees only the claims that it marks in claim_token. Without the guards of `begin_rollout` in database/migrate.sql, it
--- would send what other relays hold.
+-- A relay of schema 2 sees only claims that are marked in claim_token. Without the guards of `begin_rollout` in database/migrate.sql, it
+-- would send messages that newer relays have claimed.
 create or replace function relay.refuse_old_relay() returns trigger
 language plpgsql set search_path = pg_catalog, pg_temp
 as $$

@@ -1,6 +1,7 @@
--- The claims of relays up to schema 43. Today's are in take.sql.
+-- The claim functions for relays up to schema 43. The current claim functions are in take.sql.
 --
--- The names of arguments are released, and stay: `watch` is stop_if_prioritized, `besides` is skip_shards, and `uptos` are max_ids.
+-- Released argument names cannot change. In take.sql, `watch` is called stop_if_prioritized, `besides` is skip_shards, and `uptos` is
+-- max_ids.
 
 create or replace function relay.claimed_since(sink text, known uuid[], server timestamptz, since bigint, earlier bigint[]) returns bigint[]
 language plpgsql volatile set search_path = pg_catalog, pg_temp
@@ -38,7 +39,7 @@ begin atomic
               else (select h.id from holds h
                      where relay.matches(o.kind, o.key, o.headers, h.kind_like, h.key, h.header, h.header_values)
                      limit 1) end,
-         -- The clock is read once, and only here: the statement may have waited for a lock.
+         -- Read the clock once, and as late as possible, because the statement may have waited for a lock.
          case when o.expires_at <= (select clock_timestamp()) then true end,
          case when o.due_at > o.created_at and o.last_error is null then o.due_at end,
          case when ordered then o.shard end,
@@ -184,15 +185,18 @@ end
 $$;
 comment on function relay.claim_rows is 'Claim messages of an unordered sink, and return them.';
 
--- It takes up to `wanted` free shards `besides` some, the oldest first, and an equal part of each. A shard is read above its
--- watermark, which counts only on the server that started at `watermarks_of`, in seconds since 1970. Messages that came back under
--- an old id lie below it, and come first. Neighbours in the heap belong to different shards, so a little of many shards costs
--- fewer pages than much of one.
--- With `shards`, it takes only these, each up to its id in `uptos`. `key_uptos` limits that to some keys, by their hash, each up to
--- its id. Without it, each of `uptos` is one message, and the claim ends before the first that is not to be had.
--- Without `shards`, `key_uptos` may describe the caller's own open claims, by their "tokens", their "keys" and the "ids" of their
--- messages without a key. The shards of those claims then count as free, and these keys and messages are skipped.
--- `Row.must_wait` repeats the comparison `must_wait`, because relays of earlier releases allow no new column in the result.
+-- Claims up to `wanted` free shards, except those in `besides`. It prefers the shards with the oldest messages, and reads equally many
+-- messages from each. Adjacent heap rows belong to different shards, so this reads fewer pages than a full batch from one shard.
+-- Each shard is read above its watermark, after the returned messages below it. Watermarks are valid only on the server that started at
+-- `watermarks_of`, in seconds since 1970.
+--
+-- - With `shards` and `key_uptos`, only these shards are claimed, each up to its id in `uptos`. `key_uptos` maps the hash of each requested
+--   key to its highest id.
+-- - With `shards` alone, `uptos` lists individual messages, and the claim ends before the first unavailable message.
+-- - With `key_uptos` alone, that object describes the caller's open claims: their "tokens", their "keys", and the "ids" of messages without
+--   a key. The shards of those claims count as free, but these keys and messages are skipped.
+--
+-- `Row.must_wait` repeats the comparison `must_wait`, because relays of earlier releases accept no new column in the result.
 create or replace function relay.claim_shards(token uuid, sink text, worker text, lease float8, messages integer, bytes bigint, without_data boolean,
                                    watch boolean, server timestamptz, since bigint, earlier bigint[], settled json,
                                    watermarks bigint[], watermarks_of float8, wanted integer, besides smallint[],

@@ -1,7 +1,7 @@
--- For the consumers of a broker: the record of message ids with which they skip duplicates, and the storing of their failures.
+-- Functions for the consumers of a broker. They record message ids to detect duplicates, and store failed messages for a retry.
 
--- Digests are spread evenly, so the rows that follow one are a random sample. An index on expires_at would be read from its
--- start by every call, through all the deleted rows that an old snapshot or the caller's own transaction keeps there.
+-- Digests are evenly distributed, so the rows after any digest form a random sample. An index on expires_at would be slower: every call
+-- would scan the dead entries that an old snapshot, or the caller's own transaction, keeps at the start of that index.
 create or replace function relay.prune_processed(after uuid, sample_size integer) returns void
 language plpgsql set search_path = pg_catalog, pg_temp set enable_seqscan = off set enable_sort = off set jit = off
 as $$
@@ -22,7 +22,7 @@ end
 $$;
 comment on function relay.prune_processed is 'Delete the expired rows among the sample_size rows that follow a digest. Never waits.';
 
--- It runs as the owner, so that a consumer can record ids but neither list nor delete them.
+-- This function runs as the owner, so that a consumer can record ids but cannot list or delete them.
 create or replace function relay.first_delivery(consumer text, message_id text, retention interval) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp
 as $$
@@ -98,8 +98,9 @@ $$;
 comment on function relay.is_key_waiting is
   'Whether a key is blocked, or has a message from relay.store_failure in the outbox. Its next message must then be stored too.';
 
--- A message that is still in the broker is older than all that the new routes write, but gets a row only if it fails. So a
--- hand-over that waits for consumers leaves ids free below its own. Writers are locked out meanwhile.
+-- During a hand-over, a message in the old sink's broker precedes all messages that follow the new routes. If that message fails and is
+-- stored, it needs a lower id than they have. So a hand-over that waits for consumers reserves a range of ids below its own id. Writers are
+-- locked out while this trigger runs.
 create or replace function relay.reserve_ids() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp
 as $$
@@ -114,10 +115,13 @@ end
 $$;
 comment on function relay.reserve_ids is 'Reserves ids for the failures that consumers of the old sink store during a hand-over.';
 
--- `sink` gets the message. `source` is the sink that wrote to the broker, and `consumer_group` the group that read it there.
--- `error` is the reason why its first attempt failed. It is null for a message that was not tried, such as one whose key is waiting.
--- With `counted` false, the failure uses no attempt. With `rejected`, or without a further attempt, the message is dead, and with
--- `blocks` it then blocks its key. A `suspect` may have killed its consumers, so a relay runs it apart from others.
+-- Stores a consumer's failed message in the outbox of `sink`.
+--
+-- - `source` is the sink that wrote the message to the broker, and `consumer_group` is the group that read it.
+-- - `error` says why the first attempt failed. It is null if the message was not tried, for example because its key is waiting.
+-- - If `counted` is false, the failure does not count as an attempt.
+-- - A message that is `rejected`, or has no attempts left, goes to relay.dead. If `blocks` is true, it also blocks its key.
+-- - A `suspect` may have crashed its consumers, so a relay runs it in isolation.
 create or replace function relay.store_job_failure(sink text, source text, consumer_group text, message_id uuid, kind text,
                                         error text, payload json, body bytea, key text, headers jsonb, created_at timestamptz,
                                         retry_after interval, counted boolean, rejected boolean, blocks boolean, suspect boolean,
@@ -164,7 +168,7 @@ begin
     return 'duplicate';
   end if;
 
-  -- No hand-over begins between the look for one and the insert.
+  -- This lock prevents a hand-over from starting between the following check and the insert.
   lock table relay.outbox in row exclusive mode;
   if v_is_ordered and exists (select from relay.handovers h where h.old_sink = source) then
     update relay.handovers h
@@ -190,7 +194,7 @@ begin
     return 'dead';
   end if;
 
-  -- With due_at, claims find a message below their watermarks, and a strict sink does not give it another id.
+  -- Setting due_at lets claims find a reserved id below their watermarks, and stops a strict sink from assigning a new id.
   insert into relay.outbox as o (id, sink, kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts, dedupe_key,
                                  last_error, created_at, due_at, deaths, failed_attempts, error_texts)
   overriding system value
@@ -198,8 +202,8 @@ begin
           max_attempts, v_dedupe_key, left(error, 500), v_created_at, case when v_reserved_id is not null then v_created_at end,
           case when suspect then 2 end, v_failed, v_texts)
   returning o.id into v_id;
-  -- In an ordered sink the key waits, and not the message. The next claim parks the message. The key may be stuck already at a
-  -- later message, which waits for a hand-over.
+  -- In an ordered sink, the retry time is stored on the key, and the next claim parks the message. The key may already be stuck at a later
+  -- message, which waits for a hand-over.
   if v_is_ordered and v_retry_at > clock_timestamp() then
     insert into relay.stuck_keys as stuck (sink, key_hash, key, upto, retry_at, reason)
     values (sink, relay.hash_of(key, null), key, v_id - 1, v_retry_at, left(error, 500))

@@ -1,6 +1,7 @@
 -- The ledger and the shadow copies of a cut-over.
 
--- Partitions are made three days ahead, and attached: that stops no writer. Dropping one does, so it waits for no lock long.
+-- Partitions are created three days ahead and then attached, which blocks no writer. Dropping a partition does block writers, so the lock
+-- timeout is short.
 create or replace function relay.keep_ledger() returns void
 language plpgsql security definer
 set search_path = pg_catalog, pg_temp set lock_timeout = '200ms' set timezone = 'UTC' set datestyle = 'ISO'
@@ -10,14 +11,14 @@ declare
   v_day date;
   v_name text;
 begin
-  -- A cut-over that is just being started holds this lock, so the next statement sees it.
+  -- A transaction that starts a cut-over holds this lock. Waiting for it ensures that the query below sees the new cut-over.
   lock table only relay.ledger in share update exclusive mode;
   if relay.is_replicating() then
     return;
   end if;
   select min(c.started_at)::date into v_first from relay.cutovers c where c.finished_at is null;
   if v_first is not null then
-    -- It takes the rows of days whose partition could not be made: during a replication, or because of an event trigger.
+    -- The default partition is used when replication or an event trigger has prevented the creation of a daily partition.
     if to_regclass('relay.ledger_default') is null then
       create table relay.ledger_default (like relay.ledger, primary key (adoption, at, id));
       alter table relay.ledger attach partition relay.ledger_default default;
@@ -25,7 +26,7 @@ begin
     for v_day in select current_date + n from generate_series(0, 3) n loop
       v_name := 'ledger_' || to_char(v_day, 'YYYYMMDD');
       continue when to_regclass('relay.' || v_name) is not null;
-      -- Attaching a partition reads the default one under a lock. So once that has rows, it takes all until no cut-over runs.
+      -- Attaching a partition scans the default partition under a lock. So once the default partition has rows, attach no more.
       exit when exists (select from relay.ledger_default);
       execute format('create table relay.%I (like relay.ledger, primary key (adoption, at, id))', v_name);
       execute format('alter table relay.ledger attach partition relay.%I for values from (%L) to (%L)',
@@ -44,7 +45,7 @@ begin
         return;
     end;
   end loop;
-  -- The upgrade has left this key if a cut-over was running. Migration 44 gives the reason for its removal.
+  -- Migration 44 drops this primary key and explains why, but has to leave it in place if a cut-over is running.
   if v_first is null and to_regclass('relay.ledger_pkey') is not null then
     alter table relay.ledger drop constraint ledger_pkey;
   end if;
@@ -52,8 +53,8 @@ end
 $$;
 comment on function relay.keep_ledger is 'Make the partitions of relay.ledger that running cut-overs need, and drop the others.';
 
--- It runs as the producer, and calls no cast: the owner of any column's type can define one. A producer that may not write
--- messages loses the copy, and not its transaction.
+-- This trigger runs as the producer. It avoids casts, because the owner of a column's type could define a cast that runs arbitrary code. If
+-- the producer lacks the privileges, the shadow copy is skipped, so that the producer's transaction still succeeds.
 create or replace function relay.shadow_job() returns trigger
 language plpgsql set search_path = pg_catalog, pg_temp set datestyle = 'ISO' set intervalstyle = 'postgres'
 as $$
@@ -70,8 +71,8 @@ end
 $$;
 comment on function relay.shadow_job is 'Trigger of "relay cutover shadow"; its argument is the adoption.';
 
--- A role that may save copies can make one up, with any value in any column. So it must be free to insert any row into the native
--- table. A refused copy is dropped without an error, which would fail the producer's insert.
+-- A role that may save shadow copies could forge a job with arbitrary values. So a copy is accepted only if the role could insert any row
+-- into the native table. Other copies are dropped silently, because an error would fail the producer's insert.
 create or replace function relay.check_shadow_job() returns trigger
 language plpgsql set search_path = pg_catalog, pg_temp
 as $$

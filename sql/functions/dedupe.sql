@@ -8,10 +8,12 @@ comment on function relay.is_too_late is 'True if a message has expired, or will
 create or replace function relay.dedupe_kind(kind text, headers jsonb) returns text
 language sql immutable parallel safe
 return case when headers ->> 'relay.dedupe' = 'kind' then kind end;
-comment on function relay.dedupe_kind is 'The only kind among which a new message can be a duplicate. Null: every kind.';
+comment on function relay.dedupe_kind is
+  'The kind to which a message''s deduplication is limited, or null if it applies across all kinds.';
 
--- The unique index cannot tell kinds apart, so it does not make the writers of one kind wait for each other. A row of
--- relay.dedupe_locks does, even after it is deleted. Advisory locks would run out in a transaction with many messages.
+-- With deduplication per kind, the unique index cannot serialize concurrent writers, because it does not contain the kind. Instead, each
+-- writer inserts and deletes a row of relay.dedupe_locks, which blocks other inserts of that row until the transaction ends. Advisory locks
+-- would exhaust the lock table in a transaction with many messages.
 create or replace function relay.has_duplicate(sink text, dedupe_key text, kind text) returns boolean
 language plpgsql set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
@@ -32,9 +34,10 @@ begin
 end
 $$;
 comment on function relay.has_duplicate is
-  'Whether a message has this dedupe_key, and this kind unless that is null. False: only expired ones. Null: none.';
+  'True if a pending message has this dedupe_key (and kind, if given), false if only expired messages do, and null if none does.';
 
--- At SERIALIZABLE a select locks a page of the index, and writers of different keys would conflict. An insert locks nothing.
+-- At SERIALIZABLE, a SELECT takes a predicate lock on an index page, so writers of different keys would conflict. A trial insert takes no
+-- such lock.
 create or replace function relay.is_key_taken(sink text, dedupe_key text) returns boolean
 language plpgsql set search_path = pg_catalog, pg_temp
 as $$
@@ -65,8 +68,8 @@ begin
   if not found then
     return true;
   end if;
-  -- The steps of relay.unclaimed, which refuses to run above READ COMMITTED. There a claim that is younger than the snapshot
-  -- is missed. Its settle then waits for this transaction, and nothing is lost.
+  -- This repeats the steps of relay.unclaimed, which refuses to run above READ COMMITTED. At those levels, we miss a claim that is newer
+  -- than our snapshot. That is safe: the claim's settle only has to wait for this transaction.
   if v_expired.run_at is null and (select s.shards > 0 from relay.sinks s where s.name = $1) then
     perform pg_advisory_xact_lock_shared(hashtext('relay shard of ' || $1), v_expired.shard);
   end if;
@@ -77,15 +80,16 @@ begin
   update relay.outbox set on_duplicate = 'keep' where ctid = v_expired.place;
   return true;
 exception
-  -- Leaving the block by an error releases its locks: a settle must not wait for this transaction.
+  -- The exception releases the locks that this block took, so that no settle has to wait for the caller's transaction.
   when no_data_found then
     return v_expired.is_cancelled;
 end
 $$;
 comment on function relay.free_key is
-  'Make room in the unique index if an expired message has this dedupe_key. False: it is claimed. A cancelled job keeps it while it runs.';
+  'Release the dedupe_key of an expired message. Returns false if that message is claimed. A cancelled job keeps its dedupe_key while '
+  'it runs.';
 
--- Not check constraints: every insert would pay for those.
+-- These rules are not check constraints, because constraints would slow down every insert.
 create or replace function relay.check_on_duplicate(written relay.outbox) returns void
 language plpgsql set search_path = pg_catalog, pg_temp
 as $$
@@ -108,8 +112,8 @@ begin
 end
 $$;
 
--- Ids alone do not tell which write is older, because a replacement can have the id of the message that it replaced. "keep" does
--- not keep a message that will expire before it is due.
+-- `live` is the pending message, and `written` is the new message. They are compared by created_at, because a replacement can inherit the
+-- id of the message that it replaced. "keep" does not keep a message that will expire before it is due.
 create or replace function relay.may_merge(live relay.outbox, written relay.outbox) returns boolean
 language sql stable
 return live.prior_tokens is null and live.created_at <= written.created_at
@@ -118,17 +122,17 @@ return live.prior_tokens is null and live.created_at <= written.created_at
          when 'keep' then live.expires_at is null
                           or coalesce(live.expires_at >= written.expires_at, false)
                              and coalesce(nullif(live.run_at, 'infinity') < live.expires_at, true)
-         -- A message that is due has waited long enough.
+         -- A debounce does not postpone a message that is already due.
          when 'debounce' then coalesce(live.run_at < 'infinity', false)
          else true
        end
    and (live.run_at is not null or not relay.is_claimed(live.sink, live.id));
 comment on function relay.may_merge is 'Whether on_duplicate of a new message applies to a live one with its dedupe_key.';
 
--- Duplicates are merged when the writer commits: its locks last a moment, and whatever survives is claimed after
--- that commit. A message that is claimed, locked or perhaps at the broker stays, and the new one is delivered too.
+-- This deferred trigger merges duplicates when the writer commits. Its locks are therefore brief, and the surviving message can only be
+-- claimed after that commit. If the existing message is claimed, locked or in doubt, both messages are delivered.
 --
--- It has no exception block: that would be a subtransaction for each merge, and more than 64 slow down every session.
+-- The function avoids exception blocks. Each merge would use a subtransaction, and more than 64 of those slow down every session.
 create or replace function relay.coalesce_duplicates() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
@@ -147,8 +151,8 @@ begin
   v_old := array(
     select o.ctid from relay.outbox o
      where o.sink = new.sink and o.dedupe_key = new.dedupe_key and o.id < new.id and relay.may_merge(o, new));
-  -- Claims are ruled out before any row is locked. After "set constraints immediate" the commit can be far away, and a settle
-  -- would wait for it. That remains possible only if a claim of rows commits in the instant before the lock.
+  -- Check for claims before locking any row. After "set constraints immediate", the locks may be held for a long time, and would block the
+  -- claim's settle. That can still happen, but only if a claim commits between this check and the lock.
   if v_old = '{}' or cardinality(relay.unclaimed(v_old, false)) < cardinality(v_old) then
     return null;
   end if;
@@ -159,7 +163,8 @@ begin
   if new.on_duplicate = 'keep' then
     v_old := array[v_new];
   else
-    -- Without order the new message takes the place of the old: else, under a backlog, a busy key would never reach the front.
+    -- In an unordered sink, the new message inherits the old message's position. Otherwise, a message that is replaced often would never
+    -- reach the front of a backlog.
     select o.ctid into v_first from relay.outbox o, relay.outbox n, relay.sinks s
      where o.ctid = any(v_old) and n.ctid = v_new and s.name = new.sink
        and coalesce(o.run_at, n.run_at) is null and s.shards = 0

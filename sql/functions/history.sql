@@ -1,8 +1,8 @@
--- The history of delivered messages. Relays create no table for it, because one that a dump does not know makes `pg_restore --clean`
--- fail for the whole database. The owner may make a table for each sink and day, which is then dropped instead of deleted from.
+-- The history of delivered messages. Relays create no tables for it, because a table that is missing from a dump makes `pg_restore --clean`
+-- fail. The owner may create a table for each sink and day, so that old history is dropped instead of deleted.
 
--- The days are children by inheritance. A declarative partition can be detached concurrently only by its owner and outside
--- of a function, and relays own nothing. A child is made and dropped without any lock that a settle would wait for.
+-- Daily tables use inheritance, because a child table can be created and dropped without blocking settles. A declarative partition would
+-- have to be detached concurrently. Only its owner can do that, outside any function, and relays own no tables.
 create or replace function relay.history_table(sink text, day date) returns text
 language sql stable set search_path = pg_catalog, pg_temp
 return concat_ws('_', 'history', to_char(day, 'YYYYMMDD'), left(sink, 36), left(md5(sink), 8));
@@ -44,7 +44,7 @@ begin
   return v_name;
 end
 $$;
-comment on function relay.make_history_table is 'Make that table if it is missing; answers its name.';
+comment on function relay.make_history_table is 'Create the table for one day of a sink''s history if it is missing, and return its name.';
 
 -- A batch goes to the table of its day, if there is one.
 create or replace function relay.store_batch() returns trigger
@@ -54,7 +54,7 @@ declare
   v_day constant date := (new.delivered_at at time zone 'UTC')::date;
   v_name constant text := relay.history_table(new.sink, v_day);
 begin
-  -- Not a property of the columns: a dump with it could not be restored on a server without lz4.
+  -- lz4 is not set on the columns, because a dump could then not be restored on a server without lz4.
   begin
     perform set_config('default_toast_compression', 'lz4', true);
   exception
@@ -68,7 +68,7 @@ begin
   if to_regclass(format('relay.%I', v_name)) is null or relay.is_replicating() then
     return new;
   end if;
-  -- Column by column: with "($1).*" the whole row is copied once for each of them.
+  -- Pass each column separately, because expanding a row parameter would copy the whole row once per column.
   execute format('insert into relay.%I values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)',
                  v_name)
     using new.batch, new.sink, new.claimed_at, new.delivered_at, new.worker, new.bytes, new.ids, new.message_ids, new.kinds,
@@ -78,7 +78,7 @@ begin
 end
 $$;
 
--- With `with_days`, the tables of days lose their old rows too. That is for times when they cannot be dropped.
+-- With `with_days`, old rows are also deleted from the daily tables. This is needed while those tables cannot be dropped.
 create or replace function relay.prune_history(with_days boolean) returns boolean
 language plpgsql security definer
 set search_path = pg_catalog, pg_temp set lock_timeout = '50ms' set timezone = 'UTC' set jit = off

@@ -1,6 +1,6 @@
--- What an application can do with one job: ask for its state, and cancel or reschedule it beside others with its dedupe_key.
+-- Functions with which an application queries a job's state, and cancels or reschedules jobs by kind and dedupe_key.
 --
--- `enqueue` gives a job a random UUID whose third group is 40b5. Only such ids are indexed, so other messages pay for no index.
+-- `enqueue` gives a job a random UUID whose third group is 40b5. Only such ids are indexed, so other messages avoid the index's cost.
 
 create or replace function relay.is_job_id(message_id uuid) returns boolean
 language sql immutable parallel safe
@@ -10,10 +10,10 @@ comment on function relay.is_job_id is 'Whether an id is one of those in the ind
 create or replace function relay.job_ids(message_ids uuid[]) returns uuid[]
 language sql immutable parallel safe
 return array(select id from unnest(message_ids) id where relay.is_job_id(id));
-comment on function relay.job_ids is 'The ids of a batch that the index of a day of the history has.';
+comment on function relay.job_ids is 'The job ids among a batch''s message ids. The history indexes only these.';
 
--- One snapshot sees a moving message exactly once. Any other id than a job's is looked for in a bounded number of rows, because
--- an application may pass on the ids that its own clients send.
+-- All tables are read in one snapshot, so a message that moves between them is seen exactly once. Ids that are not job ids have no index.
+-- The search for them reads a limited number of rows, because an application may pass on untrusted ids from its clients.
 create or replace function relay.job_state(message_id uuid)
 returns table (sink text, state text, attempts integer, run_at timestamptz)
 language plpgsql stable security definer
@@ -22,7 +22,8 @@ set plan_cache_mode = force_custom_plan
 as $$
 #variable_conflict use_column
 declare
-  -- The days of earlier releases have no such ids, and no index. The day of the upgrade has only the ids.
+  -- Skip the daily tables of earlier releases, which have neither job ids nor their index. Include the day of the upgrade, which can have
+  -- job ids but lacks the index.
   v_since constant timestamptz := (
     select least(min(to_date(substring(c.relname from '^history_([0-9]{8})_'), 'YYYYMMDD')), (now() at time zone 'UTC')::date + 1) - 1
       from pg_inherits i join pg_class c on c.oid = i.inhrelid
@@ -83,7 +84,7 @@ begin
            union all
           select 3, d.id, d.sink, case when d.expired then 'expired' else 'dead' end, d.attempts, null from dead d
            union all
-          -- If no relay says what the sink is, its receipts do: a local sink has none.
+          -- If no relay reports the sink's type, infer it from the broker's receipts: a local sink has none.
           select 3, b.id, b.sink, case when coalesce(s.is_local, not b.has_receipts) then 'done' else 'sent' end,
                  coalesce((b.failures -> b.id::text ->> 0)::integer, 0), null
             from delivered b left join served s using (sink)) f (place, id, sink, state, attempts, run_at)
@@ -92,7 +93,7 @@ end
 $$;
 comment on function relay.job_state is 'The state of a job in each sink that knows it, and its failed attempts. Shows no payload.';
 
--- It follows the rule of relay.lock_unsent.
+-- See relay.lock_unsent for when it is too late to change a message.
 create or replace function relay.lock_kind(kind text, dedupe_key text, sink text) returns tid[]
 language plpgsql set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
@@ -101,7 +102,7 @@ declare
   v_ctids tid[] := '{}';
 begin
   if current_setting('transaction_isolation') not like 'read %' then
-    return relay.lock_unsent($2, $3);  -- It refuses.
+    return relay.lock_unsent($2, $3);  -- This call raises the error about the isolation level.
   end if;
   for v_copy in
     select live.*
@@ -110,7 +111,7 @@ begin
                        else array(select distinct o.sink from relay.outbox o where o.dedupe_key = $2 order by 1) end) named (sink)
      cross join lateral (select o.id, o.sink from relay.outbox o where o.sink = named.sink and o.dedupe_key = $2 and o.kind = $1) live
   loop
-    -- A loop fetches ahead, so each row is locked by a statement of its own.
+    -- Lock each row in a separate statement, because the loop's query prefetches rows and would lock them too early.
     v_ctids := v_ctids || array(select o.ctid from relay.outbox o
                                  where o.sink = v_copy.sink and o.dedupe_key = $2 and o.id = v_copy.id and o.kind = $1 for update);
     if cardinality(relay.unclaimed(v_ctids, true)) < cardinality(v_ctids)
@@ -124,12 +125,13 @@ begin
   end if;
   return v_ctids;
 exception
-  -- Leaving the block by an error gives its locks back: a settle must not wait for this transaction.
+  -- The exception releases the locks that this block took, so that no settle has to wait for the caller's transaction.
   when no_data_found then
     return '{}';
 end
 $$;
-comment on function relay.lock_kind is 'Lock the messages of one kind with a dedupe_key against claims; none, and no lock, if it is too late.';
+comment on function relay.lock_kind is
+  'Lock the messages with a kind and dedupe_key against claims. Returns an empty array and keeps no lock if it is too late.';
 
 create or replace function relay.cancel_kind(kind text, dedupe_key text, sink text default null) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off

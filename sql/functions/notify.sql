@@ -23,14 +23,14 @@ end
 $$;
 comment on function relay.sum_up_listeners() is 'Sets the sequence relay.listeners from relay.relays.';
 
--- A commit that notifies holds one lock of the whole server until it is durable, so such commits run one at a time. Therefore all
--- writers of a database share a budget, which needs no relay to work. It holds 200 ms, and refills as time passes.
+-- A transaction that sends NOTIFY holds a server-wide lock until its commit is durable, so such commits run one at a time. To limit that
+-- cost, all writers of a database share a budget of 200 ms. The budget refills as time passes, even if no relay runs.
 --
--- A notifying transaction costs 20 ms. That cost doubles for each other one that is still open, because those would queue up if
--- commits are slow. The transaction that overdraws the budget silences all others for 200 ms. From half of the budget on,
--- notifications also name the sink "*", which asks the relays to poll. Earlier releases wake all their workers for it.
+-- Each notifying transaction is charged 20 ms. The charge doubles for every other notifying transaction that is still open, because they
+-- would queue up if commits are slow. When the budget is overdrawn, notifications stop for 200 ms. Once half of it is spent, notifications
+-- also name the sink "*", which tells relays to poll. Relays of earlier releases wake all their workers instead.
 --
--- Nothing here waits. Two writers can overwrite each other's charge, which allows one more notification.
+-- This function never waits for a lock. Two writers can overwrite each other's charge, which only allows one extra notification.
 create or replace function relay.notify(sinks text) returns void
 language plpgsql set search_path = pg_catalog, pg_temp
 as $$

@@ -1,9 +1,12 @@
 -- The `rate` and `window` of a sink. sql/rate_limits/rate_limits.sql has the other statements.
 
--- It allows a batch that is claimed already: all of it, or nothing. The row's lock decides between relays, and it ends with the call, so
--- a relay that freezes blocks no other. A limit that is null is not configured. The row is found as in the statement rate_limits/rate_limits/row.
--- A slow start gains rate / slow_start for each second's worth of messages that it sends, so it does not pass while idle.
--- A batch that priority and fairness chose stores their `shares`, unless another batch has had the turn `after` (relay/claims/priority/).
+-- Decides whether a claimed batch may be sent as a whole. A null limit is not enforced. A row lock serializes the relays, and is released
+-- when the call commits, so a frozen relay blocks no other. The statement rate_limits/rate_limits/row explains the lookup.
+--
+-- During a slow start, the speed rises by rate / slow_start for each second's worth of sent messages, so idle time does not count.
+--
+-- A batch that was chosen by priority and fairness also stores the scheduler's state, `shares`. That batch is refused if the stored turn
+-- number is no longer `after`, because another batch has then taken the turn (see relay/claims/priority/).
 create or replace function relay.take_allowance(sink text, messages integer, rate float8, burst float8, slow_start float8, has_window boolean,
                                      depth integer, shares json, after bigint) returns boolean
 language plpgsql

@@ -1,43 +1,84 @@
--- The insert triggers of the outbox. They check a message and copy it to its sinks, in the writer's transaction.
+-- The insert triggers of the outbox. They validate a message and assign it to its sinks, in the writer's transaction.
+--
+-- PostgreSQL fires the three BEFORE INSERT triggers in the order of their names:
+--
+-- 1. route_1_match calls relay.route() for every row. It validates the message, sets `sink`, `shard` and `fair_group`, and decides whether
+--    to wake a relay. It runs as the writer and queries no table. Most messages need nothing more.
+-- 2. route_2_special calls relay.route_special(), but only for rows that need fan-out, deduplication, scheduling or a notification, and for
+--    reinserted rows. That function runs as the schema's owner, so it may read and change tables.
+-- 3. route_3_skipped calls relay.refuse_skipped_routing() if the row still has no shard, to explain why routing was skipped.
+--
+-- Generated code
+--
+-- relay.route() is not defined directly in this file. Querying relay.routes would cost more than the rest of the insert, so
+-- relay.compile_routes() generates the function from a template, with the routes as constants. Triggers on relay.routes and relay.sinks
+-- regenerate it after each change. For example, a route from "order.*" to the sink "events" becomes a CASE expression that yields 'events'
+-- if new.kind matches the pattern. To read the generated function, run "\sf relay.route" in psql.
+--
+-- Signals between the triggers
+--
+-- A trigger cannot pass arguments to the next trigger, so the triggers and their callers communicate through columns of the new row:
+--
+-- - `sink` contains commas: the message goes to several sinks. relay.route_special() keeps this row for the first sink, and inserts a copy
+--   for each other sink. Every copy passes through the triggers again.
+-- - `copies` is positive: the row is such a copy (or a reinserted copy), so its on_duplicate option has already been checked.
+-- - `copies` is 0: the row is a trial insert by relay.is_key_taken(), which must reach the unique index without a duplicate check.
+-- - `claim_token` is the nil UUID: relay.route() requests a notification. relay.route_special() sends it and clears the column.
+-- - `due_at` is set: an existing message is being reinserted, for example by a requeue. The row keeps its id, even in a strict sink.
+-- - `sink` and `shard` are both set: the row has already been routed, so relay.route() keeps both values.
+-- - `on_duplicate` is set: the unique index outbox_dedupe accepts the row even if another row has its dedupe_key. The deferred trigger
+--   relay.coalesce_duplicates() merges such rows at commit (see dedupe.sql).
+--
+-- In addition, the transaction-local setting relay.has_notified records that the transaction has been charged for a notification (see
+-- notify.sql).
 
--- The hash from which a message's bucket and shard follow.
+-- The hash that determines a message's bucket and shard.
 create or replace function relay.hash_of(key text, message_id uuid) returns bigint
 language sql immutable parallel safe
--- The hashes of hash partitioning: PostgreSQL cannot change them without breaking pg_upgrade.
+-- Hash partitioning uses these functions too, so PostgreSQL cannot change their results without breaking pg_upgrade.
 return case when key is null then uuid_hash_extended(message_id, 0) else hashtextextended(key collate "C", 0) end;
 
--- Which of the 100 buckets of a route's share a message is in. Copies of one dedupe_key meet in one sink, or none is found
--- to be a copy.
+-- Assigns a message to one of the 100 buckets from which a route's `share` selects. Deduplication is per sink, so messages with the same
+-- dedupe_key must reach the same sink. That is why the dedupe_key is hashed if the message has no key.
 create or replace function relay.bucket_of(key text, dedupe_key text, message_id uuid) returns bigint
 language sql immutable parallel safe
 return pg_catalog.abs(relay.hash_of(coalesce(key, dedupe_key), message_id) operator(pg_catalog.%) 100);
 comment on function relay.bucket_of is 'Bucket of a message, 0 to 99: by its key, else its dedupe_key, else its id.';
 
--- The low bits of the hash choose the bucket, so the shard uses the high ones. relay.compile_routes() writes this expression into
--- relay.route(), because a writer may have no privilege but INSERT.
+-- The shard uses the high bits of the hash, so that it is independent of the bucket. relay.route() contains a copy of this expression,
+-- because a writer may lack the privilege to call this function.
 create or replace function relay.shard_of(key text, message_id uuid, shards integer) returns smallint
 language sql immutable parallel safe
 return coalesce(abs((relay.hash_of(key, message_id) >> 32) % nullif(shards, 0)), 0)::smallint;
-comment on function relay.shard_of is 'Shard of a message in a sink with so many shards; 0 in an unordered sink.';
+comment on function relay.shard_of is 'The shard of a message, given the number of shards of its sink. Always 0 in an unordered sink.';
 
--- What a writer may name as sink: 'a', or 'a,b' for several. (None twice: relay.route_special sees to that.)
+-- Validates the `sink` that a writer supplies: 'a', or 'a,b' for several sinks. relay.route_special() rejects repeated names.
 create or replace function relay.names_sinks(sink text) returns boolean
 language sql immutable parallel safe
--- Bounds in the pattern itself would cost fifteen times as much.
+-- The lengths are checked separately, because bounded repetitions would make the pattern fifteen times slower.
 return sink operator(pg_catalog.~) '^[a-z0-9_-]+(,[a-z0-9_-]+)*$'
    and (pg_catalog.length(sink) operator(pg_catalog.<=) 63
         or pg_catalog.length(sink) operator(pg_catalog.<=) 1024 and sink operator(pg_catalog.!~) '[^,]{64}');
 comment on function relay.names_sinks is
-  'Whether these are names of sinks, of at most 63 characters, joined by commas, 1024 characters in all.';
+  'Whether the text is a comma-separated list of valid sink names: at most 63 characters each, and 1024 in total.';
 
--- Generates relay.route() and relay.group_of() from relay.routes and relay.sinks, because a query for the routes would cost more
--- than the whole insert. "\sf relay.route" shows the result. A missing route never fails the writer's transaction.
+-- Generates relay.route() and relay.group_of() from relay.routes and relay.sinks. Each variable holds a code fragment for the template at
+-- the end of this function, and is null if the configuration does not need that fragment:
 --
--- relay.route() runs as the writer and with the writer's search_path, because a SET clause would double its cost. So each function,
--- operator and type in it says pg_catalog. ("like", "in" and "case x when" are operators that cannot say it.) Each expression costs
--- the writer time, even one that is false.
+-- - v_sinks has one CASE expression per sink, which yields the sink's name if one of its routes matches.
+-- - v_bucket declares the message's bucket, for routes that have a `share`.
+-- - v_shards computes the shard, for ordered sinks.
+-- - v_strict locks the key and assigns a new id, for strict sinks.
+-- - v_groups computes the fairness group, for sinks with `fair_by`.
 --
--- Python and the gem check a message before they send it. clients/ruby/test/message_cases.json keeps all three in step.
+-- A message that matches no route gets the sink "unrouted", so a missing route never fails the writer's transaction. The AFTER trigger
+-- check_update also calls relay.route(), to validate updated rows.
+--
+-- relay.route() runs with the writer's search_path, because a SET clause would double its cost. Its functions, operators and types are
+-- therefore qualified with pg_catalog. It avoids LIKE, IN and "CASE x WHEN", whose operators cannot be qualified; ~~ is the operator behind
+-- LIKE. Keep the template short: every expression slows down inserts, even a condition that is false.
+--
+-- The Python client and the gem apply the same validation. clients/ruby/test/message_cases.json keeps all three consistent.
 create or replace function relay.compile_routes() returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp
 as $compile$
@@ -48,9 +89,9 @@ declare
   v_bucket text;
   v_groups text;
 begin
-  -- Not 0, as for keys (relay.hash_of): a writer must not hold this lock by a key of a strict sink.
-  -- Two at once would fail with "tuple concurrently updated". A lock on the tables would come too late: both have
-  -- written by then, and would wait for each other.
+  -- Concurrent compilations would fail with "tuple concurrently updated", so this lock serializes them. A table lock would deadlock,
+  -- because both transactions have already written to the tables.
+  -- Use hash seed 1, so that this lock differs from the per-key locks of strict sinks, which use seed 0.
   perform pg_advisory_xact_lock(hashtextextended('relay.compile_routes', 1));
 
   select string_agg(format(E'\n      case when %s then %L end', t.condition, t.sink), ',' order by t.sink)
@@ -75,7 +116,7 @@ begin
     from relay.sinks s where s.shards > 0;
   select format($if$
   if new.key is not null and new.due_at is null and new.sink operator(pg_catalog.=) any (array[%s]) then
-    -- The id must be drawn under the lock: then ids of one key commit in their order. What comes back keeps its id.
+    -- Assign the id under the lock, so that the messages of a key commit in id order. A reinserted message keeps its id.
     perform pg_catalog.pg_advisory_xact_lock(relay.hash_of(new.key, null));
     new.id := pg_catalog.nextval('relay.outbox_id_seq'::pg_catalog.regclass);
   end if;$if$, string_agg(quote_literal(s.name), ', ' order by s.name))
@@ -104,7 +145,7 @@ declare
   v_broken pg_catalog.text;
   v_listeners pg_catalog.int8;%s
 begin
-  -- The usual message passes this one test, which stands for all those below it.
+  -- Fast path: this condition is false for a typical valid message, which then skips the detailed checks.
   if pg_catalog.num_nonnulls(new.sink, new.body, new.run_at, new.max_attempts, new.dedupe_key, new.priority)
        operator(pg_catalog.>) 0
      or new.payload is null or new.kind operator(pg_catalog.=) ''
@@ -124,7 +165,7 @@ begin
       end if;
     end if;
     v_broken := case
-      when new.kind is null then null  -- The column refuses it.
+      when new.kind is null then null  -- The NOT NULL constraint reports this case.
       when pg_catalog.octet_length(new.dedupe_key) operator(pg_catalog.>) 1024 then 'outbox_dedupe_key_check'
       when pg_catalog.jsonb_typeof(new.headers) operator(pg_catalog.<>) 'object' then 'outbox_headers_check'
       when new.kind operator(pg_catalog.=) '' or pg_catalog.char_length(new.kind) operator(pg_catalog.>) 255
@@ -150,7 +191,8 @@ begin
     new.shard := %s;%s%s
   end if;
 
-  -- A role that may not read the sequence assumes that relays listen.
+  -- The sequence encodes until when relays listen (high bits), and for which sinks (low 31 bits). If the writer may not read the sequence,
+  -- assume that relays listen for all sinks.
   v_listeners := case when pg_catalog.has_sequence_privilege('relay.listeners'::pg_catalog.regclass::pg_catalog.oid, 'select')
                       then pg_catalog.pg_sequence_last_value('relay.listeners') else 9223372036854775807 end;
   if v_listeners operator(pg_catalog.>) 0 then
@@ -160,19 +202,20 @@ begin
                     operator(pg_catalog.&) 1) operator(pg_catalog.=) 0
                  and new.sink operator(pg_catalog.!~~) '%%,%%' then false
             when pg_catalog.current_setting('relay.notify', true) operator(pg_catalog.=) 'off' then false
-            -- A transaction pays only once. As a condition, the call needs no executor, and is false.
+            -- The budget is charged once per transaction, so later rows notify directly. A call inside the condition is cheaper than
+            -- PERFORM, and "is null" makes the result false.
             when pg_catalog.current_setting('relay.has_notified', true) operator(pg_catalog.=) 'on'
             then pg_catalog.pg_notify('relay', pg_catalog.left(new.sink, 1024)) is null
-            -- A transaction that has notified cannot be prepared.
+            -- A transaction that has sent NOTIFY cannot be prepared, so notifications are opt-in if two-phase commit is enabled.
             when pg_catalog.current_setting('max_prepared_transactions') operator(pg_catalog.=) '0'
                  or pg_catalog.current_setting('relay.notify', true) operator(pg_catalog.=) 'on'
-            -- This saves the call while relay.notify() is silent, which is if 200 to 400 ms of its budget are spent.
+            -- Skip relay.notify() while it would send nothing, which is when 200 to 400 ms of its budget are spent.
             then (case when pg_catalog.has_sequence_privilege('relay.notify_budget'::pg_catalog.regclass::pg_catalog.oid, 'select')
                        then pg_catalog.abs(pg_catalog.pg_sequence_last_value('relay.notify_budget') operator(pg_catalog.-) 300
                               operator(pg_catalog.-) (1000 operator(pg_catalog.*) pg_catalog.date_part('epoch', pg_catalog.clock_timestamp())))
                             operator(pg_catalog.<) 100 end) is not true end)
     then
-      new.claim_token := '00000000-0000-0000-0000-000000000000';  -- It asks relay.route_special() to notify.
+      new.claim_token := '00000000-0000-0000-0000-000000000000';  -- Ask relay.route_special() to notify.
     end if;
   end if;
   return new;
@@ -182,8 +225,8 @@ $route$, v_bucket, v_sinks, coalesce(v_shards, '0'),
 end
 $compile$;
 
--- Routes can be there and not compiled: restored or replicated without their triggers. So what relay.route() was compiled
--- from is noted beside it.
+-- A restore or replication can write routes without firing the trigger that compiles them. To detect that, each compilation stores this
+-- digest in the comment on relay.route(), and the view relay.restored compares it with the current digest.
 create or replace function relay.routes_digest() returns text
 language sql stable set search_path = pg_catalog, pg_temp
 return md5(concat_ws(
@@ -191,7 +234,8 @@ return md5(concat_ws(
   (select string_agg(concat_ws(',', r.kind, r.sink, r.lo, r.hi), ';' order by r.kind collate "C", r.sink collate "C", r.lo)
      from relay.routes r),
   (select string_agg(concat_ws(',', s.name, s.shards, s.strict, s.fair_by), ';' order by s.name collate "C") from relay.sinks s)));
-comment on function relay.routes_digest is 'Of relay.route(), and of what it is compiled from.';
+comment on function relay.routes_digest is
+  'A digest of the source of relay.route(), and of the routes and sinks from which it is generated.';
 
 create or replace function relay.on_routes_changed() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp
@@ -204,13 +248,19 @@ begin
 end
 $$;
 
--- The second insert trigger, for rows that need more: several sinks (their names joined by commas), a dedupe_key, or a time. It
--- runs as the schema's owner, so that an application needs no privilege but INSERT. The rows that it inserts itself have `copies`.
--- A message that is routed again has `due_at`.
+-- The second insert trigger. It runs as the schema's owner, so that an application needs only the INSERT privilege. It works in steps:
 --
--- At SERIALIZABLE it does not search for a duplicate. A search counts as reading a whole index page, so writers of different keys
--- would conflict. A session keeps plans that it made while the table was empty, so sequential scans are off. That makes the plans
--- for small tables look expensive, so jit is off too.
+-- 1. Send the notification that relay.route() requested.
+-- 2. Drop the sinks in which the message is a duplicate.
+-- 3. Keep this row for the first remaining sink, and insert copies for the others.
+-- 4. Avoid a conflict in the unique index with a message that is not a real duplicate, because it has expired or has another kind.
+-- 5. Adjust run_at: limit a debounce to max_wait, and make the message ready if it is due or if the broker will do the waiting.
+--
+-- At SERIALIZABLE, step 2 is left to the unique index. A lookup would take a predicate lock on a whole index page, so writers of different
+-- keys would conflict.
+--
+-- Sequential scans are disabled because a session keeps the plans that it made while the outbox was empty. That setting inflates the
+-- estimated cost of reading small tables, which would trigger JIT compilation, so JIT is disabled too.
 create or replace function relay.route_special() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
@@ -225,7 +275,7 @@ declare
   v_duplicate boolean;
   v_any_expired boolean := false;
 begin
-  -- relay.route() asks through this unused column, so that no writer needs a privilege to change the budget.
+  -- relay.route() requests a notification through this otherwise unused column, because writers may not update the budget themselves.
   if new.claim_token = '00000000-0000-0000-0000-000000000000' then
     new.claim_token := null;
     perform relay.notify(new.sink);
@@ -234,12 +284,12 @@ begin
     new.returned_xid := pg_current_xact_id()::text::bigint;
   end if;
   if new.copies = 0 then
-    return new;  -- The probe of relay.is_key_taken.
+    return new;  -- This row is a trial insert by relay.is_key_taken().
   end if;
   if (new.on_duplicate is not null or new.max_wait is not null) and new.due_at is null and new.copies is null then
     perform relay.check_on_duplicate(new);
   end if;
-  -- Sink by sink: of a join the planner may make a walk through the whole index.
+  -- Look up each sink separately. With a join, the planner might scan the whole index.
   foreach v_sink in array v_named loop
     if cardinality(array_positions(v_named, v_sink)) > 1 then
       raise exception using errcode = 'check_violation',
@@ -251,7 +301,7 @@ begin
       continue when v_duplicate;
       v_any_expired := v_any_expired or v_duplicate is not null;
     elsif new.on_duplicate = 'keep' and new.due_at is null and new.copies is null and v_level like 'read %' then
-      -- The writer is told "duplicate". The row is inserted all the same: the other one may be claimed before the commit.
+      -- The writer sees a duplicate, but a copy is still inserted, because the existing message may be claimed before this commit.
       if exists (select from relay.outbox o
                   where o.sink = v_sink and o.dedupe_key = new.dedupe_key and relay.may_merge(o, new)) then
         v_kept := v_kept || v_sink;
@@ -280,7 +330,7 @@ begin
     if v_is_fair then
       new.fair_group := relay.group_of(new);
     end if;
-    -- Strict order, as in relay.route(), which could not apply it to a list of sinks.
+    -- Enforce strict order here, because relay.route() could not do so while `sink` was a list.
     if v_strict and new.key is not null and new.due_at is null then
       perform pg_advisory_xact_lock(relay.hash_of(new.key, null));
       new.id := nextval('relay.outbox_id_seq');
@@ -291,13 +341,13 @@ begin
   end if;
   if v_any_expired then
     if not relay.free_key(new.sink, new.dedupe_key) then
-      -- The expired message is claimed and must not be changed. With on_duplicate the new one fits beside it.
+      -- The expired message is claimed and must not be changed. Setting on_duplicate exempts the new row from the unique index.
       new.on_duplicate := 'keep';
     end if;
   end if;
   if new.dedupe_key is not null and new.on_duplicate is null and (v_level <> 'serializable' or v_any_expired)
      and relay.dedupe_kind(new.kind, new.headers) is not null then
-    -- So does a message beside one of another kind.
+    -- The new row also needs that exemption if deduplication is per kind, and a message of another kind has the dedupe_key.
     if exists (select from relay.outbox o
                 where o.sink = new.sink and o.dedupe_key = new.dedupe_key and o.on_duplicate is null and o.kind <> new.kind) then
       if v_level = 'serializable' and relay.has_duplicate(new.sink, new.dedupe_key, new.kind) then
@@ -307,7 +357,7 @@ begin
     end if;
   end if;
   if new.on_duplicate = 'debounce' and new.run_at is not null then
-    -- The wait began with the first of the messages that this one replaces.
+    -- max_wait counts from the earliest message that the new message replaces.
     new.max_wait := least(new.created_at + new.max_wait,
                           case when v_level like 'read %' then
                             (select min(o.created_at + o.max_wait) from relay.outbox o
@@ -327,8 +377,8 @@ begin
 end
 $$;
 
--- Explains the NOT NULL violation of a message that relay.route() has not seen. A replicated or restored message has its shard,
--- and must not be routed again, which is why the other triggers do not fire in a replica session.
+-- Replaces an obscure NOT NULL violation with a helpful error. The routing triggers do not fire in a replica session, because replicated
+-- and restored messages must not be routed again. A new message in such a session therefore gets no shard.
 create or replace function relay.refuse_skipped_routing() returns trigger
 language plpgsql set search_path = pg_catalog, pg_temp
 as $$

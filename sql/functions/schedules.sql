@@ -1,7 +1,7 @@
--- Schedules: what must also hold for the relays and commands of earlier releases, and what an operator may not do alone.
+-- Schedule logic that lives in the database, because it must also apply to earlier releases or needs the owner's privileges.
 
--- Earlier releases know no pause, and their `relay apply` replaces the row. So a paused schedule gets a next tick that never comes.
--- It is not 'infinity', which their `relay status` cannot read.
+-- Earlier releases ignore pauses, and their `relay apply` replaces the schedule's row. So this trigger moves the next tick of a paused
+-- schedule to the year 9999. It avoids 'infinity', which their `relay status` cannot read.
 create or replace function relay.place_schedule() returns trigger
 language plpgsql set search_path = pg_catalog, pg_temp
 as $$
@@ -17,7 +17,8 @@ end
 $$;
 comment on function relay.place_schedule is 'Notes when a schedule was moved, and keeps a paused one from becoming due.';
 
--- It runs as the owner, because an operator may not read a schedule's payload. The message is that of admin/schedules/write_ticks.
+-- This function runs as the owner, because an operator may not read a schedule's payload. It writes the same message as
+-- admin/schedules/write_ticks.
 create or replace function relay.run_schedule(name text, tick text, out outcome text, out message_id uuid)
 language plpgsql security definer set search_path = pg_catalog, pg_temp
 as $$

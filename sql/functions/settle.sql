@@ -1,9 +1,15 @@
--- The end of a claim. sql/claims/settle.sql has the statements for messages that were not delivered.
+-- Functions that settle a claim. sql/claims/settle.sql has the statements for messages that were not delivered.
 
--- `places` are the ctids that the delivered messages had at the claim. Bit n of `bits` is set if the id `lowest` + n is among
--- them: a list of ids would double the cost of the delete. `ids` lists them all the same, in the order of their ctids, if there are
--- no bits, or for the history. `destinations` and `positions` have a line for each.
--- Rows that have moved are found by id, as in the statement claims/settle/lock_rows.
+-- Ends the claim `token`, and deletes its delivered messages. If the sink keeps a history, the messages are copied there first.
+--
+-- Rows are addressed by ctid, which needs no index lookup. But an update or a table rewrite can move a row, and another message can then
+-- reuse its ctid. So the function also checks each row's id, and falls back to a lookup by id if any row has moved.
+--
+-- - `places` holds the ctids that the delivered messages had when they were claimed.
+-- - `lowest` and `bits` hold their ids as a bitmap, in which bit n stands for the id `lowest` + n. Checking against an array of ids would
+--   double the cost of the delete.
+-- - `ids` holds the same ids in ctid order. It is needed only if the bitmap is empty, or if the sink keeps a history.
+-- - `bytes`, `destinations` and `positions` are stored in the history. The last two have one line per message.
 create or replace function relay.settle_delivered(token uuid, places tid[], lowest bigint, bits bytea, ids bigint[], bytes bigint,
                                        destinations text, positions text) returns json
 language plpgsql strict
@@ -18,7 +24,7 @@ declare
   v_deleted bigint;
   v_bits constant bigint := 8 * length(bits)::bigint;
 begin
-  -- The database decides on the history, so that a relay with an older configuration leaves no gap.
+  -- Read the history setting from the database, so that a relay with an outdated configuration leaves no gap in the history.
   delete from relay.claims c where c.token = token
   returning c.sink, c.worker, c.claimed_at, c.shards, c.counts, c.ids,
             (select s.history is not null from relay.sinks s where s.name = c.sink) as has_history
@@ -27,10 +33,10 @@ begin
     return '{"ended": false}';
   end if;
   v_needs_history := coalesce(v_claim.has_history, false);
-  -- The first pass trusts the ctids. If rows have moved, as by VACUUM FULL, a second one finds and locks them by id.
+  -- The first pass uses the caller's ctids. If rows have moved, they are locked by id, and a second pass uses their new ctids.
   while places <> '{}' loop
     if v_needs_history then
-      -- Only a row that was never updated still names the transaction that wrote it.
+      -- xmin identifies the writer's transaction only if the row was never updated.
       with batch as materialized (
         select array_agg(o.id) as ids, array_agg(o.message_id) as message_ids, array_agg(o.kind) as kinds,
                array_agg(o.key) as keys, array_agg(o.payload) as payloads, array_agg(o.body) as bodies,
@@ -52,7 +58,7 @@ begin
       select not v_is_locked and batch.ids is distinct from ids into v_needs_history from batch;
     end if;
     if v_is_locked or (v_bits > 0 and not v_needs_history) then
-      -- A condition on id outside the CASE would tempt the planner to use an index.
+      -- The CASE hides the conditions on id from the planner, which might otherwise use an index instead of the ctids.
       delete from relay.outbox o
        where o.ctid = any(places)
          and case when v_is_locked then true
@@ -61,7 +67,7 @@ begin
       get diagnostics v_deleted = row_count;
       exit when v_is_locked or v_deleted = cardinality(places);
     end if;
-    -- The shard is given because by ids alone the planner reads a whole shard once statistics are stale.
+    -- Look up each row by shard and id. Given only the ids and stale statistics, the planner would scan a whole shard.
     places := array(
       select found.place
         from unnest(v_claim.ids,
@@ -77,7 +83,7 @@ begin
                 for update) found);
     v_is_locked := true;
   end loop;
-  -- The server's start and the time show after a failover whether this commit was lost.
+  -- After a failover, the relay uses `server` and `at` to find out whether this commit was lost.
   return json_build_object('ended', true, 'transaction', pg_current_xact_id()::text, 'has_history', v_claim.has_history,
                            'server', date_part('epoch', pg_postmaster_start_time()), 'at', date_part('epoch', clock_timestamp()));
 end
@@ -85,21 +91,23 @@ $$;
 comment on function relay.settle_delivered is
   'End a claim, and delete its delivered messages, after copying them to the history. If the claim is gone, nothing is written.';
 
--- The errors of earlier attempts, each different one once and the latest twenty: what the next error replaces.
+-- Computes past_errors when the error `next` replaces the error `last`. Consecutive identical errors are stored once, and only the latest
+-- twenty are kept.
 create or replace function relay.remember(past text[], last text, next text, attempts integer) returns text[]
 language sql immutable parallel safe
 return case when last is null or attempts < 1 or last is not distinct from next then past
             else (array_append(past, 'up to attempt ' || attempts::text || ': ' || last))
                  [greatest(coalesce(cardinality(past), 0) - 18, 1):] end;
-comment on function relay.remember is 'Past errors of a message whose last one is about to be replaced after so many attempts.';
+comment on function relay.remember is 'Append the last error to past_errors, unless the next error is the same. Keeps the latest twenty.';
 
--- Tokens of earlier claims whose outcome nobody learnt, with one more. Each claim asks the broker about all of them: a
--- hundred is a bound for outages that last. The mark of a later claim tells what an earlier one had delivered.
+-- prior_tokens lists the claims whose outcome is unknown. The next sender checks the broker's fence record for each token, so the list is
+-- limited to 100 during long outages. Old tokens can be dropped, because a later claim's fence record also shows what earlier claims
+-- delivered.
 create or replace function relay.add_token(tokens uuid[], token uuid) returns uuid[]
 language sql immutable parallel safe
 return case when token is null then tokens
             else (array_append(tokens, token))[greatest(coalesce(cardinality(tokens), 0) - 98, 1):] end;
-comment on function relay.add_token is 'Prior tokens and one more, the latest hundred; a null token changes nothing.';
+comment on function relay.add_token is 'Append a token to prior_tokens, and keep the latest hundred. A null token changes nothing.';
 
 create or replace function relay.digest_key() returns trigger
 language plpgsql set search_path = pg_catalog, pg_temp

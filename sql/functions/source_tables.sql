@@ -1,7 +1,7 @@
 -- Tables of the application that feed the relay.
 
--- Writers call this inside their transactions, so it must neither wait nor fail them. It takes its rows from the catalog, so
--- no caller can choose them.
+-- Writers call this function inside their transactions, so it must not block or raise an error. It reads the table names from the catalog,
+-- so a caller cannot register arbitrary tables.
 create or replace function relay.note_source_tables() returns boolean
 language plpgsql security definer
 set search_path = pg_catalog, pg_temp set jit = off set lock_timeout = '50ms'
@@ -28,8 +28,8 @@ $$;
 comment on function relay.note_source_tables() is
   'Adds the tables of relay.triggered_tables to relay.source_tables. False if another transaction is in the way.';
 
--- Others may attach this function although it runs as the owner, because it reads no row of their table. So the roles that
--- insert need no privilege.
+-- This trigger function runs as the owner, so the inserting roles need no privileges. Other roles can safely attach it to their tables,
+-- because it never reads their rows.
 create or replace function relay.wake_adoption() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp
 as $$

@@ -35,7 +35,8 @@ create or replace function relay.weight_of(key text, payload json, body bytea, h
 returns float8
 language sql stable parallel safe
 return case when without_data or deaths >= 2 then 'infinity' else relay.size_of(key, payload, body, headers, false)::float8 end;
-comment on function relay.weight_of is 'The bytes that a message takes of its batch; infinity if it must come alone.';
+comment on function relay.weight_of is
+  'The bytes that a message counts towards the size of its batch, or infinity if it must be claimed alone.';
 
 create or replace function relay.cut_by_size(weights float8[], max_bytes bigint) returns integer
 language sql immutable parallel safe
@@ -75,7 +76,7 @@ begin
      where message.hold is not null);
 end
 $$;
-comment on function relay.holds_of is 'By the id of each message at these ctids that is on hold, the id of one of its holds.';
+comment on function relay.holds_of is 'A JSON object that maps the id of each held message at these ctids to the id of a matching hold.';
 
 create or replace function relay.send_limit(sink text, key text) returns table (id bigint)
 language sql stable
@@ -99,7 +100,7 @@ begin atomic
          ((select relay.holds_of(read_batch.sink, ctids) from relay.holds h
             where h.until > statement_timestamp() and coalesce(h.sink, read_batch.sink) = read_batch.sink
             limit 1) ->> o.id::text)::bigint,
-         -- The clock is read once, and only here: the statement may have waited for a lock.
+         -- Read the clock once, and as late as possible, because the statement may have waited for a lock.
          case when o.expires_at <= (select clock_timestamp()) then true end,
          case when o.due_at > o.created_at and o.last_error is null then o.due_at end,
          case when is_ordered then o.shard end,
@@ -147,7 +148,7 @@ begin
   -- This must be the first lock: see lock_outbox in database/migrate.sql.
   -- Whoever pauses the sink also sees by this lock that a claim is under way, and waits for it.
   lock table relay.claims in row exclusive mode;
-  -- A try is repeated if other workers took all its rows first.
+  -- Try again if other workers claimed all the selected rows first.
   for v_try in 1 .. 10 loop
     exit when settled ->> 'ended' = 'false';
 
@@ -243,16 +244,16 @@ end
 $$;
 comment on function relay.take_rows is 'Claim messages of an unordered sink, and return them.';
 
--- A claim usually takes the free shards with the oldest messages, and an equal part of each. Neighbours in the heap belong to
--- different shards, so a little of many shards costs fewer pages than much of one. A shard is read above its watermark. Returned
--- messages lie below it, and come first.
+-- A claim usually takes the free shards with the oldest messages, and equally many messages from each. Adjacent heap rows belong to
+-- different shards, so this reads fewer pages than a full batch from one shard. Each shard is read above its watermark. Returned messages
+-- (see claim_support.sql) lie below the watermark, and come first.
 create or replace function relay.take_shards(
   -- These are as for relay.take_rows.
   token uuid, sink text, worker text, lease_seconds float8, max_messages integer, max_bytes bigint, without_data boolean,
   stop_if_prioritized boolean, server timestamptz, since bigint, older_xids bigint[], returned_after bigint,
   stuck_since bigint,                       -- The bound of relay.first_stuck_keys.
   watermarks bigint[],                      -- For each shard, the id after which it is read.
-  watermarks_of float8,                     -- They count only on the server that started at this time, in seconds since 1970.
+  watermarks_of float8,                     -- Watermarks are valid only on the server with this start time (epoch seconds).
   -- The usual claim:
   max_shards integer default null,
   skip_shards smallint[] default '{}',
@@ -261,9 +262,9 @@ create or replace function relay.take_shards(
   skip_ids bigint[] default null,           -- and their messages without a key.
   -- A claim of given shards, which may repeat:
   only_shards smallint[] default null,
-  max_ids bigint[] default null,            -- Each is read up to its id here.
+  max_ids bigint[] default null,            -- For each shard, the highest id to read.
   max_id_by_key jsonb default null,         -- Take only these keys, by their hash, each up to its id.
-  only_max_ids boolean default false,       -- Take just the messages `max_ids`, and end before the first that cannot be had.
+  only_max_ids boolean default false,       -- Take only the messages `max_ids`, and stop at the first unavailable message.
   settled json default null
 ) returns setof relay.claimed_message
 language plpgsql
@@ -331,7 +332,7 @@ begin
         message = 'relay.take_shards: expected isolation level read committed, got ' || current_setting('transaction_isolation');
     end if;
 
-    -- 2. Lock shards. One that another worker is claiming is skipped, so there is no deadlock.
+    -- 2. Lock shards. Skip any shard that another worker is claiming, so that there is no deadlock.
     v_locked := '{}';
     while v_next <= cardinality(v_free) and cardinality(v_locked) is distinct from max_shards loop
       if pg_try_advisory_xact_lock(hashtext('relay shard of ' || sink), v_free[v_next]) then

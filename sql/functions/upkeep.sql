@@ -72,11 +72,11 @@ begin
 end
 $$;
 comment on function relay.set_identities is
-  'Give one table the identity that its publications need; back: also take it where none needs it. True: ask again for '
-  'the next; false: it is locked; null: nothing to do, or somebody else is at it.';
+  'Give one table the replica identity that its publications need. With "back", also reset an unneeded full identity. Returns true '
+  'after a change, false if the table is locked, and null if nothing is left to do or another session is doing it.';
 
--- Logical replication and many restores copy rows but not sequences. No index has all ids of the outbox, so of large tables
--- this reads the first rows only: a sequence that was not copied is behind those too.
+-- Logical replication and many restores copy rows but not sequences. No index covers all ids of the outbox, so only a sample of each large
+-- table is read. That is enough, because a sequence that was not copied is behind the sampled ids too.
 create or replace function relay.lagging_sequences() returns table (owner text, sequence text, highest bigint)
 language plpgsql security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
@@ -105,7 +105,7 @@ begin
      where used.highest > coalesce(pg_sequence_last_value(('relay.' || used.sequence)::regclass), 0);
 end
 $$;
-comment on function relay.lagging_sequences() is 'The sequences that would give out an id which a table has already, with that id.';
+comment on function relay.lagging_sequences() is 'The sequences that are behind the ids in their tables, each with the highest id found.';
 
 -- A sequence is not replicated, and a restored one may be older than the rows. New messages would then come before old ones.
 create or replace function relay.advance_ids() returns bigint
@@ -139,7 +139,7 @@ begin
 end
 $$;
 comment on function relay.advance_ids() is
-  'Let the new ids of all tables follow the used ones; answers the highest id of a message, or null where new ones follow it.';
+  'Advance all sequences past the ids in use. Returns the highest message id, or null if its sequence was not behind.';
 
 -- Logical replication copies no DDL, and a subscriber stops at a row for a table that it lacks. So while this is true, no daily
 -- table is made or dropped.

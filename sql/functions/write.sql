@@ -1,7 +1,7 @@
 -- The functions with which applications write messages, and the trigger that captures the rows of their own outbox tables.
 
--- A role may have the privilege to insert only some columns. So this function and relay.enqueue name a column that their first
--- release lacked only when the caller gives it a value.
+-- A role may have the INSERT privilege on only some columns. So this function and relay.enqueue insert into newer columns only if the
+-- caller supplies a value for them.
 create or replace function relay.publish(kind text, payload json, key text default null, headers jsonb default null,
                                          message_id uuid default null, sink text default null,
                                          expires_at timestamptz default null)
@@ -21,9 +21,9 @@ begin
   return v_message_id;
 end
 $$;
-comment on function relay.publish is 'Write an event in the caller''s transaction; answers its message_id.';
+comment on function relay.publish is 'Write an event in the caller''s transaction, and return its message_id.';
 
--- Only a message with a dedupe_key pays for ON CONFLICT.
+-- ON CONFLICT slows down an insert, so the first branch omits it for plain jobs.
 create or replace function relay.enqueue(kind text, args json, run_at timestamptz default null, max_attempts integer default null,
                                          dedupe_key text default null, headers jsonb default null, key text default null,
                                          sink text default null, expires_at timestamptz default null,
@@ -51,9 +51,9 @@ begin
 end
 $$;
 comment on function relay.enqueue is
-  'Write a job in the caller''s transaction; answers its message_id, or null where a live message has its dedupe_key.';
+  'Write a job in the caller''s transaction. Returns its message_id, or null if a pending message has the same dedupe_key.';
 
--- These have new names because a second relay.publish would make "grant execute on function relay.publish" ambiguous.
+-- The variants with a priority have their own names, because an overload would make "grant execute on function relay.publish" ambiguous.
 create or replace function relay.publish_with_priority(kind text, payload json, priority text, key text default null,
                                             headers jsonb default null, message_id uuid default null, sink text default null,
                                             expires_at timestamptz default null)
@@ -92,8 +92,8 @@ end
 $$;
 comment on function relay.enqueue_with_priority is 'As relay.enqueue, with the priority as its third argument.';
 
--- Debezium's column tracingspancontext holds java.util.Properties as their store() writes them: a comment, then
--- name=value by line, with "=", ":", "#" and "!" behind a backslash.
+-- Parses Debezium's column tracingspancontext, which has the format of java.util.Properties: a comment, followed by one name=value pair per
+-- line. The characters "=", ":", "#" and "!" are escaped with a backslash.
 create or replace function relay.read_properties(properties text) returns jsonb
 language sql immutable parallel safe set search_path = pg_catalog, pg_temp
 return (
