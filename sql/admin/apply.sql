@@ -1,8 +1,8 @@
 -- `relay apply`: sinks and routes of the configuration are written to the database.
 
 -- name: connection_limit
--- The connections that the server allows to ordinary roles, and the number of relay processes that run. Then the relay processes
--- of the server's other databases, and their connections. Each has one maintenance session, and any role can see a session's name.
+-- Returns the connection limit for ordinary roles, the number of relays of this database, and the numbers of relays and relay connections
+-- in the server's other databases. Those relays are counted by their maintenance sessions, whose names any role can see.
 select current_setting('max_connections')::integer - current_setting('superuser_reserved_connections')::integer
        - coalesce(current_setting('reserved_connections', true)::integer, 0),
        (select count(*) from relay.live_relays),
@@ -17,8 +17,8 @@ select name, shards, max_attempts, hand_over, strict, awaits_consumers, extract(
 select kind, sink, lo, hi, shadow from relay.routes
 
 -- name: sink_messages
--- The numbers of live and dead messages of a sink. Live messages are counted in two parts, by `run_at`. Writers may be waiting, so
--- the state leads to the index outbox_by_state, in which the messages of other sinks are not read.
+-- Count a sink's pending and dead messages. Writers may be blocked meanwhile, so this must be quick. The condition on the state is always
+-- true, but lets the planner use outbox_by_state and skip the messages of other sinks.
 select (select count(*) from relay.outbox where sink = %(sink)s and run_at is null)
          + (select count(*) from relay.outbox
              where sink = %(sink)s and (run_at is not null) is true
@@ -26,9 +26,10 @@ select (select count(*) from relay.outbox where sink = %(sink)s and run_at is nu
        (select count(*) from relay.dead where sink = %(sink)s)
 
 -- name: left_behind
--- The messages of `sink` that match the pattern of one of its old routes, and that its new routes do not take. They are counted by
--- that pattern, and by the sink that the routes give them now: null if there is none that lacks a copy. The last columns say whether
--- some were written to several sinks, and which sinks the old routes gave such copies. A consumer's failures came by no route.
+-- Count the messages of `sink` that match one of its old routes but none of its new routes. They are grouped by the old pattern, and by the
+-- sink that the new routes select. That sink is null if no route matches, or if all matching sinks already got a copy.
+-- The last two columns say whether any message was fanned out, and to which sinks. Stored consumer failures are excluded, because they were
+-- never routed.
 with routes as materialized (
   select given.is_new, r.*, relay.like_of(r.kind) as kind_like
     from (values (false, %(old)s::json), (true, %(new)s::json)) as given (is_new, routes)
@@ -65,7 +66,7 @@ select pattern,
  order by 1, 2
 
 -- name: history
--- The number of messages in a sink's history, and of those that are older than a retention of `seconds`; null keeps none.
+-- Count all messages in a sink's history, and those that a retention of `seconds` would delete. A null retention deletes all.
 select coalesce(sum(cardinality(ids)), 0),
        coalesce(sum(cardinality(ids)) filter (where (delivered_at + make_interval(secs => %(seconds)s) > now()) is not true), 0)
   from relay.history_batches
@@ -76,8 +77,8 @@ select coalesce(sum(cardinality(ids)), 0),
 select extract(epoch from now() - replaced_at)::float8 from relay.configurations where digest = %(digest)s and replaced_at is not null
 
 -- name: remember
--- `before` stands for the rows that the apply found. They need not be those of a remembered file: an earlier release may have
--- written them, or the apply kept a history.
+-- Record `digest` as the current configuration. `before` is the digest of the rows that this apply found, and is recorded as replaced. It
+-- may not be listed yet, if an earlier release wrote those rows or an apply kept a sink for its history.
 with ended as (
   update relay.configurations set replaced_at = now() where replaced_at is null and digest not in (%(before)s, %(digest)s)
 )
@@ -86,15 +87,15 @@ select %(digest)s::bytea, null::timestamptz union all select %(before)s, now() w
     on conflict (digest) do update set replaced_at = excluded.replaced_at
 
 -- name: begin
--- A short lock timeout, because writers queue up behind a request for their lock. If the command freezes while it holds that
--- lock, its session is ended.
+-- The lock timeout is short, because writers queue behind our request to lock the outbox. The idle timeout ends the session if the command
+-- freezes while it holds that lock.
 select set_config('lock_timeout', '200ms', true), set_config('idle_in_transaction_session_timeout', '15s', true)
 
 -- name: lock_configuration
 lock table relay.sinks, relay.routes in share row exclusive mode
 
 -- name: lock_writers
--- Waits for every transaction that has written messages, so that what they wrote is seen and counted.
+-- Wait for all open transactions that have written messages, so that later counts include their messages.
 lock table relay.outbox in share mode
 
 -- name: write_sinks

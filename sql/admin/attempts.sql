@@ -1,4 +1,5 @@
--- The failed attempts of one message, as bytes: a dead one by dead_pkey, a pending one at its place. Run by relay/admin/attempts.py.
+-- The failed attempts of one message, as bytes. A dead message is found by its id, and a pending message by its ctid (`place`). Run by
+-- relay/admin/attempts.py.
 
 -- name: failed_attempts
 select convert_to(failed_attempts::text, getdatabaseencoding()) from relay.dead where id = %(id)s and %(place)s::text is null

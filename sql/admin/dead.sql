@@ -1,7 +1,7 @@
 -- `relay dead`: list, show, requeue and discard dead messages.
 
 -- name: ago
--- The time that lies a duration in the past, by the database's clock.
+-- The database's current time minus `duration`.
 select (clock_timestamp() - %(duration)s::interval)::text
 
 -- name: matches
@@ -49,17 +49,17 @@ select convert_to(headers::text, getdatabaseencoding()) from relay.dead where id
 select convert_to(payload::text, getdatabaseencoding()), body from relay.dead where id = %(id)s
 
 -- name: next_message_id
--- A new message_id for the row of relay.dead. It ends in a hash of the first one, by which relay/admin/stored_payloads.py finds the
--- objects under the earlier ids. The constant in the middle marks an id that has this hash already.
+-- Generate a new message_id for a row of relay.dead. The new id ends in a hash of the original id, so that relay/admin/stored_payloads.py
+-- can find payloads that were stored under earlier ids. The constant in the middle marks ids that already contain this hash.
 (left(gen_random_uuid()::text, 13) || '-4a6a-a1'
  || case when substr(message_id::text, 14, 8) = '-4a6a-a1' then right(message_id::text, 15)
          else left(encode(sha256(convert_to(sink, 'UTF8') || uuid_send(message_id)), 'hex'), 14) end)::uuid
 
 -- name: requeue
--- Move dead messages back under their ids, which keeps their place in the order. The trigger sets the shard, as the number of
--- shards may have changed. If a live message has the dedupe_key, the insert is skipped and the message stays dead. With `again`,
--- a message gets a new message_id and loses its claim tokens, so every broker treats it as new. An expiry that has passed is
--- dropped, and so is an adoption's refusal: the operator wants the message sent.
+-- Move dead messages back to the outbox. They keep their ids, and so their order. The trigger recomputes the shard, because the number of
+-- shards may have changed. A message stays dead if a pending message has its dedupe_key.
+-- With `again`, a message gets a new message_id and loses its claim tokens, so every broker treats it as new.
+-- A past expires_at and the header relay.refused are removed, because the operator wants the message sent.
 with batch as (
   select * from relay.dead where id = any(%(ids)s) order by id for update
 ), moved as (
@@ -79,7 +79,7 @@ with batch as (
       on conflict do nothing
   returning id, message_id
 ), forgotten as (
-  -- A record that the message arrived before an earlier requeue does not apply to this one.
+  -- Delete the records in relay.arrived from earlier requeues, so that they are not mistaken for the outcome of this requeue.
   delete from relay.arrived where id in (select id from moved)
 ), released as (
   -- Requeuing the message that blocks a key also releases the key. An expired message blocks nothing.
@@ -94,14 +94,13 @@ with batch as (
 select id, gone.sink, moved.message_id, gone.died_at, gone.dedupe_key is not null from gone join moved using (id) order by id
 
 -- name: not_requeued
--- Of the messages that a requeue has left: the number that are still dead, and the number of those whose dedupe_key is the reason.
+-- Of the messages that a requeue skipped, count those that are still dead, and those that were skipped because of their dedupe_key.
 select (select count(*) from relay.dead where id = any(%(ids)s)),
        (select count(*)
           from (select from relay.dead where id = any(%(ids)s) and dedupe_key is not null for update skip locked) free)
 
 -- name: dedupe_keys
--- For a dry run: the dedupe keys of these dead messages, as bytes, the kind to which each is limited, and whether a live message
--- has each.
+-- For a dry run: each dead message's dedupe_key as bytes, its kind if deduplication is per kind, and whether a pending duplicate exists.
 select d.sink, convert_to(d.dedupe_key, getdatabaseencoding()),
        case when d.headers ->> 'relay.dedupe' = 'kind' then convert_to(d.kind, getdatabaseencoding()) end,
        exists (select from relay.outbox o

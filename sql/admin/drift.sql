@@ -12,7 +12,8 @@ select exists (select from relay.live_relays
                 where worker = coalesce(%(relay)s::text, worker) and started_at < (select max(replaced_at) from relay.configurations))
 
 -- name: reports
--- Each running relay's last comparison, which is in the entry of one of its sinks. The dashboard's role can read only the view.
+-- Each running relay's latest drift report, which is stored in the entry of one of its sinks. This reads the view relay.live_relays,
+-- because the dashboard's role may not read relay.relays.
 select r.worker, s.said ->> 'drift'
   from relay.live_relays r
  cross join lateral jsonb_each(r.sinks) as s (name, said)

@@ -1,7 +1,7 @@
 -- `relay erase`: deletes messages from the outbox, the dead messages and the history. Run by relay/admin/erase.py.
 
 -- name: begin
--- The bounds that keep out messages which are written from now on.
+-- The last allocated id and the current time. Messages that are written after this point are not erased.
 select coalesce(pg_sequence_last_value('relay.outbox_id_seq'), 0), clock_timestamp()::text
 
 -- name: microseconds
@@ -11,8 +11,8 @@ select (extract(epoch from %(began)s::timestamptz) * 1000000)::bigint
 select coalesce(max(batch), 0) from relay.history_batches where %(sink)s::text is null or sink = %(sink)s
 
 -- name: next_batches
--- The first and the last history batch of the step behind `after`: as many as have `bytes` in the arrays that a search reads, and
--- at least one. Their stored sizes are known without reading them.
+-- The range of history batches after `after` that the next step searches. It has at least one batch, and ends when the searched arrays
+-- reach `bytes`. pg_column_size returns their sizes without reading them.
 select min(batch), max(batch)
   from (select batch, sum(bytes) over (order by batch rows unbounded preceding) - bytes as before
           from (select batch, pg_column_size(message_ids) + pg_column_size(keys)
@@ -30,7 +30,7 @@ select distinct message_id
  where id = any(%(ids)s::bigint[]) or %(jids)s::bytea[] <> '{}' and substr(uuid_send(message_id), 1, 12) = any(%(jids)s::bytea[])
 
 -- name: delivered_ids
--- The same for one step of the history.
+-- Like undelivered_ids, for a range of history batches.
 select m.message_id
   from relay.history_batches b
  cross join lateral unnest(b.ids, b.message_ids) as m (id, message_id)
@@ -44,9 +44,9 @@ and relay.matches(s.kind, s.key, s.headers, relay.like_of(%(kind)s), %(key)s, %(
 and (s.id <= %(last)s or s.created_at < %(began)s::timestamptz)
 
 -- name: find
--- The matching messages by place and sink: those in the history batches `lowest` to `highest` or, without these bounds, the pending
--- and dead ones. Each row has their number, and the ids, addresses (a ctid, or a history batch) and message_ids of the first `most`.
--- No payload is read. A replayed copy has a new id and the old created_at.
+-- Find matching messages in the history batches `lowest` to `highest`, or among pending and dead messages if those bounds are null. Returns
+-- a row per location and sink, with the count, and the ids, addresses and message_ids of up to `most` messages. An address is a ctid or a
+-- batch number. No payload is read. A replayed copy has a new id, but still matches by its original created_at.
 with stored as not materialized (
   select 'pending' as place, o.sink, o.id, o.ctid::text as address, o.message_id, o.kind, o.key, o.headers, o.created_at
     from relay.outbox o
@@ -74,7 +74,8 @@ select s.place, s.sink, count(*),
  order by s.sink, array_position(array['pending', 'dead', 'history'], s.place)
 
 -- name: owners
--- The messages with the message_ids `shared`, in the same places as `find`: whether each is selected, and the SHA-256 of its content.
+-- For each message whose message_id is in `shared`, return whether it is selected for erasure, and the SHA-256 of its content. This
+-- searches the same tables as `find`.
 with stored as (
   select sink, id, message_id, kind, key, headers, created_at, payload::text, body from relay.outbox where %(lowest)s::bigint is null
   union all
@@ -91,7 +92,7 @@ select s.sink, s.message_id, ({admin/erase/is_selected}) is true,
  where s.message_id = any(%(shared)s::uuid[])
 
 -- name: lock_pending
--- Lock the messages that are still at their addresses, and return their ctids and ids. The next search finds the others.
+-- Lock the messages that still have these ctids. The next search finds any messages that have moved or are locked.
 select o.ctid, o.id
   from relay.outbox o
  where o.ctid = any(%(addresses)s::text[]::tid[]) and o.id in (select unnest(%(ids)s::bigint[])) is true
@@ -132,7 +133,7 @@ update relay.stuck_keys k
    and k.destination is null and k.hold is null
 
 -- name: delete_keys
--- Delete those of the locked keys for which no message is left, because the row has the key's text. Returns their hashes.
+-- Delete the locked keys that have no messages left, because their rows contain the key's text. Returns their hashes.
 with locked as materialized (
   select k.key_hash, k.key_digest, k.key, k.upto
     from relay.stuck_keys k
@@ -159,8 +160,8 @@ select k.sink, k.key_hash
  where %(sink)s::text is null or s.name = %(sink)s
 
 -- name: lock_batches
--- Lock history batches, and return how many of their messages are still to erase. `addresses` and `ids` are pairs of a batch and a
--- message in it: after a restore without its sequence, another batch can have the same id.
+-- Lock history batches, and count the messages to erase in each. `addresses` and `ids` are parallel arrays of batch numbers and ids. An id
+-- alone is ambiguous, because ids can repeat after a restore that omitted the sequence.
 select (select count(*)
           from unnest(%(addresses)s::text[]::bigint[], %(ids)s::bigint[]) as gone (batch, id)
          where gone.batch = b.batch and gone.id = any(b.ids))
@@ -197,11 +198,11 @@ update relay.history_batches b
  where b.sink = %(sink)s and b.batch = any(%(addresses)s::text[]::bigint[]) and b.batch = gone.batch
 
 -- name: await_replays
--- Wait for the replay steps that are under way: each has locked its row before it reads what it copies.
+-- Wait for replay steps that may be copying erased messages. Each step locks its row of relay.replays before it reads any message.
 select from relay.replays where finished_at is null for share
 
 -- name: mentions
--- The other records that have the key or the header's value, because an operator once typed it.
+-- Count the audit entries, actions, holds and replays in whose filter an operator entered the key or the header's value.
 with wanted (value) as (
   select to_jsonb(%(key)s::text) where %(key)s::text is not null
   union all
@@ -223,7 +224,8 @@ select place, count(*)
  order by place
 
 -- name: old_statistics
--- The tables whose statistics still have values of columns that `analyze` no longer reads, as far as this role may see them.
+-- The tables whose planner statistics still contain values from columns that ANALYZE now skips. pg_stats shows only the columns that this
+-- role may read.
 select distinct format('relay.%I', s.tablename)
   from pg_stats s
   join pg_class c on c.relnamespace = 'relay'::regnamespace and c.relname = s.tablename

@@ -7,9 +7,9 @@ values (%(sink)s, %(kind)s, %(key)s, %(header)s, %(header_values)s::text[]::json
 returning id
 
 -- name: park
--- Take locked messages that a hold matches out of the ready index. In an ordered sink, a message with a key makes that key stuck,
--- as a failure does: only earlier messages may be sent. A key that is already stuck at an earlier message is not changed; a claim
--- applies the hold when it reaches this message. A key on hold is still retried once a day.
+-- Park locked messages that match a hold. In an ordered sink, the message's key becomes stuck, so only its earlier messages may be sent. A
+-- key that is already stuck at an earlier message is not changed: a claim applies the hold when it reaches this message. As a fallback, a
+-- key on hold is retried once a day.
 with parked as (
   update relay.outbox o
      set run_at = 'infinity', destination = null,
@@ -33,7 +33,7 @@ select sink, relay.hash_of(key, null) as key_hash, key, min(id) - 1, clock_times
  where excluded.upto < stuck.upto
 
 -- name: lock_ahead
--- Lock those of the next `each` ready messages of each shard that a hold matches, and return each with its hold.
+-- Check the next `each` ready messages of every shard. Lock those that match a hold, and return their ctids and holds.
 select (select l.ctid from relay.outbox l where l.ctid = next.place for update skip locked), next.hold
   from generate_series(0, %(shards)s - 1) as slice (shard)
  cross join lateral (
@@ -45,7 +45,7 @@ select (select l.ctid from relay.outbox l where l.ctid = next.place for update s
  where next.hold is not null
 
 -- name: list
--- The holds in force, and how many messages wait for each; with them the later messages of their keys.
+-- The active holds, each with the number of messages that wait for it, including later messages of the same keys.
 select h.id, h.sink, h.kind, h.key, h.header, h.header_values[1]::text, h.reason, h.role, h.since, nullif(h.until, 'infinity'),
        (select count(*) from relay.outbox o where o.hold = h.id)
        + (select coalesce(sum((select count(*) from relay.outbox o

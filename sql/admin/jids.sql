@@ -7,7 +7,7 @@ select distinct message_id from relay.messages where substr(uuid_send(message_id
 select distinct message_id from relay.dead where substr(uuid_send(message_id), 1, 12) = any(%(jids)s::bytea[])
 
 -- name: anywhere
--- The places of history/trace/find, in one snapshot.
+-- Search the same tables as history/trace/find, in one snapshot.
 select distinct message_id
   from (select message_id from relay.outbox
          union all

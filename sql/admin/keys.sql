@@ -1,7 +1,7 @@
--- `relay keys`: list and release stuck keys. claims/settle.sql has how a key becomes stuck.
+-- `relay keys`: list and release stuck keys. claims/settle.sql explains how a key becomes stuck.
 
 -- name: waits_for
--- What the stuck key `k` waits for. With a hold or a destination, its `retry_at` is only the daily retry that is made in any case.
+-- Why the stuck key `k` is waiting. If it waits for a hold or a destination, `retry_at` is only the daily fallback retry.
 case when k.retry_at is null then 'operator' when k.hold is not null then 'hold'
      when k.destination is not null then 'destination' else 'retry' end
 
@@ -32,7 +32,7 @@ update relay.stuck_keys
 returning key
 
 -- name: on_hold
--- Those of the given stuck keys whose next message a hold matches, with that hold.
+-- The given stuck keys whose next message matches a hold, each with that hold's id.
 select k.sink, convert_to(k.key, getdatabaseencoding()), min(h.id)
   from relay.stuck_keys k
  cross join lateral (

@@ -7,19 +7,19 @@ case when run_at < 'infinity' then case when last_error is null then 'later' els
      when hold is null and destination is null then 'keyed' else 'held' end
 
 -- name: state
--- The state of the row `m` of relay.messages. The view cannot tell a slow destination from an unavailable one. The `exists` is
--- evaluated once, and usually spares each row a second look.
+-- The state of the row `m` of relay.messages. This corrects the view, which cannot tell a slow destination from an unavailable destination.
+-- The `exists` is evaluated only once, and usually avoids a second lookup for each row.
 case when m.run_at = 'infinity' and exists ({claims/destinations/working})
       and (select {claims/destinations/is_surplus} from relay.outbox o where o.ctid = m.place) then 'due'
      else m.state end
 
 -- name: failure_source
--- If relay.store_failure has written the row `o`, the sink from whose broker its consumer had read it. Otherwise null.
+-- For a row `o` that relay.store_failure wrote, the name of the sink that originally sent the message. Null for other rows.
 substring(o.dedupe_key from '^consumed:[0-9]{20}:from:([^:]+):')
 
 -- name: stored_failures
--- The pending and dead messages of these kinds that consumers of the broker of `sink` have stored, each with the sink that has it
--- and its error. One without an error waits behind a failure of its key. Their dedupe keys are one range of outbox_dedupe.
+-- The pending and dead messages of these kinds that consumers stored after reading them from the broker of `sink`. A message without an
+-- error is waiting behind a failed message of its key. All stored failures lie in one range of the index outbox_dedupe.
 select o.message_id, o.kind, o.sink, left(o.last_error, 100) as error
   from relay.sinks s
  cross join lateral (select * from relay.outbox f
@@ -31,14 +31,14 @@ select o.message_id, o.kind, o.sink, left(o.error, 100)
  where not o.expired and {admin/messages/failure_source} = %(sink)s and o.kind = any(%(kinds)s::text[])
 
 -- name: of_sink
--- The pending messages of `sink`, through two indexes in which those of other sinks are not read.
+-- The pending messages of `sink`. Each branch matches an index, so that the messages of other sinks are not read.
 select o.ctid as place, o.* from relay.outbox o where o.sink = %(sink)s and o.run_at is null
  union all
 select o.ctid, o.* from relay.outbox o
  where o.sink = %(sink)s and (o.run_at is not null) is true and {admin/messages/waiting_state} = any('{later,retrying,keyed,held}')
 
 -- name: matches
--- The condition that the row `m` of relay.messages fits the filters, and lies behind the id `after`.
+-- Whether the row `m` of relay.messages matches the filters, and has an id above `after`.
 m.id > %(after)s and m.id <= %(last)s
 and (%(ids)s::bigint[] is null and %(message_ids)s::uuid[] is null
      or %(ids)s::bigint[] is not null and m.id = any(%(ids)s)
@@ -61,10 +61,10 @@ and (not %(expires_later)s or m.expires_at is null or m.expires_at > m.run_at)
  or %(states)s::text[] && '{due}' and exists (select from ({claims/destinations/working}) d where d.sink = coalesce(%(sink)s, d.sink)))
 
 -- name: scanned
--- The matching messages, without the ready ones up to the id `read`. No index has all ids. The parts fit the partial indexes, among them
--- outbox_by_state, which has the sink. A part that the states rule out is not read. The id is tested first, as the cheapest column.
--- Statistics from before a burst of scheduled messages make outbox_scheduled look empty, and it has the messages of all sinks. If a
--- sink is given, a subquery therefore hides the condition of that index from the planner.
+-- The matching messages, except ready messages up to the id `read`. No index covers all rows, so each branch matches a partial index, and
+-- is skipped if `states` rules it out. The id is tested first, because that is cheapest.
+-- After a burst of scheduled messages, stale statistics make outbox_scheduled look empty, although it holds the messages of all sinks. So
+-- if a sink is given, a subquery hides that index's predicate, and the planner uses outbox_by_state instead.
 select m.id, m.place from relay.messages m
  where m.run_at is null and m.id > %(read)s and %(read)s::bigint < %(last)s and {admin/messages/wants_ready} and {admin/messages/matches}
  union all
@@ -89,8 +89,8 @@ select id, place from ({admin/messages/scanned}) m limit %(messages)s
 select id, place from ({admin/messages/scanned}) m order by id limit %(messages)s
 
 -- name: find_ready
--- Like `find`, among the first ready messages of each shard. It reads enough to find `expected` ones if most match. Each row also
--- has the id up to which all ready messages were read. If none matches, one row has only that.
+-- Like `find`, but reads only the first ready messages of each shard: enough to find `expected` messages if most of them match. The last
+-- column is the id up to which all ready messages were read. If nothing matches, a single row returns only that id.
 with recursive shards as (
   (select o.sink, o.shard from relay.outbox o where o.run_at is null and {admin/messages/wants_ready} order by o.sink, o.shard limit 1)
   union all
@@ -167,7 +167,7 @@ select o.ctid, o.id, o.prior_tokens is not null,
    for update of o skip locked
 
 -- name: preview
--- For a dry run: the facts of `lock` and `unclaimed`, without any lock.
+-- For a dry run: the results that `lock` and `unclaimed` would give, without taking locks.
 select o.id not in (select unnest(c.ids) from relay.claims c), o.prior_tokens is not null,
        o.key is not null and coalesce(o.run_at, 'infinity') = 'infinity'
        and exists (select from relay.sinks s where s.name = o.sink and s.shards > 0)
@@ -175,7 +175,7 @@ select o.id not in (select unnest(c.ids) from relay.claims c), o.prior_tokens is
  where o.ctid = any(%(ctids)s) and o.id in (select unnest(%(ids)s::bigint[])) is true
 
 -- name: unclaimed
--- The locked rows that no claim holds, and that none can take before this transaction ends.
+-- The locked rows that are unclaimed. They cannot be claimed until this transaction ends.
 select unnest(relay.unclaimed(%(ctids)s, %(wait)s))
 
 -- name: withdraw

@@ -8,8 +8,8 @@ select coalesce(bool_or(shards > 0) filter (where name = %(sink)s), false),
   from relay.sinks
 
 -- name: page
--- A scan for the next matching messages in id order. Each has its stored size in bytes and, if it must keep its place in its key, the
--- key's hash. A scheduled message has no place.
+-- The next matching messages in id order, with their stored sizes in bytes. The key's hash is returned if the message must stay in order
+-- with its key. That does not apply to scheduled messages, which have no order until they are due.
 select m.id, m.place,
        case when %(keeps_order)s and o.key is not null and coalesce(o.run_at, 'infinity') = 'infinity'
             then relay.hash_of(o.key, null) end,
@@ -26,8 +26,8 @@ select m.id, m.place,
  limit %(messages)s
 
 -- name: verdicts
--- The messages that still have these ctids, each with the reason why it must stay, or `changed`. The messages of a blocked key wait
--- for a dead one. Those in a hand-over wait for a third sink.
+-- For each message that still has its ctid, return the reason to skip it, or 'changed' if it can be moved. 'in_order' means that the
+-- message waits behind a dead message of its key, or for a hand-over from a third sink.
 select o.id, o.ctid,
        case when o.id in (select unnest(c.ids) from relay.claims c where c.sink = %(sink)s) then 'too_late'
             when o.prior_tokens is not null and not %(force)s then 'in_doubt'

@@ -1,7 +1,7 @@
 -- `relay pause` and `relay resume`.
 
 -- name: pause
--- Claims check `paused_at`. Pausing a paused sink changes the reason, not the time. Returns the reason before.
+-- Set `paused_at`, which stops claims. Pausing a paused sink changes only the reason. Returns the previous reason.
 update relay.sinks s
    set paused_at = coalesce(s.paused_at, clock_timestamp()), paused_reason = %(reason)s
   from (select name, paused_reason from relay.sinks where name = %(sink)s for update) before

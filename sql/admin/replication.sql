@@ -1,4 +1,4 @@
--- `relay replication`: the state in which a copy of the database can subscribe to all its tables.
+-- `relay replication`: prepares the schema so that a logical replica can subscribe to all its tables.
 
 -- name: is_prepared
 -- As relay.is_replicating(), which only the owner may call.
@@ -17,8 +17,8 @@ select p.publication from relay.publications() p
  where p.published = 'relay.outbox'::regclass and (p.is_filtered or p.columns is not null)
 
 -- name: create_index
--- `created_at` comes first so that no statement of the relay finds the index useful. A message that is routed late has its id in
--- two sinks for a moment.
+-- `created_at` comes first, so that the planner never chooses this index for the relay's statements. `sink` is needed for uniqueness,
+-- because a message that is being rerouted briefly has the same id in two sinks.
 create unique index concurrently outbox_replication on relay.outbox (created_at, id, sink)
 
 -- name: prepare
@@ -34,7 +34,7 @@ end
 $ledger$
 
 -- name: finish
--- A publication that is still there needs the full identity from the same moment on.
+-- If a publication remains, the outbox needs replica identity full as soon as its primary key is gone, so both change together.
 alter table relay.outbox replica identity default;
 alter table relay.outbox drop constraint if exists outbox_replication;
 drop index if exists relay.outbox_replication;

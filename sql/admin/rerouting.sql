@@ -17,8 +17,8 @@ select o.ctid::text, o.dedupe_key is not null, o.id
  limit %(messages)s
 
 -- name: unrouted_scheduled
--- The scheduled or parked unrouted messages that now match a route, in a range of table pages. No index has them by sink or id,
--- so only a range of pages bounds both the rows read and the rows returned.
+-- The scheduled or parked unrouted messages that now match a route, within a range of heap pages. No index orders them by id, so a page
+-- range is the only way to limit both the rows read and the rows returned.
 select o.ctid::text, o.dedupe_key is not null
   from relay.outbox o
  where o.ctid >= %(first)s::tid and o.ctid < %(past)s::tid and o.sink = 'unrouted' and o.run_at is not null
@@ -26,8 +26,8 @@ select o.ctid::text, o.dedupe_key is not null
  order by o.id
 
 -- name: unrouted_part
--- The next page of ready, unrouted messages, each with whether a route matches now. The last column is the highest id with a route
--- on the last page, where the messages of a late commit usually are.
+-- The next page of ready, unrouted messages, each with whether it now matches a route. The last column is the highest routable id among the
+-- newest unrouted messages, which is where messages from a late commit usually appear.
 select o.ctid::text, o.id, o.dedupe_key is not null, {admin/rerouting/has_route},
        (select max(o.id)
           from (select id, kind, key, dedupe_key, message_id from relay.outbox
@@ -41,10 +41,12 @@ select o.ctid::text, o.id, o.dedupe_key is not null, {admin/rerouting/has_route}
  limit %(messages)s
 
 -- name: reroute
--- Insert messages of `sink` again under their own ids, for `to_sink`. If that is null, the trigger routes them. A message stays if
--- its new sink has a live message with its dedupe_key. A parked one becomes ready; a claim in its new sink applies a hold again.
--- A job that was to reach the broker ahead of its time is scheduled again, as the new broker may not wait. Claim tokens mean nothing
--- to another sink's fence. Returns the ids of the messages that have a sink now.
+-- Move messages from `sink` to `to_sink` by reinserting them under the same ids. If `to_sink` is null, the trigger routes them. Returns the
+-- ids of the messages that now have a sink.
+-- - A message is skipped if its new sink has a pending message with the same dedupe_key.
+-- - A parked message becomes ready. A claim in the new sink applies any hold again.
+-- - The header relay.at becomes a run_at again, because the new broker may not support delays.
+-- - Claim tokens are dropped, because the new sink has no fence records for them.
 with batch as (
   select o.ctid as place, o.*,
          case when jsonb_typeof(o.headers -> 'relay.at') = 'number' and o.headers -> 'relay.at' between '0' and '253402300799'

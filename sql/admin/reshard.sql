@@ -1,7 +1,7 @@
 -- `relay reshard`: change the number of a sink's shards while writers continue.
 
 -- name: begin
--- From now on nothing of the sink is claimed, and the trigger is compiled for the new number of shards.
+-- Stop the sink's claims. The update also regenerates relay.route() for the new number of shards.
 update relay.sinks s
    set shards = %(shards)s, resharding = true
   from (select name, shards from relay.sinks where name = %(sink)s for update) old

@@ -1,7 +1,7 @@
 -- `relay sinks` and `relay routes`: what `relay apply` has written.
 
 -- name: sinks
--- A relay of an earlier release does not report its sinks, and counts for all.
+-- A relay of an earlier release does not report its sinks, so it is assumed to serve all of them.
 select s.name, s.shards, s.max_attempts, extract(epoch from s.history)::float8, s.paused_reason, s.resharding,
        (select count(*) from relay.live_relays r where r.sinks is null or r.sinks -> s.name -> 'waits' = 'null')
   from relay.sinks s
@@ -14,7 +14,7 @@ select r.kind, r.sink, r.lo, r.hi, r.shadow
  order by r.kind, r.lo, r.sink
 
 -- name: may_read_routes
--- A row if so. It asks the catalog, because a refused statement would put an error into the server's log for each command.
+-- Returns a row if this role may read relay.routes. Simply trying to read the table would log a server error for every command.
 select true
   from pg_catalog.pg_class c
   join pg_catalog.pg_namespace n on n.oid = c.relnamespace

@@ -6,7 +6,7 @@ select name, cron, timezone, kind, payload::text, key, headers::text, sink, prio
   from relay.schedules
 
 -- name: lock
--- No tick is written between reading the positions and the commit.
+-- Stop relays from writing ticks, so that the next_tick values that an apply reads stay valid until it commits.
 lock table relay.schedules in share row exclusive mode
 
 -- name: clock
@@ -29,7 +29,8 @@ select least((select min(coalesce(s.retry_at, s.next_tick)) from relay.schedules
                where latest.at > {admin/schedules/far_ahead}))
 
 -- name: far_ahead
--- A schedule that was moved later than this has met a clock that was ahead. It waits a smaller step out, and so repeats no tick.
+-- If a schedule's last change is later than this time, the clock must have been set back, and the schedule is reset. After a smaller clock
+-- change, the schedule just waits, so that no tick is repeated.
 now() + interval '5 minutes'
 
 -- name: ahead
@@ -40,7 +41,7 @@ select s.name, s.cron, s.timezone, extract(epoch from s.next_tick)::float8, extr
  limit %(schedules)s
 
 -- name: set_back
--- A trigger renews moved_at.
+-- Reset a schedule after the clock was set back. A trigger updates moved_at.
 update relay.schedules
    set next_tick = %(next_tick)s, last_tick = case when last_tick <= now() then last_tick end, retry_at = null
  where name = ({admin/schedules/lock_unchanged}) and greatest(moved_at, last_tick) > {admin/schedules/far_ahead}
@@ -55,15 +56,15 @@ select s.name, s.cron, s.timezone, extract(epoch from s.next_tick)::float8, extr
  limit %(schedules)s
 
 -- name: lock_unchanged
--- The schedule, unless another relay is writing or has written its tick, or an apply has changed its times.
+-- Lock the schedule. Returns no row if another relay is writing or has written this tick, or if an apply has changed the timing.
 select s.name from relay.schedules s
  where s.name = %(name)s and s.next_tick = %(tick)s and s.cron = %(cron)s and s.timezone = %(timezone)s
    for update skip locked
 
 -- name: write_ticks
--- Advance the schedule, and write a message for each of `ticks`, which are in ISO 8601. One statement does both, so a relay that
--- freezes holds no lock. Returns the number of ticks that were no duplicates, or no row if the schedule is not this relay's to advance.
--- The time-out ends the wait for a writer's open transaction that has the same dedupe_key, or the same key in a strict sink.
+-- Advance the schedule, and write a message for each of `ticks` (ISO 8601). One statement does both, so a frozen relay holds no lock.
+-- Returns the number of messages written, excluding duplicates, or no row if lock_unchanged found none.
+-- The lock timeout limits the wait for an open transaction that has written the same dedupe_key, or the same key in a strict sink.
 with advanced as (
   update relay.schedules
      set next_tick = %(next_tick)s, next_local = %(next_local)s, last_tick = %(last_tick)s, retry_at = null, error = null
@@ -93,7 +94,8 @@ select s.name, s.cron, s.timezone, s.kind, extract(epoch from coming.tick)::floa
  order by s.name
 
 -- name: take
--- Locks a schedule. Unlike FOR UPDATE, an update first waits for an apply, which replaces the row.
+-- Lock a schedule with a no-op update. Unlike FOR UPDATE, an update waits for the table lock of an apply, and so finds the row that the
+-- apply has replaced.
 update relay.schedules set error = error where name = %(name)s
 returning cron, timezone, extract(epoch from greatest(clock_timestamp(), last_tick))::float8
 

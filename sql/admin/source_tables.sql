@@ -10,11 +10,11 @@ values (%(table)s, %(adoption)s, %(sink)s, %(is_permanent)s)
  where (s.sink, s.is_permanent) is distinct from (excluded.sink, excluded.is_permanent)
 
 -- name: triggers
--- Each table that has or had the trigger: its oid now, whether the trigger fires (null without one), and what is wrong with its columns.
--- A table is left out if its name is gone and it has kept the trigger, because it was only renamed.
+-- For each table that has or had the capture trigger, return its current oid, whether the trigger fires (null if it is missing), and any
+-- problem with its columns. The old name of a renamed table is omitted if the table still has the trigger.
 with present as materialized (table relay.triggered_tables), wrong as materialized ({admin/source_tables/wrong_columns})
 select n.name, c.oid as relid, p.fires,
-       -- The function lists the tables from before schema 22 that it lets through without a key.
+       -- Ignore the tables in the function's v_keyless_tables. They predate schema 22, and may lack a key column.
        (select min(w.problem) from wrong w join pg_proc f on f.oid = 'relay.accept_debezium()'::regprocedure
          where w.relid = c.oid and strpos(f.prosrc, hashtextextended(c.oid::regclass::text, 0)::text) = 0)
   from (select s.name, s.relid from relay.source_tables s where s.adoption = '') s
@@ -26,8 +26,8 @@ select n.name, c.oid as relid, p.fires,
  order by n.name
 
 -- name: adoptions
--- Each adoption that a relay has or had, with the reports of the running relays. Those of earlier releases note none.
--- A queue of jobs is left out once no relay has it, if its cut-over is finished or was taken back.
+-- All current and former adoptions, with the reports of the running relays. Earlier releases do not write relay.source_tables, so their
+-- adoptions come from the reports. A job queue that no relay reports is omitted if its cut-over was finished or rolled back.
 with reports as materialized (
   select a.name, a.said || jsonb_build_object('report_age_seconds', greatest(extract(epoch from now() - r.seen_at), 0)) as said
     from relay.live_relays r cross join lateral jsonb_each(r.adoptions) as a (name, said)
@@ -61,7 +61,7 @@ select (select c.share from relay.cutovers c where c.adoption = %(adoption)s),
 select distinct name from relay.source_tables order by name
 
 -- name: with_copies
--- The source tables that exist: those that are known to the database, and those that only the configuration names so far.
+-- The source tables that exist, whether they are registered in the database or only named in the configuration.
 select distinct n.nspname || '.' || c.relname
   from pg_class c join pg_namespace n on n.oid = c.relnamespace
  where c.oid in (select t.relid from relay.triggered_tables t)

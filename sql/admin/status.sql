@@ -1,8 +1,8 @@
 -- `relay status`: the backlog of each sink, the running relays, and the counters behind `--watch`.
 
 -- name: totals
--- A scan for the numbers of each sink's ready, scheduled and parked messages, which indexes have too. They are one JSON text for
--- `sinks`, because writers may name any number of sinks.
+-- Count each sink's ready, scheduled and parked messages, which an index-only scan can do. The result is passed to `sinks` as one JSON
+-- text, because writers can name any number of sinks.
 select json_agg(c)::text
   from (select sink, count(*) as ready, 0 as waiting, 0 as parked from relay.outbox where run_at is null group by sink
         union all
@@ -10,7 +10,7 @@ select json_agg(c)::text
           from relay.outbox where (run_at is not null) is true group by sink) c
 
 -- name: troubled
--- Like `totals`, for the retrying and held messages among them. Those cannot be counted without their rows.
+-- Like `totals`, for retrying and held messages. These are counted separately, because that requires reading their heap rows.
 select json_agg(c)::text
   from (select sink, count(*) filter (where run_at < 'infinity') as retrying, count(*) filter (where run_at = 'infinity') as held
           from relay.outbox
@@ -18,7 +18,7 @@ select json_agg(c)::text
          group by sink) c
 
 -- name: due_at
--- Since when the ready row `o` is due: from its insert or, with track_commit_timestamp, from the commit.
+-- The time at which the ready row `o` became due. With track_commit_timestamp, this is no earlier than its commit.
 greatest(coalesce(o.due_at, o.created_at),
          case when (select current_setting('track_commit_timestamp')::boolean) then pg_xact_commit_timestamp(o.xmin) end)
 
@@ -33,10 +33,11 @@ select o.sink, extract(epoch from clock_timestamp() - min({admin/status/due_at})
  group by o.sink
 
 -- name: sinks
--- The message counts of each sink, including sinks that only messages name. Claimed messages are subtracted from the ready ones.
--- Messages that are parked for a slow destination count as due, and those of a key on hold as held. `counts` has the two texts above.
--- The oldest due message is searched among the first 1000 by id, split over the shards that have messages. The third column from the end
--- is true if an unread one may be older; see `oldest` in telemetry/stats.sql.
+-- The message counts of each sink, including unconfigured sinks that messages name. `counts` holds the results of `totals` and `troubled`.
+-- Claimed messages are subtracted from the ready messages. Messages that are parked for a slow destination count as due, and the messages
+-- of a key on hold count as held.
+-- The search for the oldest due message reads the first 1000 by id, divided among the non-empty shards. `may_be_unread` is true if it may
+-- have missed an older message; see `oldest` in telemetry/stats.sql.
 with recursive counts as (
   select sink, sum(ready) as ready, sum(waiting) as waiting, sum(parked) as parked,
          coalesce(sum(retrying), 0) as retrying, coalesce(sum(held), 0) as held

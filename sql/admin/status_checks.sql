@@ -10,7 +10,7 @@ select format('the window of sink "%s" limits nothing, because its broker gives 
  order by sink
 
 -- name: blocked_keys
--- Keys that wait for an operator, by sink, with the reason of the one that waits longest.
+-- The blocked keys of each sink, with the reason of the key that has waited longest.
 select format('sink "%s", keys blocked until released: %s, the first since %s UTC (%s): relay keys blocked --sink %s',
               k.sink, count(*), to_char(min(k.since) at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS'),
               coalesce((array_agg(k.reason order by k.since))[1], 'no reason was given'), k.sink)
@@ -20,7 +20,7 @@ select format('sink "%s", keys blocked until released: %s, the first since %s UT
  order by k.sink
 
 -- name: database_rewound
--- Losses of commits in the last week. Several relays notice the same one, so those of one hour are reported together.
+-- Commits that were lost in the last week. Several relays notice the same loss, so reports are grouped by the hour.
 select format('the database went back in time, as a relay noticed at %s UTC: commits from %s until at least %s UTC are lost',
               to_char(min(noticed_at) at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS'),
               coalesce(to_char(min(kept_until) at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.MS'), 'before the start of that relay'),
@@ -89,8 +89,9 @@ select format('sink "%s", days of its history that are overdue and not dropped: 
  order by 1
 
 -- name: outbox_left_behind
--- A restore makes all tables before it fills any. So a message that was written between the creation of the outbox and that of
--- relay.migrations is from before a restore that could not drop the outbox. A table's row in pg_depend is as old as the table.
+-- Detect a restore that failed to drop the old outbox. A restore creates all tables before it loads any rows. So a message that is newer
+-- than the outbox table but older than relay.migrations must predate the restore. The xmin of a table's row in pg_depend shows when the
+-- table was created.
 with made as (
   select max(age(d.xmin)) filter (where d.objid = 'relay.outbox'::regclass) as outbox,
          max(age(d.xmin)) filter (where d.objid = 'relay.migrations'::regclass) as others
@@ -152,7 +153,7 @@ select format('row security is on for relay.%s and may hide rows from relays', c
  order by c.relname
 
 -- name: share_gaps
--- Kinds whose shares leave buckets out. Messages in those buckets go to "unrouted".
+-- Kinds whose routes do not cover all 100 buckets. Messages in the uncovered buckets go to "unrouted".
 with gap as (
   select p.kind, b.bucket, b.bucket - row_number() over (partition by p.kind order by b.bucket) as island
     from (select distinct kind from relay.routes where lo > 0 or hi < 100) p
@@ -183,7 +184,7 @@ select format('adoption "%s" leaves jobs in its table: %s', a.name,
  order by a.name
 
 -- name: slow_handovers
--- Sink switches that have made keys wait for more than a minute.
+-- Hand-overs between sinks that have made keys wait for more than a minute.
 select format('sink "%s" waits for a hand-over from sink "%s" since %s UTC; buckets with messages there: %s, that its '
               'consumers have not passed (only relays with consumer_groups look): %s. '
               'See relay status and relay keys blocked --sink %2$s',
@@ -194,7 +195,7 @@ select format('sink "%s" waits for a hand-over from sink "%s" since %s UTC; buck
  order by h.id
 
 -- name: stalled_sessions
--- Sessions that no relay has ended, because all run as other roles or are of earlier releases.
+-- Stalled relay sessions that no other relay has terminated, because the others use different roles or an earlier release.
 select format('process %s has held locks for %s s while its relay does not answer, so other relays cannot take over',
               s.pid, round(s.seconds)),
        format('select pg_terminate_backend(%s);', s.pid)
@@ -208,13 +209,13 @@ select format('sink "%s" has messages in shards that do not exist, which nobody 
        format('relay reshard %s %s', s.name, s.shards)
   from relay.sinks s
  where not s.resharding
-   -- Not "exists", which may become a join that reads the whole backlog.
+   -- Avoid EXISTS here, because the planner could turn it into a join that reads the whole backlog.
    and (select o.shard from relay.outbox o where o.sink = s.name and o.run_at is null order by o.shard desc limit 1)
        >= greatest(s.shards, 1)
  order by s.name
 
 -- name: unfinished_replays
--- Replays that have not moved for a quarter of an hour.
+-- Replays that have made no progress for 15 minutes.
 select format('replay %s has not moved since %s UTC, and keeps all history of sink "%s" from being dropped. Continue it: %s; '
               'or end it by that command with --abandon',
               r.id, to_char(r.changed_at at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS'), r.source, r.command)

@@ -4,7 +4,7 @@
 select relay.cancel_task(%(message_id)s::pg_catalog.text::pg_catalog.uuid)
 
 -- name: insert_task
--- The usual task. Django prepares no statement, so a short one saves much of a call's time.
+-- Insert a task without special options. Django does not prepare statements, so a short statement saves much of a call's time.
 insert into relay.outbox (kind, key, payload, headers, message_id, run_at, max_attempts, sink)
 values (%(kind)s::pg_catalog.text, %(key)s::pg_catalog.text, %(payload)s::pg_catalog.text::pg_catalog.json,
         %(headers)s::pg_catalog.text::pg_catalog.jsonb, %(message_id)s::pg_catalog.text::pg_catalog.uuid,
@@ -27,7 +27,7 @@ begin isolation level read committed
 set transaction isolation level read committed
 
 -- name: limits
--- They end a session whose client has given up. They are local, because a pooler may share the session.
+-- These timeouts clean up after a client that has given up. They apply only to this transaction, because a pooler may share the session.
 select pg_catalog.set_config('statement_timeout', %(ms)s::pg_catalog.text, true),
        pg_catalog.set_config('idle_in_transaction_session_timeout', %(ms)s::pg_catalog.text, true)
 
@@ -38,7 +38,7 @@ commit
 rollback
 
 -- name: has_written
--- Returns a row if the transaction has changed or locked one.
+-- Returns a row if the transaction has changed or locked any row.
 select 1 where pg_catalog.txid_current_if_assigned() is not null
 
 -- name: has_changed

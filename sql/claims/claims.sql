@@ -32,7 +32,8 @@ select *
 {claims/claims/claim_shards} where (table regrouped)
 
 -- name: open_xids
--- The transactions that have an open claim, those that are running, and the first id that this snapshot does not know.
+-- The inputs for the next scan bound: the server's start time, the transactions that created open claims, the running transactions, and the
+-- snapshot's xmax.
 select pg_postmaster_start_time()::text,
        array(select c.created_xid from relay.open_claims(%(server)s::timestamptz, %(since)s, %(older_xids)s::bigint[]) c),
        array(select pg_snapshot_xip(pg_current_snapshot())::text::bigint), pg_snapshot_xmax(pg_current_snapshot())::text::bigint
@@ -61,7 +62,7 @@ select xids.*, coalesce(({claims/claims/first_returned}), 9223372036854775807), 
   from ({claims/claims/open_xids}) xids (server, claims, running, next_xid)
 
 -- name: last_id
--- The last message id that was drawn, committed or not, and the server's start time.
+-- The last allocated message id, committed or not, and the server's start time.
 select coalesce(pg_sequence_last_value('relay.outbox_id_seq'), 0), date_part('epoch', pg_postmaster_start_time())
 
 -- name: writers
@@ -85,7 +86,7 @@ select least((select o.id - 1
  order by slice.nth
 
 -- name: registered_workers
--- The sink's workers in all relays that can deliver it. A relay of an earlier release registers no number.
+-- The number of the sink's workers in all relays that can deliver it. A relay of an earlier release reports no number, and counts as 1.
 select coalesce(sum(coalesce((r.sinks -> %(sink)s ->> 'workers')::integer, 1)), 0)
   from relay.relays r
  where case when r.sinks ? %(sink)s and r.sinks -> %(sink)s ->> 'waits' is null and not r.circuits ? %(sink)s then {process/process/is_live} end
@@ -110,7 +111,7 @@ select o.kind, coalesce(octet_length(o.key), 0), case when octet_length(o.key) <
  limit 1
 
 -- name: read_size
--- The bytes of such a message's payload, body, headers and key, as the client would receive them. This equals `Row.size`.
+-- The size in bytes of a message that was claimed without its data, as the client would receive it. This equals `Row.size`.
 select coalesce(octet_length(o.body), octet_length(o.payload::text)) + coalesce(octet_length(o.headers::text), 0)
        + coalesce(octet_length(o.key), 0)
   from relay.outbox o
@@ -118,7 +119,7 @@ select coalesce(octet_length(o.body), octet_length(o.payload::text)) + coalesce(
  limit 1
 
 -- name: read_message
--- The data of such a message.
+-- The data of a message that was claimed without it.
 select o.payload, o.body, o.headers, o.key
   from relay.outbox o
  where o.sink = %(sink)s and o.shard = %(shard)s and o.run_at is null and o.id = %(id)s
@@ -129,8 +130,8 @@ select o.payload, o.body, o.headers, o.key
 select c.ledger::text from relay.cutovers c where c.finished_at is null limit 1
 
 -- name: extend_claims
--- The heartbeat. A token that is not returned is lost. A locked claim is being settled or reaped: it is returned as not
--- renewed, so that the other claims need not wait for it.
+-- Renew leases, and return each token with whether it was renewed. A missing token means that the claim is lost. A locked claim is being
+-- settled or reaped, and is skipped so that it does not delay the other renewals.
 with renewed as (
   update relay.claims
      set locked_until = statement_timestamp() + make_interval(secs => %(lease)s)
@@ -142,16 +143,16 @@ select c.token, exists (select from renewed r where r.token = c.token)
  where c.token = any(%(tokens)s)
 
 -- name: narrow_to_keys
--- Let other workers take the shards of these claims, except for the keys that are in them. The mark is part of the worker's name,
--- so that relays of earlier releases only display it. They go on leaving these shards alone.
+-- Let other workers claim the shards of these claims, except for the claimed keys. The marker is a suffix of the worker's name, so relays
+-- of earlier releases ignore it and still treat the whole shards as claimed.
 update relay.claims c
    set worker = c.worker || ' (keys only)'
  where c.ctid = any(array(select ctid from relay.claims where token = any(%(tokens)s) for update skip locked))
 returning c.token
 
 -- name: narrowed_claims
--- The messages in the claims that other workers have narrowed to their keys. A claim never gains a message, so this stays safe to skip.
--- The id is null if the message was deleted by other means, so that its key is unknown.
+-- The messages in other workers' claims that narrow_to_keys has marked. A claim never gains messages, so the result stays complete. A null
+-- id means that the message was deleted, so its key is unknown.
 select c.token, o.id, o.key
   from relay.open_claims(%(server)s::timestamptz, %(since)s, %(older_xids)s::bigint[]) listed
  cross join lateral (select * from relay.claims c where c.token = listed.token and c.worker ~ ' [(]keys only[)]$' offset 0) c
@@ -164,7 +165,7 @@ select c.token, o.id, o.key
  where listed.sink = %(sink)s collate "C" and listed.token <> all(%(own)s::uuid[])
 
 -- name: shares
--- The priority and the group of those of these claimed messages that have either.
+-- The priority and fairness group of these claimed messages. Messages that have neither are omitted.
 select o.id, coalesce(o.priority, 'normal'), coalesce(o.fair_group, 0)
   from relay.outbox o
  where o.ctid = any(%(ctids)s) and num_nonnulls(o.priority, o.fair_group) > 0

@@ -12,9 +12,9 @@ update relay.outbox
  where ctid = any(%(ctids)s)
 
 -- name: mark_unavailable
--- Insert or update an unavailable destination. The backoff grows with each failed probe, not with each parked message, and
--- starts over if messages were delivered meanwhile. Messages that were skipped without a send only make sure that the row
--- exists. If nothing is parked, the sink's circuit does the probing. A destination that is only slow has no `failures`.
+-- Record that a destination is unavailable. Its backoff grows with each failed probe, and restarts if messages were `delivered` meanwhile.
+-- If the messages were skipped rather than `refused`, no failure is counted. If nothing is `parked`, retry_at is null, and the sink's
+-- circuit breaker sends the probes. `failures` is 0 for a destination that is only slow.
 insert into relay.destinations as d (sink, destination, reason, failures, retry_at)
 values (%(sink)s, %(destination)s, %(reason)s, %(failures)s,
         case when %(parked)s then clock_timestamp() + make_interval(secs => %(base)s::float8 * (0.5 + random() / 2)) end)
@@ -35,8 +35,8 @@ values (%(sink)s, %(destination)s, %(reason)s, %(failures)s,
                        else d.retry_at end
 
 -- name: lock
--- Lock a destination in order to unpark more. A later statement must read its parked messages: until the row is locked, other
--- transactions may add some. A next probe that is further away than any backoff means that one is under way: see reschedule.
+-- Lock a destination before unparking its messages. Read those in a later statement, because other transactions can park more until the
+-- lock is held. The second column is true while a probe is under way: `reschedule` has then set retry_at beyond the maximum backoff.
 select failures, coalesce(retry_at > clock_timestamp() + make_interval(secs => %(max)s::float8), false)
   from relay.destinations
  where sink = %(sink)s and destination = %(destination)s
@@ -85,7 +85,7 @@ select one.*
                       limit 1 for update skip locked) one
 
 -- name: unpark
--- Unpark messages. They keep the destination's name, so no relay holds them back, and their outcome is that of the probe.
+-- Unpark messages. They keep their `destination`, which marks them as probes, so relays send them instead of parking them again.
 update relay.outbox
    set run_at = null, due_at = coalesce(due_at, created_at), returned_xid = pg_current_xact_id()::text::bigint
  where ctid = any(%(ctids)s)
@@ -111,9 +111,9 @@ select * from (select k.upto + 1, k.sink, k.key_hash, k.key_digest from relay.st
   limit %(random)s)
 
 -- name: reschedule
--- Set the next probe of a locked destination after an unpark. Normally the settle of the unparked messages comes first; the
--- minute is for when somebody deletes them by hand. If all were locked, the next try is in a second. A destination without
--- waiting messages is deleted, unless its sink's circuit probes it.
+-- Schedule the next probe of a locked destination. If messages were unparked, their settle normally does that, and the minute is only a
+-- fallback in case they are deleted by hand. If all messages were locked, try again in a second. If no messages wait, delete the
+-- destination's row.
 with waits as (
   select exists (select from relay.outbox o
                   where o.sink = %(sink)s and o.destination = %(destination)s and o.run_at = 'infinity')
@@ -166,8 +166,8 @@ select sink, destination, 'not known: it is tried', now()
     on conflict (sink, destination) do update set retry_at = coalesce(d.retry_at, excluded.retry_at)
 
 -- name: working
--- The destinations that work, and have parked messages only because they cannot take them all at once. These messages count as due.
--- A name in parentheses is a pool, whose messages may never be accepted.
+-- The slow destinations: they work, but lack the capacity for all their messages at once. Their parked messages (the overflow) count as
+-- due. Names in parentheses are pools of destinations, and are excluded because their messages may never be accepted.
 select d.sink, d.destination from relay.destinations d where d.failures = 0 and not starts_with(d.destination, '(')
 
 -- name: wait_reason
@@ -176,21 +176,21 @@ case when (d.sink, d.destination) in ({claims/destinations/working}) then 'its d
      else 'its destination is unavailable: ' || d.reason end
 
 -- name: is_surplus
--- The condition that the row `o` of relay.outbox is parked for one of those destinations, singly or with its key.
+-- Whether the outbox row `o` is parked for a slow destination, either individually or with its key.
 o.run_at = 'infinity'
 and (o.sink, coalesce(o.destination,
                       (select k.destination from relay.stuck_keys k
                         where k.sink = o.sink and k.key_hash = relay.hash_of(o.key, null) and k.key = o.key))) in ({claims/destinations/working})
 
 -- name: surplus
--- The messages of those destinations that are parked singly.
+-- One row for each message that is parked individually for a slow destination.
 select d.sink
   from ({claims/destinations/working}) d
  cross join lateral (select from relay.outbox o
                       where o.sink = d.sink and o.destination = d.destination and o.run_at = 'infinity' offset 0) parked
 
 -- name: keyed_surplus
--- The same for those that are parked with their keys.
+-- One row for each message that is parked because its key waits for a slow destination.
 select d.sink
   from ({claims/destinations/working}) d
  cross join lateral (select k.key_hash, k.key from relay.stuck_keys k where k.sink = d.sink and k.destination = d.destination offset 0) k
@@ -200,7 +200,7 @@ select d.sink
                      offset 0) parked
 
 -- name: oldest_surplus
--- Since when the first parked message of each of those destinations is due. It is null if there is none.
+-- For each slow destination, the time at which its first parked message became due, or null if it has none.
 select d.sink,
        least((select greatest(o.due_at, o.created_at, 'epoch')
                 from relay.outbox o
@@ -218,8 +218,9 @@ select d.sink,
   from ({claims/destinations/working}) d
 
 -- name: counts
--- The number of messages that wait for each unavailable destination, up to a limit. For a sink's only destination these are its
--- ready messages. Of too many destinations, each sink's oldest are listed, so that no sink hides another. A null limit is none.
+-- Count the messages that wait for each unavailable destination, up to `most`. A sink with a single destination parks nothing, so its ready
+-- messages are counted. If there are more than `destinations` rows, the oldest of each sink come first, so that no sink crowds out another.
+-- A null limit means no limit.
 select d.sink, d.destination, d.reason, extract(epoch from clock_timestamp() - d.since)::float8,
        case when d.retry_at is null
             then coalesce((%(ready)s::text::jsonb ->> d.sink)::bigint,

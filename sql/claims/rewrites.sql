@@ -1,4 +1,4 @@
--- The part of a settle that gives messages what their jobs declare. Run by relay/claims/rewrites.py.
+-- The step of a settle that applies the options declared on a job function to its messages. Run by relay/claims/rewrites.py.
 
 -- name: lock_timeout
 select current_setting('lock_timeout')
@@ -7,9 +7,9 @@ select current_setting('lock_timeout')
 select set_config('lock_timeout', %(timeout)s, true)
 
 -- name: write_again
--- Insert messages again under their own ids, so that the triggers treat the options as a writer's. `options` has an object for each
--- id. What a message has already stays, except its sink. A duplicate is dropped, as it would have been at its first insert. A message
--- that has been due before gets no delay, and its lifetime counts from then.
+-- Reinsert messages under their existing ids, so that the insert triggers apply the declared options and drop duplicates. `options` maps
+-- each id to its options. A message's existing values take precedence, except for its sink. A message that already has a due_at gets no
+-- delay, and its lifetime counts from that time.
 with gone as (
   delete from relay.outbox where ctid = any(%(ctids)s) returning *
 )
@@ -34,7 +34,8 @@ select o.id, target.sink, o.kind, coalesce(o.key, d.key), o.payload, o.body,
  cross join lateral jsonb_to_record(%(options)s::jsonb -> o.id::text)
        as d (is_marked boolean, queue text, sink text, key text, headers jsonb, run_at timestamptz, delay float8, max_attempts integer,
              dedupe_key text, on_duplicate text, max_wait float8, expires_at timestamptz, lifetime float8, priority text)
- -- A queue is always meant. A sink may belong to another service that shares the job's module.
+ -- A declared queue always applies. A declared sink applies only if it exists here, because it may belong to another service that shares
+ -- the job's module.
  cross join lateral (
        select coalesce(d.queue, case when string_to_array(d.sink, ',') <@ array(select s.name from relay.sinks s) then d.sink end,
                        o.sink) as sink) target

@@ -1,9 +1,9 @@
 -- Searches: the choice of messages for a claim that does not take the oldest ones. Run by relay/claims/outages/searches.py.
 
 -- name: find
--- The `newest` ready messages of a sink, and `random` ones of one shard. Ids have gaps, so a random id would favour the message
--- after a gap. It therefore only starts a run of `sampled` messages, which continues with the oldest, and from which they are drawn.
--- As in a claim, a shard is read from its watermark, or from the first message that has returned.
+-- Select the `newest` ready messages of a sink, and `random` messages from one shard. Picking random ids would favour messages that follow
+-- a gap in the ids. So the statement reads `sampled` consecutive messages from a random id on, wrapping around at the end, and picks among
+-- those. As in a claim, each shard is read from its watermark or its first returned message.
 with slices as materialized (
   select (marks.nth - 1)::smallint as shard, least(marks.watermark, {claims/claims/returned_after}) as after
     from unnest(%(watermarks)s::bigint[]) with ordinality as marks (watermark, nth)

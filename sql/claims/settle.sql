@@ -1,16 +1,30 @@
--- The settle: one transaction that ends a claim and writes the outcome of each message. `Queue._settle_in_steps` shows the order of
--- the statements. Parking for a hold is in admin/holds.sql, and for a destination in destinations.sql.
+-- A settle is the transaction that ends a claim and records the outcome of each message. `Queue._settle_in_steps` shows the order of the
+-- statements.
+--
+-- Every settle runs settle_delivered, and needs nothing else if all messages were delivered. Other messages are locked with lock_rows, and
+-- passed to `retry`, `dead` or `release`. Parking for a hold is in admin/holds.sql, and for a destination in destinations.sql.
+--
+-- In an ordered sink, later messages must not overtake a failed message of the same key:
+--
+-- 1. wait_messages parks the key's messages. It sets run_at to infinity, which hides them from claims.
+-- 2. stick_keys records the key in relay.stuck_keys. The column `upto` is the key's send limit: messages with higher ids must wait.
+-- 3. When the retry is due, maintenance runs lock_due_keys, lock_waiting and unpark_waiting. They make the key's first parked messages
+--    ready, and raise the send limit.
+-- 4. The settle of those messages unparks the next messages, starting with lock_stuck_keys. When none is left, the key's row is deleted.
+--
+-- A name in braces includes another statement. Some entries, such as `backoff` and `nth`, are only fragments for that purpose.
 
 -- name: settle_delivered
--- The start of every settle, and all of the usual one. It ends the claim and deletes the delivered messages. If the claim was
--- reaped, nothing may be written. The result has the transaction's id, for was_committed if the commit's response is lost.
+-- End the claim, and delete its delivered messages. If the claim was reaped, the caller must write nothing more. The result includes the
+-- transaction's id, which was_committed needs if the response to the commit is lost.
 select relay.settle_delivered(%(ended)s::uuid, %(ctids)s, %(lowest)s::bigint, %(bits)s, %(ids)s, %(history_bytes)s::bigint,
                               %(destinations)s, %(positions)s)
 
 -- name: regrouping
--- Move messages out of one worker's claims into a new one with the token `ended`, and renew the leases of what remains. Each of
--- `sources` has a token, what is taken from that claim, and what remains of it. If one lacks what is to be taken, nothing changes:
--- it was reaped, or an earlier try has committed. This is the start of a statement, which must read `regrouped`.
+-- Move messages from a worker's claims into a new claim with the token `ended`, so that they can be settled separately. The old claims get
+-- new leases. Each entry of `sources` has a claim's token, the messages to move, and the messages that remain.
+-- Nothing changes if any claim lacks the messages to move, because it was reaped or an earlier try has committed. The statement that
+-- includes this fragment must read `regrouped`.
 with locked as materialized (
   select s.*, c.claimed_at
     from jsonb_to_recordset(%(sources)s)
@@ -44,13 +58,13 @@ with locked as materialized (
 table regrouped
 
 -- name: settle_delivered_regrouped
--- Both in one call. The condition has no column of the query, so it is checked first, and that runs the regrouping. A volatile
--- function sees what its statement has changed so far.
+-- Regroup and settle in one statement. The WHERE clause refers to no column, so PostgreSQL evaluates it first, which runs the regrouping.
+-- relay.settle_delivered is volatile, and therefore sees the new claim.
 {claims/settle/regrouping}
 {claims/settle/settle_delivered} where (table regrouped)
 
 -- name: end_claim
--- End a claim of which nothing was sent, or whose messages the caller has dealt with.
+-- End a claim without changing its messages. Either none was sent, or the caller has already updated them.
 delete from relay.claims c where c.token = %(token)s
 
 -- name: was_committed
@@ -59,13 +73,14 @@ select coalesce(pg_xact_status(%(transaction)s::xid8) = 'committed', false)
  where %(transaction)s::xid8 < pg_snapshot_xmax(pg_current_snapshot())
 
 -- name: await_standby
--- After was_committed. That commit may be on the primary alone, if its wait for a synchronous standby was cancelled. A transaction
--- waits for the standby only if it writes, and then the standby has all earlier commits too.
+-- Wait until a commit that was_committed confirmed has reached the synchronous standby, because the original wait may have been cancelled.
+-- This write makes our own commit wait for the standby, which then has all earlier commits too.
 insert into relay.witnesses (worker) values (%(worker)s)
     on conflict (worker) do update set written_at = clock_timestamp()
 
 -- name: lock_claim
--- Before write_ledger. It waits for an earlier try of the settle that is still committing. No row if the claim has ended.
+-- Lock the claim before write_ledger, to wait for an earlier try of this settle that is still committing. Returns no row if the claim has
+-- ended.
 select from relay.claims c where c.token = %(token)s for update
 
 -- name: write_ledger
@@ -83,9 +98,8 @@ select statement_timestamp(), r.id, o.created_at, relay.hash_of(o.key, null), r.
  where o.adoption = any (array(select c.adoption from relay.cutovers c where c.finished_at is null))
 
 -- name: lock_rows
--- Lock the rows of a claim, and return their current ctids, for the statements below. The shard is given because by ids alone
--- the planner reads a whole shard once statistics are stale. A row that got another sink or run_at is not found.
--- relay.settle_delivered finds moved rows in the same way.
+-- Lock the rows of a claim, and return their current ctids for the statements below. Rows whose sink or run_at has changed are omitted.
+-- Each row is looked up by shard and id: given only the ids and stale statistics, the planner would scan a whole shard.
 select found.place
   from unnest(%(shards)s::smallint[], %(ids)s::bigint[]) as wanted (shard, id)
  cross join lateral (
@@ -96,8 +110,8 @@ select found.place
           for update) found
 
 -- name: backoff
--- The seconds until a retry: exponential backoff with full jitter. The column `attempts` counts those before the one that has just
--- failed. The exponent is capped before the power is taken.
+-- The seconds until a retry: exponential backoff with full jitter. `attempts` does not yet include the attempt that has just failed. The
+-- exponent is capped to prevent an overflow.
 random() * least(%(max)s::float8, %(base)s::float8 * power(2, greatest(least(attempts, 60), 0)))
 
 -- name: nth
@@ -109,7 +123,7 @@ array_position(%(ids)s::bigint[], id)
 attempts + 1::bigint, (%(reasons)s::text[])[{claims/settle/nth}], (%(tracebacks)s::text[])[{claims/settle/nth}]
 
 -- name: error_texts
--- The column error_texts after an attempt. Only a counted one has a traceback.
+-- The new value of error_texts. Only a failure that counts as an attempt has a traceback.
 relay.add_attempt(error_texts, (%(tracebacks_with_text)s::text[])[{claims/settle/nth}] is not null, attempts + 1::bigint, null,
                   (%(tracebacks_with_text)s::text[])[{claims/settle/nth}])
 
@@ -130,9 +144,10 @@ update relay.outbox
  where ctid = any(%(ctids)s)
 
 -- name: dead
--- Move messages to relay.dead. `keep_token` is as in retry. Messages in `untried` were not sent, and get no further attempt.
--- After a failover to a logical replica an id can occur twice; such a message gets a new id here. Fences know it by the old id
--- and would misjudge it, so it gets a random token, which keeps it in doubt. The message of a cancelled job is only deleted.
+-- Move messages to relay.dead, except that cancelled jobs are only deleted. `keep_token` is as in retry. No attempt is counted for the
+-- messages in `untried`, which were not sent.
+-- After a failover to a logical replica, relay.dead may already contain the id, so the message gets a new id. Its fence records refer to
+-- the old id, so a random token replaces its tokens and keeps it in doubt.
 with gone as (
   delete from relay.outbox
    where ctid = any(%(ctids)s)
@@ -162,8 +177,8 @@ select id, %(sink)s, message_id from unnest(%(ids)s::bigint[], %(message_ids)s::
     on conflict (id) do update set message_id = excluded.message_id, sink = excluded.sink, found_at = excluded.found_at
 
 -- name: release
--- Release messages without counting the attempt. If their outcome is unknown, the token is stored, so that the next sender can
--- ask the broker about it. If they may have crashed the sink, a death is counted.
+-- Release messages without counting an attempt. If their outcome is unknown, store the claim's token, so that the next sender can check the
+-- broker's fence record. If they may have crashed the sink, increment `deaths`.
 update relay.outbox
    set run_at = clock_timestamp() + make_interval(secs => nullif(%(delay)s::float8, 0)),
        deaths = case when %(died)s then least(coalesce(deaths, 0), 32766) + 1 else deaths end,
@@ -172,8 +187,8 @@ update relay.outbox
  where ctid = any(%(ctids)s)
 
 -- name: wait_messages
--- Park the first undelivered message of a key and those behind it. The latter may be outside the claim, so an open transaction
--- may be cancelling one. That one is skipped, and stays ready above the id up to which its key may be sent.
+-- Park a key's first undelivered message, and its later messages, which have no `reason`. A later message may be outside the claim, and
+-- locked by a transaction that is cancelling it. Skipping that message is safe, because it is above the key's send limit.
 update relay.outbox
    set run_at = 'infinity',
        destination = null,
@@ -194,10 +209,12 @@ update relay.outbox
                  limit 1) found))
 
 -- name: stick_keys
--- Mark keys as stuck from an id on, until `retry_at`. A blocked key has no retry_at: only an operator releases it. An entry
--- without a reason is a further message of a key that is stuck already; if that key was unparked meanwhile, it is stuck again
--- and due at once. A key that waits for a destination goes on when that is available, and is retried once a day in any case.
--- A key does not wait for a message that was cancelled while it ran, and so is neither dead nor parked now.
+-- Mark keys as stuck from the message `first` on. The CASE chooses retry_at:
+-- - Now, if the entry has no reason. It only adds a message to a stuck key, but that key may have been released meanwhile.
+-- - Now, if the message is neither dead nor parked, because it was cancelled while it ran.
+-- - In a day, if the key waits for a destination. A probe normally releases the key earlier.
+-- - After the backoff, for an ordinary failure.
+-- - Null for a blocked key, which only an operator can release.
 insert into relay.stuck_keys as stuck (sink, key_hash, key, upto, retry_at, reason, destination)
 select distinct on (key_hash, t.key)
        %(sink)s, relay.hash_of(t.key, null) as key_hash, t.key, t.first - 1,
@@ -231,10 +248,10 @@ select distinct on (key_hash, t.key)
        reason = case when stuck.retry_at is null then stuck.reason else coalesce(excluded.reason, stuck.reason) end
 
 -- name: lock_stuck_keys
--- Lock those of these keys that are stuck, unless they are blocked or on hold. A later statement must read their parked
--- messages: until the row is locked, other transactions may add some. Keys are locked in the order of their hashes.
--- Statistics count no dead rows, so the planner would take a scan of a whole index for cheap. Each key therefore gets a lookup of
--- its own, and "is true" rules out the index stuck_keys_due.
+-- Lock the given stuck keys in hash order, unless they are blocked or on hold. Read their parked messages in a later statement, because
+-- other transactions can park more until the lock is held.
+-- Statistics ignore dead rows, so the planner underestimates a full index scan. To prevent such a scan, each key is looked up separately,
+-- and "is true" rules out the index stuck_keys_due.
 select k.*
   from unnest(array(select distinct relay.hash_of(k, null) from unnest(%(keys)s::text[]) k order by 1)) as wanted (key_hash)
  cross join lateral (
@@ -255,7 +272,7 @@ select sink, key_hash, key_digest
    for update skip locked
 
 -- name: locked_keys
--- The rows of the keys that one of the two statements above has locked, each by a lookup of its own.
+-- The rows that lock_stuck_keys or lock_due_keys has locked. "offset 0" forces a separate lookup for each key.
 select k.*, locked.nth
   from unnest(%(sinks)s::text[], %(hashes)s::bigint[], %(digests)s::bytea[]) with ordinality as locked (sink, key_hash, key_digest, nth)
  cross join lateral (select k.ctid as place, k.sink, k.key_hash, k.key from relay.stuck_keys k
@@ -263,10 +280,9 @@ select k.*, locked.nth
                      offset 0) k
 
 -- name: lock_waiting
--- Lock the parked messages with the lowest ids of each locked key. This is a statement of its own because an update would skip
--- a row that is being changed. Such a row is returned without a ctid, and nothing behind it may be unparked. Waiting for it
--- could take long: an open transaction may be cancelling it. The ctid is compared again because older minor versions of
--- PostgreSQL follow an updated row to its new place without that check.
+-- Lock the oldest parked messages of each locked key. A row that another transaction is changing is returned with a null ctid, because
+-- waiting for it could take long. The caller must not unpark the key's later messages. A single UPDATE would skip such a row unnoticed.
+-- The CASE rechecks the ctid, because older minor versions of PostgreSQL follow an updated row to its new version without that check.
 select k.nth, waiting.id,
        (select case when o.ctid = waiting.place then o.ctid end
           from relay.outbox o where o.ctid = waiting.place for update skip locked)
@@ -279,15 +295,16 @@ select k.nth, waiting.id,
         limit %(messages)s) waiting
 
 -- name: postpone_keys
--- Retry soon those locked keys whose next message another transaction has locked.
+-- Retry these keys in a second, because another transaction has locked their next message.
 update relay.stuck_keys
    set retry_at = clock_timestamp() + interval '1 second'
  where ctid = any(array(select k.place from ({claims/settle/locked_keys}) k))
 
 -- name: unpark_waiting
--- Unpark these messages of locked keys, and delete the keys that have no parked message left. Probes of a destination get its
--- name. The settle of the last unparked message unparks the next ones; `retry_at` matters only if somebody deletes that message
--- by hand. The ctids go through a subquery, or the planner would scan all of a small table.
+-- Unpark these messages, and raise the send limits of their keys. Delete the keys that had nothing left to unpark. `destination` is set if
+-- the messages are probes.
+-- Settling the last of these messages unparks the next ones, so retry_at is only a fallback in case that message is deleted by hand. The
+-- subquery around the ctids stops the planner from scanning a small table sequentially.
 with next as (
   update relay.outbox
      set run_at = null, due_at = coalesce(due_at, created_at), destination = %(destination)s::text, hold = null,

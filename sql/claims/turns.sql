@@ -1,13 +1,14 @@
 -- Priority and fairness: which messages of a backlog the next claim should take. Run by relay/claims/priority/.
 -- These statements only read. The claim that follows (claims.sql) checks each message again.
 --
--- Messages with a priority or a group are in the index outbox_turns, and in outbox_keys if they have a key. The columns and
--- conditions of both are repeated here word for word. Ordinary messages are only in outbox_ready.
--- A `level` is an index into `priorities`, from 0. `returned` is the id before the first message that came back under an old id.
+-- Messages with a priority or a group are in the index outbox_turns, and also in outbox_keys if they have a key. The statements must repeat
+-- the expressions and predicates of those indexes exactly. "Ordinary" messages have neither a priority nor a group.
+-- A `level` is a zero-based index into `priorities`. `returned` is the id just before the first returned message, which is a message that
+-- became ready under an old id. A "slice" is either the returned messages of a shard (`came_back`), or its other messages.
 
 -- name: state
--- The shares that a sink with a rate or a window has stored, `returned`, and the shards that are in a claim. No row while the
--- sink must not be claimed, or for an ordered sink while an upgrade still builds outbox_keys.
+-- The scheduler's stored state (only for a sink with a rate or a window), the value of `returned`, and the claimed shards. Returns no row
+-- while the sink is paused or being resharded, or while an upgrade is still building outbox_keys for an ordered sink.
 select (select p.shares::text from (select s.name as sink) asked cross join lateral ({rate_limits/rate_limits/row}) p),
        ({claims/claims/first_returned}),
        array(select unnest(c.shards) from relay.open_claims(%(server)s::timestamptz, %(since)s, %(older_xids)s::bigint[]) c
@@ -17,9 +18,9 @@ select (select p.shares::text from (select s.name as sink) asked cross join late
    and (not %(ordered)s or exists (select from pg_index i where i.indexrelid = to_regclass('relay.outbox_keys') and i.indisvalid))
 
 -- name: find_groups
--- The first groups with ready messages of each level, in ranges from `low` to before `high`. A range of one group is probed from an
--- id on. In a wider one, the search skips from group to group. It goes backwards, because a group's last message is the least
--- likely to be delivered already.
+-- For each level, find groups with ready messages in the ranges [low, high). A range with a single group needs one lookup, above the id
+-- `after`. A wider range needs a skip scan. That scan runs backwards, because the dead index entries of delivered messages collect at the
+-- start of each group.
 select wanted.level - 1, found.fair_group
   from unnest(%(priorities)s::text[]) with ordinality as wanted (priority, level)
  cross join lateral (
@@ -55,9 +56,8 @@ select wanted.level - 1, found.fair_group
         limit %(groups)s) found
 
 -- name: read_groups
--- For each of these groups of one level: its first message, with a null ctid, and then its first unclaimed messages, up to its
--- quota. Messages of `busy_shards` and of `keys` are left out, as far as a window reaches. The hash of the key is needed only in an
--- ordered sink.
+-- For each given group of one level, return the id of its first ready message with a null ctid, and then up to `quota` unclaimed messages.
+-- Messages in `busy_shards` or with one of `keys` are skipped, and `window` limits how far the scan looks past them.
 with taken as materialized (
   select array(select unnest(c.ids) from relay.open_claims(%(server)s::timestamptz, %(since)s, %(older_xids)s::bigint[]) c
                 where c.sink = %(sink)s collate "C") || %(skip)s::bigint[] as ids
@@ -90,8 +90,8 @@ select found.*, %(level)s::integer, turn.fair_group
          limit turn.quota)) found
 
 -- name: find_ordinary
--- For each slice, in their order: the id of its first ordinary message and true. If its window has none, the last id of the window
--- and false; nulls if the slice ends before that. A slice is those messages of a shard that came back, or the others.
+-- Search the next `size` rows of each slice for an ordinary message. Returns one row per slice, in order: that message's id and true; or
+-- the last scanned id and false; or nulls if the scan reached the end of the slice.
 select first.id, first.is_ordinary
   from unnest(%(shards)s::bigint[], %(came_back)s::boolean[], %(afters)s::bigint[], %(windows)s::bigint[]) with ordinality
        as slice (shard, came_back, after, size, nth)
@@ -116,8 +116,8 @@ select first.id, first.is_ordinary
  order by slice.nth
 
 -- name: read_ordinary
--- The first `each` unclaimed ordinary messages of each slice, without those of `keys`. Other messages lie between them, so at most
--- `window` rows of a slice are read.
+-- Up to `each` unclaimed ordinary messages per slice, skipping `keys`. They may be scattered among prioritized messages, so the scan stops
+-- after `window` rows per slice.
 with taken as materialized (
   select array(select unnest(c.ids) from relay.open_claims(%(server)s::timestamptz, %(since)s, %(older_xids)s::bigint[]) c
                 where c.sink = %(sink)s collate "C") || %(skip)s::bigint[] as ids
@@ -148,10 +148,10 @@ select first.place, first.id, slice.shard, first.key_hash, slice.came_back
         limit %(each)s) first
 
 -- name: read_keys
--- The first ready messages of some keys in locked shards, in order, each with the id up to which its key may be sent if that is
--- stuck. The JSON objects `max_id_by_key` and `counts` have, by the hash of a key, its highest id and its number of messages to read.
--- Each message is in one of three parts: it came back, or it is in outbox_keys, or it is ordinary and above the shard's cursor.
--- Every limit here cuts off only the end of a key, so no message is returned without the earlier ones of its key.
+-- The first ready messages of the given keys in locked shards, in order, with the send limit of each stuck key. `max_id_by_key` and
+-- `counts` map a key's hash to the highest id and the number of messages to read.
+-- The three branches read returned messages, messages in outbox_keys, and ordinary messages above the shard's cursor. Each LIMIT drops only
+-- the latest messages of a key, so the result never has a message without its predecessors.
 select numbered.key_hash, numbered.id,
        case when exists ({claims/claims/first_stuck_keys})
             then (select k.upto from relay.stuck_keys k

@@ -2,8 +2,8 @@
 -- search box; `_action` statements record an action.
 
 -- name: begin
--- The time-out and planner settings. Set in each transaction, so that it holds behind a pooler too. Without scans and sorts, a statement
--- reads the index whose order it asks for, whatever the statistics say.
+-- Set the timeout and planner settings in each transaction, so that they also apply behind a pooler. With sequential scans and sorts
+-- disabled, each statement reads the index that matches its ORDER BY, whatever the statistics say.
 select set_config('statement_timeout', %(milliseconds)s, true),
        case when %(reads_only)s then set_config('transaction_read_only', 'on', true) end,
        set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true),
@@ -21,7 +21,7 @@ select name, shards, paused_at, left(paused_reason, 300) as paused_reason, resha
  order by name
 
 -- name: sink_causes
--- What may keep each sink from delivering. A relay of an early release does not report its sinks.
+-- The possible reasons why each sink is not delivering. A relay of an earlier release does not report its sinks.
 with relays as materialized (
   select sinks, circuits from relay.live_relays
 ), jobs as materialized (
@@ -38,7 +38,7 @@ select s.name, s.paused_at is not null as is_paused, left(s.paused_reason, 300) 
   left join jobs j on j.sink = s.name
 
 -- name: longest_wait
--- The sink and the state of the list whose first message is the oldest. Scheduled messages count only if nothing else waits.
+-- The sink and state of the message list that starts with the oldest message. Scheduled messages count only if no other message waits.
 -- Indexes: outbox_ready, outbox_waiting, outbox_scheduled.
 select sink, case when state = 'claimed' then 'due' else state end as state
   from (select first.*, 0 as rank
@@ -56,7 +56,7 @@ select sink, case when state = 'claimed' then 'due' else state end as state
  limit 1
 
 -- name: destinations
--- Destinations that take no messages, of one sink or of all. Index: destinations_pkey.
+-- The unavailable destinations of one sink, or of all sinks. Index: destinations_pkey.
 select sink, left(destination, 200) as name, left(reason, 300) as reason, since, retry_at
   from (select * from relay.destinations where sink = coalesce(%(sink)s, sink) order by sink, destination limit %(window)s) d
  where failures > 0
@@ -92,14 +92,14 @@ select worker, version, sinks -> %(sink)s::text ->> 'destination' as destination
 select kind, sink, lo, hi from relay.routes order by kind, lo, sink
 
 -- name: handovers
--- Buckets that are on their way from one ordered sink to another.
+-- The hand-overs of keys between ordered sinks.
 select old_sink, new_sink, cardinality(buckets) as buckets, reason, since from relay.handovers order by id limit %(rows)s
 
 -- name: cutovers
 select adoption, share, shadow, started_at, changed_at, finished_at, inserted_at from relay.cutovers order by adoption
 
 -- name: native_table
--- The server's statistics of a native table. This needs no right on the table, and reads none of its rows.
+-- The server's statistics for a native table. This needs no privilege on the table, and reads none of its rows.
 select pg_stat_get_live_tuples(c.oid) as rows, pg_stat_get_tuples_inserted(c.oid) as inserted,
        pg_stat_get_tuples_deleted(c.oid) as deleted
   from pg_class c
@@ -107,8 +107,8 @@ select pg_stat_get_live_tuples(c.oid) as rows, pg_stat_get_tuples_inserted(c.oid
  where n.nspname = %(schema)s and c.relname = %(table)s and c.relkind = 'r'
 
 -- name: job_facts
--- The headers, and if `payloads` is true the beginning of the payload, of dead messages by id or of pending ones by place.
--- A large value is left out, as it would be decompressed whole.
+-- The headers of some messages and, if `payloads` is true, the start of their payloads. Dead messages are found by `ids`, and pending
+-- messages by their ctids (`places`). Large values are omitted, because they would have to be decompressed in full.
 select c.id, case when pg_column_size(c.headers) < 16384 then convert_to(c.headers::text, getdatabaseencoding()) end,
        case when %(payloads)s and pg_column_size(c.payload) < 65536
             then substring(convert_to(c.payload::text, getdatabaseencoding()) for %(bytes)s) end
@@ -117,7 +117,7 @@ select c.id, case when pg_column_size(c.headers) < 16384 then convert_to(c.heade
         select id, headers, payload from relay.outbox where ctid = any (%(places)s::text[]::tid[])) c
 
 -- name: held_messages
--- For each of these holds, the messages that wait for it, with the later ones of their keys. A count stops at `most`.
+-- Count up to `most` messages that wait for each of these holds, including later messages of the same keys.
 -- Indexes: outbox_on_hold, stuck_keys_on_hold, outbox_waiting.
 select h.id, (select count(*)
                 from (select from relay.outbox o where o.hold = h.id
@@ -134,8 +134,8 @@ select h.id, (select count(*)
 select pg_has_role('relay_worker', 'usage'), quote_ident(current_user)
 
 -- name: window_dead
--- Dead messages, the highest id first. Index: dead_by_sink with a sink, else dead_pkey. The sink is a range: with an
--- equality, the planner could walk dead_pkey through all other sinks.
+-- Dead messages, the highest id first. Index: dead_by_sink if a sink is given, otherwise dead_pkey.
+-- The sink is compared as a range. With an equality, the planner could choose dead_pkey and read the messages of all other sinks.
 select d.*,
        (%(kind)s::text is null or d.kind like relay.like_of(%(kind)s))
        and (%(error)s::text is null or strpos(d.error, %(error)s) > 0)
@@ -176,8 +176,8 @@ select place, id, sink, shard, kind, key, state, attempts, last_error, created_a
  limit %(window)s
 
 -- name: window_outbox_scheduled
--- Messages of all sinks that wait for a time, the next one first. A position is "time|place": millions may have the same
--- time, and a B-tree keeps equal entries in the order of their places.
+-- The scheduled and retrying messages of all sinks, the earliest first. A position is "time|ctid", because millions of messages may have
+-- the same time, and a B-tree orders equal entries by ctid.
 select place, id, sink, shard, kind, key, state, attempts, last_error, created_at, run_at
   from relay.messages
  where run_at < 'infinity'
@@ -209,7 +209,7 @@ union all
 limit %(window)s
 
 -- name: list_audit
--- The command runs in one window of the audit log, the newest first. Index: audit_pkey. With each: where the next window begins.
+-- The command runs in one window of the audit log, the newest first. `next` is where the next window starts. Index: audit_pkey.
 with rows as materialized (
   select id, run, changed from relay.audit
    where id < coalesce(%(after)s::text::bigint, 9223372036854775807)
@@ -226,7 +226,7 @@ select a.at, a.role, left(a.os_user, 200) as person, left(a.host, 200) as host, 
  order by runs.last desc
 
 -- name: list_contents
--- The beginning of one message's payload and headers, as bytes: a dead one by dead_pkey, a live one at its place.
+-- The start of one message's headers and payload, as bytes. A dead message is found by its id, and a pending message by its ctid.
 select substring(convert_to(c.headers::text, getdatabaseencoding()) for %(bytes)s),
        substring(coalesce(c.body, convert_to(c.payload::text, getdatabaseencoding())) for %(bytes)s), c.body is null
   from (select headers, payload, body from relay.dead where id = %(id)s and %(place)s::text is null
@@ -234,8 +234,8 @@ select substring(convert_to(c.headers::text, getdatabaseencoding()) for %(bytes)
         select headers, payload, body from relay.outbox where ctid = %(place)s::text::tid and id = %(id)s) c
 
 -- name: list_dead
--- The first rows of a window that match. The window's last row comes too, match or not: the next statement goes on behind it. Rows stream,
--- so the scan ends as soon as the page is full. Texts are read as bytes, as for `relay dead`.
+-- The first matching rows of a window. The window's last row is returned even if it does not match, so that the next statement can continue
+-- after it. The scan stops as soon as the page is full. Text is returned as bytes, as in admin/dead/page.
 select nth, matches, id::text as position, id, sink, convert_to(kind, getdatabaseencoding()) as kind,
        convert_to(left(key, 200), getdatabaseencoding()) as key, attempts, left(error, 201) as error, died_at
   from (select row_number() over () as nth, w.* from ({window}) w) numbered
@@ -243,7 +243,7 @@ select nth, matches, id::text as position, id, sink, convert_to(kind, getdatabas
  limit %(rows)s
 
 -- name: list_dead_groups
--- The rows of `list_dead`, counted by sink, kind and error. Errors often all differ, so the dashboard compares them itself.
+-- The rows of `list_dead`, counted by sink, kind and error. Error texts often differ in details, so Python merges similar groups.
 select matches, sink, convert_to(kind, getdatabaseencoding()) as kind, error, count(*) as messages, max(died_at) as died_at,
        min(id) as id, max(nth) as nth
   from (select nth, matches, id, sink, kind, left(error, 200) as error, died_at
@@ -253,7 +253,8 @@ select matches, sink, convert_to(kind, getdatabaseencoding()) as kind, error, co
  group by m.matches, m.sink, m.kind, m.error
 
 -- name: sample_dead_groups
--- Like `list_dead_groups`, for the ids under `below`: from every eighth message of about `pages` pages. Each stands for `weight` messages.
+-- Estimate `list_dead_groups` for the ids under `below`, by sampling one in eight messages on about `pages` heap pages. Each sampled
+-- message represents `weight` messages.
 with share as (
   select least(1, %(pages)s::float8 * current_setting('block_size')::bigint / greatest(pg_relation_size('relay.dead'), 1)) as share
 )
@@ -275,7 +276,8 @@ select true as matches, sink, convert_to(kind, getdatabaseencoding()) as kind, l
           limit %(most_waiting)s) behind)
 
 -- name: blocker
--- The id of the dead message that blocks the stuck key `k`. It is usually the sink's next one after `upto`. Index: dead_by_sink.
+-- The id of the dead message that blocks the stuck key `k`. Only 200 rows are read, because it is usually the sink's first dead message
+-- after `upto`. Index: dead_by_sink.
 (select d.id
    from (select d.id, d.sink, d.key, d.expired from relay.dead d
           where k.retry_at is null and (d.sink, d.id) > (k.sink, k.upto) and d.sink <= k.sink
@@ -285,7 +287,7 @@ select true as matches, sink, convert_to(kind, getdatabaseencoding()) as kind, l
   limit 1)
 
 -- name: blockers
--- For the parked messages at these places, the dead message that blocks the key.
+-- For each parked message at these ctids, the id of the dead message that blocks its key.
 select id, dead
   from (select m.id, (select {dashboard/dashboard/blocker} from relay.stuck_keys k
                        where k.sink = m.sink and k.key_hash = relay.hash_of(m.key, null) and k.key = m.key) as dead
@@ -295,7 +297,7 @@ select id, dead
  where dead is not null
 
 -- name: blocking_dead
--- Those of these dead messages that block a key, by the rule of admin/dead/discard, with the number of messages behind each.
+-- The given dead messages that block a key, each with the number of messages that wait behind it. admin/dead/discard uses the same rule.
 select d.id, {dashboard/dashboard/behind_key}
   from relay.dead d
  cross join lateral (select * from relay.stuck_keys k
@@ -339,8 +341,8 @@ select bool_and(has_column_privilege(name, 'headers', 'select'))
 select pg_relation_size('relay.outbox') / current_setting('block_size')::bigint
 
 -- name: search_pending
--- The matching messages between two places of the table, with what their trace shows. All `search_` statements have these columns.
--- The placeholder for headers is the column, or null if no header is searched.
+-- The matching messages in a range of ctids, with the fields of their trace. All `search_` statements return the same columns.
+-- The placeholder `headers` is replaced by the column's name, or by null if the search involves no header.
 select (m.place::text::point)[0]::bigint as major, (m.place::text::point)[1]::integer as minor, m.place::text as place, m.id, m.sink,
        convert_to(m.kind, getdatabaseencoding()) as kind, convert_to(left(m.key, 2000), getdatabaseencoding()) as key,
        m.message_id, convert_to(m.dedupe_key, getdatabaseencoding()) as dedupe_key, m.state, m.created_at, m.expires_at, o.priority,
@@ -373,7 +375,8 @@ select (m.place::text::point)[0]::bigint as major, (m.place::text::point)[1]::in
  order by m.place
 
 -- name: range_of_dead
--- The lowest id of the next `messages` dead messages from `highest` down; then the lowest and the highest of all. Index: dead_pkey.
+-- The lower bound of the next search step, which covers `messages` dead messages from the id `highest` down. Also returns the lowest and
+-- highest ids in the table. Index: dead_pkey.
 select (select min(id) from (select id from relay.dead where id <= %(highest)s order by id desc limit %(messages)s) d),
        (select min(id) from relay.dead), (select max(id) from relay.dead)
 
@@ -393,8 +396,8 @@ select id as major, 0 as minor, null as place, id, sink, convert_to(kind, getdat
  limit %(rows)s
 
 -- name: range_of_delivered
--- Like `range_of_dead`, for the batches of the history. A batch has one message or thousands. Their number is taken from the stored size
--- of `message_ids`, which is never compressed: that reads no array.
+-- Like `range_of_dead`, for history batches. A batch can hold one message or thousands. To avoid reading arrays, the number is estimated
+-- from the stored size of `message_ids`, which is never compressed.
 select (select min(batch)
           from (select batch, sum(messages) over (order by batch desc rows unbounded preceding) - messages as before
                   from (select batch, pg_column_size(message_ids) / 16 + 10 as messages
@@ -406,7 +409,7 @@ select (select min(batch)
        (select min(batch) from relay.history_batches), (select max(batch) from relay.history_batches)
 
 -- name: search_delivered
--- Of the batch `highest`, only the messages before the number `before` are read, if that is given. The history has no dedupe_key.
+-- If `before` is given, the search resumes before that position in the batch `highest`. The history stores no dedupe_key.
 select b.batch as major, m.nth as minor, null as place, m.id, b.sink, convert_to(m.kind, getdatabaseencoding()) as kind,
        convert_to(left(m.key, 2000), getdatabaseencoding()) as key, m.message_id, null as dedupe_key, 'delivered' as state,
        m.created_at, null as expires_at, null as priority, b.delivered_at as at, b.claimed_at, b.worker,
@@ -416,7 +419,7 @@ select b.batch as major, m.nth as minor, null as place, m.id, b.sink, convert_to
  cross join unnest(b.ids, b.message_ids, b.kinds, b.keys, b.created_ats, b.destinations, b.positions, {headers}::jsonb[])
             with ordinality as m (id, message_id, kind, key, created_at, destination, position, fields, nth)
  where b.batch between %(lowest)s and %(highest)s
-   -- Most batches are ruled out without being taken apart.
+   -- This test rules out most batches without unnesting their arrays.
    and (%(pattern)s::text is not null or %(header)s::text is not null or b.keys && %(texts)s::text[] or b.kinds && %(texts)s::text[]
         or %(jid)s::bytea is not null or %(id)s::bigint is not null and %(id)s::bigint = any(b.ids)
         or %(message_id)s::uuid is not null and %(message_id)s::uuid = any(b.message_ids))
@@ -455,14 +458,15 @@ select id, name, filter::text, counted, is_exact, person, reason, counted_at, co
  limit %(rows)s
 
 -- name: confirm_action
--- Confirm an action: only once, by the person who saw the count, while the count is fresh. A form that is sent twice changes nothing.
+-- Confirm an action. Only the person who saw the count may do so, and only while the count is recent. Submitting the form twice changes
+-- nothing.
 update relay.actions
    set confirmed_at = clock_timestamp(), reason = %(reason)s
  where id = %(id)s and person = %(person)s and confirmed_at is null and counted_at >= now() - make_interval(secs => %(valid)s)
 returning id
 
 -- name: take_action
--- Assign an action to a runner. From here on an earlier runner's progress is refused, and it stops.
+-- Assign an action to a runner thread. Any previous runner stops when it next reports progress.
 update relay.actions
    set runner = %(runner)s, changed_at = clock_timestamp(), error = null
  where id = %(id)s and confirmed_at is not null and finished_at is null
@@ -478,8 +482,8 @@ update relay.actions a
 returning runner is not distinct from %(runner)s
 
 -- name: follow_messages
--- Remember requeued messages, to report what becomes of them. An action without an exact count may have millions: it follows only its
--- first batch, because `report_action` writes the list anew with each batch.
+-- Store the requeued messages, so that their outcomes can be reported. An action without an exact count may cover millions of messages.
+-- Only its first batch is stored, because `report_action` rewrites the whole list after every batch.
 update relay.actions
    set outcome = jsonb_set(outcome, '{followed}', coalesce(outcome -> 'followed', '[]') || %(messages)s::text::jsonb)
  where id = %(id)s and (is_exact or not outcome ? 'followed')

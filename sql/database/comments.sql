@@ -1,7 +1,7 @@
 -- Names the feature that each index and trigger of the outbox serves. "\di+ relay.outbox_*" and "\dd relay.*" show the result.
 --
--- This is no migration, because some of these objects are built after the migrations, and some exist only for a while. A comment
--- takes no lock that blocks writers. An object that has a comment is not touched.
+-- This file is not a migration, because some of these objects are built after the migrations, and some are temporary. COMMENT takes no lock
+-- that blocks writers. Existing comments are not changed.
 do $comments$
 declare
   v_command pg_catalog.text;

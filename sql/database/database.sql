@@ -1,4 +1,4 @@
--- Sessions, transactions and locks of any part of the relay, and who holds vacuum back. Run by relay/database/.
+-- Statements about sessions, transactions, locks and the vacuum horizon, for all parts of the relay. Run by relay/database/.
 
 -- name: backend_pid
 -- Detects a pooler or a proxy: behind one, this pid differs from the one reported at connect.
@@ -9,20 +9,17 @@ select pg_catalog.pg_backend_pid()
 select set_config('application_name', %(name)s, false) where starts_with(current_setting('application_name'), 'outbox-relay ')
 
 -- name: begin
--- Settings that all statements rely on, whatever the defaults of the role or database. Run once a session, and behind a pooler in
--- transaction mode once a transaction. The first three columns identify the backend (relay/database/backends.py).
+-- Apply the settings that all statements rely on. This runs once per session, or once per transaction behind a transaction pooler. The
+-- first three columns identify the backend (relay/database/backends.py).
 --
--- The search_path has no schema in which somebody could define a better-fitting operator. Commits are synchronous, because a claim
--- that a crash forgets would leave no token to ask the broker about. Only a warning tells that a commit's wait for a standby was
--- cancelled. String literals are standard. JIT is off: compiling the status statement takes seconds.
---
--- Our own inserts send no notification. If such a commit waited for a standby, it would hold up the writers that notify.
---
--- The planner's settings are those of relay/database/session.py, which a pooler does not pass on.
---
--- A statement that the client has given up must not go on waiting for locks, and a transaction must not keep its locks after the
--- client has vanished. So both have a time-out, unless the role has a shorter one. Neither ends a backend that cannot get rid of
--- its answer. On TCP, the kernel's time-out does that.
+-- - The search_path excludes schemas in which another role could override an operator.
+-- - Commits are synchronous, because a claim lost in a crash would leave no token to check against the broker's fence.
+-- - Warnings are enabled, because only a warning reports that a commit's wait for a standby was cancelled.
+-- - Our inserts do not notify. A notifying commit that waits for a standby would block all notifying writers.
+-- - JIT is off, because compiling the status statement takes seconds.
+-- - The planner settings repeat relay/database/session.py, because a pooler drops startup options.
+-- - The timeouts stop abandoned statements and transactions from awaiting or holding locks. A role's shorter timeouts are kept.
+--   tcp_user_timeout ends a backend that is blocked sending its result.
 select pg_catalog.pg_backend_pid(),
        pg_catalog.date_part('epoch', pg_catalog.pg_postmaster_start_time()),
        pg_catalog.date_part('epoch', pg_catalog.now()),
@@ -43,12 +40,13 @@ select pg_catalog.pg_backend_pid(),
             or pg_catalog.current_setting(name)::interval operator(pg_catalog.>) %(timeout)s::pg_catalog.text::interval)
 
 -- name: as_login_role
--- For the rest of the transaction. A session belongs to the role that logged in, and a role that it has switched to cannot see it.
+-- Switch to the login role for the rest of the transaction. Our sessions belong to that role, so a role chosen with SET ROLE cannot inspect
+-- them.
 select pg_catalog.set_config('role', 'none', true), pg_catalog.set_config('search_path', 'pg_catalog,pg_temp', true)
 
 -- name: lost_backends
--- Those of these backends that are still there: the position of each, from 1, and whether it waits for a synchronous standby. A
--- backend that started later only has the same pid. Behind a pooler, one in another transaction works for another client.
+-- For each given backend that still exists, return its 1-based position, and whether it waits for a synchronous standby. The time checks
+-- exclude a new backend that reuses the pid, and a pooled backend that now serves another client.
 select lost.nth, a.wait_event is not distinct from 'SyncRep'
   from unnest(%(pid)s::integer[], %(server_started)s::float8[], %(seen_at)s::float8[], %(is_pooled)s::boolean[])
        with ordinality as lost (pid, server_started, seen_at, is_pooled, nth)
@@ -113,12 +111,12 @@ select l.pid, coalesce(nullif(a.application_name, ''), a.backend_type), coalesce
 select pg_is_in_recovery(), pg_has_role('pg_read_all_stats', 'usage')
 
 -- name: horizon_holders
--- What keeps vacuum from removing dead rows of this database, as far as this server knows. Runs on a primary and on a standby.
+-- The sessions, slots and prepared transactions that stop vacuum from removing this database's dead rows. Also runs on a standby.
 --
--- A snapshot counts in its own database. A transaction id counts in every database, because every new snapshot is as old as the
--- oldest running id. A standby reports the snapshots of all its databases, but only with hot_standby_feedback.
--- Not listed: VACUUM, which other vacuums ignore; parallel workers, which share the snapshot of their leader; catalog_xmin of a
--- logical slot, which keeps rows of the system catalogs only. The text of a query is never read: it may hold payloads and secrets.
+-- A snapshot affects only its own database. A transaction id affects all databases, because every new snapshot is as old as the oldest
+-- running transaction. With hot_standby_feedback, a standby reports the snapshots of all its databases.
+-- The result omits VACUUM, which other vacuums ignore; parallel workers, which share their leader's snapshot; and a logical slot's
+-- catalog_xmin, which affects only system catalogs. Query texts are never read, because they may contain payloads and secrets.
 with sessions as (
   select a.*, a.datid is null and a.pid in (select pid from pg_stat_replication) as feeds_standby
     from pg_stat_activity a
@@ -148,7 +146,7 @@ with sessions as (
     from pg_prepared_xacts
    where not pg_is_in_recovery()
 )
--- As bytes: a name has the encoding of the database in which it was given, and may be invalid here.
+-- Names are returned as bytes, because a name from another database may be invalid in this database's encoding.
 select kind, textsend(name), xid_age, extract(epoch from clock_timestamp() - since)::float8, writes,
        pid, textsend(role), application_name, textsend(database), state, host(client_addr), backend_type,
        since, xid::text, extract(epoch from clock_timestamp() - state_change)::float8

@@ -21,7 +21,7 @@ begin
   -- Functions are executable by PUBLIC by default, and a restore can bring that default back.
   revoke execute on all functions in schema relay from public;
   grant execute on function relay.publish, relay.enqueue, relay.hash_of, relay.bucket_of, relay.names_sinks to public;
-  -- By name, as not every database has these: see before_0016 and record_version in migrate.sql.
+  -- Look these functions up, because not every database has them: see before_0016 and record_version in migrate.sql.
   for v_function in
     select p.oid from pg_catalog.pg_proc p
      where p.pronamespace = 'relay'::regnamespace and p.proname in ('publish_v1', 'enqueue_v1', 'schema_version')
@@ -48,7 +48,7 @@ begin
        to relay_writer;
     grant execute on function relay.job_state, relay.cancel_kind, relay.reschedule_kind to relay_writer;
     grant execute on function relay.note_source_tables, relay.wake_adoption, relay.capture to relay_writer;
-    -- Not for relay_consumer: storing a failure writes a message to any sink.
+    -- relay_consumer does not get these functions, because relay.store_failure can write a message to any sink.
     grant execute on function relay.store_failure, relay.is_key_waiting to relay_writer;
     grant usage on sequence relay.outbox_id_seq to relay_writer;
   end if;
@@ -88,8 +88,8 @@ begin
        to relay_worker;
     grant usage on sequence relay.outbox_id_seq to relay_worker;
   end if;
-  -- Granted by name, so a new table or column is hidden until it is listed here. No payload, body, headers, native job
-  -- or text of an exception.
+  -- Tables and columns are listed explicitly, so that new ones are hidden by default. The list must not include payloads, bodies, headers,
+  -- native jobs or exception messages.
   for v_role in select rolname from pg_catalog.pg_roles where rolname in ('relay_viewer', 'relay_operator') order by 1 loop
     execute pg_catalog.format($viewer$
       grant usage on schema relay to %1$I;
@@ -117,7 +117,8 @@ begin
     grant select, delete on relay.outbox, relay.dead, relay.arrived to relay_operator;
     grant select on relay.messages to relay_operator;
     grant select (headers) on relay.history_batches to relay_operator;
-    -- A requeue copies the message. It locks the dead row first, which needs UPDATE on some column; `shard` is never read.
+    -- A requeue locks the dead row, and copies it to the outbox. The lock needs UPDATE on some column of relay.dead. `shard` is harmless,
+    -- because a requeue ignores it.
     grant insert (id, sink, kind, key, payload, body, headers, message_id, due_at, max_attempts, dedupe_key, deaths, prior_tokens,
                   last_error, past_errors, created_at, expires_at, copies, priority, failed_attempts, error_texts),
           update (run_at, due_at, destination, hold, headers, expires_at, returned_xid)

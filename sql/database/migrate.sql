@@ -1,17 +1,19 @@
--- `relay migrate`: the statements around the numbered files of migrations/. Those named by a version keep, during an upgrade,
--- what that released migration would take from the users of an existing schema.
+-- `relay migrate`: the statements that run around the numbered files in migrations/. During an upgrade, before_NNNN and after_NNNN preserve
+-- objects and privileges that the released migration NNNN would otherwise remove.
 
 -- name: schema_state
--- The schema's owners and objects, checked before anything in it is read.
--- A role that may make schemas could have made this one first, with a
--- view, a rule or a trigger whose code would run with the rights of whoever meets it. So only catalogs are read, and every
--- name says pg_catalog: this may run in an application's session, with its search_path. No to_regclass(): after a wait for
--- another migration it would answer what it knew before.
+-- Check who owns the schema before reading anything in it. Another role could have created the schema first, with a view, rule or trigger
+-- whose code would run with our privileges. So this statement reads only catalogs. All names are qualified with pg_catalog, because it may
+-- run with an application's search_path. It avoids to_regclass(), whose cache can be stale after waiting for another migration.
 --
--- Trusted is a role that has our rights anyway (the connected role, a member of it, a superuser), the owner of the database,
--- and a role that another role granted to the connected one. Answers whether there is relay.migrations; what belongs to others;
--- whether that matters to a role that only reads (a role that may make no schema was never meant to migrate: there, one owner of
--- both is enough); what relay.migrations is, if not an ordinary table; what is there without it.
+-- The trusted owners are the connected role, its members, superusers, the database's owner, and any role that a third role granted to the
+-- connected role. The columns are:
+-- - has_migrations: whether relay.migrations exists.
+-- - foreign_owners: the objects that have an untrusted owner.
+-- - matters_to_readers: whether such an owner also rules out read-only use. It does not if the connected role cannot create schemas, and so
+--   was never meant to migrate, and if the schema and relay.migrations have the same owner.
+-- - odd: a description of relay.migrations, if it is not an ordinary table.
+-- - others: some objects in the schema, if relay.migrations is missing.
 with schema as (
   select n.oid, n.nspowner from pg_catalog.pg_namespace n where n.nspname operator(pg_catalog.=) 'relay'
 ), migrations as (
@@ -70,11 +72,11 @@ select exists (select from migrations) as has_migrations,
        (select facts from others) as others
 
 -- name: applied_migrations
--- The versions that the schema has, and whether relay.migrations lists each. Every name says pg_catalog, as in schema_state.
+-- The applied versions, each with whether relay.migrations lists it. Names are qualified as in schema_state.
 --
 -- 1. Versions up to 20 are rows of relay.migrations.
--- 2. A schema-only dump or a truncation loses these rows. Then the objects that each migration made tell.
--- 3. The newest later version is the constant in relay.schema_version(). The function is read, not called: it is the owner's code.
+-- 2. A schema-only dump or a truncation loses those rows. The versions are then inferred from the objects that each migration created.
+-- 3. From version 21 on, relay.schema_version() holds the newest version. We parse its source, to avoid running the owner's code.
 with schema as (
   select n.oid from pg_catalog.pg_namespace n where n.nspname operator(pg_catalog.=) 'relay'
 ), relations as (
@@ -113,10 +115,9 @@ select pg_catalog.pg_has_role(n.nspowner, 'usage') from pg_catalog.pg_namespace 
 select pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtextextended('relay.migrations', 1))
 
 -- name: begin_migration
--- Of two concurrent migrations, one waits for this advisory lock. Waiting for a table lock blocks the application, so
--- lock_timeout is short. A client that freezes with the locks loses its session.
--- The settings end with the transaction. Names say pg_catalog because the caller's search_path may hold
--- other people's functions.
+-- The advisory lock serializes migrations. lock_timeout is short, because the application queues behind our table lock requests. The idle
+-- timeout ends the session of a client that freezes while it holds locks. All settings end with the transaction. Names are qualified with
+-- pg_catalog, because the caller's search_path may contain untrusted functions.
 select pg_catalog.set_config('lock_timeout', '2s', true),
        pg_catalog.set_config('statement_timeout', '0', true),
        pg_catalog.set_config('idle_in_transaction_session_timeout', '15s', true),
@@ -126,14 +127,14 @@ select pg_catalog.set_config('lock_timeout', '2s', true),
        pg_catalog.set_config('lock_timeout', '200ms', true)
 
 -- name: owner
--- The role that all our objects should belong to. That is the schema's owner, unless it has only let another role create them.
+-- The role that should own all our objects. This is the schema's owner, unless the outbox belongs to a role that is not its member.
 select case when pg_has_role(c.relowner, n.nspowner, 'member') then n.nspowner else c.relowner end::regrole
   from pg_class c join pg_namespace n on n.oid = c.relnamespace
  where n.nspname = 'relay' and c.relname = 'outbox'
 
 -- name: repair_owners
--- Give the owner those of our objects that a superuser or a member of it has made. Their functions gain no privilege by that.
--- Objects with other names are the user's, and stay as they are.
+-- Transfer our objects to the owner if a superuser or a member of the owner created them. No function gains privileges from that. Objects
+-- with unknown names belong to the user, and are not changed.
 do $owners$
 declare
   v_owner constant regrole := ({database/migrate/owner});
@@ -159,17 +160,17 @@ end
 $owners$
 
 -- name: become_owner
--- An upgrade runs as the owner, whose functions replace other functions meanwhile.
+-- Run the upgrade as the owner, because the owner's SECURITY DEFINER functions must be able to replace the functions that it creates.
 select set_config('relay.migrating_role', current_setting('role'), true), set_config('role', pg_get_userbyid(o.owner), true)
   from ({database/migrate/owner}) o (owner)
 
 -- name: leave_owner
--- The owner may lack the privilege to create the group roles.
+-- Switch back to the original role, because the owner may lack the privilege to create the group roles.
 select set_config('role', current_setting('relay.migrating_role'), true)
 
 -- name: end_autovacuum
--- Autovacuum may work on a backlog for minutes, and yields only to a session that has waited for deadlock_timeout. That is too
--- long to wait for a lock that blocks writers. This lock blocks none, and keeps autovacuum away until the commit.
+-- Autovacuum can run for minutes, and yields only to a session that has waited for deadlock_timeout. Writers must not be blocked for that
+-- long. So first take a weaker lock, which blocks no writer but keeps autovacuum away until the commit.
 do $lock$
 begin
   perform set_config('lock_timeout',
@@ -181,8 +182,8 @@ end
 $lock$
 
 -- name: refuse_debezium
--- A publication of all tables would take in ours. A connector that does not list its tables then gets our rows, and its event
--- router fails on them. The database does not show whether it lists them, so the user must say so.
+-- A publication FOR ALL TABLES would include our tables. A Debezium connector without table.include.list would then receive our rows, and
+-- its event router would fail. The database cannot see that option, so the user must confirm that it is set.
 do $debezium$
 declare
   v_publication constant name := (select min(p.pubname) from pg_publication p where p.puballtables and p.pubinsert);
@@ -238,12 +239,12 @@ $lock$
 -- Replaces lock_outbox for schemas without claim functions. Their relays send every claim as a separate transaction that locks the outbox
 -- first, so no lock order works while they have a backlog.
 --
--- The loop makes relays wait, in a way that delays no writer, so that only writers are left to wait for at the outbox. Every claim and
--- every settle writes to relay.claims, and this lock queues. But a relay may lock the outbox first, and then keeps it while it waits for
--- us. So whenever one does, all waiting relays are let through once. A busy relay then comes back with a settle, which holds nothing yet.
+-- The loop stops the relays by locking relay.claims, which every claim and settle writes, but no writer needs. However, a claim that waits
+-- for that lock may already hold a lock on the outbox. In that case, the loop releases its locks and tries again. A busy relay's next
+-- statement is a settle, which waits without holding any lock.
 --
--- That works only if all relays wait with a claim. Otherwise, those that claim and those that settle swap places in every round, and
--- the loop never ends. Two pauses bring them into step. Each is half of the wait for the lock, which is about the duration of a settle.
+-- This works only if all relays are in the same phase. Otherwise, the claiming and settling relays swap phases in every round, and the loop
+-- never ends. Two pauses bring them into step. Each is half of our wait for the lock, which lasts about as long as a settle.
 do $lock$
 declare
   v_until constant timestamptz := clock_timestamp() + interval '10 s';
@@ -258,7 +259,7 @@ begin
       perform set_config('lock_timeout', '1s', true);
       lock table relay.claims in exclusive mode;
       v_pause := (clock_timestamp() - v_began) / 2;
-      -- Statements that were under way may be about to wait too.
+      -- Check several times, because a statement that is already running may be about to block.
       for v_look in 1 .. 3 loop
         perform pg_sleep(0.002);
         if exists (with locks as materialized (
@@ -289,19 +290,19 @@ begin
       perform pg_sleep_for(v_pause);
     end if;
   end loop;
-  -- This must follow the last look at once. During a round trip to the client, another relay would lock the outbox.
+  -- Lock the outbox right after the last check. During a round trip to the client, another relay would lock it first.
   perform set_config('lock_timeout', '{outbox_wait_s}s', true);
   lock table relay.outbox in access exclusive mode;
 end
 $lock$
 
 -- name: lock_sinks
--- After lock_outbox. A claim of shards locks relay.sinks before the outbox, and a writer after it, so no order avoids both.
--- Such a claim now waits for this transaction. It has waited longer, so the check for deadlocks ends the claim, which its
--- relay repeats. A writer that waits holds nothing of the schema, and is in no deadlock.
+-- Runs after lock_outbox. An ordered claim locks relay.sinks before the outbox, but a writer locks them in the opposite order, so no order
+-- avoids every deadlock. A claim that deadlocks with us has waited longer, so deadlock detection aborts the claim, and its relay retries. A
+-- waiting writer holds no lock in this schema, and cannot deadlock.
 do $lock$
 begin
-  -- On a busy server, a claim that has only just begun to wait may run its check after ours, which would then end this transaction.
+  -- Give such a claim a head start. Otherwise, on a busy server, our deadlock check could run first and abort the upgrade.
   if exists (select from pg_locks l join pg_database d on d.oid = l.database
               where d.datname = current_database() and l.relation = 'relay.sinks'::regclass and l.pid <> pg_backend_pid()) then
     perform pg_sleep(0.1);
@@ -315,7 +316,7 @@ end
 $lock$
 
 -- name: after_0003
--- The migration took the sequence of ids from PUBLIC. Writers with grants of their own need it for sinks with "strict".
+-- Migration 3 revokes the id sequence from PUBLIC. Writers with individual grants still need the sequence for strict sinks.
 do $$
 declare
   v_role regrole;
@@ -337,7 +338,7 @@ $$;
 create unique index rollout_stuck_keys on relay.stuck_keys (sink, key_hash);
 
 -- name: before_0008
--- The migration drops claim_token, which users' views and running relays need. It gets an empty column of that name instead.
+-- Migration 8 drops claim_token, which users' views and running relays still need. Give it a dummy column to drop instead.
 alter table relay.outbox rename column claim_token to kept_claim_token;
 alter table relay.outbox add column claim_token uuid;
 
@@ -345,9 +346,9 @@ alter table relay.outbox add column claim_token uuid;
 alter table relay.outbox rename column kept_claim_token to claim_token;
 
 -- name: before_0016
--- The migration drops these two functions, and makes them again with more arguments. Users' views and functions may depend on
--- them, and a transaction may be inside one. So they stay, and the migration gets empty ones to drop. They need new names: a
--- call that fits two functions of one name is ambiguous.
+-- Migration 16 drops these two functions, and recreates them with more arguments. But users' objects may depend on them, and a transaction
+-- may be running them. So keep the originals, and give the migration dummies to drop. The originals keep their new names, because overloads
+-- would make calls ambiguous.
 alter function relay.publish(text, json, text, jsonb, uuid, text) rename to publish_v1;
 alter function relay.enqueue(text, json, timestamptz, integer, text, jsonb, text, text) rename to enqueue_v1;
 create function relay.publish(text, json, text, jsonb, uuid, text) returns uuid return null::uuid;
@@ -357,23 +358,23 @@ create function relay.enqueue(text, json, timestamptz, integer, text, jsonb, tex
 insert into relay.migrations (version, name) values ({version}, '{name}')
 
 -- name: record_version
--- Not a row of relay.migrations: relays of schema 20 refuse to start on a version there that they do not know. Unlike a row,
--- a function also survives a schema-only dump.
+-- The version is stored in a function, because relays of schema 20 refuse to start if relay.migrations lists an unknown version. Unlike a
+-- row, a function also survives a schema-only dump.
 create or replace function relay.schema_version() returns integer
 language sql stable set search_path = pg_catalog, pg_temp
 as 'select {version}';
 comment on function relay.schema_version is 'Number of the newest migration that was applied.'
 
 -- name: begin_rollout
--- Guards that let relays of schemas 1 to 7 ("old relays") run beside newer ones, until end_rollout drops them. An old relay
--- marks the rows of its claim in claim_token, and knows no other claims of rows. A newer one writes relay.claims alone.
+-- Install guards that let relays of schemas 1 to 7 ("old relays") run beside newer relays, until end_rollout drops the guards. An old relay
+-- marks claimed rows in claim_token, and treats unmarked rows as free. A newer relay writes only relay.claims.
 
 create view relay.rollout_old_relays as
 select r.worker, r.seen_at
   from relay.relays r
  where r.version is null or r.started_at < (select m.applied_at from relay.migrations m where m.version = 8);
 
--- The row is locked by now, and the function has a younger snapshot: the second look of relay.newly_claimed.
+-- This trigger runs with a new snapshot after the row is locked, so it sees all earlier claims, as relay.newly_claimed does.
 create function relay.rollout_skip_claimed() returns trigger
 language plpgsql set search_path = pg_catalog, pg_temp
 as $$
@@ -387,7 +388,8 @@ $$;
 create trigger rollout_skip_claimed before update of claim_token on relay.outbox
   for each row when (new.claim_token is not null) execute function relay.rollout_skip_claimed();
 
--- An old relay that reaps a newer one's claim finds no marked rows. The messages need its token, or no fence is asked about it.
+-- An old relay that reaps a newer relay's claim finds no marked rows. This trigger adds the claim's token to the messages, so that the next
+-- sender checks the fence record.
 create function relay.rollout_keep_tokens() returns trigger
 language plpgsql set search_path = pg_catalog, pg_temp
 as $$
@@ -408,7 +410,7 @@ $$;
 create trigger rollout_keep_tokens after update of claim_token on relay.outbox
   for each statement execute function relay.rollout_keep_tokens();
 
--- A newer relay that reaps an old one's claim counts an attempt, which the old one had counted when it claimed.
+-- An old relay counts an attempt when it claims. This trigger stops a newer relay from counting it again when it reaps the claim.
 create function relay.rollout_unmark() returns trigger
 language plpgsql set search_path = pg_catalog, pg_temp
 as $$
@@ -421,8 +423,8 @@ $$;
 create trigger rollout_unmark before update of deaths on relay.outbox
   for each row when (new.claim_token = any(new.prior_tokens)) execute function relay.rollout_unmark();
 
--- Kafka with exactly_once: an old relay cannot read a newer one's claim log, so it must not resolve a message in doubt. The
--- tokens of such claims are UUIDs of version 8.
+-- For Kafka with exactly_once, an old relay cannot read a newer relay's claim log, so it must not claim the messages that such a relay left
+-- in doubt. Their tokens are UUIDs of version 8.
 create function relay.rollout_refuse_doubt() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp
 as $$
@@ -447,8 +449,8 @@ select listed.version, listed.name
  where listed.version < all (select version from relay.migrations)
 
 -- name: end_rollout
--- Drop what begin_rollout and after_0003 made, once no old relay runs or has left a claim. Such a relay reports
--- every ten seconds.
+-- Drop the objects of begin_rollout and after_0003, unless an old relay is still running or has a claim. Old relays update seen_at every
+-- ten seconds.
 do $rollout$
 begin
   if to_regclass('relay.rollout_old_relays') is null then
@@ -476,7 +478,7 @@ end
 $rollout$
 
 -- name: migration_script
--- One statement, which is all or nothing: run it by psql -v ON_ERROR_STOP=1 -f, or in a migration of your own tool.
+-- This script is a single atomic statement. Run it with psql -v ON_ERROR_STOP=1 -f, or from your own migration tool.
 do $relay_migration$
 declare
   v_settings constant pg_catalog.text[] := '{{lock_timeout,statement_timeout,idle_in_transaction_session_timeout,search_path,'
@@ -484,14 +486,14 @@ declare
   v_state pg_catalog.record;
   v_before constant pg_catalog.text[] := array(select pg_catalog.current_setting(s) from pg_catalog.unnest(v_settings) s);
 begin
--- Applications that start together all run this script, and none retries it. So wait for the others' whole migration.
+-- Several instances of an application may run this script at once, without retries. So wait long enough for another migration to finish.
 perform pg_catalog.set_config('lock_timeout', '5min', true),
         pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtextextended('relay.migrations', 1));
 execute $begin$
 {begin}
 $begin$;
 
--- Looked at before anything is done, and again after: somebody may make the schema in between.
+-- Check the schema both before and after migrating, because another role could create it in between.
 for v_time in 1 .. 2 loop
 if v_time = 2 then
 {steps}
@@ -507,7 +509,7 @@ if v_state.foreign_owners is not null or v_state.odd is not null or v_state.othe
                  'triggers, children and policies.';
 end if;
 end loop;
--- Whoever runs it inside a transaction goes on with the settings of before.
+-- Restore the original settings, in case the caller's transaction continues.
 perform pg_catalog.set_config(s.name, s.before, true) from rows from (unnest(v_settings), unnest(v_before)) s (name, before);
 end
 $relay_migration$;
@@ -527,7 +529,7 @@ select c.conname::pg_catalog.text, pg_catalog.bool_and(c.convalidated)
  group by c.conname
 
 -- name: create_index
--- A concurrent index build, inside a transaction. It locks nothing if the index is there.
+-- The blocking form of a concurrent index build, for use inside a transaction. It takes no lock if a valid index already exists.
 do $index$
 begin
   if not exists (select from pg_index where indexrelid = to_regclass('relay.{name}') and indisvalid) then
@@ -540,7 +542,8 @@ end
 $index$
 
 -- name: try_lock_builds
--- Not the lock of begin_migration: a session that waits for that one holds a snapshot, which a build would wait for.
+-- Index builds have their own lock. A session that waits for the lock of begin_migration holds a snapshot, and a concurrent build would in
+-- turn wait for that snapshot.
 select pg_catalog.pg_try_advisory_lock(pg_catalog.hashtextextended('relay.migrations', 2))
 
 -- name: nobody_builds

@@ -1,9 +1,9 @@
--- Statements whose answer needs a whole backlog. Run by relay/database/scans.py.
+-- Support for statements that must read a whole backlog. Run by relay/database/scans.py.
 
 -- name: begin
--- The planner's settings for a scan. An index leads to the same page once for each of its rows, in the order of their times or shards.
--- The two ways that remain read each page once, whatever the statistics say. An index alone is quicker still, but only where vacuum
--- has marked the pages as visible. Parallel workers need a sort to combine their counts. The memory holds the largest page of a list.
+-- The planner settings for such a scan. A plain index scan would visit a heap page once for each of its rows, whereas sequential and bitmap
+-- scans read each page once. An index-only scan is faster still, so it is allowed if vacuum has marked most pages as all-visible. Sorts are
+-- enabled because parallel workers need them to combine counts. work_mem fits the largest page of a listing.
 select set_config('enable_indexscan',
                   (%(is_index_only)s and relallvisible > 0.9 * pg_relation_size(oid) / current_setting('block_size')::bigint)::text, true),
        set_config('enable_seqscan', 'on', true), set_config('enable_bitmapscan', 'on', true), set_config('enable_sort', 'on', true),

@@ -1,5 +1,5 @@
--- What a local sink that reads a broker asks of the database. Run by store.py and takeovers.py in relay/delivery/consuming/, and by
--- what shows its backlog.
+-- Statements for local sinks that consume from a broker. Run by store.py and takeovers.py in relay/delivery/consuming/, and by the commands
+-- that show such a sink's backlog.
 
 -- name: store
 -- The function is called in the order of the arrays, so the ids of a key's messages keep that order.
@@ -51,8 +51,8 @@ select found.nth, m.*
  order by found.id
 
 -- name: waiting
--- The positions of those of these keys that wait, each with its `KeyState`. While a key's retry is ready or runs, its retry_at is
--- far away too: see claims/settle/unpark_waiting.
+-- The array position and `KeyState` of each given key that is waiting. A distant retry_at alone does not mean that the key is stuck,
+-- because claims/settle/unpark_waiting also sets it while the retry is ready or running.
 select k.nth,
        coalesce((select case when s.retry_at is null or s.hold is not null then 'blocked'
                              when s.retry_at > now() + make_interval(secs => %(seconds)s::float8) and not exists (
@@ -74,13 +74,13 @@ select k.key from relay.stuck_keys k where k.sink = %(sink)s and k.retry_at is n
  limit %(rows)s
 
 -- name: report
--- What the relay `r` has registered for the sink `s`: the broker's sink and the group, if it consumes one; its measurement; and the age
--- that the message has by now which it received last.
+-- The columns of relay `r`'s report on sink `s`: the sink's name, the source sink and consumer group (if any), the measured lag, and the
+-- current age of the last received message.
 s.name, s.said #>> '{consumes,0}', s.said #>> '{consumes,1}', s.said ->> 'lag',
 (s.said ->> 'received_seconds')::float8 + extract(epoch from clock_timestamp() - r.seen_at)::float8
 
 -- name: reports
--- The reports on the sinks that running relays serve, from the oldest relay on. `telemetry/stats/reports` is the form for relays.
+-- The running relays' reports on the sinks that they serve, the oldest relay first. Relays themselves use `telemetry/stats/reports`.
 select {delivery/consuming/report}
   from relay.live_relays r
  cross join jsonb_each(r.sinks) as s (name, said)
@@ -98,5 +98,5 @@ select k.name from relay.sinks k
    and exists (select from relay.live_relays r where r.sinks -> k.name #>> '{consumes,0}' is not null)
 
 -- name: relay_ids
--- The random ends of the names of this database's relays. Crashed relays count too, because a broker keeps their membership for a while.
+-- The random suffix of each relay's name. Crashed relays are included, because a broker keeps their group membership for a while.
 select split_part(r.worker, ':', -1) from relay.relays r

@@ -1,9 +1,9 @@
 -- Running jobs: relay/delivery/running.py reports them, and relay/admin/running.py lists and cancels them.
 
 -- name: report
--- Make this relay's rows match its jobs, and return the numbers of the cancelled ones. `reported` has the numbers of the report before.
--- A job's row is written again only when half of its time is over, or its message has moved from a broker to the outbox. A broker may
--- deliver a cancelled job once more if its relay has died, so a new row of such a job inherits the cancellation.
+-- Synchronize this relay's rows with its running jobs, and return the run numbers of cancelled jobs. `reported` holds the run numbers of
+-- the previous report. A row is rewritten only when half of its validity has passed, or when the relay has taken the job over from a
+-- broker. A broker may redeliver a cancelled job after a crash, so a new row for the same message inherits the cancellation.
 with jobs as materialized (
   select * from unnest(%(numbers)s::bigint[], %(sinks)s::text[], %(ids)s::bigint[], %(message_ids)s::uuid[], %(kinds)s::text[],
                        %(keys)s::text[], %(attempts)s::integer[], %(seconds)s::float8[])
@@ -43,7 +43,7 @@ delete from relay.running_jobs
             for update skip locked))
 
 -- name: is_running
--- Whether the job `r` still runs. A relay that ends reports no more, so a job of the outbox also needs its claim.
+-- Whether the job `r` is still running. A stopped relay leaves its rows behind, so a job from the outbox must also still be claimed.
 (r.valid_until > now() and (r.id is null or r.id in (select unnest(array(select unnest(c.ids) from relay.claims c where c.sink >= '')))))
 
 -- name: list
@@ -59,7 +59,7 @@ select r.id, r.sink, convert_to(r.kind, getdatabaseencoding()), convert_to(r.key
  order by r.started_at, r.id
 
 -- name: lock_message
--- The message of a job, if its relay still has it in a claim. The claim gives the shard, which the index needs.
+-- Lock a job's message, if the job's relay still holds its claim. The claim supplies the shard for the index lookup.
 select o.place
   from relay.running_jobs r
   join relay.claims c on c.sink = r.sink and starts_with(c.worker, r.relay || ':')
@@ -73,14 +73,15 @@ select o.place
  where r.relay = %(relay)s and r.number = %(number)s
 
 -- name: cancel
--- Mark a job as cancelled, unless its message is in the outbox and the caller has not locked that.
+-- Mark a job as cancelled. For a job from the outbox, the caller must have locked the message (`has_message`).
 update relay.running_jobs r
    set cancelled_at = coalesce(r.cancelled_at, clock_timestamp())
  where r.relay = %(relay)s and r.number = %(number)s and (%(has_message)s or r.id is null or r.cancelled_at is not null)
 
 -- name: withdraw_message
--- Delete the locked message of a cancelled job. One with a dedupe_key stays in its claim, or a duplicate could start beside the job.
--- Its worker deletes it when the job has ended. If that worker dies, the message has expired, and claims/settle/dead drops it by its header.
+-- Delete the locked message of a cancelled job. A message with a dedupe_key is marked as expired instead, so that no duplicate starts while
+-- the job is still running. Its worker deletes it when the job ends. If that worker crashes, claims/settle/dead sees the header
+-- relay.cancelled and deletes the message.
 with kept as (
   update relay.outbox
      set expires_at = least(expires_at, clock_timestamp()), headers = coalesce(headers, '{}') || '{"relay.cancelled": true}'
@@ -89,12 +90,12 @@ with kept as (
 delete from relay.outbox where ctid = any(%(ctids)s) and dedupe_key is null
 
 -- name: delete_message
--- Delete what is left of a cancelled job's message. The caller has it in a claim.
+-- Delete a cancelled job's message if withdraw_message has kept it. The caller holds the message's claim.
 delete from relay.outbox
  where ctid = (select o.ctid from relay.outbox o
                 where o.sink = %(sink)s and o.shard = %(shard)s and o.run_at is null and o.id = %(id)s
                 limit 1)
 
 -- name: silent_relays
--- The running relays whose release reports no jobs.
+-- The running relays that are too old to report their jobs.
 select r.worker, r.version from relay.live_relays r where coalesce(r.schema_version, 0) < 40 order by r.started_at

@@ -1,7 +1,7 @@
 -- `relay demo`.
 
 -- name: create_jobs
--- A table of jobs as many applications have one.
+-- A typical application's job table.
 create table public.letters (
   id bigint generated always as identity primary key, kind text not null, number integer not null, payload json not null,
   run_at timestamptz not null default now()

@@ -19,7 +19,7 @@ end
 $flush$
 
 -- name: is_denied
--- Rows if this role may not read what the checks read, like relay_writer.
+-- The tables that the system checks need but this role may not read. This is typical of relay_writer.
 select c.relname
   from pg_catalog.pg_class c
   join pg_catalog.pg_namespace n on n.oid operator(pg_catalog.=) c.relnamespace
@@ -28,7 +28,7 @@ select c.relname
    and not (pg_catalog.has_schema_privilege(n.oid, 'usage') and pg_catalog.has_table_privilege(c.oid, 'select'))
 
 -- name: unrouted_kinds
--- Up to ten kinds without a route: those of the first due messages that have none, and those among `tasks`.
+-- Up to ten kinds that have no route, taken from the first unrouted messages and from `tasks`.
 (select kind from relay.outbox where sink operator(pg_catalog.=) 'unrouted' and run_at is null limit 1000)
  union
 select task.kind
@@ -38,7 +38,7 @@ select task.kind
  limit 10
 
 -- name: unserved_sinks
--- A relay of an earlier release does not report its sinks, and counts for all.
+-- A relay of an earlier release does not report its sinks, so it is assumed to serve all of them.
 select s.name
   from relay.sinks s
  where not exists (select from relay.live_relays r

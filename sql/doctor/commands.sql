@@ -1,7 +1,7 @@
 -- Statements that `relay doctor` prints for an operator to run.
 
 -- name: drop_slot
--- Schema-qualified, because a function of the same name that takes text, planted in public, would match the literal better.
+-- The call is schema-qualified, because PostgreSQL would prefer a malicious function in public that has the same name and takes text.
 select pg_catalog.pg_drop_replication_slot({slot})
 
 -- name: end_session

@@ -1,11 +1,11 @@
--- Facts that the Python checks of `relay doctor` read.
+-- Queries for the checks of `relay doctor` that are written in Python.
 
 -- name: whoami
 -- The connected role, and the server's clock in seconds since 1970.
 select current_user::text, extract(epoch from clock_timestamp())::float8
 
 -- name: serving
--- The sinks in the configurations of the relays that run, and where these would deliver them.
+-- Each sink and destination that running relays have configured, with the hosts of those relays.
 select sink, destination, string_agg(distinct coalesce(host, worker), ', ')
   from relay.serving
  group by sink, destination

@@ -2,7 +2,7 @@
 -- relay/doctor/kinds.toml. Each row has a description, a command that fixes it, and optionally a different code.
 
 -- name: daily_tables_missing
--- Relays make these tables days ahead, unless an event trigger makes that fail.
+-- Relays create the ledger's daily partitions days ahead, so a missing partition suggests that an event trigger prevents it.
 with tomorrow as (
   select to_char((now() + interval '24 hours') at time zone 'UTC', 'YYYYMMDD') as day
 ), missing (what) as (
@@ -34,7 +34,7 @@ select format('relays cannot deliver: %s', f.reason), 'relay status', 'sink_unav
  order by s.name, f.reason
 
 -- name: unknown_sink
--- Sinks that only pending messages name. It jumps through the indexes from one sink to the next; writers may name any number.
+-- Unconfigured sinks that pending messages name. The skip scan is limited, because writers can name any number of sinks.
 with recursive waiting as not materialized (
   select sink, {admin/messages/waiting_state} as state
     from relay.outbox
@@ -59,7 +59,7 @@ select format('messages name the sink "%s", which is not configured', sink),
  limit 20
 
 -- name: unrouted_messages
--- Messages that no route matched, up to 10,001 of those that are due and as many of the others.
+-- Messages that matched no route. At most 10,001 ready messages and 10,001 other messages are read.
 with unrouted as (
   (select kind, created_at from relay.outbox where sink = 'unrouted' and run_at is null order by shard, id limit 10001)
   union all

@@ -9,9 +9,11 @@ select format('the configured role %I %s', r.rolname, case when r.rolsuper then 
  where r.rolname = current_user and pg_has_role(r.oid, n.nspowner, 'member')
 
 -- name: rights_excessive
--- Grants that no role needs: anything on a table for everybody; more than inserts by column for a writer that is no worker;
--- payloads or any change for the dashboard's viewer;
--- creating objects in the schema; for everybody, running a function with the owner's privileges. Owners are not listed.
+-- Unnecessary privileges of roles other than the owner:
+-- - PUBLIC has a privilege on a table, or may execute a SECURITY DEFINER function.
+-- - A writer that is not a worker has table-level privileges, instead of INSERT on single columns.
+-- - The dashboard's viewer may read payloads or change data.
+-- - Any role may create objects in the schema.
 with schema as (
   select oid, nspowner, nspacl from pg_namespace where nspname = 'relay'
 ), writers as (
@@ -42,7 +44,7 @@ with schema as (
     from grants
    group by object, grantee
 ), kept as (
-  -- A revoke on a table also takes the grants on its columns, which writers need. They are given back in the same transaction.
+  -- Revoking a table privilege also revokes the column privileges that writers need, so the suggested command grants those again.
   select a.grantee, string_agg(quote_ident(c.attname), ', ' order by c.attnum) as columns
     from schema join pg_class t on t.relnamespace = schema.oid and t.relname = 'outbox'
     join pg_attribute c on c.attrelid = t.oid
@@ -59,8 +61,8 @@ select format('%s has %s', who, string_agg(format('%s on %s', privileges, object
  order by who
 
 -- name: rights_missing
--- Roles that lack a privilege that writers, relays or the dashboard need: a group role, a login role that is its member (with NOINHERIT), or the
--- connected role, which relays use. If a group role lacks something, its members are not listed.
+-- Roles that lack a privilege that writers, relays or the dashboard need. This checks the group roles, their login members (which may have
+-- NOINHERIT), and the connected role, which relays use. If a group role lacks a privilege, its members are not listed.
 with tables as (
   select c.oid, c.relname, c.relkind from pg_class c where c.relnamespace = to_regnamespace('relay')
 ), needs (needed_by, name) as (
@@ -74,7 +76,7 @@ with tables as (
     join pg_roles r on r.rolname = g.name
                     or r.rolname = current_user and g.name = 'relay_worker'
                     or r.rolcanlogin and pg_has_role(r.oid, to_regrole(g.name), 'member')
-                       -- A role's creator becomes a member that can only grant it.
+                       -- Skip role administrators: a role's creator automatically becomes a member, but only in order to grant the role.
                        and not r.rolcreaterole
 ), lacks as (
   select r.*, l.what
@@ -133,7 +135,7 @@ select format('role %s does not exist', name), format('create role %s nologin;',
 select w.problem, null from ({admin/source_tables/wrong_columns}) w order by 1
 
 -- name: trigger_disabled
--- Triggers that do not fire in an ordinary session. A bulk load often disables them, and forgets them.
+-- Triggers that do not fire in an ordinary session. They are often left disabled after a bulk load.
 select format('trigger %I of relay.%I does not fire', t.tgname, c.relname),
        format('alter table relay.%I enable trigger %I;', c.relname, t.tgname)
   from pg_trigger t

@@ -40,7 +40,7 @@ with stored as (
                                          where g.rolname in ('relay_writer', 'relay_worker')
                                            and pg_has_role(r.oid, g.oid, 'member')))
 ), limited as (
-  -- The most specific setting counts. The server's value is known unless the connected role has its own.
+  -- The most specific setting applies. reset_val shows the server's default, unless the connected role overrides it.
   select r.oid, p.name
     from roles r
    cross join pg_settings p
@@ -63,8 +63,8 @@ select format('role %I has no %s', r.rolname, string_agg(w.name, ' and no ' orde
  order by r.rolname
 
 -- name: sequence_half_used
--- Sequences of the whole database that are more than half used: a message is written with the application's own rows. The
--- column that owns a sequence may end earlier than the sequence. One that cannot be read matters unless it has 64 bits.
+-- Sequences that are more than half used. The application's sequences are included, because messages are written in the same transactions
+-- as its rows. The owning column's type may overflow before the sequence does. Unreadable sequences are reported unless they have 64 bits.
 with sequences as (
   select s.seqrelid::regclass as name, d.refobjid::regclass as of_table, a.attname, s.seqstart as first,
          s.seqincrement > 0 as rises,
@@ -82,8 +82,8 @@ with sequences as (
     from sequences
 )
 select format('sequence %s is at %s; its limit is %s', name, value, last),
-       -- The change of a column runs the checks of its table, which are the owner's code, with the privileges of the role that runs it.
-       -- SET ROLE is not enough, because that code can undo it.
+       -- The command logs in as the table's owner, because ALTER COLUMN runs the table's check constraints with the caller's privileges,
+       -- and the owner controls that code. SET ROLE is not enough, because the code could undo it.
        case when column_max is null or o.rolsuper then change
             else (select 'psql ' || string_agg(format('--%s=''%s''', key, replace(word, '''', '''\''''')), ' ' order by key desc)
                     from (values ('username', o.rolname::text), ('dbname', current_database()), ('command', change)) w (key, word))
@@ -106,9 +106,9 @@ select format('sequences of schema %I that are smaller than bigint and that this
  group by n.nspname
 
 -- name: table_locked
--- Sessions with a lock that stops writes to a table of ours. One that only waits for such a lock stops them too: they queue behind it.
--- Without pg_read_all_stats, another role's age is null. Then the days of the history and of the ledger are left out: relays lock them
--- themselves, briefly.
+-- Sessions that hold or wait for a lock that blocks writes to our tables. A waiting session counts, because writers queue behind it.
+-- Without pg_read_all_stats, the age of another role's transaction is unknown. The daily history and ledger tables are then ignored,
+-- because relays lock them briefly.
 select format('session %s (role %I, application %L) %s a lock that stops writes to %s', l.pid, a.usename, a.application_name,
               case when l.granted then 'holds' else 'waits for' end,
               string_agg(distinct format('relay.%I', c.relname), ', ')),
@@ -127,7 +127,7 @@ select format('session %s (role %I, application %L) %s a lock that stops writes 
  order by l.pid
 
 -- name: time_zone
--- Time zones that sessions begin with and that are not UTC: of this session, and of each role that sets its own.
+-- Time zones other than UTC, in this session or in a role's default settings.
 with zones as (
   select 'this session' as whose, current_setting('TimeZone') as zone, format('database %I', current_database()) as target
   union all

@@ -15,8 +15,8 @@ select format('relay.%I has autovacuum_enabled = off', c.relname),
    and case when o.option_name = 'autovacuum_enabled' then not o.option_value::boolean end
 
 -- name: autovacuum_settings
--- Settings that make autovacuum late or slow for the two tables that every delivery changes: the table's own value, else
--- the server's. Each setting is listed with the value that the migrations set, and the highest acceptable value.
+-- Settings that delay or slow down autovacuum on the two tables that every delivery changes. A table's setting overrides the server's.
+-- `ours` is the value that the migrations set, and `highest` is the highest acceptable value.
 with wanted (relname, name, ours, highest) as (
   values ('outbox', 'autovacuum_vacuum_scale_factor', 0.02, 0.1),
          ('outbox', 'autovacuum_vacuum_threshold', 2000, 100000),
@@ -39,7 +39,7 @@ select format('the server has autovacuum_naptime = %s', current_setting(name)),
  where name = 'autovacuum_naptime' and setting::int > 300
 
 -- name: dead_rows
--- Tables with many dead rows, and no vacuum now or in the last five minutes. A busy queue has many, and is vacuumed often.
+-- Tables with many dead rows that have not been vacuumed for five minutes. Dead rows alone are normal in a busy queue.
 select format('relay.%I has about %s dead rows and %s live ones; last vacuum: %s', t.relname,
               to_char(t.n_dead_tup, 'FM999,999,999,990'), to_char(t.n_live_tup, 'FM999,999,999,990'),
               coalesce(to_char(v.last at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS "UTC"'), 'never')),
@@ -52,9 +52,9 @@ select format('relay.%I has about %s dead rows and %s live ones; last vacuum: %s
  order by t.relname
 
 -- name: table_bloat
--- Tables that, with their indexes, take over 256 MiB and ten times what their rows need. Sizes are those of the last vacuum or
--- analyze, so no table is locked. Without statistics, a row counts as 2,000 bytes: larger values are stored outside.
--- Columns with content have no statistics, and count as 500 bytes together.
+-- Tables that, with their indexes, use over 256 MiB and ten times the space that their rows need. Sizes come from the last vacuum or
+-- analyze, so no table is locked. Without statistics, a row counts as 2,000 bytes, because larger values are moved to TOAST. Columns with
+-- message content never have statistics, and count as 500 bytes in total.
 with sizes as (
   select c.relname, greatest(t.n_live_tup, c.reltuples::bigint) as live,
          current_setting('block_size')::bigint

@@ -1,4 +1,4 @@
--- `relay replay`: messages of a history are written to the outbox again, or seed a new sink.
+-- `relay replay`: copies messages from a sink's history to the outbox, to send them again or to seed a new sink.
 
 -- name: sink
 -- True if the sink keeps a history.
@@ -23,9 +23,9 @@ values (%(source)s, %(target)s, %(command)s, %(kind_like)s, %(key)s, %(since)s::
 returning id
 
 -- name: choose
--- The next history batches of a replay, each with the ids to send. No payload is read. Copies that an earlier replay sent into
--- the same sink are left out, as the originals are in the history too. A message that was written after that replay began merely
--- carries its header, and is kept.
+-- The next history batches of a replay, each with the ids to send. No payload is read.
+-- Copies from an earlier replay into the same sink are skipped, because their originals are in the history too. A message that was created
+-- after that replay began is not a copy, even if it has the replay's header.
 select b.batch, b.bytes,
        array(select m.id
                from (select unnest(b.ids) as id, unnest(b.kinds) as kind, unnest(b.keys) as key,
@@ -68,11 +68,13 @@ update relay.replays
  where id = %(id)s and batch = %(batch)s and message = %(message)s and finished_at is null
 
 -- name: copy
--- Insert copies in order: first the chosen history messages (`batches` and `ids`, in pairs), then the source's undelivered ones
--- (`ctids`, `dead`). A job that was given to the broker ahead of its time keeps that time. Setting `due_at` skips the key locks
--- of a strict sink, a thousand of which would deadlock with writers. Headers that are nested too deeply to be sent are not
--- changed, as in relay.set_run_at. A live message keeps its dedupe_key and expiry, so that a writer who cancels or replaces it
--- reaches the copy too. It also keeps its priority. Copies from the history get the lowest, except in a new sink, where they go first.
+-- Insert copies in order: first the selected history messages (the parallel arrays `batches` and `ids`), and then the source's undelivered
+-- messages (`ctids` and `dead`).
+-- - The header relay.at becomes a run_at, so that a scheduled job keeps its time.
+-- - Setting due_at skips the key locks of a strict sink. Taking a thousand of them would deadlock with writers.
+-- - Headers that are nested too deeply to be sent are not changed, as in relay.set_run_at.
+-- - A pending message's copy keeps its priority, expiry and dedupe_key, so a writer can also cancel or replace the copy.
+-- - Copies from the history get low priority, except when they seed a new sink, where they must go first.
 insert into relay.outbox (sink, kind, key, payload, body, headers, message_id, max_attempts, created_at, run_at, due_at,
                           dedupe_key, expires_at, on_duplicate, max_wait, copies, priority)
 select %(target)s, m.kind, m.key, m.payload, m.body,
@@ -103,8 +105,8 @@ select %(target)s, m.kind, m.key, m.payload, m.body,
  order by m.batch nulls last, m.id
 
 -- name: begin_join
--- A short lock timeout, because writers queue up behind the join's request for their lock. If the command freezes while it holds
--- that lock, its session is ended.
+-- The join is the last step of seeding, which gives the new sink its routes. Its lock timeout is short, because writers queue behind its
+-- request to lock the outbox. The idle timeout ends the session if the command freezes while it holds that lock.
 select set_config('lock_timeout', '50ms', true), set_config('idle_in_transaction_session_timeout', '15s', true)
 
 -- name: undelivered
@@ -131,8 +133,8 @@ select m.place::text, m.id
  limit %(most)s
 
 -- name: count_copies
--- Count the new copy of these messages, because relay.cancel changes all copies or none. A cancel that has locked one of them
--- cannot see the new copy. This statement waits for that lock, so the join times out and tries again.
+-- Increment `copies` of the originals, because relay.cancel must change all copies or none. A concurrent cancel cannot see the new copy.
+-- But its row lock blocks this update, so the join times out and tries again.
 update relay.outbox
    set copies = least(coalesce(copies, 1), 32766) + 1
  where ctid = any(%(ctids)s::tid[]) and dedupe_key is not null

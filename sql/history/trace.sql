@@ -1,9 +1,9 @@
 -- `relay trace`: the state of a message in each sink.
 
 -- name: find
--- The newest messages with a message_id, a key or an id, from the outbox, the dead messages and the history. One snapshot sees a
--- moving message exactly once. The columns have no index, because every insert would pay for that; in the history, only the arrays
--- of ids or keys are searched. Text is returned as bytes, as in admin/dead/page.
+-- The newest messages with a given message_id, key or id, from the outbox, relay.dead and the history. All tables are read in one snapshot,
+-- so a message that moves between them is seen exactly once. The searched columns have no index, because that would slow down every insert.
+-- In the history, only the arrays of ids or keys are searched. Text is returned as bytes, as in admin/dead/page.
 with found as (
   (select o.id, o.sink, o.kind, o.key, o.message_id, o.created_at, o.headers -> 'relay.replay' as replay,
           case when o.due_at is null and o.last_error is null and o.run_at is distinct from 'infinity' then o.xmin end as xact,

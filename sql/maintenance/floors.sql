@@ -1,7 +1,9 @@
--- Floors: where the scans of maintenance and of the stats start. See relay/maintenance/floors.py.
+-- A floor is the id or time at which a maintenance or statistics scan starts, so that it skips the dead index entries below. See
+-- relay/maintenance/floors.py.
 
 -- name: of_sink
--- The id up to which the sink `s` of relay.sinks has no ready message. A message that has returned since the floor was set lowers it.
+-- The floor of the sink `s`: the id up to which it has no ready message. The stored floor is lowered if an older message has become ready
+-- again.
 (select r.id from relay.returned_after(s.name, %(server)s::timestamptz, %(since)s::bigint, %(older_xids)s::bigint[],
                                        coalesce((%(floors)s::text::jsonb ->> s.name)::bigint, 0)) r)
 
@@ -18,12 +20,15 @@ select c.token, c.sink, c.ids, c.created_xid
 to_timestamp(%(due_from)s::float8 - 0.001)
 
 -- name: due_until
--- With floors, a search reaches only as far ahead as a relay sleeps, because cancelled rows leave dead entries in the future.
+-- When floors are in use, search only as far ahead as a relay sleeps, because cancelled messages leave dead index entries at future times.
 case when %(server)s::timestamptz is null then 'infinity' else now() + interval '2 seconds' end
 
 -- name: raise
--- The new floors, up to the horizon `last_id` and `last_time`. Then this snapshot: its server, the first transaction that it does not
--- know, and the earlier ones that run or have a claim. Then the seconds so far, the marks for the next horizon, and their writers.
+-- Compute new floors, no higher than the horizon `last_id` and `last_time`. The columns are:
+-- - The floors for each sink's ids, for due times, and for expiry times.
+-- - The next scan bound: the server's start time, the snapshot's xmax, and the older transactions that are running or have a claim.
+-- - The seconds that this statement has taken.
+-- - The id and time for the next horizon, and the writers that must finish before that horizon is safe.
 select (select json_object_agg(s.name, least(%(last_id)s::bigint,
                  (select min((select o.id - 1 from relay.outbox o
                                where o.sink = s.name and o.shard = slice.shard and o.run_at is null and o.id > slice.after

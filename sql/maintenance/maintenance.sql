@@ -1,5 +1,5 @@
--- Periodic jobs that any relay runs for all: reaping, promotion, expiry, partitions, replica identities.
--- Run by relay/maintenance/.
+-- Periodic tasks that any relay can run for the whole database: reaping expired claims, promoting scheduled messages, expiring messages,
+-- and maintaining partitions and replica identities. Run by relay/maintenance/.
 
 -- name: expired_claims
 select c.token from relay.open_claims(%(server)s::timestamptz, %(since)s, %(older_xids)s::bigint[]) c where c.locked_until < now()
@@ -14,9 +14,9 @@ select token, sink, shards, counts, worker, ids
    for update skip locked
 
 -- name: reap_rows
--- Count an attempt and a death for the messages of an expired claim. Their outcome is unknown, so the token is stored. A
--- message without attempts left dies at its next claim: only a worker can ask the broker about it, and settle its key with it.
--- `ctids` are from lock_rows in claims/settle.sql.
+-- Count an attempt and a crash (`deaths`) for the messages of an expired claim, and store its token because their outcome is unknown. A
+-- message without attempts left goes to relay.dead at its next claim, because only a worker can check the broker's fence and update the
+-- message's key. `ctids` come from lock_rows in claims/settle.sql.
 update relay.outbox
    set attempts = least(attempts, 2147483646) + 1,
        deaths = least(coalesce(deaths, 0), 32766) + 1,
@@ -56,9 +56,9 @@ update relay.outbox
                    for update skip locked) due))
 
 -- name: next_due
--- Seconds until the next scheduled message, tick, stuck key or probe is due; the rows of relay.destinations, as JSON; and the time before
--- which no message or key is due. Relays keep far fewer than 1,000 destinations for a sink, but earlier releases had no limit.
--- With min(), the planner reads all rows if it expects that none passes the filter, as it does for an outbox with one sink.
+-- Returns the seconds until the next scheduled message, tick, stuck key or probe is due; the rows of relay.destinations as JSON; and the
+-- time before which no message or key is due. Only earlier releases can exceed the limit of 1,000 destinations.
+-- ORDER BY with LIMIT replaces min(), which reads all rows if the planner expects no match, as it does for an outbox with one sink.
 select date_part('epoch', least(
          first.at,
          ({admin/schedules/next_due}),
@@ -80,8 +80,8 @@ select date_part('epoch', least(
         offset 0) first
 
 -- name: ended_holds
--- Holds that are over. A settle can park messages for a hold that was deleted meanwhile, so the ids that messages and keys name
--- are searched too, with one index probe for each distinct id.
+-- The holds that have ended. A settle can park messages for a hold that was just deleted, so a skip scan also collects the hold ids from
+-- messages and keys.
 with recursive of_messages (hold) as (
   select min(o.hold) from relay.outbox o
    union all
@@ -101,7 +101,7 @@ select named.hold
 o.expires_at >= to_timestamp(%(expiring_from)s::float8 - 0.001) and o.expires_at <= now() and o.prior_tokens is null
 
 -- name: any_expired
--- A check without a transaction block or a lock, for relays that are idle.
+-- A cheap check for idle relays, which needs no transaction block and locks no row.
 select exists (select from relay.outbox o where {maintenance/maintenance/is_expired})
 
 -- name: lock_expired_messages
@@ -171,15 +171,15 @@ select from relay.publications() p
    and (p.is_filtered or (select true from pg_index i where i.indrelid = p.published and i.indisprimary) is null)
 
 -- name: set_identities
--- Set one wrong replica identity. Returns true, or false if the table is locked, or null if another session is at it. No row if
--- all are right. With `back`, an identity is also wrong if it is full without need.
+-- Correct the replica identity of one table. Returns true on success, false if the table is locked, null if another session is doing the
+-- same, and no row if all identities are correct. With `back`, an unneeded full identity is also reset.
 select relay.set_identities(back => %(back)s)
  where exists ({maintenance/maintenance/missing_identities})
     or %(back)s and exists (select from relay.identities i where i.is_full and not i.needs_full)
 
 -- name: stalled_sessions
--- The sessions of relays that hold locks while they wait for their client: the pid, the sink if it is a worker's, and the seconds
--- since the statement began or ended. A session whose URL has set another application_name is known by its claim.
+-- The relay sessions that hold locks while they wait for their client. Returns the pid, the sink (for a worker's session), and the seconds
+-- since the last state change. A session with a custom application_name is recognized by its claim query.
 select a.pid, substring(a.application_name from '^outbox-relay ([a-z0-9_-]+)/') as sink,
        date_part('epoch', clock_timestamp() - a.state_change) as seconds, a.usesysid
   from pg_stat_activity a
@@ -189,7 +189,7 @@ select a.pid, substring(a.application_name from '^outbox-relay ([a-z0-9_-]+)/') 
             then a.backend_xid is not null or a.pid in (select l.pid from pg_locks l where l.locktype = 'advisory') end
 
 -- name: end_stalled_sessions
--- Terminate those of this role that have waited for longer than the lease of their sink, or else than `timeout` seconds.
+-- Terminate this role's stalled sessions once they have waited for longer than their sink's lease, or `timeout` seconds if it is unknown.
 select s.pid, s.sink, s.seconds
   from ({maintenance/maintenance/stalled_sessions}) s
  where case when s.seconds > coalesce((%(leases)s::jsonb -> s.sink)::float8, %(timeout)s) and pg_has_role(s.usesysid, 'usage')

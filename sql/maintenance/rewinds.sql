@@ -1,7 +1,8 @@
--- Noticing that the database went back in time. Run by relay/maintenance/rewinds.py. Times are seconds since 1970.
+-- Detects lost commits, as after a failover or a restore. Each relay regularly commits a timestamp, its "witness", and remembers it. If the
+-- relay later reads an older timestamp, commits were lost. Run by relay/maintenance/rewinds.py. Times are seconds since 1970.
 
 -- name: witness
--- Replace this relay's witness. Returns the time that it had, the new one, and the start of this server, which identifies it.
+-- Update this relay's witness. Returns the previous timestamp, the new timestamp, and the server's start time, which identifies the server.
 with written as (
   insert into relay.witnesses (worker) values (%(worker)s)
       on conflict (worker) do update set written_at = clock_timestamp()
@@ -12,7 +13,7 @@ select (select date_part('epoch', w.written_at) from relay.witnesses w where w.w
   from written
 
 -- name: last_replayed
--- On a promoted standby: the time of the last commit that it got, by the old primary's clock. Otherwise null.
+-- On a promoted standby, the time of the last replayed commit, by the old primary's clock. Null on other servers.
 select date_part('epoch', pg_last_xact_replay_timestamp())
 
 -- name: record

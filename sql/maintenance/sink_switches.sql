@@ -1,7 +1,12 @@
--- Sink switches: when routes move keys from one ordered sink to another, the new sink waits until the old one has sent them.
+-- Hand-overs of keys, also called sink switches. When a change of routes moves keys from one ordered sink to another, the new sink must
+-- wait until the old sink has sent their earlier messages.
+--
+-- Each hand-over is a row of relay.handovers. `buckets` lists the buckets that must still wait. `unsent` is the subset for which the old
+-- sink may still have messages. The remaining buckets wait only for the old sink's consumers.
 
 -- name: begin
--- Writers are locked out, so an id that is drawn now separates the old routes from the new. See also relay.reserve_ids.
+-- Writers are locked out, so all messages below the new id followed the old routes, and all later messages follow the new routes. See also
+-- relay.reserve_ids.
 insert into relay.handovers (id, old_sink, old_kinds, new_sink, new_kinds, reason, buckets, unsent)
 select drawn.id, %(old_sink)s, %(old_kinds)s::text[], %(new_sink)s, %(new_kinds)s::text[],
        format('hand-over: waits for messages of sink "%%s" before id %%s', %(old_sink)s::text, drawn.id),
@@ -9,8 +14,9 @@ select drawn.id, %(old_sink)s, %(old_kinds)s::text[], %(new_sink)s, %(new_kinds)
   from nextval('relay.outbox_id_seq') as drawn (id)
 
 -- name: waiting
--- The messages of a claim that must wait for another sink, each with the reason. If buckets were freed after the claim, it may
--- lack a failure that a consumer has stored in between. Then all keys wait, until the next `release`.
+-- The claimed messages that must wait for a hand-over, each with the reason.
+-- If buckets were released after the claim was made, a consumer may have stored an earlier message that the claim missed. In that case, all
+-- keys wait until the next `release`.
 select claimed.id, waits.reason
   from unnest(%(ids)s::bigint[], %(shards)s::smallint[]) as claimed (id, shard)
  cross join lateral (
@@ -29,10 +35,12 @@ select claimed.id, waits.reason
 select h.id from relay.handovers h order by h.id
 
 -- name: unfinished
--- The end of a statement that begins with the switch `h`. It gives the buckets that `h.old_sink` has not finished: it has a keyed
--- message from before the switch that is ready, claimed or parked; or a blocked key; or it waits for the bucket in a switch of its
--- own. Scheduled messages have no order before they are due. At most `messages` ready rows are read; if there are more, every
--- bucket of `h.unsent` counts.
+-- The rest of a statement whose CTE `h` selects a hand-over. Returns the buckets that `h.old_sink` has not finished, because it:
+-- - has a ready, claimed or parked message with a key from before the hand-over,
+-- - has a blocked key, or
+-- - is itself waiting for the bucket in an earlier hand-over.
+-- Scheduled messages are ignored, because they have no order until they are due. If the scan reaches its limit of `messages` ready rows,
+-- all buckets in `h.unsent` count as unfinished.
 ready as materialized (
   select o.bucket
     from h
@@ -65,14 +73,16 @@ with h as materialized (
 ), {maintenance/sink_switches/unfinished}
 
 -- name: unrun
--- The same for a local sink that consumes the old sink. What it has stored from the broker has ids from before the switch.
+-- The unfinished buckets of a local sink that consumes from the old sink's broker. Messages that it stored in the outbox have reserved ids
+-- from before the hand-over, so the same query finds them.
 with h as materialized (
   select id, %(sink)s::text as old_sink, old_kinds, buckets as unsent from relay.handovers where id = %(id)s
 ), {maintenance/sink_switches/unfinished}
 
 -- name: advance
--- Remove buckets that the old sink has sent and, if it awaits consumers, that its consumers have passed. Both lists only
--- shrink, so any relay may do this. A null `unsent` leaves that list as it is.
+-- Remove the finished buckets from a hand-over. A bucket is finished when the old sink has sent its messages and, with awaits_consumers,
+-- when they have also been `consumed`. Both arrays only shrink, so relays can safely run this concurrently. If the parameter `unsent` is
+-- null, that column is not changed.
 with next as (
   select h.id, left_over.unsent,
          array(select b from unnest(h.buckets) b
@@ -91,14 +101,14 @@ update relay.handovers h
  where h.id = next.id and not (h.unsent <@ next.unsent and h.buckets <@ next.buckets)
 
 -- name: sent
--- Buckets that wait only for the consumers of a sink.
+-- The buckets that the old sink has sent, and that now wait only for its consumers.
 select h.id, h.new_sink, array(select b from unnest(h.buckets) b where b <> all (h.unsent))
   from relay.handovers h
  where h.old_sink = %(sink)s and not h.buckets <@ h.unsent
  order by h.id
 
 -- name: release
--- Make keys due whose bucket no longer waits. That is always safe: each claim checks the switches again.
+-- Make the keys of finished buckets due. This is always safe, because each claim checks the hand-overs again.
 update relay.stuck_keys
    set retry_at = now(), reason = null
  where ctid = any (array(
@@ -110,7 +120,7 @@ update relay.stuck_keys
             for update of k skip locked))
 
 -- name: end
--- Delete a finished switch, once no claim that saw it can still park keys, and all keys are released.
+-- Delete a finished hand-over once all its keys are released, and no claim that saw it can still park more keys.
 delete from relay.handovers h
  where h.id = %(id)s and h.buckets = '{}' and h.changed_at < now() - interval '2 seconds'
    and not exists (select from relay.claims c where c.sink = h.new_sink and c.claimed_at < h.changed_at + interval '1 second')

@@ -5,7 +5,7 @@ select name, shards, case when resharding then 'its messages are being moved: re
   from relay.sinks
 
 -- name: register
--- Returns, for each sink, since when this relay has registered its current destination.
+-- Insert or refresh this relay's registration. Returns, for each sink, the time at which the relay first reported its current destination.
 with said as (
   insert into relay.relays as r (worker, host, version, schema_version, backend_pid, idle_until, circuits, adoptions, sinks)
   select %(worker)s, %(host)s, %(version)s, %(schema_version)s, %(backend_pid)s,
@@ -37,14 +37,14 @@ select s.name, r.worker, s.said ->> 'destination', (s.said ->> 'since')::float8,
    and s.said ->> 'destination' is not null
 
 -- name: is_live
--- Whether the row `r` of relay.relays is in the view relay.live_relays. Frequent statements use this condition, because the view
--- describes every session of the server. Replacing the view would make an upgrade deadlock with the polls of running relays.
+-- Whether the row `r` of relay.relays is live, as in the view relay.live_relays. Frequent statements avoid the view, because it reads all
+-- sessions of the server. A migration cannot replace the view, because that would deadlock with polling relays.
 (r.seen_at > clock_timestamp() - interval '30 seconds'
  and (r.backend_pid is null or exists (select pg_stat_get_activity(r.backend_pid))))
 
 -- name: covered_sinks
--- The sinks that a younger relay can deliver, and for which it listens or is busy. The youngest relay usually covers all sinks, and
--- then no other row is unpacked: `younger` is evaluated only as far as it is read.
+-- The sinks that a more recently started relay is watching, because it listens for them or is busy with them. The newest relay usually
+-- covers all sinks. The CTE is evaluated lazily, so no other relay's JSON is then expanded.
 with younger as materialized (
   select array(select s.name from jsonb_each(r.sinks) as s (name, said)
                 where s.said ->> 'watch' in ('listens', 'busy') and s.said ->> 'waits' is null and not r.circuits ? s.name) as sinks
@@ -71,7 +71,7 @@ select pg_notify(next.channel, %(sink)s)
          limit 1) next
 
 -- name: ready_sinks
--- The sinks that have a ready message which is older than their number of seconds in `waits`.
+-- The sinks that have a ready message older than the sink's entry in `waits`, in seconds.
 select asked.name
   from unnest(%(sinks)s::text[], %(waits)s::float8[]) as asked (name, wait)
  where (select true
@@ -87,7 +87,7 @@ select asked.name
          limit 1)
 
 -- name: poll
--- All that an idle relay has to know each second: see relay/process/poll.py.
+-- All the checks that an idle relay makes each second, in one statement: see relay/process/poll.py.
 select array_remove(array[case when exists ({maintenance/maintenance/missing_identities}) then 'replica_identity' end,
                           case when exists ({maintenance/sink_switches/list}) then 'handovers' end,
                           case when exists ({maintenance/maintenance/ended_holds}) then 'holds' end,
@@ -101,7 +101,7 @@ select array_remove(array[case when exists ({maintenance/maintenance/missing_ide
  cross join ({claims/claims/open_xids}) open_xids (server, claims, running, next_xid)
 
 -- name: ping
--- No row on a read-only server. After a switch-over, the former primary may keep running.
+-- Returns no row on a read-only server, so that a relay notices when it is still connected to the former primary after a switch-over.
 select true where not current_setting('transaction_read_only')::boolean
 
 -- name: listen
@@ -121,8 +121,8 @@ unlisten relay
 select pg_notification_queue_usage(), pg_notify(%(channel)s, ''), current_setting('transaction_read_only')::boolean
 
 -- name: is_drained
--- True if no message of these sinks is due, claimed, or parked for a destination. An unrouted message whose time has come may
--- be theirs: that shows once it is ready. So may a tick that is due.
+-- True if no message of these sinks is due, claimed, or parked for a destination. Due ticks and overdue unrouted messages also count as
+-- work, because they may yet be routed to these sinks.
 select not exists (select from relay.outbox o where o.sink = any(%(sinks)s) and o.run_at is null)
    and not exists (select from relay.outbox o
                     where o.run_at <= now() and o.run_at < 'infinity' and (o.sink = any(%(sinks)s) or o.sink = 'unrouted'))

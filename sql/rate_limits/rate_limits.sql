@@ -4,8 +4,9 @@
 insert into relay.paces (sink) select name from relay.sinks where name = %(sink)s on conflict do nothing
 
 -- name: row
--- The row of the sink `asked.sink`. Beside an old snapshot, the index has an entry for each page of its dead versions. The newest is
--- usually the last, so the scan goes backwards. With "=", the planner would ignore that order.
+-- Find the row of relay.paces for the sink `asked.sink`. The row is updated constantly, so its dead index entries pile up while an old
+-- snapshot blocks vacuum. The live entry is usually the last, so scan backwards. The comparison uses "<=", because with "=" the planner
+-- would drop the ORDER BY.
 select * from (select p.ctid as place, p.* from relay.paces p where p.sink <= asked.sink order by p.sink desc limit 1) last
  where last.sink = asked.sink
 
@@ -13,8 +14,9 @@ select * from (select p.ctid as place, p.* from relay.paces p where p.sink <= as
 select p.* from (select %(sink)s::text as sink) asked cross join lateral ({rate_limits/rate_limits/row}) p
 
 -- name: places
--- The two ctids by which an update finds the row `p`: that of its snapshot, and the newest, which it locks. They differ if another
--- relay has changed the row meanwhile. The update then goes on to the newest version, and tests its condition again there.
+-- Lock the row `p`, and return two ctids for an UPDATE: the version in our snapshot, and the newest version. They differ after a concurrent
+-- update. Both are needed, because PostgreSQL finds the row by the first ctid, and then rechecks the WHERE clause against the newest
+-- version.
 array[p.place, (select newest.ctid from relay.paces newest where newest.sink <= p.sink order by newest.sink desc limit 1 for no key update)]
 
 -- name: state
@@ -32,12 +34,13 @@ select from relay.take_allowance(%(sink)s, %(messages)s::integer, %(rate)s::floa
  where is_allowed
 
 -- name: close_blind
--- Close a window that has failed open. Sends fail too, so this is an outage: when the broker is back, it is polled before it gets anything.
+-- A window is 'blind' when it has stopped limiting sends, because the broker's load could not be read. If sends fail too, the broker is
+-- down. Close the window in that case, so that the load is read again before sending resumes.
 update relay.paces set state = 'unread', failed_since = null where sink = %(sink)s and state = 'blind'
 
 -- name: slow_down
--- After an outage the rate begins at its slowest. Throttling halves it, once a second: all workers meet the same trouble. The burst shrinks
--- with the rate (see `take`). Returns the new rate.
+-- Lower the rate, and return the new rate. After an outage, it restarts at `slowest`. Throttling by the broker halves it, but at most once
+-- a second, because all workers report the same throttling. relay.take_allowance scales the burst with the rate.
 update relay.paces
    set slowed_to = greatest(%(slowest)s, case when %(throttled)s then least(slowed_to, %(rate)s) / 2 end),
        slowed_at = clock_timestamp()
@@ -48,9 +51,9 @@ returning slowed_to
 coalesce(asked_at not between clock_timestamp() - make_interval(secs => %(every)s) and clock_timestamp(), true)
 
 -- name: begin_read
--- Elect this relay to poll the broker this second; no row if another relay did. Returns how many of the messages taken so far can no longer
--- arrive after the read has begun. A batch is taken only while its claim stands, so these are all but those that claims have. Both numbers
--- are from the statement's snapshot: "returning taken" could be newer than the claims.
+-- Elect this relay to read the broker's load. Returns no row if another relay has done so in the last `every` seconds.
+-- The result is the number of messages whose sends have ended: all that were ever allowed (`taken`), minus those that are still claimed and
+-- so may be in flight. Both numbers must come from one snapshot, whereas "returning taken" could be newer than the claims.
 update relay.paces
    set asked_at = clock_timestamp()
  where ctid = any((select {rate_limits/rate_limits/places} from ({rate_limits/rate_limits/own_row}) p where {rate_limits/rate_limits/is_read_due})::tid[])
@@ -59,7 +62,8 @@ returning (select before.taken from ({rate_limits/rate_limits/own_row}) before)
           - (select coalesce(sum(cardinality(c.ids)), 0) from ({maintenance/floors/claims}) c where c.sink = %(sink)s collate "C")
 
 -- name: end_read
--- Store the broker's load. Of the messages that had arrived before the read, all but its depth are consumed.
+-- Store the broker's load. `arrived` is the result of begin_read. Of those messages, `depth` still wait in the broker, and the rest count
+-- as consumed.
 with load as (
   select greatest(extract(epoch from clock_timestamp())::float8 - %(oldest)s::float8, 0) as age
 )
@@ -74,8 +78,8 @@ update relay.paces
  where ctid = any((select {rate_limits/rate_limits/places} from ({rate_limits/rate_limits/own_row}) p)::tid[])
 
 -- name: fail_read
--- Record a failed poll. The window keeps its state, and fails open after `open_after` seconds of failures. A state from before a period in
--- which no relay polled is discarded.
+-- Record a failed read of the broker's load. The window keeps its state, until it turns 'blind' after `open_after` seconds of failures. If
+-- the previous read is more than `valid` seconds old, the state is outdated and is reset.
 update relay.paces
    set (state, failed_since) = (
          select case when not recent then 'unread'

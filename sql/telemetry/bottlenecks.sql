@@ -1,4 +1,4 @@
--- The evidence for why a sink is behind. Run by relay/admin/bottlenecks.py, and only for such a sink.
+-- Queries that explain why a sink is behind. relay/admin/bottlenecks.py runs them only for sinks that are behind.
 
 -- name: loads
 -- The measurements of each relay that has recently worked for the sink.

@@ -9,8 +9,8 @@ select %(worker)s, t.*
        jsonb_to_recordset(%(tallies)s::jsonb) as t (sink text, delivered bigint, failed bigint, latencies bigint[])
 
 -- name: add_losses
--- Store the messages that a broker has deleted before this relay's consumers ran them. The row must outlast the relay, so it is a point
--- of the sink 'lost:NAME', with the number as `due`. The commit waits for no standby.
+-- Count messages that a broker deleted before this relay consumed them. The count must outlive the relay, so it is stored in the column
+-- `due` of the pseudo-sink 'lost:NAME'. The commit does not wait for a standby.
 insert into relay.figures_minutes as m (minute, sink, due, waiting, dead, oldest_due_seconds, delivered, failed)
 select date_trunc('minute', now(), 'UTC'), 'lost:' || l.sink, l.messages, 0, 0, 0, 0, 0
   from set_config('synchronous_commit', 'local', true), unnest(%(sinks)s::text[], %(messages)s::bigint[]) as l (sink, messages)
@@ -24,7 +24,7 @@ select substr(sink, length('lost:') + 1), sum(due)::bigint
  group by sink
 
 -- name: reports
--- As `delivery/consuming/reports`, without the view.
+-- Like `delivery/consuming/reports`, but avoids the expensive view relay.live_relays.
 select {delivery/consuming/report}
   from relay.relays r
  cross join jsonb_each(r.sinks) as s (name, said)
@@ -32,9 +32,9 @@ select {delivery/consuming/report}
  order by r.started_at
 
 -- name: elect
--- True if this process is the collector. The author of the newest snapshot stays it. If that relay is gone, the oldest relay takes over; if
--- the snapshot is stale, anybody. A relay that serves /metrics takes over from one that does not. If two begin at once, the one that stores
--- last wins.
+-- True if this process should collect the statistics. The author of the newest snapshot remains the collector. If that relay is gone, the
+-- oldest relay takes over. If the snapshot is stale, any relay may do so. A relay that serves /metrics takes over from a relay that does
+-- not. If two relays take over at once, the last to store a snapshot wins.
 select coalesce((select f.worker = %(worker)s
                         or f.read_at not between clock_timestamp() - make_interval(secs => %(stale)s) and clock_timestamp()
                         or %(exported)s and not f.exported
@@ -64,11 +64,11 @@ select s.name,
  order by s.name
 
 -- name: counts
--- The number of messages or keys in each of `states`, for each sink, up to that state's entry in `most`. Every count has an index
--- range and a limit of its own. Writers may name any number of other sinks: those are counted as the ranges between the known
--- names, with a null sink. The expressions are those of the indexes outbox_by_state and stuck_keys_by_state.
--- A `keyed` message is parked for its key. Those of keys on hold are `keyed_held`, the others `keys`.
--- `surplus` is the part of `held` that only waits for a slow destination, and `keyed_surplus` that of `keys`.
+-- Count each sink's messages or keys in each of `states`, up to that state's limit in `most`. Each count reads its own index range.
+-- Unconfigured sinks can be numerous, so they are counted as ranges between the configured names, and returned with a null sink.
+-- The expressions must match the indexes outbox_by_state and stuck_keys_by_state.
+-- `keyed` messages are parked for their key. They divide into `keyed_held`, if the key is on hold, and `keys`. `surplus` and
+-- `keyed_surplus` are the parts of `held` and `keys` that only wait for a slow destination.
 with claimed as materialized (
   select array(select unnest(c.ids) from ({maintenance/floors/claims}) c) as ids
 ), keys as not materialized (
@@ -145,11 +145,11 @@ select r.sink, wanted.state,
  cross join unnest(%(states)s::text[], %(most)s::integer[]) as wanted (state, most)
 
 -- name: oldest
--- The age of each sink's oldest due message among the first 1000 by id, split over the shards that have messages. It ignores a run_at
--- that was already past at the insert. A scheduled message whose time has come counts too. If relays fail to make such messages ready,
--- nothing else shows it. So does the first message that is parked for a slow destination.
--- The last column is true if no unread message can be more than a second older. A message with a higher id was inserted later, so it
--- is not due before `unread_from`. That proves nothing if those that were read became due long after their insert, as by a requeue.
+-- The age of each sink's oldest due message. The search reads the first 1000 ready messages by id, divided among the non-empty shards. An
+-- age never starts before the insert. Overdue scheduled messages count too, because nothing else would show that relays fail to promote
+-- them. So does the first parked message of each slow destination.
+-- The last column is true if the age is exact to within a second. Unread messages have higher ids, so they became due no earlier than
+-- `unread_from`. They can still be the oldest if the sampled messages became due long after their insert, as after a requeue.
 with recursive claimed as materialized (
   select array(select unnest(c.ids) from ({maintenance/floors/claims}) c) as ids
 ), stranded (sink, shard, is_found) as (
@@ -204,7 +204,8 @@ select sink, extract(epoch from now() - least(min(due_at), now()))::float8,
  group by sink
 
 -- name: present
--- The fields of `Present`. An idle relay then skips the statements for what its database lacks. This also notes new triggers.
+-- Which optional features this database uses (the fields of `Present`), so that an idle relay can skip the queries for the others. As a
+-- side effect, this registers tables with a new capture trigger.
 select exists (select from relay.rewinds), exists (select from relay.cutovers),
        relay.note_source_tables() is not null and exists (select from relay.source_tables s where s.adoption = ''),
        exists (select from relay.source_tables s where s.adoption <> '') or exists (select from relay.relays r where r.adoptions <> '{}')
@@ -250,14 +251,14 @@ select case when sink = 'unrouted' or sink in (select name from relay.sinks) the
  group by 1, 2
 
 -- name: tallies
--- The counters of all relays over one minute. The minute ends half an interval ago: the collector has just stored its own counters, and a
--- row at the very edge would be inside in some snapshots and outside in others.
+-- The counters of all relays over one minute. The minute ends half a reporting interval ago. Otherwise, the collector's own rows would lie
+-- right on the boundary, and be counted in some snapshots but not in others.
 select sink, delivered, failed, latencies
   from relay.figures_tallies
  where told_at > now() - interval '62.5 seconds' and told_at <= now() - interval '2.5 seconds'
 
 -- name: tables
--- Size and vacuum of our tables, from the server's statistics. The days of a history or of the ledger count towards their parent.
+-- The size and vacuum statistics of our tables. Daily history and ledger tables count towards their parent.
 -- The tables come from pg_depend, because pg_class has no index by schema.
 select coalesce((select (select parent.relname from pg_class parent where parent.oid = i.inhparent)
                    from pg_inherits i where i.inhrelid = c.oid and i.inhseqno = 1), c.relname)::text,
@@ -273,12 +274,12 @@ select coalesce((select (select parent.relname from pg_class parent where parent
  order by 1
 
 -- name: wal
--- The WAL position in bytes. A statement of its own, because some managed servers refuse these functions.
+-- The WAL position in bytes. This is a separate statement, because some managed servers refuse these functions.
 select (case when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_lsn() end - '0/0')::bigint
 
 -- name: server
--- The server's own statistics, as the class ServerStats names them. What the role may not see is null. `wal` is the result of the
--- statement above, or null. Of too many standbys and slots, those are listed that an alert would name.
+-- The server's statistics, with the field names of ServerStats. Values that the role may not see are null. The parameter `wal` is the
+-- result of the statement above, or null. Only the 50 standbys and slots that are most likely to cause an alert are listed.
 select json_build_object(
          'at', extract(epoch from clock_timestamp()),
          'connections', (select sum(numbackends) from pg_stat_database),
@@ -306,9 +307,10 @@ select json_build_object(
   from (select %(wal)s::bigint) wal (bytes)
 
 -- name: store
--- Replace the newest snapshot. The first one of a minute also becomes the points of that minute, and removes old rows. Rows that another
--- process is deleting are left to it. The commit waits for no synchronous standby. While that is away, no time-out ends such a wait: there
--- would be no stats, and each attempt would leave a session behind.
+-- Replace the stored snapshot. The first snapshot of each minute also writes that minute's data points, and deletes old rows unless another
+-- process has locked them.
+-- The commit does not wait for a synchronous standby, because no timeout ends that wait. While the standby is down, the statistics would
+-- stop, and each attempt would leave a session behind.
 with stored as (
   insert into relay.figures (worker, exported, reading) values (%(worker)s, %(exported)s, %(reading)s::jsonb)
   returning read_at
@@ -344,7 +346,7 @@ select extract(epoch from read_at)::float8, greatest(extract(epoch from clock_ti
  limit 1
 
 -- name: minutes
--- The points of one sink, or of all (*), through the primary key. Where a point stands for several minutes, it has their peaks.
+-- The data points of one sink, or of all sinks (*), read through the primary key. Each row has the maximum values of `step` minutes.
 select date_part('epoch', max(minute)), max(due), max(waiting), max(dead), max(oldest_due_seconds), max(delivered), max(failed),
        max(latency_p50), max(latency_p99)
   from relay.figures_minutes

@@ -6,15 +6,15 @@ select current_user::text, current_database()::text,
        pg_has_role('pg_read_all_stats', 'usage'), pg_has_role('pg_signal_backend', 'usage')
 
 -- name: protection
--- The reason why this session must never be ended; null if it may be; no row if it is gone. The reasons that a session cannot forge come
--- first. The text of its query is not read.
+-- The reason why this session is protected from termination, or null if it is not. Returns no row if the session is gone. Reasons that a
+-- session cannot forge come first. The query text is not read.
 with target as (
   select * from pg_stat_activity where pid = %(pid)s
 ), its_roles as (
-  -- All that it inherits from or can become by SET ROLE. A superuser is a member of every role.
+  -- All roles that the session's role inherits from, or can switch to with SET ROLE. A superuser is a member of every role.
   select r.* from target t, pg_roles r where pg_has_role(t.usesysid, r.oid, 'member')
 ), powers as (
-  -- What reaches beyond single objects: attributes, and the roles that PostgreSQL defines. To own the database is no such power.
+  -- Server-wide privileges: role attributes and PostgreSQL's predefined roles. pg_database_owner is not server-wide, so it is excluded.
   select r.oid as role, power
     from pg_roles r,
          unnest(array[case when r.rolcreaterole or r.rolsuper then 'CREATEROLE' end,
@@ -30,8 +30,8 @@ with target as (
   select oid from pg_proc
    where proname in ('pg_backup_start', 'pg_start_backup') and pronamespace = 'pg_catalog'::regnamespace
 ), dumps as (
-  -- pg_dump can be given any name. But it begins by reading these two catalogs, and keeps their locks to its end.
-  -- With --serializable-deferrable it waits for a snapshot before that.
+  -- pg_dump can have any application_name, so it is also recognized by its locks on pg_extension and pg_depend, which it holds throughout.
+  -- With --serializable-deferrable, it first waits for a safe snapshot.
   select a.* from pg_stat_activity a
    where a.application_name ~* '^(pg_dump|pg_basebackup|pgbackrest|barman|wal-g|pg_probackup|pgcopydb)'
       or a.wait_event = 'SafeSnapshot'
@@ -44,10 +44,10 @@ select case
          when t.backend_type = 'walsender' then 'replication sender'
          when t.backend_type is distinct from 'client backend' then coalesce(t.backend_type, 'unknown kind of process')
          when t.usename is null then 'unknown role'
-         -- The signal would not roll it back. Everybody would see a commit that the standby does not have.
+         -- Termination would not roll the commit back, but would make it visible before the standby has it.
          when t.wait_event = 'SyncRep' then 'commit waits for a standby'
          when exists (select from its_roles where rolsuper) then 'superuser'
-         -- A right on a function is granted in one database. pg_shdepend has the grants of all databases.
+         -- has_function_privilege sees only this database's grants, whereas pg_shdepend covers all databases.
          when exists (select from its_roles r, start_backup f
                        where r.rolreplication
                           or has_function_privilege(r.oid, f.oid, 'execute')
@@ -57,7 +57,7 @@ select case
          when exists (select from more_than_ours)
            then (select 'role has more rights: ' || string_agg(power, ', ' order by power) from more_than_ours)
          when t.pid in (select pid from dumps) then 'looks like a backup'
-         -- The workers of pg_dump --jobs import its snapshot. To end such a reader would free nothing anyway.
+         -- The workers of pg_dump --jobs share its snapshot. Terminating such a session would not help vacuum while the dump runs.
          when t.backend_xid is null
               and exists (select from dumps d
                            where (d.usesysid, d.datid) = (t.usesysid, t.datid) and age(d.backend_xmin) >= age(t.backend_xmin))
@@ -66,13 +66,13 @@ select case
   from target t
 
 -- name: begin
--- A lock time-out, so that somebody's uncommitted audit row for one session cannot keep the watchdog from the others.
+-- Another transaction may hold an uncommitted audit row for the same session. The timeout lets the watchdog move on to other sessions.
 select set_config('lock_timeout', '1s', true)
 
 -- name: end_session
--- End a session, if it is still in the transaction that was judged, and still matches its rule. Another session with the same pid
--- has another transaction. PostgreSQL reads pg_stat_activity once a transaction: no earlier statement of ours may have read it.
--- The signal is in the select list, so it is sent only for a row that has passed every condition.
+-- Terminate a session if it is still in the same transaction, and still matches its rule. Checking the transaction also guards against a
+-- reused pid. PostgreSQL caches pg_stat_activity per transaction, so this must be our transaction's first read of that view.
+-- pg_terminate_backend is in the select list, so that it runs only for a row that has passed every condition.
 select pg_terminate_backend(pid)
   from pg_stat_activity
  where pid = %(pid)s

@@ -3,8 +3,8 @@
 -- - Parameters are text, numbers and bytes, so that the application's codecs for json, uuid or timestamptz do not apply.
 -- - Functions, operators and types name pg_catalog, because the search_path is the application's. (unnest of several arrays is
 --   always PostgreSQL's own.)
--- - A line that ends in the comment "optional" is left out unless a message needs it: a role may lack INSERT on that column.
---   So is a line that ends in "priority". That column is newer, so a role may have all but it. And so is one that ends in "dedupe".
+-- - Lines that end in the comment "optional", "priority" or "dedupe" are omitted unless a message needs them, because a role may lack
+--   INSERT on those columns. "priority" is a separate group because that column is newer, so a role may lack only that column.
 
 -- name: transaction_state
 -- For choosing among a session's connections: does this database have the schema, and has this transaction written?
@@ -12,8 +12,8 @@ select exists (select from pg_catalog.pg_namespace where nspname operator(pg_cat
        pg_catalog.pg_current_xact_id_if_assigned() is not null
 
 -- name: insert_message
--- Insert one message. Only one with a dedupe_key pays for ON CONFLICT.
--- Returns its id, or no row for a duplicate. RETURNING names no column, so it needs no SELECT.
+-- Insert one message, and return its message_id, or no row for a duplicate. ON CONFLICT is used only with a dedupe_key, because it is
+-- slower. RETURNING names no column, so it needs no SELECT privilege.
 insert into relay.outbox (kind, key, payload, body, headers, message_id, run_at, max_attempts, sink
                           , dedupe_key  -- dedupe
                           , expires_at, on_duplicate, max_wait  -- optional
