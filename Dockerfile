@@ -1,9 +1,9 @@
-# The relay with every broker's client library. Two stages of one Debian base: what builds stays behind.
+# An image of the relay with the client libraries of all brokers. Build tools stay in the first of its two stages.
 #
 #   docker build -t outbox-relay .
 #   docker run --rm outbox-relay --help
 #
-# With a package index of your own, or behind a proxy with a certificate of its own (both only for the build):
+# To build with a private package index, or behind a proxy that has its own CA certificate:
 #
 #   docker build --build-arg PIP_INDEX_URL=https://pypi.example/simple --build-arg CA_CERTIFICATE="$(cat ca.pem)" .
 
@@ -26,7 +26,7 @@ COPY relay relay
 COPY sinks sinks
 COPY sql sql
 COPY docs docs
-# As a variable, the pins also apply to the packages that build ours.
+# Unlike the --constraint option, this variable also pins the build dependencies.
 ENV PIP_CONSTRAINT=/src/constraints/image.txt
 RUN ${CA_CERTIFICATE:+env PIP_CERT=/etc/ssl/certs/ca-certificates.crt} \
     pip --python /opt/relay/bin/python install --quiet --no-cache-dir --disable-pip-version-check \
@@ -36,11 +36,12 @@ RUN ${CA_CERTIFICATE:+env PIP_CERT=/etc/ssl/certs/ca-certificates.crt} \
 FROM ${BASE}
 LABEL org.opencontainers.image.title="outbox-relay" org.opencontainers.image.licenses="Apache-2.0"
 LABEL org.opencontainers.image.version="1.14.0"
-# tini is the first process: signals reach the relay from its first moment, and orphans are reaped.
+# tini runs as PID 1, so that signals reach the relay even during start-up, and orphaned processes are reaped.
 RUN apt-get update -qq \
  && apt-get install -qq -y --no-install-recommends ca-certificates python3 tini \
  && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/log/*
-# Libraries ask for the user's name and home. Both also serve a platform that picks its own uid.
+# Some libraries need a user name and a home directory. The directories are world-writable for platforms that assign
+# their own uid.
 RUN groupadd --gid 10001 relay \
  && useradd --uid 10001 --gid 10001 --home-dir /home/relay --no-create-home --no-log-init relay \
  && install -d -o relay -g relay -m 1777 /home/relay \
@@ -48,7 +49,7 @@ RUN groupadd --gid 10001 relay \
 COPY --from=build /opt/relay /opt/relay
 COPY docker/bridge docker/entrypoint docker/healthcheck /usr/local/bin/
 
-# A relay without an HTTP address listens at the fallback, which only the health check needs to reach.
+# If no HTTP address is configured, the relay listens on this loopback address, so that the health check still works.
 ENV PATH=/opt/relay/bin:$PATH \
     USER=relay \
     HOME=/home/relay \
@@ -60,8 +61,8 @@ WORKDIR /app
 USER 10001:10001
 EXPOSE 8080
 
-# Whether the process works, not whether its brokers do: a restart would heal nothing there.
-# Under a small CPU limit, starting the check takes seconds, and starting the relay can take over a minute.
+# The health check tests the process and not its brokers, because a restart cannot fix a broker. The time limits are
+# generous: under a small CPU limit, the check takes seconds to start, and the relay can take over a minute.
 HEALTHCHECK --interval=10s --timeout=30s --start-period=2m CMD ["healthcheck"]
 ENTRYPOINT ["entrypoint"]
 CMD ["sh", "-c", "exec relay run --http 0.0.0.0:${HEALTH_PORT:-8080}"]
