@@ -35,7 +35,7 @@ LAST_LOCKING: Final = 42
 blocks relays. An upgrade that includes this version locks all four tables first. Later upgrades leave them readable.
 """
 ONLY_FUNCTIONS: Final = frozenset({47})
-"""The versions that only replace functions of relays. An upgrade that consists of these locks no table."""
+"""The versions that change only functions and comments. Upgrading through these alone blocks no writer or relay."""
 LAST_SCANNING: Final = 24
 """The last version that reads the whole outbox inside the migration's transaction, while writers wait."""
 BLOCKING_WARNING: Final = (
@@ -116,14 +116,15 @@ def _files() -> list[tuple[int, Path]]:
 
 
 @cache
-def _read(version: int, file: Path) -> Migration:
+def _read(version: int, file: Path, _modified_ns: int) -> Migration:
+    """Read a migration. The modification time is in the cache's key, because `make schema` rewrites the newest."""
     # A database that is not UTF-8 may refuse the box-drawing characters in the comments.
     return Migration(version, file.stem.partition("_")[2], file.read_text(encoding="utf-8").translate(TO_ASCII))
 
 
 def migrations() -> list[Migration]:
     """Return all migrations of this release, in order."""
-    return [_read(version, file) for version, file in _files()]
+    return [_read(version, file, file.stat().st_mtime_ns) for version, file in _files()]
 
 
 def newest_version() -> int:
