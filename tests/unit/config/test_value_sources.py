@@ -90,7 +90,14 @@ def toml(value):
     return f"[{', '.join(map(toml, value))}]" if isinstance(value, list) else json.dumps(value)
 
 
-@pytest.mark.parametrize("section", SCHEMA["properties"])
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    "section",
+    [
+        pytest.param(section, marks=pytest.mark.system if section in ("sinks", "adopt") else ())
+        for section in SCHEMA["properties"]
+    ],
+)
 def test_every_setting_through_every_source(tmp_path, monkeypatch, section):
     monkeypatch.setattr(loader, "find_problems", lambda *_: ())  # Building the brokers' clients would take minutes.
     base = {"database": REQUIRED["DatabaseSettings"]}
