@@ -162,10 +162,13 @@ class Adoptions:
         if reasons := [f'adoption "{name}": {self.waits()[name]}' for name in failed_names]:
             raise ActionRequired(f"the queue is drained, but not every adoption could move: {'; '.join(reasons)}")
 
-    @property
-    def idle(self) -> bool:
-        """True if every mover found no job at its last poll, or has failed in a way that needs an operator."""
-        return all(mover.last_round.outcome in (Outcome.IDLE, Outcome.FAILED) for mover in self._movers.values())
+    def is_idle(self, unserved_sinks: Collection[str]) -> bool:
+        """Return whether every mover has found no row, needs an operator, or waits for a sink that is not served."""
+        return all(
+            mover.last_round.outcome in (Outcome.IDLE, Outcome.FAILED)
+            or (mover.last_round.outcome is Outcome.BLOCKED and mover.adoption.sink in unserved_sinks)
+            for mover in self._movers.values()
+        )
 
     def waits(self) -> Mapping[str, str | None]:
         """Return, by adoption name, the reason why no jobs move, or None if nothing prevents it."""

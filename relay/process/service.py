@@ -351,7 +351,7 @@ class Service:
             is_idle = (
                 self._supervisor.began
                 and all(worker.idle for worker in self._supervisor.workers)
-                and self._adoptions.idle
+                and self._adoptions.is_idle([sink.name for sink in self._supervisor.sinks if sink.unfit_reason])
             )
             if self._drain and is_idle and self._parent.all_ended():
                 reasons = {sink.name: sink.unfit_reason for sink in self._supervisor.sinks}

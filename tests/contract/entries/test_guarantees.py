@@ -118,6 +118,14 @@ def test_events_can_be_cancelled_and_postponed_while_the_broker_is_down(entry, r
             entry.expect("good", arrived=lambda: stream_events(redis_client))
 
 
+def test_a_drain_fails_instead_of_waiting_for_a_sink_that_cannot_be_served(entry):
+    entry.configure()
+    entry.outbox.sql("update relay.sinks set shards = 0")
+    entry.write(1500)
+    result = entry.outbox.run_relay("run", "--drain")
+    assert (result.returncode, 'sink "main"' in result.stderr, entry.arrived()) == (1, True, [])
+
+
 def stream_events(client):
     return [(fields[b"key"].decode(), json.loads(fields[b"payload"])) for _, fields in client.xrange("events")]
 
