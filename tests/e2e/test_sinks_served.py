@@ -174,7 +174,7 @@ def test_order_begins_and_ends_while_relays_run(filed: Outbox) -> None:
         filed.sql("update relay.sinks set shards = 0")
         wait_until(lambda: said(filed, "main") != [None])
         assert 'sink "main": no relay serves it: ' in check(filed)
-        assert check(filed) == Facts('order = "key" ... database ... no order')
+        assert check(filed) == Facts('order = "key" ... no order ... database')
         write(filed, main={})
         relay.signal(signal.SIGHUP)
         delivers(filed, "main")

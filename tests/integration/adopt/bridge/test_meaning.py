@@ -74,7 +74,7 @@ def test_a_postponed_or_less_urgent_event_is_not_overtaken(team, kafka):
     team.relay("run", "--drain")
     records = sorted(kafka.read(topic), key=lambda record: record.key)
     assert [int(record.value) for record in records] == sorted(range(20), key=lambda number: number % 5)
-    team.relay.configure(team.file.read_text() + 'run_at = "next_retry_at"\norder = ["id"]')
+    team.relay.configure(team.file.read_text() + 'run_at = "next_retry_at"')
     assert team.findings()["adoption_unordered"]["what"] == Facts("next_retry_at")
 
 
