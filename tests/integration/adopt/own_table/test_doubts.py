@@ -118,12 +118,12 @@ def test_the_direction_of_a_priority_needs_evidence(shop):
         "in_turn": (columns, finished("interval '1 h'")),
     })  # fmt: skip
     assert outcomes(found, "order") == {
-        "plain": (None, False),
+        "plain": (["run_at", "id"], False),
         "falling": (["-priority", "run_at", "id"], False),
         "rising": (["priority", "run_at", "id"], True),
         "high_ran": (["-priority", "run_at", "id"], False),
         "low_ran": (["priority", "run_at", "id"], False),
-        "in_turn": (None, False),
+        "in_turn": (["run_at", "id"], False),
     }
     assert {name for name, (plan, _) in found.items() if "priority" in plan["guesses"]} == {"plain", "in_turn"}
 

@@ -107,7 +107,7 @@ def test_a_relay_returns_what_it_skips_or_has_no_share_or_room_for(shop):
     drain(mover)
     assert (shop.messages(), shop.sql("select id from jobs")) == (["1", "3"], [(2,)])
     shop.sql("delete from jobs")
-    mover.adoption = mover.adoption.model_copy(update={"ahead": 2})
+    mover._backpressure._adoption = mover.adoption.model_copy(update={"ahead": 2})
     shop.app.execute(ADD)
     mover.round()
     assert shop.value(RESERVED) == 20, "their head start is not over"
