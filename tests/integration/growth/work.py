@@ -283,6 +283,8 @@ class Work:
             SteppedMover(
                 adoption.model_copy(update={"native_workers": workers}), self.database, wait=lambda _: False
             ).round()
+        stalled = {"sinks": [adoption.sink], "adoption": "jobs", "most": adoption.ahead, "others": 10 * adoption.ahead}
+        self.database.run(statement("adopt/polling/backpressure/keys_and_kinds"), {**NO_FLOORS, **stalled, "few": 32})
         add_sample(self.database, adoption)
         self.command("cutover status jobs")
         self.command("verify jobs", exits=(0, 3))
