@@ -10,7 +10,7 @@
 -- connected role. The columns are:
 -- - has_migrations: whether relay.migrations exists.
 -- - foreign_owners: the objects that have an untrusted owner.
--- - matters_to_readers: whether such an owner also rules out read-only use. It does not if the connected role cannot create schemas, and so
+-- - matters_to_readers: whether such an owner also rules out read-only use. It does not if the connected role cannot add schemas, and so
 --   was never meant to migrate, and if the schema and relay.migrations have the same owner.
 -- - odd: a description of relay.migrations, if it is not an ordinary table.
 -- - others: some objects in the schema, if relay.migrations is missing.
