@@ -35,6 +35,7 @@ COMMITS = {
     43: "fd8538b",
     45: "8377b74",
     46: "2e33635",
+    47: "9407c4d",
 }
 """The commit of each release, by its schema version."""
 PREVIOUS = max(COMMITS)
