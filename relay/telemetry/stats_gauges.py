@@ -183,10 +183,11 @@ def _samples(stats: StoredStats) -> Iterator[Sample]:
     for state in ("dead", "expired"):
         yield "relay_backlog_messages", (UNROUTED, state), getattr(unrouted, state) or None
     yield "relay_backlog_estimated", (UNROUTED,), unrouted.estimated or None
+    configured_sinks = [sink.name for sink in snapshot.sinks if sink.name != UNKNOWN]
     for sink in snapshot.sinks:
         yield from _sink_samples(sink, stats.at)
         # The rows of an adoption that uses routes have no sink yet, unless there is only one.
-        names = {sink.name, None} if len(snapshot.sinks) == 1 else {sink.name}
+        names = {sink.name, None} if configured_sinks == [sink.name] else {sink.name}
         rows = [
             table.backlog or 0 for table in snapshot.source_tables if table.sink in names and table.state == "feeding"
         ]

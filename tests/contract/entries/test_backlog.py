@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from tests.contract.entries.conftest import Entry
 from tests.harness.backlogs import QUICK_COUNTS, stored_stats
 from tests.servers.base import wait_until
 
@@ -56,3 +57,18 @@ def test_the_trend_is_that_of_the_whole_backlog(entry, written_per_poll, expecte
     entry.write(2000)
     with entry.outbox.relay():
         wait_until(has_expected_trend, timeout=60, interval=0.5)
+
+
+def test_a_message_for_an_unknown_sink_does_not_hide_the_rows_of_a_routed_table(outbox):
+    entry = Entry(outbox, "adoption")
+    entry.configure(routes=[{"kind": "*", "sink": "main"}])
+    outbox.patch_relays(QUICK_COUNTS)
+    outbox.broker.script(open="unavailable")
+    outbox.insert(1)
+    outbox.sql("update relay.outbox set sink = 'removed'")
+    entry.write(30)
+    with outbox.relay() as relay:
+        wait_until(lambda: relay.metric("relay_sink_backlog_messages", sink="main") == 30, timeout=60, interval=0.3)
+        assert relay.metric("relay_backlog_messages", sink="(unknown)") == 1
+        assert relay.metric("relay_sink_source_table_rows", sink="main") == 30
+        assert relay.metric("relay_sink_source_table_rows") == 30
