@@ -29,7 +29,8 @@ pytestmark = pytest.mark.timeout(300)
 
 README = (ROOT / "README.md").read_text()
 QUICK_START = README.partition("## Bridge your table\n")[2].partition("\n## ")[0]
-SECTION = (ROOT / "docs/start/install.md").read_text().partition("## Deliver a message\n")[2].partition("\n## ")[0]
+STREAMS_PAGE = (ROOT / "docs/sinks/redis-streams.md").read_text()
+SECTION = STREAMS_PAGE.partition("## Deliver a message\n")[2].partition("\n## ")[0]
 BLOCKS = dict(re.findall(r"^```(\w+)\n(.*?)^```$", SECTION, re.MULTILINE | re.DOTALL))
 COMMANDS = [
     shlex.split(line.removeprefix("$ "), comments=True)
