@@ -218,6 +218,18 @@ def test_becomes_healthy_and_unhealthy(
         assert stop(docker, name) == 0
 
 
+def test_health_check_passes_with_a_twentieth_of_a_cpu(docker, relay_image, memory_outbox):
+    def exit_codes():
+        health = json.loads(docker("inspect", "-f", "{{json .State.Health}}", name))
+        return [check["ExitCode"] for check in health["Log"] or []]
+
+    with running(docker, relay_image, memory_outbox, "--cpus", "0.05", command=("run",)) as name:
+        memory_outbox.insert(10)
+        wait_until(lambda: memory_outbox.count() == 0, timeout=400, interval=1, what="the delivery")
+        wait_until(lambda: exit_codes()[-3:] == [0] * 3, timeout=300, interval=2, what="three passed checks in a row")
+        docker("kill", name)
+
+
 def test_a_small_container_warns_and_survives_with_the_advised_limit(
     docker: Engine, relay_image: str, outbox: Outbox, redis_url: str
 ) -> None:

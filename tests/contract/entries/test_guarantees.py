@@ -89,6 +89,17 @@ def test_refusals_that_look_like_an_outage_stop_no_others(entry):
         entry.expect("good")
 
 
+def test_a_larger_buffer_reaches_the_events_behind_many_refused_keys_and_kinds(entry):
+    refused_kinds = [f"bad{number}-" for number in range(40)]
+    entry.configure(ahead=2000)
+    entry.outbox.broker.script(kinds=dict.fromkeys(refused_kinds, "unavailable"))
+    for kind in refused_kinds:
+        entry.write(30, kind, keys=1)
+    entry.write(1)
+    with entry.outbox.relay():
+        entry.expect("good")
+
+
 def test_an_outage_loses_nothing_and_uses_no_attempts(entry, many):
     entry.configure(max_attempts=1)
     entry.outbox.broker.script(batch="unavailable")

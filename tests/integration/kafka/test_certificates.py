@@ -28,13 +28,14 @@ def test_a_consumer_reads_the_new_files_as_the_sending_sink_does(outbox, tmp_pat
         "super.users": "User:ANONYMOUS;User:CN=relay",
     }
     tls = {
-        "security.protocol": "SSL",
         "ssl.ca.location": valid.ca_file,
         "ssl.certificate.location": refused.cert_file,
         "ssl.key.location": refused.key_file,
     }
     with new_cluster(**settings) as kafka:
-        sink = {"type": "kafka", "topic": kafka.new_topic(), "client": kafka.proxied_client | tls}
+        # The scheme alone turns on TLS, for the producer and for the consumer.
+        address = {"bootstrap.servers": f"kafka+ssl://{kafka.proxied_client['bootstrap.servers']}"}
+        sink = {"type": "kafka", "topic": kafka.new_topic(), "client": address | tls}
         shop = Shop(outbox, Broker("kafka", sink, None), short_lease=True)
         shop.write(*numbered(3))
         with outbox.relay() as relay:

@@ -21,6 +21,7 @@ from relay.maintenance.floors import Floors
 from tests.contract.entries.conftest import ADOPTION, Entry
 from tests.integration.adopt.own_table.conftest import SINK, drain
 from tests.servers.base import autocommit, wait_until
+from tests.servers.postgres import every_postgres
 
 TABLE = """
 create table events (id bigserial primary key, kind text default 'paid', key text, payload jsonb default '1',
@@ -269,6 +270,13 @@ def test_by_default_only_a_small_buffer_leaves_the_table(outbox, start, size, ro
     assert fewest <= outbox.count() <= most
 
 
+def test_a_fair_sink_gets_the_rows_beyond_the_small_buffer(outbox, start):
+    mover = start(ahead=None, sink={"fair_by": "{key}"})
+    outbox.sql(WRITE, 3000)
+    fill(mover)
+    assert outbox.count() == 3000
+
+
 def test_an_urgent_job_overtakes_the_backlog_in_the_table(outbox, start):
     outbox.sql("alter table events add rank integer default 0")
     mover = start(ahead=None, key=None, priority="rank", order=["rank", "id"])
@@ -354,6 +362,15 @@ def test_a_payload_that_stays_in_the_database_has_the_text_that_the_relay_read(o
     drain(mover)
     assert mover.adoption.adapter.has_stored_payload
     assert outbox.sql("select payload::text from relay.outbox order by id") == expected
+
+
+@every_postgres
+def test_a_large_batch_is_compressed_with_lz4_if_the_server_has_it(outbox, start):
+    outbox.sql("insert into events (payload) select to_json(repeat('x', 200000)) from generate_series(1, 3)")
+    ((methods,),) = outbox.sql("select enumvals from pg_settings where name = 'default_toast_compression'")
+    drain(start())
+    stored = outbox.sql("select pg_column_compression(payload), length(payload::text) from relay.outbox")
+    assert stored == [("lz4" if "lz4" in methods else "pglz", 200_002)] * 3
 
 
 @pytest.mark.parametrize("own_id", [None, "id"])
