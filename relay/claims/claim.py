@@ -212,7 +212,7 @@ class NextShares(NamedTuple):
 
     text: str | None
     """None leaves the stored shares as they are."""
-    after: int | None
+    expected_turn: int | None
     """The `Shares.turn` from which the claim's messages were chosen. If the stored turn differs, another worker has
     sent a batch meanwhile, and the limiter does not let this claim be sent. With None, the turn is not checked.
     """
@@ -238,7 +238,7 @@ class Claim:
     """The sink's receipts, for the ledger and the history; None if neither is kept."""
     shares: NextShares | None = None
     """Set if priority and fairness made a choice for this claim, in a sink with a rate or a window."""
-    is_inferred: bool = False
+    is_settle_inferred: bool = False
     """True if the response to the claim's settle was lost, and the commit was inferred because the messages are gone.
     """
     sources: Sequence[Mapping[str, Any]] = ()
@@ -250,7 +250,7 @@ class Claim:
     shards: tuple[int, ...] = ()
     waiting: list[Row] = field(default_factory=list)
     """Rows that are not sent, because an earlier message of their key waits."""
-    switching: Mapping[int, str] = field(default_factory=dict)
+    switch_wait_reasons: Mapping[int, str] = field(default_factory=dict)
     """The reason, by id, for each message that must wait until its old sink has sent the earlier messages. That happens
     in a hand-over of keys between ordered sinks, which the code calls a *sink switch*.
     """
@@ -279,7 +279,7 @@ class Claim:
         """
         return self.unread_bytes is not None and (self.rows[0].deaths or 0) >= 2
 
-    def complete(self, **columns: Any) -> None:
+    def fill_in_row(self, **columns: Any) -> None:
         """Set these `Row` fields of the claim's only row, which were read separately, and rebuild its `Message`."""
         self.rows[0] = self.rows[0]._replace(**columns)
         self.messages[:1] = messages_of(self.rows[:1], self.unsent)

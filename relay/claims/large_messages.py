@@ -57,7 +57,7 @@ def read(database: Database, claim: Claim, max_bytes: int) -> None:
             raise
         claim.unsent[row.id] = f"it cannot be read from the database: {error}"
     else:
-        claim.complete(payload=payload, body=body, headers=headers, key=key)
+        claim.fill_in_row(payload=payload, body=body, headers=headers, key=key)
 
 
 def _read_kind_and_key(database: Database, claim: Claim, params: dict[str, Any]) -> None:
@@ -72,7 +72,7 @@ def _read_kind_and_key(database: Database, claim: Claim, params: dict[str, Any])
     except DatabaseTooSlow as error:
         # This read is small, so a time-out is not the message's fault.
         raise DatabaseUnavailable(str(error)) from error
-    claim.complete(kind=kind, key=key)
+    claim.fill_in_row(kind=kind, key=key)
     if size > MAX_KEY_BYTES:
         # Order is kept: every message with this key dies here in the same way.
         claim.unsent[claim.rows[0].id] = f"its key is too long: {size} bytes, and at most {MAX_KEY_BYTES} are read"

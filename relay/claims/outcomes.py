@@ -110,14 +110,14 @@ def _waiting_outcomes(claim: Claim) -> dict[int, Outcome]:
     """
     preset_outcomes: dict[int, Outcome] = {}
     outcome_by_key: dict[str | None, Outcome] = {}
-    if not (claim.switching or any(row.hold for row in claim.rows)):
+    if not (claim.switch_wait_reasons or any(row.hold for row in claim.rows)):
         return preset_outcomes
     for index, row in enumerate(claim.rows):
         if row.key in outcome_by_key:
             preset_outcomes[index] = outcome_by_key[row.key]
-        elif row.hold or row.id in claim.switching:
+        elif row.hold or row.id in claim.switch_wait_reasons:
             preset_outcomes[index] = (
-                ON_HOLD if row.hold else Retry(claim.switching[row.id], SWITCH_RETRY_S, counted=False)
+                ON_HOLD if row.hold else Retry(claim.switch_wait_reasons[row.id], SWITCH_RETRY_S, counted=False)
             )
             if claim.ordered and row.key is not None:
                 outcome_by_key[row.key] = preset_outcomes[index]

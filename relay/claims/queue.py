@@ -445,7 +445,7 @@ class Queue(ABC):
         else:
             # If the messages are gone, either the first try has committed or another relay has settled them.
             is_done = self._unconfirmed_token == claim.token and not lock_rows(conn, claim.sink, claim.rows)
-            claim.is_inferred = is_done
+            claim.is_settle_inferred = is_done
         if not is_done:
             raise LostClaim
         conn.execute(statement("claims/settle/await_standby"), {"worker": self._worker})

@@ -38,7 +38,7 @@ def regroup(parts: Sequence[tuple[Claim, Collection[int]]], token: UUID) -> Clai
         new_claim.waiting += claim.waiting
         new_claim.has_stuck_key |= claim.has_stuck_key
         new_claim.unsent |= {row_id: reason for row_id, reason in claim.unsent.items() if row_id in ids}
-        new_claim.switching = {**new_claim.switching, **claim.switching}
+        new_claim.switch_wait_reasons = {**new_claim.switch_wait_reasons, **claim.switch_wait_reasons}
         if claim.receipts is not None and not (new_claim.receipts and new_claim.receipts.ledger):
             new_claim.receipts = Receipts(claim.receipts.ledger)
     for claim, ids in parts:

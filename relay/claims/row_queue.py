@@ -59,7 +59,7 @@ class RowQueue(Queue):
         if not self._watermarks.check(snapshot, result.info["server"], result.info["last_id"]):
             self._hint.forget()
         elif result.has_scanned:
-            self._hint.found(scan, result.rows[-1].id if result.rows else None, result.info["seconds"])
+            self._hint.succeeded(scan, result.rows[-1].id if result.rows else None, result.info["seconds"])
         else:
             self._hint.failed(scan)
         self._chooser.claimed_oldest(result.rows, limit)

@@ -205,7 +205,9 @@ class ShardQueue(Queue):
         if result.info["has_switch"]:
             shards = [row.shard for row in claim.rows]
             params = {"sink": claim.sink, "token": token, "ids": claim.ids, "shards": shards}
-            claim.switching = dict(self._database.query(statement("maintenance/sink_switches/waiting"), params))
+            claim.switch_wait_reasons = dict(
+                self._database.query(statement("maintenance/sink_switches/waiting"), params)
+            )
         return claim
 
     def read(self, claim: Claim, max_bytes: int) -> None:

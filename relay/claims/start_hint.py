@@ -59,7 +59,7 @@ class StartHint:
         )
 
     def start(self, watermark: int = 0) -> Scan:
-        """Return where a claim must scan: from `watermark` if a full scan is due. Call `found` or `failed` next."""
+        """Return where a claim must scan: from `watermark` if a full scan is due. Call `succeeded` or `failed` next."""
         with self._lock:
             now = time.monotonic()
             is_full = now >= self._full_scan_at
@@ -67,7 +67,7 @@ class StartHint:
                 self._full_scan_at = math.inf  # Only one worker at a time runs a full scan.
             return Scan(watermark if is_full else max(watermark, self._after_id), is_full, now, watermark)
 
-    def found(self, scan: Scan, last_id: int | None, seconds: float) -> None:
+    def succeeded(self, scan: Scan, last_id: int | None, seconds: float) -> None:
         """Move the start of the next scan to after `last_id`, the highest id that `scan` claimed (None if it found
         nothing). After a full scan, also schedule the next full scan, based on the `seconds` that this scan took on the
         server.

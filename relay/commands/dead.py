@@ -13,7 +13,7 @@ import click
 from relay.admin import jids
 from relay.commands import Globals
 from relay.commands.connection import SCAN_TIMEOUT_S, applied_sinks, database_of, warn_if_unknown_sink
-from relay.commands.message_ids import any_id, describe_copies, split
+from relay.commands.message_ids import describe_copies, parse_identifier, split
 from relay.commands.options import (
     change_options,
     moment,
@@ -56,7 +56,7 @@ GONE = "had been requeued or discarded by somebody else meanwhile"
 
 
 filter_options = stacked(
-    click.argument("ids", nargs=-1, type=any_id, metavar="[ID|MESSAGE_ID|JID]..."),
+    click.argument("ids", nargs=-1, type=parse_identifier, metavar="[ID|MESSAGE_ID|JID]..."),
     single_option("--sink", metavar="NAME", help="Only messages of this sink."),
     single_option("--kind", metavar="PATTERN", help="Only kinds that match; * and ? are wildcards."),
     single_option("--error", metavar="TEXT", help="Only messages whose error contains this text."),
@@ -117,7 +117,7 @@ def list_(options: Globals, /, limit: int | None, after: int, as_json: bool, eve
 
 
 @dead.command()
-@click.argument("id", type=any_id, metavar="ID|MESSAGE_ID|JID")
+@click.argument("id", type=parse_identifier, metavar="ID|MESSAGE_ID|JID")
 @single_option("--sink", metavar="NAME", help="The sink, if the message is dead in several.")
 @show_options
 @click.pass_obj

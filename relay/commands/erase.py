@@ -11,7 +11,7 @@ import click
 
 from relay.commands import Globals
 from relay.commands.connection import SCAN_TIMEOUT_S, applied_sinks, database_of, warn_if_unknown_sink
-from relay.commands.message_ids import any_id, split
+from relay.commands.message_ids import parse_identifier, split
 from relay.commands.options import REASON, ExactText, change_options, content_options, duration
 from relay.commands.output import confirm, print_json, print_notice
 from relay.errors import RelayError, UsageError
@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 
 
 @click.command()
-@click.argument("named", nargs=-1, type=any_id, metavar="[MESSAGE]...")
-@click.option("--message-id", "more", multiple=True, type=any_id, metavar="UUID", help="The same as MESSAGE.")
+@click.argument("named", nargs=-1, type=parse_identifier, metavar="[MESSAGE]...")
+@click.option("--message-id", "more", multiple=True, type=parse_identifier, metavar="UUID", help="The same as MESSAGE.")
 @content_options
 @click.option("--wait", type=duration, default="1m", show_default=True, help="Longest wait for a claimed message.")
 @change_options

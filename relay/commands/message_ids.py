@@ -27,7 +27,7 @@ class Copy(Protocol):
     def message_id(self) -> UUID: ...
 
 
-def any_id(text: str) -> int | UUID:
+def parse_identifier(text: str) -> int | UUID:
     """Parse a row id, a message_id or a jid. Raises `UsageError` if `text` is none of them."""
     stripped_text = text.strip()
     try:

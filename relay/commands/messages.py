@@ -16,7 +16,7 @@ import click
 from relay.admin import jids
 from relay.commands import Globals
 from relay.commands.connection import SCAN_TIMEOUT_S, check_sink, database_of, warn_if_paused, warn_if_unknown_sink
-from relay.commands.message_ids import any_id, describe_copies, split
+from relay.commands.message_ids import describe_copies, parse_identifier, split
 from relay.commands.options import (
     Word,
     change_options,
@@ -77,7 +77,7 @@ STATE_SYNONYMS = {
 
 
 filter_options = stacked(
-    click.argument("ids", nargs=-1, type=any_id, metavar="[ID|MESSAGE_ID|JID]..."),
+    click.argument("ids", nargs=-1, type=parse_identifier, metavar="[ID|MESSAGE_ID|JID]..."),
     content_options,
     single_option("--dedupe-key", metavar="TEXT", help="Only messages with this dedupe_key."),
     click.option(
@@ -149,7 +149,7 @@ def list_(
 
 
 @messages.command()
-@click.argument("id", type=any_id, required=False, metavar="[ID|MESSAGE_ID|JID]")
+@click.argument("id", type=parse_identifier, required=False, metavar="[ID|MESSAGE_ID|JID]")
 @single_option("--dedupe-key", metavar="TEXT", help="The message with this dedupe_key.")
 @single_option("--sink", metavar="NAME", help="The sink, if the message goes to several.")
 @show_options

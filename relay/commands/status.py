@@ -333,7 +333,10 @@ def _json_document(
         if bottleneck := snapshot.bottleneck(sink):
             sinks[sink.name]["bottleneck"] = bottleneck.model_dump(exclude={"sizes"})
         if sink.name in snapshot.limits:
-            sinks[sink.name]["pace"] = {"waits": snapshot.limit_reason(sink), **snapshot.limits[sink.name].facts()}
+            sinks[sink.name]["pace"] = {
+                "waits": snapshot.limit_reason(sink),
+                **snapshot.limits[sink.name].status_fields(),
+            }
     relays = [
         _json_fields(relay) if relay.adoptions else _json_fields(relay, "adoptions") for relay in snapshot.inventory
     ]

@@ -13,7 +13,7 @@ import click
 from relay.admin import jids
 from relay.commands import Globals
 from relay.commands.connection import database_of, warn_if_unknown_sink
-from relay.commands.message_ids import any_id, split
+from relay.commands.message_ids import parse_identifier, split
 from relay.commands.options import moment, single_option
 from relay.commands.output import print_json, print_notice
 from relay.errors import UsageError
@@ -27,7 +27,7 @@ SCAN_TIMEOUT_S = 600.0
 
 
 @click.command()
-@click.argument("message", type=any_id, required=False, metavar="[ID|MESSAGE_ID|JID]")
+@click.argument("message", type=parse_identifier, required=False, metavar="[ID|MESSAGE_ID|JID]")
 @single_option("--key", metavar="KEY", help="The messages of this key, instead of one message.")
 @single_option("--sink", metavar="NAME", help="Only messages of this sink.")
 @single_option("--since", type=moment, metavar="TIME", help="Search the history from: 2h (ago), 2026-01-31T12:00:00Z.")

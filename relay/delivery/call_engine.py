@@ -197,7 +197,9 @@ class CallEngine(Engine):
             # the messages of other destinations, so claim as many as the scheduler can take.
             return self._scheduler.space(self._feed)
         prefetch_s = 0.0 if self._recovery.is_testing else self._prefetch_s
-        return self._scheduler.room(self._feed, ahead_s=prefetch_s, slow=self._overflow.capacities(), top_up=top_up)
+        return self._scheduler.fetch_capacity(
+            self._feed, ahead_s=prefetch_s, slow=self._overflow.capacities(), top_up=top_up
+        )
 
     def _may_claim(self) -> bool:
         if self._shutdown.is_set() or self._to_settle or self._groups.awaits_probe or self._suspects.stop_claims:

@@ -50,7 +50,7 @@ class Settler:
             is_written
             and result.sink_outcomes
             and result.certain
-            and not (result.claim.is_inferred or result.is_overlapped)
+            and not (result.claim.is_settle_inferred or result.is_overlapped)
         ):
             self._sender.settled_tokens.append(result.claim.token)
         return is_written

@@ -29,7 +29,7 @@ class Page(NamedTuple):
     """The number of messages that have a route, and were skipped because of another transaction."""
     next_after: int
     """The id after which the next page begins, or 0 after the last page."""
-    newest: int | None
+    newest_routable_id: int | None
     """The highest id that a route matches among the newest unrouted messages, even outside this page."""
     unmatched: int
     """The number of this page's messages that no route matches."""
@@ -63,8 +63,8 @@ class Rerouting(MaintenanceJob):
                 page.warn_of_unmatched()
             self._has_warned = page.unmatched > 0
         # A message whose dedupe_key is taken matches a route, but stays unrouted. So each id counts as new only once.
-        has_new_match = page.routed > 0 or page.newest not in (None, self._newest_id)
-        self._after_id, self._newest_id = page.next_after, page.newest
+        has_new_match = page.routed > 0 or page.newest_routable_id not in (None, self._newest_id)
+        self._after_id, self._newest_id = page.next_after, page.newest_routable_id
         # Slow down at locked rows, which usually mean that another relay is doing the same work.
         self._skips_pauses = (has_new_match or (self._skips_pauses and self._after_id > 0)) and not page.locked
         return Result(page.routed, next_run_s=0 if self._skips_pauses else self.interval_s * random.uniform(0.8, 1.2))
@@ -74,11 +74,13 @@ def route_page(database: Database, after: int) -> Page:
     """Read up to `MAX_MESSAGES` due, unrouted messages with ids above `after`, and route those that match."""
     rows = database.query(statement("admin/rerouting/unrouted_part"), {"after": after, "messages": MAX_MESSAGES})
     routable = [(ctid, has_dedupe_key) for ctid, _, has_dedupe_key, matches, _ in rows if matches]
-    routed, tried = _route(database, routable, MAX_SEARCH_S)
+    routed, unblocked_count = _route(database, routable, MAX_SEARCH_S)
     if routed:
         log.info("messages were routed", code="messages_routed", count=routed)
     next_after = rows[-1][1] if len(rows) == MAX_MESSAGES else 0
-    return Page(routed, len(routable) - tried, next_after, rows[0][-1] if rows else None, len(rows) - len(routable))
+    return Page(
+        routed, len(routable) - unblocked_count, next_after, rows[0][-1] if rows else None, len(rows) - len(routable)
+    )
 
 
 def route_again(database: Database, rows: Sequence[tuple[Any, ...]], *, seconds: float) -> int:
@@ -99,7 +101,7 @@ def _route(database: Database, rows: Sequence[tuple[Any, ...]], seconds: float) 
     # Route the messages without a dedupe_key first, so that a conflict on another message's key cannot delay them.
     parts = [[ctid for ctid, has_key in rows if has_key is with_key] for with_key in (False, True)]
     pieces = [piece for part in parts for piece in in_pieces(database, _reinsert, part, seconds=seconds)]
-    return sum(routed for routed, _ in pieces), sum(tried for _, tried in pieces)
+    return sum(routed for routed, _ in pieces), sum(unblocked_count for _, unblocked_count in pieces)
 
 
 def _reinsert(conn: Connection[Any], ctids: list[str]) -> tuple[int, int]:

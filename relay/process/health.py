@@ -45,7 +45,7 @@ class Health:
 
     def live(self) -> HealthResult:
         """Fail if a restart would help: a thread is stuck or has ended unexpectedly, or too many jobs are stuck."""
-        stuck_names = stuck_threads(self._stuck_after_s) + WATCHER.stuck_places(self._stuck_after_s)
+        stuck_names = stuck_threads(self._stuck_after_s) + WATCHER.stuck_locations(self._stuck_after_s)
         are_threads_alive = all(thread.is_alive() for thread in self.threads) and self._supervisor.healthy()
         has_thread_ended = (not are_threads_alive or bool(VitalThread.dead)) and not self._context.shutdown.is_set()
         for child in self._running_children():

@@ -20,7 +20,7 @@ from relay.database.migrations import newest_version
 from relay.errors import RelayError
 from relay.maintenance.job import MaintenanceJob, Result
 from relay.process.context import Context
-from relay.process.sleep import Watch
+from relay.process.sleep import WatchMode
 from relay.runtime.log import log
 from relay.runtime.timers import Interval
 
@@ -38,7 +38,7 @@ class SinkRegistration(NamedTuple):
     """
     waits: str | None
     """The reason why this relay does not serve the sink; None if it does."""
-    watch: Watch = Watch.POLLS
+    watch: WatchMode = WatchMode.POLLS
     consumes: tuple[str, str] | None = None
     """If the sink reads a broker, the name of that broker's sink, and the group."""
     lag: Mapping[str, Any] | None = None
@@ -131,7 +131,7 @@ class Registrar(MaintenanceJob):
         adoptions: Adoptions,
         *,
         sinks: Callable[[], Mapping[str, SinkRegistration]],
-        watches: Callable[[], Mapping[str, Watch]],
+        watches: Callable[[], Mapping[str, WatchMode]],
         wake: Callable[[], None],
         channel: str | None = None,
     ) -> None:
@@ -143,7 +143,7 @@ class Registrar(MaintenanceJob):
         self._watches = watches
         self._wake = wake
         self._written_state: tuple[object, ...] | None = None
-        self._last_watches: Mapping[str, Watch] = {}
+        self._last_watches: Mapping[str, WatchMode] = {}
         self._registered_since: Mapping[str, float] = {}
         self._renew_timer = Interval(RENEW_INTERVAL_S)
 
@@ -161,15 +161,15 @@ class Registrar(MaintenanceJob):
         sinks_losing_leases = self._context.leases.sinks_losing_leases()
         sinks = {}
         for name, entry in self._sinks().items():
-            watch, shared = watches.get(name, Watch.POLLS), self._context.sinks.get(name)
-            is_on_call = watch != Watch.POLLS and shared is not None and shared.settings.runs_jobs
+            watch, shared = watches.get(name, WatchMode.POLLS), self._context.sinks.get(name)
+            is_on_call = watch != WatchMode.POLLS and shared is not None and shared.settings.runs_jobs
             sinks[name] = entry._replace(
                 watch=watch,
                 loses_leases=name in sinks_losing_leases,
                 channel=self._channel if is_on_call else None,
                 workers=shared.settings.peak_workers if shared else 1,
             )
-        is_idle = not {Watch.LISTENS, Watch.STANDS_BY}.isdisjoint(watches.values())
+        is_idle = not {WatchMode.LISTENS, WatchMode.STANDS_BY}.isdisjoint(watches.values())
         # `received_seconds` and `load` change constantly, so they do not trigger a write. The periodic renewal writes
         # them.
         stable_entries = {name: entry._replace(received_seconds=None, load=None) for name, entry in sinks.items()}

@@ -18,7 +18,7 @@ from relay.runtime.liveness import expect_progress_within
 
 MIN_POLL_INTERVAL_S = 0.001
 MAX_POLL_INTERVAL_S = 1.0
-IDLE_SHARE = 0.25
+PAUSE_FRACTION = 0.25
 """The pause between polls, as a fraction of the time since polling last found work."""
 BUSY_POLL_S = 0.05
 """The maximum poll interval of a busy sink, in seconds. Writers send no notifications for a busy sink."""
@@ -28,7 +28,7 @@ KEEPALIVE_S = 45.0
 """The seconds after which a sleeping worker pings the database, so that a proxy does not close its idle connection."""
 
 
-class Watch(StrEnum):
+class WatchMode(StrEnum):
     """How a relay learns of one sink's new messages. It is stored in the relay's registration."""
 
     LISTENS = "listens"
@@ -45,7 +45,7 @@ class Sleep:
     """The pauses of one worker. Any thread may call `wake`, and set `watch` and `quiet_until`."""
 
     def __init__(self) -> None:
-        self.watch = Watch.POLLS
+        self.watch = WatchMode.POLLS
         self.quiet_until = 0.0
         """The `time.monotonic()` until which the worker need not poll, because the maintenance thread has polled for
         it.
@@ -54,8 +54,8 @@ class Sleep:
         """True while the worker waits for messages, and for nothing else."""
         self.woken_at = -math.inf
         self._wake = threading.Event()
-        self._notified_at = self._begun_at = self._slept_at = -math.inf
-        self._worked_at = self._polled_at = time.monotonic()
+        self._notified_at = self._wake_cleared_at = self._slept_at = -math.inf
+        self._worked_at = self._unnotified_work_at = time.monotonic()
         """The times at which the worker last had work, and at which it last found work without a notification."""
 
     def wake(self, *, notified: bool = True) -> None:
@@ -67,7 +67,7 @@ class Sleep:
 
     def take_over(self) -> None:
         """Stop standing by. The worker polls for a moment, because writers may not yet know that they should notify."""
-        self.watch, self._polled_at = Watch.LISTENS, time.monotonic()
+        self.watch, self._unnotified_work_at = WatchMode.LISTENS, time.monotonic()
         self.wake(notified=False)
 
     def interrupt(self) -> None:
@@ -83,14 +83,14 @@ class Sleep:
         self._worked_at = time.monotonic()
         # Check for a missing notification only now. A notification may arrive after its message was claimed, but rarely
         # after the settle.
-        if self._notified_at < self._slept_at and (self.watch != Watch.STANDS_BY or waited_s >= STAND_BY_S):
-            self._polled_at = self._worked_at
+        if self._notified_at < self._slept_at and (self.watch != WatchMode.STANDS_BY or waited_s >= STAND_BY_S):
+            self._unnotified_work_at = self._worked_at
 
-    def begin(self) -> float:
+    def clear_wake(self) -> float:
         """Forget earlier calls of `wake`, and return the time of the last such call. Call this before `wait` or
         `until_work`.
         """
-        self._begun_at = time.monotonic()
+        self._wake_cleared_at = time.monotonic()
         self._wake.clear()
         return self.woken_at
 
@@ -106,16 +106,16 @@ class Sleep:
             ping: uses the worker's connection. If it returns False, the sleep ends too.
         """
         if timeout_s is None:  # With a timeout, the worker may not yet have found the messages that it was notified of.
-            self._slept_at = self._begun_at
+            self._slept_at = self._wake_cleared_at
         now = time.monotonic()
-        last_work_at = self._worked_at if self.watch in (Watch.POLLS, Watch.BUSY) else self._polled_at
-        max_pause_s = BUSY_POLL_S if self.watch == Watch.BUSY else MAX_POLL_INTERVAL_S
-        pause_s = max(MIN_POLL_INTERVAL_S, min((now - last_work_at) * IDLE_SHARE, max_pause_s))
-        may_skip = pause_s >= MAX_POLL_INTERVAL_S and timeout_s is None
+        last_work_at = self._worked_at if self.watch in (WatchMode.POLLS, WatchMode.BUSY) else self._unnotified_work_at
+        max_pause_s = BUSY_POLL_S if self.watch == WatchMode.BUSY else MAX_POLL_INTERVAL_S
+        pause_s = max(MIN_POLL_INTERVAL_S, min((now - last_work_at) * PAUSE_FRACTION, max_pause_s))
+        may_skip_polls = pause_s >= MAX_POLL_INTERVAL_S and timeout_s is None
         seconds = min(pause_s * random.uniform(0.75, 1.0), math.inf if timeout_s is None else timeout_s)
         ping_at = now + KEEPALIVE_S * random.uniform(0.75, 1.0)
         self.is_asleep = True
-        while seconds > 0 and not self.wait(seconds) and may_skip:
+        while seconds > 0 and not self.wait(seconds) and may_skip_polls:
             if time.monotonic() >= ping_at and ping():
                 ping_at = time.monotonic() + KEEPALIVE_S
             seconds = min(self.quiet_until, ping_at) - time.monotonic()

@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from relay.config.settings import UNROUTED
 from relay.process.call_for_help import CALL_LASTS_S
-from relay.process.sleep import BUSY_POLL_S, STAND_BY_S, Watch
+from relay.process.sleep import BUSY_POLL_S, STAND_BY_S, WatchMode
 from relay.process.worker import Worker
 
 BUSY_CLAIMS_PER_S = 100
@@ -50,7 +50,7 @@ class Activity:
 
 
 class Watches:
-    """The `Watch` of each sink that this relay serves. The maintenance thread calls `update` and `polled`.
+    """The `WatchMode` of each sink that this relay serves. The maintenance thread calls `update` and `polled`.
 
     Args:
         workers: returns the running workers, by sink.
@@ -63,7 +63,7 @@ class Watches:
         self._activities: dict[str, Activity] = {}
         self._covered_sinks: Collection[str] = ()
         """The sinks for which a younger relay listens, or is busy."""
-        self._watches: Mapping[str, Watch] = {}
+        self._watches: Mapping[str, WatchMode] = {}
         self._called_until: dict[str, float] = {}
         self._lock = threading.Lock()
 
@@ -78,31 +78,33 @@ class Watches:
             if sink not in self._watches:
                 return
             self._called_until[sink] = time.monotonic() + CALL_LASTS_S
-            if self._watches[sink] == Watch.STANDS_BY:
-                self._watches = {**self._watches, sink: Watch.LISTENS}
+            if self._watches[sink] == WatchMode.STANDS_BY:
+                self._watches = {**self._watches, sink: WatchMode.LISTENS}
                 for worker in self._workers().get(sink, ()):
                     worker.sleep.take_over()
 
     @property
     def wants_notifications(self) -> bool:
         """False if the relay stands by for all its sinks."""
-        return set(self._watches.values()) != {Watch.STANDS_BY}
+        return set(self._watches.values()) != {WatchMode.STANDS_BY}
 
-    def update(self, *, can_listen: bool) -> Mapping[str, Watch]:
-        """Recompute and return the `Watch` of each sink."""
+    def update(self, *, can_listen: bool) -> Mapping[str, WatchMode]:
+        """Recompute and return the `WatchMode` of each sink."""
         with self._lock:
             return self._update(can_listen=can_listen)
 
-    def _update(self, *, can_listen: bool) -> Mapping[str, Watch]:
+    def _update(self, *, can_listen: bool) -> Mapping[str, WatchMode]:
         watches = {}
         for sink, workers in self._workers().items():
             is_called = time.monotonic() < self._called_until.get(sink, 0.0)
             if not can_listen:
-                watches[sink] = Watch.POLLS
+                watches[sink] = WatchMode.POLLS
             elif self._activities.setdefault(sink, Activity()).is_busy(workers):
-                watches[sink] = Watch.BUSY
+                watches[sink] = WatchMode.BUSY
             else:
-                watches[sink] = Watch.STANDS_BY if sink in self._covered_sinks and not is_called else Watch.LISTENS
+                watches[sink] = (
+                    WatchMode.STANDS_BY if sink in self._covered_sinks and not is_called else WatchMode.LISTENS
+                )
             for worker in workers:
                 worker.sleep.watch = watches[sink]
         self._watches = watches
@@ -115,9 +117,9 @@ class Watches:
         """
         watches = {sink: self._watches.get(sink) for sink in self._workers()}
         return {
-            sink: STAND_BY_S if watch == Watch.STANDS_BY else 0.0
+            sink: STAND_BY_S if watch == WatchMode.STANDS_BY else 0.0
             for sink, watch in watches.items()
-            if watch != Watch.BUSY
+            if watch != WatchMode.BUSY
         }
 
     def polled(self, polled_at: float, has_ready: Mapping[str, bool], covered_sinks: Collection[str]) -> None:
@@ -134,7 +136,7 @@ class Watches:
         have a sleeping worker.
         """
         watched_sinks = {
-            sink: workers for sink, workers in self._workers().items() if self._watches.get(sink) == Watch.LISTENS
+            sink: workers for sink, workers in self._workers().items() if self._watches.get(sink) == WatchMode.LISTENS
         }
         for workers in watched_sinks.values():
             for worker in workers:
@@ -145,7 +147,7 @@ class Watches:
         """Return the sinks to wake for notifications with these payloads. A payload that does not name a known sink
         wakes all sinks.
         """
-        watched_sinks = {sink for sink, watch in self._watches.items() if watch != Watch.STANDS_BY}
+        watched_sinks = {sink for sink, watch in self._watches.items() if watch != WatchMode.STANDS_BY}
         names = {name for payload in payloads for name in payload.split(",")} - {UNROUTED}
         return watched_sinks & names if all(map(self._is_known, names)) else watched_sinks
 

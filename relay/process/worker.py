@@ -16,7 +16,7 @@ from relay.delivery.call_engine import CallEngine
 from relay.delivery.engine import Engine
 from relay.delivery.overlap import SecondEngine
 from relay.delivery.upload_engine import UploadEngine
-from relay.process.sleep import KEEPALIVE_S, MAX_POLL_INTERVAL_S, Sleep, Watch
+from relay.process.sleep import KEEPALIVE_S, MAX_POLL_INTERVAL_S, Sleep, WatchMode
 from relay.runtime.log import log
 from relay.runtime.shutdown import Shutdown
 from sinks.base import Sink
@@ -71,14 +71,14 @@ class Worker:
         """Run the engine once. If it claimed nothing, sleep until the next try is due or `wake` is called."""
         started_at = time.monotonic()
         wait = self.engine.run_once()
-        if self.call_for_help and self.sleep.watch in (Watch.LISTENS, Watch.BUSY) and self.engine.is_full:
+        if self.call_for_help and self.sleep.watch in (WatchMode.LISTENS, WatchMode.BUSY) and self.engine.is_full:
             self.call_for_help()
         self.idle = wait != 0.0
         if not self.idle:
             self.worked_s += time.monotonic() - started_at
             self.sleep.worked(self.engine.waited_s)
             return
-        woken_at = self.sleep.begin()
+        woken_at = self.sleep.clear_wake()
         due_s = self.engine.until_due()
         if self._shutdown.is_set():
             self.sleep.wait(due_s or 0.0)
@@ -107,7 +107,7 @@ class SecondWorker(Worker):
         self._may_be_connected = False
 
     def round(self) -> None:
-        self.sleep.begin()
+        self.sleep.clear_wake()
         if self.engine.run_once() == 0.0:
             self._may_be_connected = True
             return

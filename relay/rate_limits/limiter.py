@@ -77,7 +77,7 @@ class Limiter:
         settings = self._settings
         limits = {"rate": settings.rate, "burst": self._burst, "slow_start": settings.slow_start}
         window = {"window": bool(settings.window), "depth": settings.window.depth}
-        turn = {"shares": shares and shares.text, "after": shares and shares.after}
+        turn = {"shares": shares and shares.text, "after": shares and shares.expected_turn}
         params = {"sink": settings.name, "messages": messages, **limits, **window, **turn}
         return self._database.run(statement("rate_limits/rate_limits/take"), params) > 0
 
@@ -112,7 +112,7 @@ class Limiter:
             return Allowance(max_messages)
         if poll_age_s is None or poll_age_s > valid_for(self._settings):
             state = state._replace(state="unread")
-        capacity = state.room(window.depth)
+        capacity = state.remaining_capacity(window.depth)
         if capacity != 0:
             return Allowance(min(max_messages, capacity or max_messages))
         # Wait until just after the next poll. The jitter keeps workers from claiming the same capacity at once.

@@ -34,7 +34,7 @@ class LimitState(NamedTuple):
     failure: str | None
     failed_seconds: float | None
 
-    def room(self, depth: int | None) -> int | None:
+    def remaining_capacity(self, depth: int | None) -> int | None:
         """Return how many more messages may be sent now, if at most `depth` may wait in the broker (None: any number).
         The result is 0 if the window is full or closed, and None if it sets no limit."""
         if self.state == "blind" or (self.state == "read" and depth is None):
@@ -81,7 +81,7 @@ class LimitState(NamedTuple):
         """True if the window has failed open because the broker cannot be read."""
         return self.has_window and self.state == "blind"
 
-    def facts(self) -> dict[str, Any]:
+    def status_fields(self) -> dict[str, Any]:
         """Return the rate and window fields of `relay status --json`."""
         load = {"depth": self.depth, "depth_limit": self.depth_limit, "age_seconds": self.age, "memory": self.memory}
         window = {"state": self.state, **load, "failure": self.failure, "failed_seconds": self.failed_seconds}
@@ -94,7 +94,7 @@ class LimitState(NamedTuple):
         # is more than half full.
         if (
             self.has_window
-            and (capacity := self.room(self.depth_limit)) is not None
+            and (capacity := self.remaining_capacity(self.depth_limit)) is not None
             and 2 * capacity < (self.depth_limit or 1)
         ):
             return self.window_reason

@@ -120,10 +120,10 @@ def log_settlement(sink: str, settlement: Settlement, destinations: Destinations
     if expired := sum(bool(failure.row.expired) for failure in settlement.dead):
         log_expired(sink, expired)
     for name, finding in settlement.destinations.items():
-        if finding.news and finding.works:
+        if finding.should_log_change and finding.works:
             shown_name = destinations.for_log(name, "")["name"]
             log.info("destination works again", code="destination_recovered", sink=sink, name=shown_name)
-        elif finding.news and finding.parked:
+        elif finding.should_log_change and finding.parked:
             # Warn here: this case opens no circuit and produces no dead message.
             log.warning(
                 "destination is unavailable",

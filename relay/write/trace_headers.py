@@ -16,12 +16,12 @@ def with_trace(headers: Any) -> Any:
     # thread is still importing the module.
     if (current_span := getattr(sys.modules.get("opentelemetry.trace"), "get_current_span", None)) is None:
         return headers
-    span = current_span().get_span_context()
-    if not span.is_valid or not isinstance(headers, Mapping | None) or "traceparent" in (headers or ()):
+    span_context = current_span().get_span_context()
+    if not span_context.is_valid or not isinstance(headers, Mapping | None) or "traceparent" in (headers or ()):
         return headers
-    state = {"tracestate": span.trace_state.to_header()} if span.trace_state else {}
+    state = {"tracestate": span_context.trace_state.to_header()} if span_context.trace_state else {}
     return {
-        "traceparent": f"00-{span.trace_id:032x}-{span.span_id:016x}-{span.trace_flags:02x}",
+        "traceparent": f"00-{span_context.trace_id:032x}-{span_context.span_id:016x}-{span_context.trace_flags:02x}",
         **state,
         **(headers or {}),
     }

@@ -50,7 +50,7 @@ class Progress:
         self.repeated_below = 0
         """An earlier owner may already have run the records below this offset."""
         self.follows_crash = False
-        self.doubtful_below: int | None = None
+        self.end_after_crash: int | None = None
         """After a crash, the partition's end at the first fetch. The record that caused the crash lies below it."""
         self.suspect_below = 0
         """The records below this offset have been through two crashes."""
@@ -85,7 +85,7 @@ class Progress:
         if not is_running and (repeated_below := max(self.repeated_below, started_below, omitted_below)) > first:
             bounds += 2 * [max(repeated_below, bounds[-1])]
         ended = ",".join(str(high - low) for low, high in pairwise(bounds))
-        suspect_end = max(self.suspect_below, min(self.next, self.doubtful_below or 0) if is_running else 0)
+        suspect_end = max(self.suspect_below, min(self.next, self.end_after_crash or 0) if is_running else 0)
         return (
             first,
             f"outbox-relay at={first} running={is_running:d} "

@@ -84,7 +84,7 @@ class KafkaTracker(Tracker):
             # Gaps are not updated while a partition has no leader, so `gaps` may end before the commit.
             if commit is None or commit.offset <= offset or (gaps and gaps.next <= offset):
                 return JobResult("unknown", f"not committed by group {name}")
-            if gaps and (skip_reason := gaps.doubt(offset)):
+            if gaps and (skip_reason := gaps.skip_reason(offset)):
                 return JobResult(
                     "unknown", f"group {name} may have skipped {partition}:{offset}, because {skip_reason}"
                 )

@@ -31,7 +31,7 @@ from sinks.kafka.options import KafkaOptions
 from sinks.kafka.progress import Progress
 from sinks.kafka.reader import consumer_of, offsets_of
 from sinks.kafka.records import CREATED_AT, KIND, MESSAGE_ID, TOMBSTONE, topic_problem
-from sinks.shared.envelopes.reading import Plain, Unreadable, plain_record, record_of, text_of
+from sinks.shared.envelopes.reading import RawRecord, Unreadable, plain_record, record_of, text_of
 
 COMMIT_INTERVAL_S: Final = 0.1
 PAUSE_AFTER_S: Final = 1.0
@@ -313,7 +313,7 @@ class KafkaSource(Source):
         records, needs_commit, foreign_kind = [], False, self._subscription.foreign_kind
         for partition, messages in buffers.items():
             progress = self._progress_at(partition, messages[0].offset())
-            if progress.is_new or progress.next < (progress.doubtful_below or 0):
+            if progress.is_new or progress.next < (progress.end_after_crash or 0):
                 needs_commit, progress.is_new, progress.committed = True, False, None
             for message in messages:
                 if progress.take(offset := message.offset()):
@@ -345,7 +345,7 @@ class KafkaSource(Source):
             )
             if progress.follows_crash:
                 end = self._consumer.get_watermark_offsets(commit, cached=True)[1]
-                progress.doubtful_below = progress.repeated_below = end
+                progress.end_after_crash = progress.repeated_below = end
         return True
 
     def _new_lease(self) -> BrokerLease:
@@ -510,5 +510,7 @@ def _record_of(message: Any, foreign_kind: str | None, lease: BrokerLease, posit
         )
         location = f"topic {topic}, partition {partition}, offset {offset}"
         # The timestamp keeps the identity unique if the topic is recreated, and its offsets start again.
-        plain = Plain(location, f"kafka:{topic}:{partition}:{offset}:{time_ms}", key, value or b"", headers, time_ms)
-        return plain_record(error, plain, foreign_kind, lease, position)
+        raw_record = RawRecord(
+            location, f"kafka:{topic}:{partition}:{offset}:{time_ms}", key, value or b"", headers, time_ms
+        )
+        return plain_record(error, raw_record, foreign_kind, lease, position)

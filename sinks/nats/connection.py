@@ -124,7 +124,7 @@ class NatsConnection(Connection[Publication]):
                 await self._retry_with_spare_ids(transfer)
         finally:
             for message in self._take_in_process():
-                transfer.doubt([message])
+                transfer.mark_in_doubt([message])
                 transfer.answered(message, errors.IN_PROCESS)
 
     async def ping(self) -> bool:
@@ -218,7 +218,7 @@ class NatsConnection(Connection[Publication]):
             # A full work queue refuses the barrier at once, as it would the messages.
             for message in self._in_process.pop(stream):
                 result = errors.read_acknowledgement(reply, message.destination)
-                transfer.doubt([message])
+                transfer.mark_in_doubt([message])
                 transfer.answered(message, result[0] if result and isinstance(result[0], Defer) else errors.IN_PROCESS)
         return True
 
@@ -281,7 +281,9 @@ class NatsConnection(Connection[Publication]):
                     reply_subject for reply_subject, (target, _) in self._pending_replies.items() if target == subject
                 )
                 for message in [message for message in transfer.in_flight.values() if message.destination == subject]:
-                    transfer.doubt([message])  # The subject may be mapped to a stream that this account cannot see.
+                    transfer.mark_in_doubt(
+                        [message]
+                    )  # The subject may be mapped to a stream that this account cannot see.
                     transfer.answered(message, Defer(errors.NO_STREAM, subject))
 
     def _on_acknowledgement(self, message: Publication, transfer: Transfer, reply: Msg | None) -> None:

@@ -60,7 +60,7 @@ class NatsTracker(Tracker):
             if any(matches(pattern or ">", subject) for pattern in filters_of(consumer)):
                 if consumer["ack_floor"]["stream_seq"] < int(sequence):
                     return JobResult("unknown", f"consumer {consumer['name']} has not acknowledged all up to it")
-                if gap_reason := gaps.doubt(int(sequence)):
+                if gap_reason := gaps.skip_reason(int(sequence)):
                     return JobResult(
                         "unknown", f"consumer {consumer['name']} may have skipped it, because {gap_reason}"
                     )

@@ -289,7 +289,7 @@ class _Publisher:
                 continue
             message, transfer = self._unconfirmed.pop(tag)
             if isinstance(method, Basic.Nack):
-                transfer.doubt([message])  # Other queues of the exchange may have accepted the message.
+                transfer.mark_in_doubt([message])  # Other queues of the exchange may have accepted the message.
                 transfer.answered(message, Defer(errors.NACKED, message.destination))
             elif not (self._returned and _identity(message, message.properties) in self._returned):
                 transfer.answered(message, DELIVERED)

@@ -61,7 +61,7 @@ class SentinelFence(ServerFence):
         super().__init__(location, config, cluster_refusal)
         self._location = location
         self._service = location.service
-        self._replicas = config.options.wait_replicas
+        self._wait_replicas = config.options.wait_replicas
         self._address: Address | None = None
         self._sentinels = [RedisConnection(pool) for pool in sentinel_pools(location, config)]
         self._silent_until: dict[RedisConnection, float] = {}
@@ -82,7 +82,7 @@ class SentinelFence(ServerFence):
             self.connection.drop()
             self.connection = RedisConnection(pool_at(self._location, self._config, view.primary))
             self._address = view.primary
-        return view.candidates if self._replicas is None else self._replicas
+        return view.candidates if self._wait_replicas is None else self._wait_replicas
 
     def confirm(self, replicas: int) -> None:
         try:
@@ -91,7 +91,7 @@ class SentinelFence(ServerFence):
             raise SinkUnavailable(error.reason, unknown=True) from error
         if view.primary != self._address:
             raise SinkUnavailable("the sentinels name another primary now", unknown=True)
-        if self._replicas is None and view.candidates > replicas:
+        if self._wait_replicas is None and view.candidates > replicas:
             raise SinkUnavailable("another replica could be promoted now", unknown=True)
 
     def _fresh_view(self) -> SentinelView:

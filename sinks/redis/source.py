@@ -31,7 +31,7 @@ from sinks.redis.slots import TAGS, SlotFence
 from sinks.redis.url import Location
 from sinks.shared.envelopes.reading import (
     Foreign,
-    Plain,
+    RawRecord,
     Unreadable,
     claims_our_format,
     plain_record,
@@ -312,8 +312,8 @@ class StreamSource(Source):
                 headers |= {text: text_of(entry[name]) for name, text in _FIELDS.items() if name in entry}
             entry_id = position.decode()
             location, identity = f"stream {self._stream}, entry {entry_id}", f"redis:{self._stream}:{entry_id}"
-            plain = Plain(location, identity, key_text, data, headers, int(entry_id.partition("-")[0]))
-            return plain_record(error, plain, self._subscription.foreign_kind, lease, position)
+            raw_record = RawRecord(location, identity, key_text, data, headers, int(entry_id.partition("-")[0]))
+            return plain_record(error, raw_record, self._subscription.foreign_kind, lease, position)
 
     def _group_info(self) -> dict[bytes, Any] | None:
         groups = map(pairs, self._send("XINFO", "GROUPS", self._stream))

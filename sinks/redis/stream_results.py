@@ -73,7 +73,7 @@ class StreamTracker(Tracker):
                     results[index] = JobResult("unknown", f"not read by group {name}")
                 elif job.position in pending:
                     results[index] = JobResult("unknown", f"not acknowledged by group {name}")
-                elif reason := gaps.doubt(_id_as_int(job.position)):
+                elif reason := gaps.skip_reason(_id_as_int(job.position)):
                     results[index] = JobResult(
                         "unknown", f"group {name} may have skipped {job.position}, because {reason}"
                     )

@@ -22,17 +22,17 @@ class Gaps:
         """The first position that the group had not passed at the last check."""
         return int(self.note["next"])
 
-    def move(self, position: int, doubt: str = "") -> None:
-        """Record the group's next position. If the group may have skipped messages to get there, `doubt` says why."""
+    def move(self, position: int, skip_reason: str = "") -> None:
+        """Record the group's next position. If the group may have skipped messages, `skip_reason` says why."""
         # A group that goes back reads the positions again.
         gaps = [[start, min(end, position), reason] for start, end, reason in self.note["gaps"] if start < position]
-        if doubt and position > self.next:
-            if gaps and gaps[-1][1:] == [self.next, doubt]:
+        if skip_reason and position > self.next:
+            if gaps and gaps[-1][1:] == [self.next, skip_reason]:
                 gaps[-1][1] = position
             else:
-                gaps.append([self.next, position, doubt])
+                gaps.append([self.next, position, skip_reason])
         self.note.update(next=position, gaps=gaps)
 
-    def doubt(self, position: int) -> str:
+    def skip_reason(self, position: int) -> str:
         """Return the reason why the group may have skipped this position; an empty text if there is none."""
         return next((reason for start, end, reason in self.note["gaps"] if start <= position < end), "")

@@ -12,7 +12,7 @@ from sinks.base import read_headers
 from sinks.contract.sources import BrokerLease, Record
 from sinks.references import REFERENCE
 from sinks.shared.aws.attributes import ENCODING, PACKED, STORED_SIZE
-from sinks.shared.envelopes.reading import Plain, Unreadable, claims_our_format, plain_record, record_of, text_of
+from sinks.shared.envelopes.reading import RawRecord, Unreadable, claims_our_format, plain_record, record_of, text_of
 from sinks.sqs.lag import SENT_AT
 from sinks.wire import header_text
 
@@ -58,8 +58,8 @@ class Reader(NamedTuple):
         except Unreadable as error:
             # The queue is no part of the identity, because a sink may give its name, its URL or its ARN.
             location, identity = f"queue {self.queue}, message {message['MessageId']}", f"aws:{original.id}"
-            plain = Plain(location, identity, key, original.body, original.attributes, original.time_ms)
-            return plain_record(error, plain, self.foreign_kind, lease, handle)
+            raw_record = RawRecord(location, identity, key, original.body, original.attributes, original.time_ms)
+            return plain_record(error, raw_record, self.foreign_kind, lease, handle)
 
 
 def _raw_message_of(message: Mapping[str, Any]) -> _RawMessage:

@@ -222,7 +222,7 @@ PLANTS: Mapping[str, Plant] = {
     ),
     "no check sees waiting jobs": Plant(
         [
-            ("relay/process/health.py", " + WATCHER.stuck_places(self._stuck_after_s)", ""),
+            ("relay/process/health.py", " + WATCHER.stuck_locations(self._stuck_after_s)", ""),
             ("relay/admin/status.py", "sink.oldest_due_seconds > max_age", "False"),
         ],
         frozenset({"no alarm"}),

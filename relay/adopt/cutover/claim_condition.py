@@ -20,18 +20,18 @@ from relay.adopt.libraries.table import Table
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 
-SELECTING_KEYS: Final = (
+CONDITION_SETTINGS: Final = (
     *("id", "key", "kind", "kind_is", "queue", "run_at", "state", "waiting", "where", "empty", "locked_until"),
     "time_zone",
 )
 """The settings that determine the condition. Changing this list would disable all deployed conditions."""
-_ALIAS: Final = re.compile(r"""(?<![\w."'])t\.(?=")""")
+_TABLE_ALIAS_PREFIX: Final = re.compile(r"""(?<![\w."'])t\.(?=")""")
 
 
 def digest(adoption: AdoptionSettings) -> str:
     """Return a short text that differs for configurations that need different conditions."""
     options = adoption.options.model_dump(mode="json")
-    settings = [adoption.adapter.table, adoption.queues, adoption.kinds, *(options[key] for key in SELECTING_KEYS)]
+    settings = [adoption.adapter.table, adoption.queues, adoption.kinds, *(options[key] for key in CONDITION_SETTINGS)]
     return hashlib.blake2b(json.dumps(settings).encode(), digest_size=4).hexdigest()
 
 
@@ -51,7 +51,7 @@ def text_of(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> str:
     parts = [_sql(name, **names) for name, is_needed in needed_parts.items() if is_needed]
     values = {**table.values(), **adoption.filters, "adoption": adoption.name, "digest": digest(adoption)}
     text = psycopg.ClientCursor(conn).mogrify(_sql("whole", parts=AND.join(parts)), values)
-    return _ALIAS.sub("", text)
+    return _TABLE_ALIAS_PREFIX.sub("", text)
 
 
 def _sql(name: str, **parts: Composable) -> Composed:

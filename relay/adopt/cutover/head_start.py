@@ -203,20 +203,22 @@ def missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) ->
     """Return each role that lacks a privilege for the head start. The schema need not exist."""
     library = adoption.adapter
     if method_of(adoption) == "condition":
-        return producers.lacks_of_workers(conn, library)
+        return producers.workers_missing_privileges(conn, library)
     if library.reserves_jobs():
         table_privileges = ["select", "insert", *library.finishing()]
-        return producers.lacks(conn, library, ["head_starts", "own_reserved_jobs"], table_privileges)
-    basic_lacks = producers.lacks(conn, library, ["head_starts"], [])
+        return producers.roles_missing_privileges(conn, library, ["head_starts", "own_reserved_jobs"], table_privileges)
+    basic_missing_grants = producers.roles_missing_privileges(conn, library, ["head_starts"], [])
     if not isinstance(library, Table):
-        return basic_lacks
-    note_lacks = producers.lacks(conn, library, ["head_starts", "own_delayed_jobs"], ["select", "update"])
+        return basic_missing_grants
+    note_missing_grants = producers.roles_missing_privileges(
+        conn, library, ["head_starts", "own_delayed_jobs"], ["select", "update"]
+    )
     if not library.is_delay_precise():
-        return note_lacks
+        return note_missing_grants
     # With a time in microseconds, the trigger also works without notes. So report only the roles that lack the basic
     # privileges, but offer them the grants for notes too where that is safe.
-    grantable_lacks = {lack.role: lack for lack in note_lacks if not lack.obstacle}
-    return [grantable_lacks.get(lack.role, lack) for lack in basic_lacks]
+    grantable_by_role = {privileges.role: privileges for privileges in note_missing_grants if not privileges.obstacle}
+    return [grantable_by_role.get(privileges.role, privileges) for privileges in basic_missing_grants]
 
 
 def turn_on(
@@ -236,7 +238,7 @@ def turn_on(
             return
         method, was_reserving = method_of(adoption), _is_reserving(adoption, _read_trigger(database, adoption))
         statements = changes(database, adoption)
-        lacks = missing_grants(conn, adoption) if method else []
+        missing_privileges = missing_grants(conn, adoption) if method else []
     if was_reserving and keep_reserving and method != "reservation":
         remedy = f"relay cutover set {adoption.name} SHARE replaces the trigger"
         on_notice(one_line(f"warning: {APPEND_ONLY}. If that is not so, {remedy}"))
@@ -255,8 +257,8 @@ def turn_on(
         _return_reserved(database, adoption)
     if method is None and (adoption.head_start or adoption.native_workers != "none"):
         on_notice(one_line(f"warning: {no_head_start_warning(adoption)}"))
-    for lack in lacks:
-        text = lack.worker_warning() if method == "condition" else lack.warning("head start")
+    for privileges in missing_privileges:
+        text = privileges.worker_warning() if method == "condition" else privileges.warning("head start")
         on_notice(one_line(f"warning: {text}"))
 
 

@@ -34,7 +34,7 @@ class MissingPrivileges(NamedTuple):
         return f'a claim with the condition fails for role "{self.role}" until you run: {" ".join(self.grants)}'
 
 
-def lacks_of_workers(conn: psycopg.Connection[Any], library: Library) -> list[MissingPrivileges]:
+def workers_missing_privileges(conn: psycopg.Connection[Any], library: Library) -> list[MissingPrivileges]:
     """Return each role that can claim jobs, and cannot yet evaluate a claim condition. The schema need not exist."""
     params = dict(zip(("schema", "table"), library.table, strict=True))
     return [
@@ -43,7 +43,7 @@ def lacks_of_workers(conn: psycopg.Connection[Any], library: Library) -> list[Mi
     ]
 
 
-def lacks(
+def roles_missing_privileges(
     conn: psycopg.Connection[Any], library: Library, objects: Sequence[str], on_native: Sequence[str]
 ) -> list[MissingPrivileges]:
     """Return each role that can insert jobs, and lacks something that a trigger needs.

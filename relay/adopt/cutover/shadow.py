@@ -68,20 +68,24 @@ def copy(conn: psycopg.Connection[Any], adoption: AdoptionSettings, limit: int, 
     return Batch(copied=len(row_ids))
 
 
-def _read_saved_jobs(conn: psycopg.Connection[Any], adoption: AdoptionSettings, rows: list[int]) -> list[Job]:
-    """Read the rows of `relay.shadow_jobs` with the ids `rows` as jobs.
+def _read_saved_jobs(conn: psycopg.Connection[Any], adoption: AdoptionSettings, row_ids: list[int]) -> list[Job]:
+    """Read the rows of `relay.shadow_jobs` with the ids `row_ids` as jobs.
 
     Invalid rows are left out, such as forged rows, or rows that were saved before the table got a new column.
     """
     library = adoption.adapter
-    sample = library.statement("sample", jobs=SQL(statement("adopt/cutover/shadow/rows")).format(**library.names()))
+    sample_query = library.statement(
+        "sample", jobs=SQL(statement("adopt/cutover/shadow/rows")).format(**library.names())
+    )
 
     def read(part: list[int]) -> list[Job]:
         params = {"adoption": adoption.name, "copies": part, "copying": True, "limit": len(part), "bytes": sys.maxsize}
         with conn.transaction():
-            return [job for job in read_jobs(conn, adoption, sample, params) if isinstance(job, Job) and job.id]
+            return [job for job in read_jobs(conn, adoption, sample_query, params) if isinstance(job, Job) and job.id]
 
-    parts = bisect_batch(rows, read, lambda error: isinstance(error, (*JOB_ERRORS, psycopg.errors.SyntaxError))).results
+    parts = bisect_batch(
+        row_ids, read, lambda error: isinstance(error, (*JOB_ERRORS, psycopg.errors.SyntaxError))
+    ).results
     return [job for part in parts for job in part]
 
 
@@ -112,7 +116,10 @@ def missing_grants(database: Database, adoption: AdoptionSettings) -> list[str]:
     """Return a warning for each role whose jobs get no shadow copy."""
     # A role that may save copies could forge one with any values, so it must already have INSERT on all columns.
     with database.transaction() as conn:
-        return [lack.warning("copy") for lack in producers.lacks(conn, adoption.adapter, ["shadow_jobs"], ["insert"])]
+        return [
+            privileges.warning("copy")
+            for privileges in producers.roles_missing_privileges(conn, adoption.adapter, ["shadow_jobs"], ["insert"])
+        ]
 
 
 def turn_off(database: Database, adoption: AdoptionSettings, on_notice: NoticeCallback) -> int:

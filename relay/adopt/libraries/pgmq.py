@@ -14,7 +14,7 @@ from relay.adopt.library import Library, LibraryOptions, Place, Tables, identifi
 from sinks.base import BadOption
 
 TIME = "timestamp with time zone"
-THROTTLE = "notify_insert_throttle"
+THROTTLE_TABLE = "notify_insert_throttle"
 PARTITION = re.compile(r"(.+)_(?:p\d[\d_]*|default)")
 """Matches the name that pg_partman gives a partition, and captures the name of its parent."""
 
@@ -50,7 +50,7 @@ class Pgmq(Library):
     id_columns: ClassVar = {"msg_id": "bigint"}
     other_columns = frozenset({"last_read_at"})
     table_prefix = ""
-    other_tables = ("q_*", "a_*", "meta", THROTTLE, "topic_bindings", "template_*")
+    other_tables = ("q_*", "a_*", "meta", THROTTLE_TABLE, "topic_bindings", "template_*")
     suggested_sink: ClassVar = {"type": "redis-stream", "stream": "{kind}", "order": "key"}
     changes = (
         "The group of a message is its key. The new consumers must process each key in order themselves.",
@@ -80,14 +80,14 @@ class Pgmq(Library):
 
     def adapt(self, found: Tables) -> None:
         self._has_last_read = all("last_read_at" in found.get(table, ()) for table in self.relations().values())
-        self._has_throttle = (self.table[0], THROTTLE) in found
+        self._has_throttle = (self.table[0], THROTTLE_TABLE) in found
 
     def privileges(self) -> Mapping[tuple[str, str], str]:
         # A rollback deletes from the archive even if `archive` has since been turned off. Its inserts fire the trigger
         # that wakes consumers, which updates the throttle table.
-        archive = "select, insert, delete" if self.options.archive else "select, delete"
-        throttle = {(self.table[0], THROTTLE): "select, update"} if self._has_throttle else {}
-        return {**super().privileges(), self.relations()["archive"]: archive, **throttle}
+        archive_privileges = "select, insert, delete" if self.options.archive else "select, delete"
+        throttle_privileges = {(self.table[0], THROTTLE_TABLE): "select, update"} if self._has_throttle else {}
+        return {**super().privileges(), self.relations()["archive"]: archive_privileges, **throttle_privileges}
 
     @property
     def table(self) -> tuple[str, str]:

@@ -27,11 +27,11 @@ def with_parts(library: Library, names: Mapping[str, Composable], *parts: str) -
     return placeholders
 
 
-def written_columns(library: Library, found: Tables, generated: Collection[str] = ()) -> Composable | None:
-    """Return the main table's columns in `found`, except `generated`, as an SQL list for inserting a row again.
+def written_columns(library: Library, tables: Tables, generated: Collection[str] = ()) -> Composable | None:
+    """Return the main table's columns in `tables`, except `generated`, as an SQL list for inserting a row again.
 
     Returns None if the table is missing, or has a column that the adapter does not know.
     """
-    columns = [name for name in found.get(library.table, ()) if name not in generated]
+    columns = [name for name in tables.get(library.table, ()) if name not in generated]
     known_columns = {*library.columns["jobs"], *(library.other_columns or ())}
     return SQL(", ").join(map(identifier, columns)) if columns and known_columns.issuperset(columns) else None

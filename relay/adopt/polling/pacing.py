@@ -99,7 +99,7 @@ class Sleep:
         self.wait = wait
         self._notified = threading.Event()
         self._was_notified = False
-        self._round_began_at = self._moved_at = self._asked_to_poll_at = -math.inf
+        self._round_began_at = self._moved_at = self._poll_requested_at = -math.inf
 
     @property
     def is_busy(self) -> bool:
@@ -109,12 +109,12 @@ class Sleep:
     @property
     def must_poll(self) -> bool:
         """True while new rows are likely to come without a notification."""
-        return self.is_busy and time.monotonic() - self._asked_to_poll_at < BUSY_FOR_S
+        return self.is_busy and time.monotonic() - self._poll_requested_at < BUSY_FOR_S
 
     def notify(self, *, may_miss_some: bool = False) -> None:
         """End the sleep. `may_miss_some` is true if writers leave notifications out. Any thread may call this."""
         if may_miss_some:
-            self._asked_to_poll_at = time.monotonic()
+            self._poll_requested_at = time.monotonic()
         self._notified.set()
 
     def begin_round(self) -> None:

@@ -87,7 +87,7 @@ class DestinationResult:
     """The messages to park. Keyed messages of an ordered sink are not among them: they wait with their key."""
     is_overflow: bool = False
     """True if the destination works but is slow. The worker then unparks its messages as slots become free."""
-    news: bool = False
+    should_log_change: bool = False
     """True if this claim has changed the destination's availability, and the change should be logged."""
 
     @property
@@ -227,9 +227,9 @@ class Destinations:
             new_reasons = dict(old_reasons)
             for name, result in results.items():
                 if result.works:
-                    result.news = new_reasons.pop(name, None) is not None and self._log_quota.take()
+                    result.should_log_change = new_reasons.pop(name, None) is not None and self._log_quota.take()
                 elif result.refused:
-                    result.news = name not in old_reasons and self._log_quota.take()
+                    result.should_log_change = name not in old_reasons and self._log_quota.take()
                     new_reasons[name] = result.reason
             if new_reasons != old_reasons:
                 self._changed_locally_at = time.monotonic()

@@ -60,9 +60,9 @@ class Pooling:
             if (REFUSED, True) in sources:
                 self._refusals.forget(scope)
             elif scope in selective_scopes:
-                self._refusals.sent(scope, accepted, new_refused=(None, False) in sources)
+                self._refusals.record_send(scope, accepted, is_new_message_refused=(None, False) in sources)
             elif accepted and (probe if scope is None else scope in unavailable):
-                self._refusals.probed(scope, accepted, claimed_at=claimed_at, searched=search)
+                self._refusals.record_probe(scope, accepted, claimed_at=claimed_at, is_search=search)
 
     def pooled(self) -> Sequence[Outcome]:
         """Return the outcomes. The `Defer` of each message that belongs in a pool names that pool."""

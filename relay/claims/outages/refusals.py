@@ -59,16 +59,16 @@ class Refusals:
             }
             return frozenset(self._selective_scopes)
 
-    def probed(self, scope: Scope, accepted: Sequence[bool], *, claimed_at: float, searched: bool) -> None:
+    def record_probe(self, scope: Scope, accepted: Sequence[bool], *, claimed_at: float, is_search: bool) -> None:
         """Note which messages of a probe were accepted, in the order in which they were sent.
 
         Args:
             claimed_at: `time.monotonic()` when the messages were claimed.
-            searched: True if the messages come from a search, which follows a probe that was completely refused.
+            is_search: True if the messages come from a search, which follows a probe that was completely refused.
         """
         with self._lock:
             evidence = self._suspected_scopes.pop(scope, None) or _Evidence()
-            follows_refusal = searched if scope is None else claimed_at - evidence.refused_at < SAME_PROBE_S
+            follows_refusal = is_search if scope is None else claimed_at - evidence.refused_at < SAME_PROBE_S
             if accepted[0] and not follows_refusal:
                 return
             evidence.strikes += any(accepted)
@@ -78,9 +78,9 @@ class Refusals:
                 evidence.refused_at = -math.inf if any(accepted) else time.monotonic()
                 self._suspected_scopes[scope] = evidence
 
-    def sent(self, scope: Scope, accepted: Sequence[bool], *, new_refused: bool) -> None:
-        """Note a send to a selective scope. `new_refused` is True if the broker refused a message that was never
-        parked.
+    def record_send(self, scope: Scope, accepted: Sequence[bool], *, is_new_message_refused: bool) -> None:
+        """Note a send to a selective scope. `is_new_message_refused` is True if the broker refused a message that was
+        never parked.
         """
         with self._lock:
             if (evidence := self._selective_scopes.get(scope)) is None:
@@ -90,9 +90,9 @@ class Refusals:
                 evidence.refused_at = now
             if any(accepted):
                 evidence.failing_since = math.inf
-            elif new_refused and now - evidence.failing_since > OUTAGE_S:
+            elif is_new_message_refused and now - evidence.failing_since > OUTAGE_S:
                 del self._selective_scopes[scope]
-            elif new_refused:
+            elif is_new_message_refused:
                 evidence.failing_since = min(evidence.failing_since, now)
 
     def forget(self, scope: Scope) -> None:

@@ -171,7 +171,7 @@ class Fetcher:
 
     def _fetch_limit(self) -> int:
         settings, fetched_jobs, self._dispatcher.is_full = self._settings, self._dispatcher.jobs, False
-        if fetched_jobs.has_ready or not (capacity := self._scheduler.room(self._feed)):
+        if fetched_jobs.has_ready or not (capacity := self._scheduler.fetch_capacity(self._feed)):
             return 0
         stuck_sizes = [len(job.message.data) for job in self._scheduler.stuck_jobs(self._feed)]
         size, messages = fetched_jobs.size - sum(stuck_sizes), fetched_jobs.messages - len(stuck_sizes)

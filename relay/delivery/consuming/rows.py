@@ -25,7 +25,7 @@ SUSPECT_CRASHES: Final = 2
 """After this many crashes of its consumers, a message goes to the outbox untried, and runs there as a suspect."""
 
 
-class StoredRows:
+class ParamsBuilder:
     """Builds the parameters for one sink that consumes a broker."""
 
     def __init__(self, settings: SinkSettings) -> None:
@@ -46,7 +46,7 @@ class StoredRows:
             backoff_s = 0.0 if outcome.has_own_backoff else random.random() * self._settings.backoff.base
             min_delay_s = backoff_s if outcome.counted else UNCOUNTED_RETRY_S
             delay_s, max_attempts = max(outcome.after, min_delay_s), max_attempts or outcome.max_attempts
-        traced = outcome if isinstance(outcome, Traced) else Traced()
+        tracebacks = outcome if isinstance(outcome, Traced) else Traced()
         return {
             "message_id": message.message_id,
             "kind": message.kind,
@@ -64,8 +64,8 @@ class StoredRows:
             # crashes itself, and makes it a suspect then.
             "suspect": record.crashes >= SUSPECT_CRASHES and not record.may_be_passed_over,
             "max_attempts": max_attempts,
-            "traceback": traced.traceback,
-            "traceback_with_text": traced.traceback_with_text,
+            "traceback": tracebacks.traceback,
+            "traceback_with_text": tracebacks.traceback_with_text,
         }
 
     def store_params(self, rows: Sequence[dict[str, Any]]) -> dict[str, Any]:

@@ -21,7 +21,7 @@ from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.delivery.consuming.delays import MAX_DELAY_S
 from relay.delivery.consuming.fetched import FetchedJob
-from relay.delivery.consuming.rows import StoredRows, is_refused, is_storable
+from relay.delivery.consuming.rows import ParamsBuilder, is_refused, is_storable
 from relay.delivery.consuming.takeovers import Takeover, Takeovers
 from relay.errors import RelayError
 from relay.runtime.liveness import expect_progress_within
@@ -82,7 +82,7 @@ class Store:
         self, database: Database, settings: SinkSettings, worker: str, metrics: Metrics, on_answer: Callable[[], None]
     ) -> None:
         self._database, self._settings, self._metrics, self._on_answer = database, settings, metrics, on_answer
-        self._rows, self._claims = StoredRows(settings), Takeovers(database, settings, worker)
+        self._params_builder, self._claims = ParamsBuilder(settings), Takeovers(database, settings, worker)
         self._wake = threading.Event()
         self._takeovers: deque[Takeover] = deque()
         self._lanes_to_look_up: deque[Lane] = deque()
@@ -187,7 +187,9 @@ class Store:
     def _look_up(self, lanes: Sequence[Lane]) -> list[Answer]:
         repeated_jobs = [job for lane in lanes for job in lane if job.record.may_be_repeated]
         rows = (
-            self._database.query(statement("delivery/consuming/stored"), self._rows.find_params(repeated_jobs))
+            self._database.query(
+                statement("delivery/consuming/stored"), self._params_builder.find_params(repeated_jobs)
+            )
             if repeated_jobs
             else ()
         )
@@ -245,8 +247,8 @@ class Store:
     def _write(self, jobs: Lane) -> None:
         if not jobs:
             return
-        started_at, rows = time.monotonic(), [self._rows.row_of(job, job.outcome) for job in jobs]
-        results = self._database.query(statement("delivery/consuming/store"), self._rows.store_params(rows))
+        started_at, rows = time.monotonic(), [self._params_builder.row_of(job, job.outcome) for job in jobs]
+        results = self._database.query(statement("delivery/consuming/store"), self._params_builder.store_params(rows))
         self._metrics.took("settle", self._settings.name, started_at)
         self._report(rows, [result for (result,) in results])
 

@@ -24,7 +24,7 @@ from relay.claims.claim import Claim, Row, messages_of, payload_bytes
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.delivery.consuming.fetched import FetchedJob
-from relay.delivery.consuming.rows import StoredRows, is_refused
+from relay.delivery.consuming.rows import ParamsBuilder, is_refused
 from relay.delivery.leases import extend_claims
 from relay.errors import RelayError
 from sinks.base import Cancellation
@@ -77,7 +77,7 @@ class Takeovers:
 
     def __init__(self, database: Database, settings: SinkSettings, worker: str) -> None:
         self._database, self._settings, self._worker = database, settings, worker
-        self._rows = StoredRows(settings)
+        self._params_builder = ParamsBuilder(settings)
 
     def claim(self, takeover: Takeover) -> None:
         """Store and claim a takeover's jobs, and set its `claim`. The claim stays None if the outbox does not take the
@@ -105,9 +105,9 @@ class Takeovers:
 
     def _store(self, conn: psycopg.Connection[Any], jobs: Sequence[FetchedJob]) -> list[FetchedJob]:
         """Store jobs, and return those that the outbox did not have yet."""
-        rows = [self._rows.row_of(job, None) for job in jobs]
+        rows = [self._params_builder.row_of(job, None) for job in jobs]
         results = (
-            conn.execute(statement("delivery/consuming/store"), self._rows.store_params(rows)).fetchall()
+            conn.execute(statement("delivery/consuming/store"), self._params_builder.store_params(rows)).fetchall()
             if rows
             else []
         )
@@ -117,7 +117,7 @@ class Takeovers:
         """Return the claim, and the jobs in the order of its messages, which may differ from the order of `jobs`."""
         settings, token = self._settings, uuid4()
         claim_params = {"token": token, "worker": self._worker, "lease": settings.lease, "ordered": settings.ordered}
-        params = self._rows.find_params(jobs) | claim_params
+        params = self._params_builder.find_params(jobs) | claim_params
         result_rows = conn.execute(statement("delivery/consuming/claim"), params, binary=True).fetchall()
         # The jobs have started, so a hold no longer applies to them.
         rows = [Row(*columns)._replace(hold=None) for _, *columns in result_rows]

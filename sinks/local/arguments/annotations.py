@@ -91,15 +91,15 @@ def _class_codec(cls: Any, arg_codecs: list[Codec], scope: Scope) -> Codec:
         return MappingCodec(_MAPPINGS[cls], first_codec, second_codec)
     if issubclass(cls, Enum):
         return EnumCodec(cls)
-    if cls in scope.classes and not arg_codecs:
-        return scope.classes[cls]  # type: ignore[no-any-return]
+    if cls in scope.codecs_by_class and not arg_codecs:
+        return scope.codecs_by_class[cls]  # type: ignore[no-any-return]
     scope = replace(scope, variables=dict(zip(getattr(cls, "__parameters__", ()), arg_codecs, strict=False)))
     fallback = PlainJson(
         (int, float) if cls is float else (cls,) if cls.__module__ == "builtins" else (str, int, float)
     )
     codec = TEXT_TYPES.get(cls) or model_codec(cls) or _record_codec(cls, scope) or fallback
     if not arg_codecs:
-        scope.classes[cls] = codec
+        scope.codecs_by_class[cls] = codec
     return codec
 
 

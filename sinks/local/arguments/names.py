@@ -24,7 +24,7 @@ class Scope:
     """The names of an enclosing function or class."""
     variables: Mapping[Any, Any] = field(default_factory=dict)
     """The codec of each type variable of a generic class."""
-    classes: dict[type, Any] = field(default_factory=dict)
+    codecs_by_class: dict[type, Any] = field(default_factory=dict)
     """A cache of codecs by class, so that a recursive class reuses its own codec."""
 
     def evaluate(self, text: str) -> Any:

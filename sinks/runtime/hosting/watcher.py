@@ -103,7 +103,7 @@ class Watcher:
         self._phase = phase
         self._check()
 
-    def stuck_places(self, after: float) -> list[str]:
+    def stuck_locations(self, after: float) -> list[str]:
         """Return the names of the resources that have too many stuck jobs. See `Watched.stuck_location`."""
         counts = Counter(filter(None, (run.stuck_location(after) for run in self._running_jobs())))
         return sorted(name for (name, limit), count in counts.items() if count > limit)

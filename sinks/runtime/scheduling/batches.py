@@ -35,7 +35,7 @@ class ScheduledSink(Sink[OptionsT_co], Concurrent):
         message's final or counted outcome.
         """
         # Ignore earlier successes, because the contract treats a batch that fails completely as an outage.
-        self._judge.recent_from = time.monotonic()
+        self._failure_classifier.recent_from = time.monotonic()
         cancellation, checks = batch.cancellation, count()
         # Make the first request even during a shutdown, as a sink that sends whole batches does.
         if self.capacity().messages > 1:
@@ -44,7 +44,9 @@ class ScheduledSink(Sink[OptionsT_co], Concurrent):
             self, batch.messages, Origin(batch.claimed_us, batch.receipts, cancellation, copy_context(), math.inf)
         )
         is_due, remaining_jobs = threading.Event(), len(jobs)
-        scheduler = Scheduler(lambda: self, self._judge, max(remaining_jobs, self.capacity().calls), math.inf)
+        scheduler = Scheduler(
+            lambda: self, self._failure_classifier, max(remaining_jobs, self.capacity().calls), math.inf
+        )
         feed = scheduler.new_feed(is_due.set)
         scheduler.add(feed, link_lanes(self, jobs, ordered=self.config.ordered))
         while remaining_jobs:
@@ -71,5 +73,5 @@ class ScheduledSink(Sink[OptionsT_co], Concurrent):
         return outcomes
 
     @cached_property
-    def _judge(self) -> FailureClassifier:
+    def _failure_classifier(self) -> FailureClassifier:
         return FailureClassifier()

@@ -22,7 +22,7 @@ BACKLOG_GATHER_S: Final = 0.05
 Deliveries that have not been collected are repeated after a crash.
 """
 RESERVATION_S: Final = 2.0
-"""A feed's reservation of a slot ends this many seconds after its owner last asked for `room`."""
+"""A feed's reservation of a slot ends this many seconds after its owner last asked for `fetch_capacity`."""
 CANCELLED: Final = Reject("cancelled by an operator")
 """The `cause` of a job that an operator has cancelled while it ran. Its owner neither retries nor stores it."""
 
@@ -84,7 +84,7 @@ class Feed:
     """The number of its jobs that wait behind another of their lane."""
     low_water: int = 0
     """The value of `waiting` at which the owner should collect and fetch: half of what was last fetched or left."""
-    wants_room: bool = False
+    wants_capacity: bool = False
     """True if the owner found no capacity, and must be woken when the other feed's jobs free a slot."""
     reserved_until: float = 0.0
     """The time until which the other feeds leave a slot free for this one."""

@@ -124,9 +124,11 @@ class Scheduler:
             gets a slot only if it has no running call.
     """
 
-    def __init__(self, sink: Callable[[], Concurrent], judge: FailureClassifier, messages: int, size: float) -> None:
+    def __init__(
+        self, sink: Callable[[], Concurrent], classifier: FailureClassifier, messages: int, size: float
+    ) -> None:
         self._sink = sink
-        self._classifier = judge
+        self._classifier = classifier
         self._max_jobs = messages
         self._max_bytes = size
         self._lock = threading.Lock()
@@ -152,7 +154,9 @@ class Scheduler:
 
     # Methods for the owner of a feed.
 
-    def room(self, feed: Feed, *, ahead_s: float = PREFETCH_S, slow: Collection[str] = (), top_up: bool = False) -> int:
+    def fetch_capacity(
+        self, feed: Feed, *, ahead_s: float = PREFETCH_S, slow: Collection[str] = (), top_up: bool = False
+    ) -> int:
         """Return how many jobs to fetch now: enough for the free slots, and enough to keep the slots busy for `ahead_s`
         seconds. The waiting jobs of `slow` destinations do not count, because they cannot fill other slots.
 
@@ -176,7 +180,7 @@ class Scheduler:
                 if reserver is feed and demand <= 0:
                     feed.reserved_until = time.monotonic() + RESERVATION_S
             fetch_count = max(int(self._has_turn(feed)), min(demand - waiting, job_allowance - feed.waiting))
-            feed.wants_room = not fetch_count and len(self._feeds) > 1
+            feed.wants_capacity = not fetch_count and len(self._feeds) > 1
             return fetch_count
 
     def slots(self) -> int:
@@ -356,8 +360,8 @@ class Scheduler:
         """Return the feeds whose owners have to be told that they should collect sooner."""
         due_feeds = []
         for feed in self._feeds:
-            if feed.wants_room and ((has_free_slot and not feed.ended) or self._has_turn(feed)):
-                feed.wants_room, feed.collect_at = False, 0.0
+            if feed.wants_capacity and ((has_free_slot and not feed.ended) or self._has_turn(feed)):
+                feed.wants_capacity, feed.collect_at = False, 0.0
             if feed is not besides and (due_at := feed.due_at()) < feed.announced:
                 feed.announced = due_at
                 due_feeds.append(feed)

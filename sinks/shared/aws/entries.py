@@ -149,33 +149,35 @@ class EntryMaker(ABC):
         """
         if match := ILLEGAL.search(message.kind):
             raise Unsendable(f"kind: SQS takes no U+{ord(match[0]):04X}")
-        texts = {
+        attribute_values = {
             "message_id": uuid_bytes(message.message_id).decode(),
             "kind": message.kind,
             "created_at": rfc3339(message.created_us),
         }
         if is_base64:
-            texts[ENCODING] = "base64"
+            attribute_values[ENCODING] = "base64"
         headers, options = message.headers, self._config.options
         if stored_size is not None:
-            texts[STORED_SIZE] = str(stored_size)
+            attribute_values[STORED_SIZE] = str(stored_size)
             headers = {name: value for name, value in headers.items() if name != REFERENCE}
-        reserved_count = len(texts)
+        reserved_count = len(attribute_values)
         if headers:
             try:
-                add_headers(texts, headers, skip=self._skipped_header, named=options.attributes)
+                add_headers(attribute_values, headers, skip=self._skipped_header, named=options.attributes)
             except ValueError:
                 raise Unsendable("headers: one holds NaN or Infinity, which no JSON reader has to take") from None
-            if PACKED in texts:
-                for name in TRACE.difference(texts, options.attributes):
+            if PACKED in attribute_values:
+                for name in TRACE.difference(attribute_values, options.attributes):
                     if headers.get(name):
                         _warn_of_packed_trace(self._config.name, name)
-        size = _utf8_length("".join([*texts, *texts.values()])) + len("String") * len(texts)
-        attributes = {name: {"DataType": "String", "StringValue": text} for name, text in texts.items()}
+        size = _utf8_length("".join([*attribute_values, *attribute_values.values()])) + len("String") * len(
+            attribute_values
+        )
+        attributes = {name: {"DataType": "String", "StringValue": text} for name, text in attribute_values.items()}
         if stored_size is not None:
             attributes[STORED_SIZE]["DataType"] = "Number"
         if options.attribute_types == "typed":
-            for name in {*list(texts)[reserved_count:]} - {PACKED}:
+            for name in {*list(attribute_values)[reserved_count:]} - {PACKED}:
                 attributes[name]["DataType"] = type_name = data_type(headers[name], arrays=self.has_arrays)
                 size += len(type_name) - 6
         return attributes, size

@@ -35,10 +35,10 @@ class Foreign(Unreadable):
     """A record has none of the marks of a relay's message or of a CloudEvent."""
 
 
-class Plain(NamedTuple):
+class RawRecord(NamedTuple):
     """A record as its broker has it."""
 
-    place: str
+    location: str
     """The record's location in the broker, as text for an operator."""
     identity: str
     """A unique text that is the same at each delivery of the record. The `message_id` is derived from it, and handlers
@@ -95,14 +95,14 @@ def record_of(
 
 
 def plain_record(
-    error: Unreadable, plain: Plain, foreign_kind: str | None, lease: BrokerLease, position: Any
+    error: Unreadable, raw_record: RawRecord, foreign_kind: str | None, lease: BrokerLease, position: Any
 ) -> Record:
     """Return a `Record` for a broker's record that `record_of` has refused.
 
     A foreign record becomes a job of `foreign_kind`, if that is set. Any other record gets a `problem`, and keeps its
     raw content.
     """
-    location, identity, key, data, headers, time_ms = plain
+    location, identity, key, data, headers, time_ms = raw_record
     is_foreign, now_us = isinstance(error, Foreign), time.time_ns() // 1000
     if not (is_foreign and foreign_kind):
         message = Message(0, UNREADABLE, key, None, data, headers, uuid5(NAMESPACE_URL, location), 1, now_us)

@@ -70,17 +70,17 @@ class Transfer:
         self._has_begun = True
         self.in_flight.update({message.position: message for message in messages})
 
-    def answered(self, message: Encoded, outcome: Outcome, place: str | None = None) -> None:
-        """Set a message's outcome. `place` is the broker's identifier of the stored copy, if it has one."""
+    def answered(self, message: Encoded, outcome: Outcome, broker_position: str | None = None) -> None:
+        """Set a message's outcome. `broker_position` is the broker's identifier of the stored copy, if it has one."""
         self.in_flight.pop(message.position, None)
         self.outcomes[message.position] = outcome
         if self._batch.receipts is not None and isinstance(outcome, Delivered):
             outbox_message = self._batch.messages[message.position]
             self._batch.receipts.by_id[outbox_message.id] = Receipt(
-                message.destination, digest(outbox_message.data), place
+                message.destination, digest(outbox_message.data), broker_position
             )
 
-    def doubt(self, messages: Iterable[Encoded]) -> None:
+    def mark_in_doubt(self, messages: Iterable[Encoded]) -> None:
         """Record that these messages may have arrived, although they are not confirmed."""
         if self._batch.receipts is not None:
             self._batch.receipts.in_doubt.update(self._batch.messages[message.position].id for message in messages)
@@ -89,7 +89,7 @@ class Transfer:
         """Stop waiting for the messages in flight, and return them. They are in doubt, and have no outcome."""
         messages = list(self.in_flight.values())
         self.in_flight.clear()
-        self.doubt(messages)
+        self.mark_in_doubt(messages)
         return messages
 
     def defer_unanswered(self, reason: str) -> None:

@@ -78,7 +78,7 @@ def test_a_next_claim_that_fails_undoes_the_settle_which_is_then_made_alone(work
         settle(worker, claim)
     assert worker.sink.sql("select token from relay.claims") == [(claim.token,)]
     assert settle(worker, claim) is None
-    assert (worker.rows(), worker.sink.count("claims"), claim.is_inferred) == ([(3,)], 0, False)
+    assert (worker.rows(), worker.sink.count("claims"), claim.is_settle_inferred) == ([(3,)], 0, False)
 
 
 def test_a_call_whose_response_was_lost_counts_as_settled(worker, monkeypatch):
@@ -94,7 +94,7 @@ def test_a_call_whose_response_was_lost_counts_as_settled(worker, monkeypatch):
         with pytest.raises(DatabaseUnavailable):
             settle(worker, claim)
     assert settle(worker, claim) is None
-    assert claim.is_inferred
+    assert claim.is_settle_inferred
     assert worker.rows() == [(3,)]
     assert worker.sink.sql("select ids from relay.claims") == [([3],)], "the worker abandons it by its token"
 

@@ -88,7 +88,7 @@ def test_a_row_queue_goes_on_after_what_it_found_and_back_to_what_it_gave_back(r
     queue = RowQueue(Database(sink.url), sink.settings, "a worker")
     hint = queue.shared.start_hint
     ids = sink.insert(*"abcdef")
-    hint.found(hint.start(), None, 1.0)  # the first looks everywhere
+    hint.succeeded(hint.start(), None, 1.0)  # the first looks everywhere
     first, second = queue.claim(2), queue.claim(2)
     assert first
     assert second

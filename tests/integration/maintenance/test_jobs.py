@@ -28,7 +28,7 @@ from relay.process.context import Context
 from relay.process.drain import Drain, is_drained
 from relay.process.maintenance import Maintenance
 from relay.process.registration import Registrar, SinkRegistration, other_relays
-from relay.process.sleep import Watch
+from relay.process.sleep import WatchMode
 from relay.process.supervisor import Supervisor
 from relay.process.watches import Watches
 from relay.process.worker import new_queue
@@ -80,7 +80,7 @@ class Relay:
             self.database,
             adoptions,
             sinks=self.looking.registrations,
-            watches=lambda: {"main": Watch.LISTENS if self.idle else Watch.POLLS},
+            watches=lambda: {"main": WatchMode.LISTENS if self.idle else WatchMode.POLLS},
             wake=self._wake,
         )
         watches = Watches(dict, self.looking.is_in_database)

@@ -49,7 +49,7 @@ def test_what_goes_to_an_unavailable_destination_is_held_back_until_it_took_a_me
     first = claim("a", "b", "raises")
     assert destinations.skip_unavailable(first) == {}
     found = destinations.results(first, [Defer("missing", "a"), DELIVERED, DELIVERED])
-    assert (found["a"].refused, found["a"].news, found["a"].probes) == (True, True, False)
+    assert (found["a"].refused, found["a"].should_log_change, found["a"].probes) == (True, True, False)
     held = destinations.skip_unavailable(claim("b", "a", "raises"))
     assert held == {1: Skipped("missing", "a")}
     probe = probe_of("a", "a", "a")
@@ -64,7 +64,7 @@ def test_a_probe_that_failed_is_no_news() -> None:
     destinations.results(claim("a"), [Defer("missing", "a")])
     probe = probe_of("a", "a")
     found = destinations.results(probe, [Defer("denied", "a")])
-    assert (found["a"].probes, found["a"].news, found["a"].reason) == (True, False, "denied")
+    assert (found["a"].probes, found["a"].should_log_change, found["a"].reason) == (True, False, "denied")
 
 
 def test_what_is_held_back_says_nothing_of_its_destination() -> None:
@@ -151,7 +151,7 @@ def test_a_delivered_probe_speaks_for_what_it_was_let_go_for() -> None:
     probe = probe_of("a", "renamed", "b")
     found = destinations.results(probe, [DELIVERED, DELIVERED])
     assert found.keys() == {"a"}
-    assert (found["a"].delivered, found["a"].news) == (1, False)
+    assert (found["a"].delivered, found["a"].should_log_change) == (1, False)
 
 
 def test_what_is_delivered_says_something_of_unavailable_destinations_only() -> None:
@@ -159,7 +159,7 @@ def test_what_is_delivered_says_something_of_unavailable_destinations_only() -> 
     destinations.refresh({"a": "missing", "b": "missing"}, frozenset())
     found = destinations.results(claim("a", "c"), [DELIVERED, DELIVERED])
     assert found.keys() == {"a"}
-    assert found["a"].news
+    assert found["a"].should_log_change
     assert destinations.blocked is None
     assert destinations.skip_unavailable(claim("a", "b")).keys() == {1}
 

@@ -8,8 +8,8 @@ from relay.claims.outages.refusals import QUIET_S, STRIKES, Refusals
 from tests.harness.clock import replace_clock
 
 
-def probe(refusals, scope, *accepted, searched=False, after_s=1.0):
-    refusals.probed(scope, accepted, claimed_at=time.monotonic() + after_s, searched=searched)
+def probe(refusals, scope, *accepted, is_search=False, after_s=1.0):
+    refusals.record_probe(scope, accepted, claimed_at=time.monotonic() + after_s, is_search=is_search)
 
 
 @pytest.mark.parametrize("scope", [None, "orders"])
@@ -31,7 +31,7 @@ def test_an_acceptance_after_a_refused_probe_counts_only_without_a_pause(scope, 
     refusals = Refusals()
     for _ in range(STRIKES):
         probe(refusals, scope, False, False)
-        probe(refusals, scope, True, searched=at_once, after_s=-60 if at_once else 1)
+        probe(refusals, scope, True, is_search=at_once, after_s=-60 if at_once else 1)
     assert bool(refusals.selective) == at_once
 
 

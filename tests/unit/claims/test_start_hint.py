@@ -15,7 +15,7 @@ from tests.harness.clock import replace_time
 def hinted() -> StartHint:
     """A scan that has looked is_full and found ids up to 100; the next looks use the hint."""
     scan = StartHint()
-    scan.found(scan.start(), 100, 0.0)
+    scan.succeeded(scan.start(), 100, 0.0)
     scan._full_scan_at = float("inf")
     return scan
 
@@ -23,10 +23,10 @@ def hinted() -> StartHint:
 def test_a_worker_starts_behind_what_another_one_claimed() -> None:
     scan = hinted()
     one, other = scan.start(), scan.start()
-    scan.found(one, 200, 0.0)
-    scan.found(other, 300, 0.0)
+    scan.succeeded(one, 200, 0.0)
+    scan.succeeded(other, 300, 0.0)
     assert scan.start().after == 300
-    scan.found(scan.start(), 250, 0.0)  # late: it passed by what is behind the hint already
+    scan.succeeded(scan.start(), 250, 0.0)  # late: it passed by what is behind the hint already
     assert scan.start().after == 300
 
 
@@ -34,15 +34,15 @@ def test_what_came_back_meanwhile_is_not_passed_by() -> None:
     scan = hinted()
     look = scan.start()
     scan.go_back(50)
-    scan.found(look, 200, 0.0)
+    scan.succeeded(look, 200, 0.0)
     assert scan.start().after == 49
 
 
 def test_where_nothing_is_left_the_hint_is_the_last_id_found() -> None:
     scan = hinted()
-    scan.found(scan.start(), 200, 0.0)
+    scan.succeeded(scan.start(), 200, 0.0)
     scan.go_back(50)
-    scan.found(scan.start(), None, 0.0)
+    scan.succeeded(scan.start(), None, 0.0)
     assert scan.start().after == 200
 
 
@@ -60,8 +60,8 @@ def test_a_look_everywhere_that_found_old_ids_is_followed() -> None:
     scan._full_scan_at = 0.0
     is_full, hint = scan.start(), scan.start()
     assert (is_full.after, hint.after) == (0, 100)
-    scan.found(is_full, 20, 0.0)
-    scan.found(hint, 200, 0.0)
+    scan.succeeded(is_full, 20, 0.0)
+    scan.succeeded(hint, 200, 0.0)
     assert scan._after_id == 20
 
 
@@ -72,7 +72,7 @@ def test_the_next_full_scan_waits_nineteen_times_as_long_but_only_for_seconds(mo
     scan = StartHint()
     look = scan.start()
     clock.now = took
-    scan.found(look, 100, took)
+    scan.succeeded(look, 100, took)
     clock.now = took + pause - 0.01
     assert scan.start().after == 100
     clock.now = took + pause
@@ -82,7 +82,7 @@ def test_the_next_full_scan_waits_nineteen_times_as_long_but_only_for_seconds(mo
 def test_a_look_everywhere_that_found_nothing_leaves_the_hint() -> None:
     scan = hinted()
     scan._full_scan_at = 0.0
-    scan.found(scan.start(), None, 0.0)
+    scan.succeeded(scan.start(), None, 0.0)
     assert scan._after_id == 100
 
 
@@ -133,7 +133,7 @@ def test_news_of_a_message_is_followed_by_a_full_scan(monkeypatch) -> None:
     clock = SimpleNamespace(now=10.0)
     replace_time(monkeypatch, start_hint, monotonic=lambda: clock.now)
     scan = StartHint()
-    scan.found(scan.start(), 100, 0.125)
+    scan.succeeded(scan.start(), 100, 0.125)
     assert scan.until_full_scan(since=9.0) is None
     clock.now = 12.0
     assert scan.until_full_scan(since=11.0) == 0.375

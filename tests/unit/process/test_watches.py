@@ -5,7 +5,7 @@ from unittest.mock import Mock, patch
 import pytest
 
 from relay.process import watches
-from relay.process.sleep import Sleep, Watch
+from relay.process.sleep import Sleep, WatchMode
 from relay.process.watches import Activity, Watches
 
 
@@ -58,7 +58,7 @@ def test_a_relay_stops_listening_when_it_stands_by_for_all_its_sinks():
     for covered, wants in ((["a"], True), (["a", "b"], False), (["b"], True)):
         relay.polled(0.0, {}, covered)
         found = relay.update(can_listen=True)
-        assert {sink for sink, watch in found.items() if watch == Watch.STANDS_BY} == set(covered)
+        assert {sink for sink, watch in found.items() if watch == WatchMode.STANDS_BY} == set(covered)
         assert relay.wants_notifications is wants
         assert relay.named_by(["a,b"]) == {"a", "b"}.difference(covered)
-    assert set(relay.update(can_listen=False).values()) == {Watch.POLLS}
+    assert set(relay.update(can_listen=False).values()) == {WatchMode.POLLS}

@@ -15,7 +15,7 @@ import pytest
 from relay.delivery.batch_engine import BatchEngine
 from relay.errors import DatabaseUnavailable
 from relay.process import sleep
-from relay.process.sleep import BUSY_POLL_S, MAX_POLL_INTERVAL_S, MIN_POLL_INTERVAL_S, STAND_BY_S, Watch
+from relay.process.sleep import BUSY_POLL_S, MAX_POLL_INTERVAL_S, MIN_POLL_INTERVAL_S, STAND_BY_S, WatchMode
 from relay.process.worker import Worker
 from relay.runtime.shutdown import Shutdown
 from tests.harness.clock import replace_time
@@ -63,7 +63,7 @@ class Waits(threading.Event):
 def polling(*answers: float | None, idle_for: float = 0.0) -> tuple[Worker, Waits]:
     worker, waits = Worker(Rounds(*answers), Shutdown()), Waits()
     worker.sleep._wake = waits
-    worker.sleep._worked_at = worker.sleep._polled_at = time.monotonic() - idle_for
+    worker.sleep._worked_at = worker.sleep._unnotified_work_at = time.monotonic() - idle_for
     return worker, waits
 
 
@@ -104,11 +104,11 @@ def test_it_waits_shortly_at_first(monkeypatch) -> None:
 @pytest.mark.parametrize(
     ("watch", "told", "waited_s", "polls"),
     [
-        (Watch.LISTENS, True, 1.0, False),
-        (Watch.LISTENS, False, 0.0, True),
-        (Watch.POLLS, True, 0.0, True),
-        (Watch.STANDS_BY, False, STAND_BY_S, True),
-        (Watch.STANDS_BY, False, 0.0, False),
+        (WatchMode.LISTENS, True, 1.0, False),
+        (WatchMode.LISTENS, False, 0.0, True),
+        (WatchMode.POLLS, True, 0.0, True),
+        (WatchMode.STANDS_BY, False, STAND_BY_S, True),
+        (WatchMode.STANDS_BY, False, 0.0, False),
     ],
 )
 def test_it_polls_only_after_work_that_nobody_told_it_of(monkeypatch, watch, told, waited_s, polls) -> None:
@@ -124,7 +124,7 @@ def test_it_polls_only_after_work_that_nobody_told_it_of(monkeypatch, watch, tol
 
 def test_a_busy_sink_is_polled_often_because_its_writers_do_not_notify() -> None:
     worker, waits = polling(None, idle_for=100)
-    worker.sleep.watch = Watch.BUSY
+    worker.sleep.watch = WatchMode.BUSY
     worker.round()
     assert waits.seconds[0] <= BUSY_POLL_S
 

@@ -130,11 +130,11 @@ def test_calls_that_end_within_their_start_do_not_nest():
 def test_only_quick_jobs_are_fetched_ahead(skip, seconds, room):
     sink = ByHand(Capacity(16, 16))
     sink.add(some(16))
-    assert sink.scheduler.room(sink.feed) == 0
+    assert sink.scheduler.fetch_capacity(sink.feed) == 0
     skip(seconds)
     while sink.running:
         sink.end()
-    assert (sink.scheduler.room(sink.feed), sink.scheduler.room(sink.feed, ahead_s=0)) == (room, 16)
+    assert (sink.scheduler.fetch_capacity(sink.feed), sink.scheduler.fetch_capacity(sink.feed, ahead_s=0)) == (room, 16)
 
 
 def test_a_backlog_needs_one_collection_for_each_half_of_the_jobs_that_are_fetched_ahead(skip):
@@ -145,7 +145,7 @@ def test_a_backlog_needs_one_collection_for_each_half_of_the_jobs_that_are_fetch
         sink.end()
         if not sink.scheduler.until_due(sink.feed):
             collections.append(len(sink.scheduler.collect(sink.feed)))
-            room = sink.scheduler.room(sink.feed, top_up=True)
+            room = sink.scheduler.fetch_capacity(sink.feed, top_up=True)
             skip(0.001)
             sink.end()  # While the owner fetches.
             sink.add(some(room))
@@ -160,7 +160,7 @@ def test_the_rest_of_a_backlog_needs_few_collections(skip):
         sink.end()
         if not sink.scheduler.until_due(sink.feed):
             collections += bool(sink.scheduler.collect(sink.feed))
-            sink.scheduler.room(sink.feed, top_up=True)
+            sink.scheduler.fetch_capacity(sink.feed, top_up=True)
     assert collections <= 8
 
 
@@ -247,7 +247,7 @@ def test_two_feeds_share_the_slots_and_take_turns_while_all_are_in_use(skip):
     for _ in range(10):
         for name, feed in feeds.items():
             sink.scheduler.collect(feed, early=True)
-            sink.add([message(0, kind="a", key=name)] * sink.scheduler.room(feed, ahead_s=0), feed)
+            sink.add([message(0, kind="a", key=name)] * sink.scheduler.fetch_capacity(feed, ahead_s=0), feed)
             sink.scheduler.until_due(feed)
         assert len(sink.running) == 2
         started.append(sink.end().messages[0].key)
@@ -260,9 +260,9 @@ def test_a_feed_without_room_is_told_when_the_other_leaves_a_slot_free(skip):
     other = sink.scheduler.new_feed(lambda: woken.append(True))
     sink.add(some(1))
     sink.add(some(1), other)
-    assert (sink.scheduler.room(other), sink.scheduler.until_due(other)) == (0, math.inf)
+    assert (sink.scheduler.fetch_capacity(other), sink.scheduler.until_due(other)) == (0, math.inf)
     sink.end()
-    assert (woken, sink.scheduler.room(other, ahead_s=0)) == ([True], 1)
+    assert (woken, sink.scheduler.fetch_capacity(other, ahead_s=0)) == ([True], 1)
 
 
 def test_an_owner_that_is_busy_does_not_stop_the_other_feed(skip):

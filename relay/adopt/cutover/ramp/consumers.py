@@ -88,7 +88,7 @@ class Queues:
         # If the broker reports no message ages, only an empty or shrinking queue shows that its consumers work.
         elif not depth or progress.depth is None or depth < progress.depth:
             progress.caught_up_at = now
-        progress.depth, age = depth, now - max(progress.caught_up_at, progress.judged_since)
+        progress.depth, age = depth, now - max(progress.caught_up_at, progress.problems_count_from)
         age_label = "the oldest has waited for" if self._load_request.age else "their number has not fallen for"
         finding = (
             f"messages in the broker: {depth:,} (limit {self._max_depth:,}); {age_label} {self._plan.age_text(age)}"

@@ -94,7 +94,7 @@ class Health:
         names = self._adoption.name, self._sink.name
         local_jobs = unfinished_jobs(self._database, *names, now, step_starts) if self._is_local else []
         due_count, oldest_due_at, error = self._backlog(local_jobs, now)
-        progress.sent_upto, age = oldest_due_at, now - max(oldest_due_at, progress.judged_since)
+        progress.sent_upto, age = oldest_due_at, now - max(oldest_due_at, progress.problems_count_from)
         backlog = f"the oldest due message has waited in the outbox for {self._plan.age_text(age)}"
         jobs = self._jobs_of(progress)
         if self._is_local:
@@ -199,7 +199,7 @@ class Health:
         is_due = now - progress.verified_at >= VERIFY_INTERVAL_S or (progress.complete_at or 0) > progress.verified_at
         if last_check and last_check.result == "passes" and not is_due:
             return last_check
-        start = max(progress.verified_at - VERIFY_OVERLAP_S, progress.started_at, progress.judged_since)
+        start = max(progress.verified_at - VERIFY_OVERLAP_S, progress.started_at, progress.problems_count_from)
         name, since = self._adoption.name, datetime.fromtimestamp(start, UTC).isoformat()
         # A local job that waits for a retry is no unsent message.
         max_age = ANY_AGE_S if self._is_local else self._plan.max_age
@@ -217,7 +217,7 @@ class Health:
 
 
 def _result_checks(unfinished: Collection[MovedJob], progress: Progress, now: float) -> dict[str, Callable[[], Check]]:
-    relevant_jobs = [job for job in unfinished if job.at > progress.judged_since]
+    relevant_jobs = [job for job in unfinished if job.at > progress.problems_count_from]
     return {
         "consumers": lambda: overdue_jobs(relevant_jobs, progress, now),
         "failures": lambda: failed_jobs(relevant_jobs, progress),

@@ -15,7 +15,7 @@ from sinks.receipts import JobResult, SentJob, Tracker
 
 PAGE_JOBS: Final = 20_000
 """The number of the ledger's rows that one statement reads."""
-NOT_ASKED: Final = JobResult("unknown", "the broker has not answered")
+NO_ANSWER: Final = JobResult("unknown", "the broker has not answered")
 NO_RECEIPT: Final = JobResult("unknown", "the broker's receipt was lost", is_expected=False)
 
 
@@ -76,7 +76,7 @@ class MovedJobs:
             for delivered_at, outbox_id, message_id, kind, destination, position in page:
                 if (delivered_at, outbox_id) not in self._seen:
                     self._seen.add((delivered_at, outbox_id))
-                    step, result = max(bisect_left(steps, delivered_at) - 1, 0), NOT_ASKED if position else NO_RECEIPT
+                    step, result = max(bisect_left(steps, delivered_at) - 1, 0), NO_ANSWER if position else NO_RECEIPT
                     self._add(MovedJob(delivered_at, outbox_id, message_id, kind, destination, position, step, result))
             is_last_page = len(page) < PAGE_JOBS
             self._read_upto = max(self._read_upto, min(settled, delivered_at))

@@ -141,7 +141,7 @@ class Progress(BaseModel):
         return self.good_share if self.state == "stepped_back" else self.current.share
 
     @property
-    def judged_since(self) -> float:
+    def problems_count_from(self) -> float:
         """The time before which problems are ignored, so that a recheck does not fail because of the higher share."""
         return self.step_at if self.recheck else 0.0
 

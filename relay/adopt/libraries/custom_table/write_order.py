@@ -32,19 +32,19 @@ def find_write_order(definition: Definition, options: TableOptions) -> WriteOrde
     order = options.order or _default_order(definition, options)
     # Sorting by the key itself does not change the order within a key.
     first_sort_key = next((source for source in order if source != options.key), order[0])
-    counters = find_counters(definition, options)
+    counter_columns = find_counters(definition, options)
     retry_times = sorted(
         filter(RETRY_TIME.search, map(str.lower, columns_of(options.run_at) & definition.columns.keys()))
     )
-    if options.key and retry_times and _text(first_sort_key) in counters:
+    if options.key and retry_times and _text(first_sort_key) in counter_columns:
         return WriteOrder(
             order, f"later rows of a key overtake a row that waits for {retry_times[0]}. To prevent that, remove run_at"
         )
-    if options.key is None or _text(first_sort_key) in counters:
+    if options.key is None or _text(first_sort_key) in counter_columns:
         return WriteOrder(order, None)
     remedy = "Use the trigger relay.capture() instead of polling, or add a sequence column"
-    if counters:
-        remedy = f"For the order of writing, set order = {json.dumps(counters[:1], ensure_ascii=False)}"
+    if counter_columns:
+        remedy = f"For the order of writing, set order = {json.dumps(counter_columns[:1], ensure_ascii=False)}"
     elif options.run_at:
         remedy = "Add a sequence column, and name it in order"
     elif first_sort_key != options.id and (column := definition.columns.get(str(options.id))) and column.type == "uuid":
@@ -54,7 +54,7 @@ def find_write_order(definition: Definition, options: TableOptions) -> WriteOrde
         _SEQUENCE_WARNINGS[str(column.sequence)].format(column.name)
         for column in _sequence_columns(definition, options)
     ]
-    reasons = [_reason(definition, options, first_sort_key), *([] if counters else reasons)]
+    reasons = [_misorder_reason(definition, options, first_sort_key), *([] if counter_columns else reasons)]
     return WriteOrder(
         order,
         f"a key's rows move by {', '.join(map(_text, order))}, which can differ from the order of writing: "
@@ -108,7 +108,7 @@ def _creation_time(definition: Definition, options: TableOptions) -> Source | No
     return options.created_at or next((times[name] for name in CREATED_AT if name in times), None)
 
 
-def _reason(definition: Definition, options: TableOptions, first_sort_key: Source) -> str:
+def _misorder_reason(definition: Definition, options: TableOptions, first_sort_key: Source) -> str:
     name = _text(first_sort_key)
     if first_sort_key == options.run_at:
         return f"{name} is the time at which a row is due"

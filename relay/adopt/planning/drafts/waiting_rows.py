@@ -201,10 +201,12 @@ def _draft_state(draft: Draft) -> dict[str, Any]:
 
 
 def _waiting_question(waiting_states: list[Any], unclear_states: list[Any], is_complete: bool) -> str | None:
-    stay = f" Rows in these states are skipped: {', '.join(map(str, unclear_states))}." if unclear_states else ""
+    skipped_note = (
+        f" Rows in these states are skipped: {', '.join(map(str, unclear_states))}." if unclear_states else ""
+    )
     if not waiting_states:
-        return f"In which states does a job wait? List them.{stay}"
-    return None if is_complete and not unclear_states else f"Do jobs wait in any other state?{stay}"
+        return f"In which states does a job wait? List them.{skipped_note}"
+    return None if is_complete and not unclear_states else f"Do jobs wait in any other state?{skipped_note}"
 
 
 def _failed_question(draft: Draft, state: Column, failed_states: list[Any]) -> str | None:
