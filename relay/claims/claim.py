@@ -133,15 +133,19 @@ class ClaimInfo(TypedDict):
     at: float
     """The time of the claim, in seconds since 1970."""
     has_turns: bool
-    """True if nothing was claimed because a message has a priority or a group."""
+    """True if the function claimed nothing because it saw a message with a priority or a group. The worker must then
+    claim again, and choose the messages by priority and fairness.
+    """
     seconds: NotRequired[float]
     """The time that `relay.take_rows` took."""
     server: float
+    """The server's start time, in seconds since 1970."""
     last_id: int
     """The last value of the sequence of message ids."""
     each: NotRequired[int]
     """The limit on the number of messages that the claim took from each shard."""
     has_switch: NotRequired[bool]
+    """True if another ordered sink is handing over keys to this sink."""
 
 
 class ClaimResult(NamedTuple):
@@ -213,8 +217,10 @@ class NextShares(NamedTuple):
     text: str | None
     """None leaves the stored shares as they are."""
     expected_turn: int | None
-    """The `Shares.turn` from which the claim's messages were chosen. If the stored turn differs, another worker has
-    sent a batch meanwhile, and the limiter does not let this claim be sent. With None, the turn is not checked.
+    """The value of the counter `Shares.turn` when the claim's messages were chosen, or None to skip this check.
+
+    If the stored counter differs, another worker has sent a batch since then. The choice is then out of date, so the
+    limiter does not let this claim be sent.
     """
 
 
@@ -237,7 +243,9 @@ class Claim:
     receipts: Receipts | None = None
     """The sink's receipts, for the ledger and the history; None if neither is kept."""
     shares: NextShares | None = None
-    """Set if priority and fairness made a choice for this claim, in a sink with a rate or a window."""
+    """The state of priority and fairness that the limiter checks and stores before this claim is sent. None if the sink
+    has no rate or window, or if no priorities or groups competed for the claim.
+    """
     is_settle_inferred: bool = False
     """True if the response to the claim's settle was lost, and the commit was inferred because the messages are gone.
     """
@@ -259,8 +267,10 @@ class Claim:
     is_narrowed: bool = False
     """True once the claim reserves only its keys, so that other workers may claim the other keys of its shards."""
     snapshot: Snapshot | None = None
-    """The watermarks from which the claim's shards were read. None if the read may have skipped messages of other keys.
-    The settle must then not advance the watermarks, because they would pass the skipped messages.
+    """The watermarks at which the scan of the claim's shards started.
+
+    None if the scan may have skipped messages of keys that are not in the claim. The settle then leaves the watermarks
+    unchanged, because later scans would otherwise start beyond the skipped messages.
     """
 
     @property

@@ -60,8 +60,8 @@ class ConsumersCheckpoint:
         source = self._connections.enter_context(closing(cast(Consumable, sink).source(subscription, Owner())))
         if not source.lag():
             return _always_passed
-        # While other keys still go through the broker, the lag may never reach 0. So compare positions instead, if the
-        # broker supports that.
+        # The sink may still send keys that are not being handed over, so the consumer's lag may never reach 0. If the
+        # broker supports it, wait only until the consumer has passed the broker's current position.
         if isinstance(sink, Consumed) and sink.sole_destination and {*consume.destinations} <= {sink.sole_destination}:
             options = sink.config.options.model_copy(update={"consumer_groups": (group,)})
             if group in sink.consumer_groups(options):

@@ -1,4 +1,8 @@
-"""Routes messages that were written before their route existed, and committed after `relay apply` had searched."""
+"""Routes the unrouted messages that `relay apply` missed.
+
+When `relay apply` adds a route, it routes the waiting messages that match. It cannot see a message whose transaction is
+still open, so that message is still unrouted after its commit.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +34,9 @@ class Page(NamedTuple):
     next_after: int
     """The id after which the next page begins, or 0 after the last page."""
     newest_routable_id: int | None
-    """The highest id that a route matches among the newest unrouted messages, even outside this page."""
+    """The highest id of a routable message among the newest `MAX_MESSAGES` unrouted messages, or None. That message
+    need not be in this page.
+    """
     unmatched: int
     """The number of this page's messages that no route matches."""
 
@@ -62,7 +68,8 @@ class Rerouting(MaintenanceJob):
             if not self._has_warned:
                 page.warn_of_unmatched()
             self._has_warned = page.unmatched > 0
-        # A message whose dedupe_key is taken matches a route, but stays unrouted. So each id counts as new only once.
+        # A routable message stays unrouted if its sink already has a pending message with the same dedupe_key. Ignore
+        # an id that the previous run saw too, because otherwise such a message would keep this job from ever pausing.
         has_new_match = page.routed > 0 or page.newest_routable_id not in (None, self._newest_id)
         self._after_id, self._newest_id = page.next_after, page.newest_routable_id
         # Slow down at locked rows, which usually mean that another relay is doing the same work.

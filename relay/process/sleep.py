@@ -23,7 +23,9 @@ PAUSE_FRACTION = 0.25
 BUSY_POLL_S = 0.05
 """The maximum poll interval of a busy sink, in seconds. Writers send no notifications for a busy sink."""
 STAND_BY_S = 0.05
-"""The seconds for which a relay that stands by leaves a message to the relay that listens."""
+"""The seconds that a message must have waited before a standby relay claims it, so that the listening relay can claim
+it first.
+"""
 KEEPALIVE_S = 45.0
 """The seconds after which a sleeping worker pings the database, so that a proxy does not close its idle connection."""
 
@@ -105,7 +107,9 @@ class Sleep:
         Args:
             ping: uses the worker's connection. If it returns False, the sleep ends too.
         """
-        if timeout_s is None:  # With a timeout, the worker may not yet have found the messages that it was notified of.
+        # A worker that passes a timeout may still have to claim messages of an earlier notification. Leave `_slept_at`
+        # unchanged then, so that `worked` does not conclude that those messages came without a notification.
+        if timeout_s is None:
             self._slept_at = self._wake_cleared_at
         now = time.monotonic()
         last_work_at = self._worked_at if self.watch in (WatchMode.POLLS, WatchMode.BUSY) else self._unnotified_work_at

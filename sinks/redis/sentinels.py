@@ -138,7 +138,10 @@ class SentinelFence(ServerFence):
         return SentinelView(newest.primary, newest.epoch, candidates)
 
     def _extend_timeouts(self) -> None:
-        """Give each sentinel its whole share of `send_timeout` from now on, because the network may only be slow."""
+        """Stop capping the sentinels' timeouts at `SENTINEL_TIMEOUT_S`, which may be too short for a slow network.
+
+        Each timeout becomes `send_timeout` divided by the number of servers: the sentinels and the primary.
+        """
         pools = sentinel_pools(self._location, self._config, self._config.send_timeout)
         for connection, pool in zip(self._sentinels, pools, strict=True):
             connection.drop()

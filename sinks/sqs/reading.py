@@ -56,7 +56,8 @@ class Reader(NamedTuple):
                 fields, key, _unpack(original.body, headers) if is_ours else original.body, headers, lease, handle
             )
         except Unreadable as error:
-            # The queue is no part of the identity, because a sink may give its name, its URL or its ARN.
+            # `identity` must be the same at each delivery. So it leaves out the queue, which a configuration may
+            # specify by name, URL or ARN.
             location, identity = f"queue {self.queue}, message {message['MessageId']}", f"aws:{original.id}"
             raw_record = RawRecord(location, identity, key, original.body, original.attributes, original.time_ms)
             return plain_record(error, raw_record, self.foreign_kind, lease, handle)

@@ -1,4 +1,4 @@
-"""The head start without a trigger: a team adds one condition to its own workers' claim.
+"""Builds an SQL condition for the native workers' claim query, which gives relays a head start without a trigger.
 
 The condition hides the jobs that a ready relay is about to take. It must never hide a job that no relay will take, so
 relays publish the jobs that they skip. They also publish a digest of their configuration. A condition that was

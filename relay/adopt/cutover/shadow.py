@@ -114,7 +114,8 @@ def turn_on(database: Database, adoption: AdoptionSettings, on_notice: NoticeCal
 
 def missing_grants(database: Database, adoption: AdoptionSettings) -> list[str]:
     """Return a warning for each role whose jobs get no shadow copy."""
-    # A role that may save copies could forge one with any values, so it must already have INSERT on all columns.
+    # A role that may write to `relay.shadow_jobs` could forge a copy with any values. So that grant is offered only to
+    # roles that may already insert into every column of the native table.
     with database.transaction() as conn:
         return [
             privileges.warning("copy")

@@ -83,8 +83,9 @@ class Pgmq(Library):
         self._has_throttle = (self.table[0], THROTTLE_TABLE) in found
 
     def privileges(self) -> Mapping[tuple[str, str], str]:
-        # A rollback deletes from the archive even if `archive` has since been turned off. Its inserts fire the trigger
-        # that wakes consumers, which updates the throttle table.
+        # DELETE on the archive is always needed, because a rollback also returns jobs that were archived before the
+        # option `archive` was turned off. A rollback's inserts into the queue fire PGMQ's notification trigger, which
+        # updates the throttle table.
         archive_privileges = "select, insert, delete" if self.options.archive else "select, delete"
         throttle_privileges = {(self.table[0], THROTTLE_TABLE): "select, update"} if self._has_throttle else {}
         return {**super().privileges(), self.relations()["archive"]: archive_privileges, **throttle_privileges}

@@ -1,9 +1,11 @@
 """Distinguishes an outage from refusals that depend on the message, such as a firewall's 401 for certain payloads.
 
-A single response looks the same in both cases, so the evidence comes from probes. A probe is a *strike* if the broker
-refuses its first message but accepts a later one. A broker that is down would accept neither. A broker that throttles
-would accept the first message, because a probe follows a pause. After `STRIKES` strikes in a row, the refusals count as
-*selective*, and only the refused messages wait.
+One error response does not show whether the broker refuses all messages or only some. So the evidence comes from
+probes, the trial sends that follow each pause during an outage.
+
+A probe is a *strike* if the broker refuses its first message but accepts a later one. An outage cannot explain that: a
+broker that is down would accept neither message, and a broker that throttles would accept the first one after the
+pause. After `STRIKES` strikes in a row, the refusals count as *selective*, and only the refused messages wait.
 """
 
 from __future__ import annotations
@@ -64,7 +66,8 @@ class Refusals:
 
         Args:
             claimed_at: `time.monotonic()` when the messages were claimed.
-            is_search: True if the messages come from a search, which follows a probe that was completely refused.
+            is_search: True if the claim took the newest or random messages, because the broker had refused all
+                messages of the previous probe. See `searches.py`.
         """
         with self._lock:
             evidence = self._suspected_scopes.pop(scope, None) or _Evidence()

@@ -59,9 +59,9 @@ class ParamsBuilder:
             "after": float(delay_s),
             "counted": isinstance(outcome, Reject) or (isinstance(outcome, Retry) and outcome.counted),
             "rejected": isinstance(outcome, Reject),
-            # `crashes` may include consumers that did not crash, but only skipped the record because they do not run
-            # its kind. Such a message is not stored as a suspect. If it does crash relays, the outbox counts those
-            # crashes itself, and makes it a suspect then.
+            # With `may_be_passed_over`, `crashes` is unreliable: it also counts deliveries to consumers that skipped
+            # the record because they do not run its kind. So the message is not stored as a suspect. If the message
+            # does crash relays, the outbox's own crash count makes it a suspect later.
             "suspect": record.crashes >= SUSPECT_CRASHES and not record.may_be_passed_over,
             "max_attempts": max_attempts,
             "traceback": tracebacks.traceback,

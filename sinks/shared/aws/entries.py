@@ -31,17 +31,22 @@ log = Events("sinks.aws")
 
 _GROUP_ID = re.compile(r"[!-~]{1,128}")
 _LEGAL_ASCII: Final = bytes(code for code in range(128) if not ILLEGAL.match(chr(code)))
-"""The ASCII bytes that SQS allows. Most payloads have no others, which is far quicker to check than `ILLEGAL`."""
+"""The ASCII bytes that SQS allows. Most payloads contain only these bytes, and testing for that is much faster than
+searching with the pattern `ILLEGAL`.
+"""
 
 POINTER: Final = "software.amazon.payloadoffloading.PayloadS3Pointer"
 """The first element of the body with which Amazon's extended clients refer to an object."""
 
 OWN_GROUP = Template("{key}")
+"""The default message group for a FIFO destination: each key has its own group."""
 
 
 class NotYet(Exception):
-    """A scheduled message is not due, and SQS cannot delay it that long, or at all in a FIFO queue. `outcome` is a
-    `Retry` after `seconds`, when SQS can take it.
+    """Raised for a scheduled message that needs a longer delay than SQS offers.
+
+    A standard queue can delay a message by 15 minutes at most, and a FIFO queue cannot delay single messages. `outcome`
+    is a `Retry` that keeps the message in the outbox for `seconds`, until SQS can take it.
     """
 
     def __init__(self, seconds: float) -> None:

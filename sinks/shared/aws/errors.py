@@ -222,9 +222,12 @@ def is_about_size(error: Refused) -> bool:
 
 
 def refused_alone(error: Refused, size: int, limit: int) -> Outcome:
-    """Return the outcome of a message whose content AWS refused: `Reject` if it is too large or certainly invalid, else
-    `Retry`. The refusal must concern this message alone. `size` is the message's and `limit` the destination's, in
-    bytes, for the reason text.
+    """Return the outcome of a message whose content AWS refused. `error` must concern only this message.
+
+    The outcome is `Reject` if the message is too large or certainly invalid, and otherwise `Retry`.
+
+    `size` is the message's size and `limit` is the destination's size limit, in bytes. Both are used only in the reason
+    text.
     """
     if is_about_size(error):
         return too_large(size, limit, str(error))
@@ -249,17 +252,22 @@ def _entry_error(entry: Mapping[str, Any]) -> Refused:
 
 
 def is_internal_failure(error: Refused) -> bool:
-    """Return whether a failed entry's error is AWS's own: the service is unavailable, or it is a content error or an
-    unknown one without `SenderFault`.
+    """Return whether an entry failed because of a fault in AWS.
+
+    That is the case if the service is unavailable. A content error or an unknown error also counts, unless AWS blames
+    the sender by setting `SenderFault`.
     """
     is_server_fault = error.cause in (Cause.CONTENT, Cause.OTHER) and not error.sender_fault
     return error.cause is Cause.UNAVAILABLE or is_server_fault
 
 
 def outcome_of_entry(error: Refused, destination: str, size: int, limit: int) -> Outcome:
-    """Return the outcome of an entry that failed in an otherwise successful call: `Reject` or `Retry` if the message is
-    at fault, else a `Defer` of `destination`. `size` is the message's and `limit` the destination's, in bytes, for the
-    reason text.
+    """Return the outcome of an entry that failed in an otherwise successful call.
+
+    The outcome is `Reject` or `Retry` if the message is at fault, and otherwise a `Defer` of `destination`.
+
+    `size` is the message's size and `limit` is the destination's size limit, in bytes. Both are used only in the reason
+    text.
     """
     if error.cause not in (Cause.CONTENT, Cause.OTHER):
         # The call went through, so the cause is not the account.

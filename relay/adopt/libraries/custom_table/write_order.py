@@ -22,7 +22,7 @@ _SEQUENCE_WARNINGS: Final = {
 
 class WriteOrder(NamedTuple):
     order: tuple[Source, ...]
-    """The sort keys of an adoption that has a key, in the format of the setting `order`."""
+    """The columns or expressions by which rows are sorted if the adoption sets `key`, as in the setting `order`."""
     warning: str | None
     """A warning, with remedies, if a key's rows may move out of write order; otherwise None."""
 
@@ -74,7 +74,8 @@ def find_counters(definition: Definition, options: TableOptions) -> list[str]:
 def _sequence_columns(definition: Definition, options: TableOptions) -> list[Column]:
     """Return the numeric columns that a sequence fills, the id first."""
     columns = [column for column in definition.columns.values() if column.sequence and column.type in _NUMBERS]
-    # If the key column is not unique, the application sets its values, even if its default is a sequence.
+    # Leave out the column of the setting `key`, unless it is unique. Rows that share a key get its value from the
+    # application and not from the sequence, so the value does not show the order of writing.
     columns = [column for column in columns if column.name != options.key or definition.is_unique([column.name])]
     return sorted(
         columns, key=lambda column: (column.name not in options.id_parts, not definition.is_unique([column.name]))
