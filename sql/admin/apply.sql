@@ -31,10 +31,10 @@ select (select count(*) from relay.outbox where sink = %(sink)s and run_at is nu
 -- The last two columns say whether any message was fanned out, and to which sinks. Stored consumer failures are excluded, because they were
 -- never routed.
 with routes as materialized (
-  select given.is_new, r.*, relay.like_of(r.kind) as kind_like
-    from (values (false, %(old)s::json), (true, %(new)s::json)) as given (is_new, routes)
-   cross join json_to_recordset(given.routes) as r (kind text, sink text, lo smallint, hi smallint)
-), counted as (
+  select route_set.is_new, r.*, relay.like_of(r.kind) as kind_like
+    from (values (false, %(old)s::json), (true, %(new)s::json)) as route_set (is_new, routes)
+   cross join json_to_recordset(route_set.routes) as r (kind text, sink text, lo smallint, hi smallint)
+), message_counts as (
   select kind, bucket, coalesce(copies > 1, false) as has_copies, count(*) filter (where not is_dead) as messages,
          count(*) filter (where is_later) as scheduled, count(*) filter (where is_dead) as dead
     from (select o.kind, relay.bucket_of(o.key, o.dedupe_key, o.message_id) as bucket, o.copies, false as is_dead,
@@ -44,18 +44,18 @@ with routes as materialized (
            union all
           select o.kind, relay.bucket_of(o.key, o.dedupe_key, o.message_id), o.copies, true, false
             from relay.dead o
-           where o.sink = %(sink)s and {admin/messages/failure_source} is null) every
+           where o.sink = %(sink)s and {admin/messages/failure_source} is null) sink_messages
    group by 1, 2, 3
 ), routed as (
-  select c.*, taken.*
-    from counted c
+  select c.*, route_match.*
+    from message_counts c
    cross join lateral (
          select min(r.kind) filter (where not r.is_new and r.sink = %(sink)s) as pattern,
                 coalesce(array_agg(r.sink) filter (where not r.is_new and c.bucket between r.lo and r.hi - 1), '{}') as old_sinks,
                 coalesce(array_agg(r.sink) filter (where r.is_new and c.bucket between r.lo and r.hi - 1), '{}') as new_sinks
            from routes r
-          where c.kind like r.kind_like) taken
-   where taken.pattern is not null and %(sink)s <> all(taken.new_sinks)
+          where c.kind like r.kind_like) route_match
+   where route_match.pattern is not null and %(sink)s <> all(route_match.new_sinks)
 )
 select pattern,
        (select s from unnest(new_sinks) s where not has_copies or s <> all(old_sinks) order by s = any(old_sinks), s limit 1),
@@ -103,7 +103,7 @@ insert into relay.sinks (name, shards, max_attempts, hand_over, strict, awaits_c
 select name, shards, max_attempts, hand_over, strict, awaits_consumers, make_interval(secs => history), fair_by
   from unnest(%(name)s::text[], %(shards)s::smallint[], %(max_attempts)s::integer[], %(hand_over)s::integer[],
               %(strict)s::boolean[], %(awaits_consumers)s::boolean[], %(history)s::float8[], %(fair_by)s::text[])
-       as wanted (name, shards, max_attempts, hand_over, strict, awaits_consumers, history, fair_by)
+       as new_sinks (name, shards, max_attempts, hand_over, strict, awaits_consumers, history, fair_by)
     on conflict (name) do update
    set shards = excluded.shards, max_attempts = excluded.max_attempts, hand_over = excluded.hand_over,
        strict = excluded.strict, awaits_consumers = excluded.awaits_consumers, history = excluded.history,
@@ -111,8 +111,8 @@ select name, shards, max_attempts, hand_over, strict, awaits_consumers, make_int
 
 -- name: delete_routes
 delete from relay.routes r
- using unnest(%(kind)s::text[], %(sink)s::text[], %(lo)s::smallint[]) as gone (kind, sink, lo)
- where r.kind = gone.kind and r.sink = gone.sink and r.lo = gone.lo
+ using unnest(%(kind)s::text[], %(sink)s::text[], %(lo)s::smallint[]) as old_route (kind, sink, lo)
+ where r.kind = old_route.kind and r.sink = old_route.sink and r.lo = old_route.lo
 
 -- name: write_routes
 insert into relay.routes (kind, sink, lo, hi, shadow)

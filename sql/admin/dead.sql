@@ -78,7 +78,7 @@ with batch as (
    order by id
       on conflict do nothing
   returning id, message_id
-), forgotten as (
+), deleted_arrivals as (
   -- Delete the records in relay.arrived from earlier requeues, so that they are not mistaken for the outcome of this requeue.
   delete from relay.arrived where id in (select id from moved)
 ), released as (
@@ -88,10 +88,10 @@ with batch as (
     from batch b
    where k.sink = b.sink and k.key_hash = relay.hash_of(b.key, null) and k.key = b.key
      and k.retry_at is null and b.id > k.upto and not b.expired and b.id in (select id from moved)
-), gone as (
+), deleted as (
   delete from relay.dead where id = any(array(select id from moved)) returning id, sink, died_at, dedupe_key
 )
-select id, gone.sink, moved.message_id, gone.died_at, gone.dedupe_key is not null from gone join moved using (id) order by id
+select id, deleted.sink, moved.message_id, deleted.died_at, deleted.dedupe_key is not null from deleted join moved using (id) order by id
 
 -- name: not_requeued
 -- Of the messages that a requeue skipped, count those that are still dead, and those that were skipped because of their dedupe_key.
@@ -112,14 +112,14 @@ select d.sink, convert_to(d.dedupe_key, getdatabaseencoding()),
 
 -- name: discard
 -- Delete dead messages. Returns their ids, and the keys that they blocked, which still wait for an operator.
-with gone as (
+with deleted as (
   delete from relay.dead where id = any(%(ids)s) returning id, sink, key, expired
 )
-select (select array_agg(id order by id) from gone), blocked.sink, convert_to(blocked.key, getdatabaseencoding())
-  from (select) nothing
+select (select array_agg(id order by id) from deleted), blocked.sink, convert_to(blocked.key, getdatabaseencoding())
+  from (select) single_row
   left join (select distinct k.sink, k.key
                from relay.stuck_keys k
-               join gone on gone.sink = k.sink and gone.key = k.key and gone.id > k.upto and not gone.expired
+               join deleted on deleted.sink = k.sink and deleted.key = k.key and deleted.id > k.upto and not deleted.expired
               where k.retry_at is null) blocked on true
  order by blocked.sink, blocked.key
 

@@ -14,8 +14,8 @@ select exists (select from relay.live_relays
 -- name: reports
 -- Each running relay's latest drift report, which is stored in the entry of one of its sinks. This reads the view relay.live_relays,
 -- because the dashboard's role may not read relay.relays.
-select r.worker, s.said ->> 'drift'
+select r.worker, s.report ->> 'drift'
   from relay.live_relays r
- cross join lateral jsonb_each(r.sinks) as s (name, said)
- where s.said ->> 'drift' is not null
+ cross join lateral jsonb_each(r.sinks) as s (name, report)
+ where s.report ->> 'drift' is not null
  order by r.started_at

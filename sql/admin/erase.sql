@@ -14,14 +14,14 @@ select coalesce(max(batch), 0) from relay.history_batches where %(sink)s::text i
 -- The range of history batches after `after` that the next step searches. It has at least one batch, and ends when the searched arrays
 -- reach `bytes`. pg_column_size returns their sizes without reading them.
 select min(batch), max(batch)
-  from (select batch, sum(bytes) over (order by batch rows unbounded preceding) - bytes as before
+  from (select batch, sum(bytes) over (order by batch rows unbounded preceding) - bytes as bytes_before
           from (select batch, pg_column_size(message_ids) + pg_column_size(keys)
                               + case when %(header)s::text is null then 0 else pg_column_size(headers) end as bytes
                   from relay.history_batches
                  where batch > %(after)s and batch <= %(upto)s and (%(sink)s::text is null or sink = %(sink)s)
                  order by batch
-                 limit %(batches)s) oldest) summed
- where before < %(bytes)s
+                 limit %(batches)s) oldest) running_totals
+ where bytes_before < %(bytes)s
 
 -- name: undelivered_ids
 -- The message_ids of the pending and dead messages with these row ids or jids.
@@ -48,7 +48,7 @@ and (s.id <= %(last)s or s.created_at < %(began)s::timestamptz)
 -- a row per location and sink, with the count, and the ids, addresses and message_ids of up to `most` messages. An address is a ctid or a
 -- batch number. No payload is read. A replayed copy has a new id, but still matches by its original created_at.
 with stored as not materialized (
-  select 'pending' as place, o.sink, o.id, o.ctid::text as address, o.message_id, o.kind, o.key, o.headers, o.created_at
+  select 'pending' as store, o.sink, o.id, o.ctid::text as address, o.message_id, o.kind, o.key, o.headers, o.created_at
     from relay.outbox o
    where %(lowest)s::bigint is null
   union all
@@ -66,12 +66,12 @@ with stored as not materialized (
      and (%(message_ids)s::uuid[] is null or b.message_ids && %(message_ids)s::uuid[])
      and (%(key)s::text is null or %(key)s::text = any(b.keys))
 )
-select s.place, s.sink, count(*),
+select s.store, s.sink, count(*),
        (array_agg(s.id))[:%(most)s], (array_agg(s.address))[:%(most)s], (array_agg(s.message_id))[:%(most)s]
   from stored s
  where {admin/erase/is_selected}
- group by s.place, s.sink
- order by s.sink, array_position(array['pending', 'dead', 'history'], s.place)
+ group by s.store, s.sink
+ order by s.sink, array_position(array['pending', 'dead', 'history'], s.store)
 
 -- name: owners
 -- For each message whose message_id is in `shared`, return whether it is selected for erasure, and the SHA-256 of its content. This
@@ -111,10 +111,10 @@ returning id, relay.hash_of(key, null), md5(error), headers ->> 'adopted_from'
 -- name: record_withdrawn
 -- Record erased jobs of running cut-overs as taken back, or `relay verify` would report them as lost.
 insert into relay.moves (adoption, ids)
-select gone.adoption, array_agg(gone.id)
-  from unnest(%(ids)s::bigint[], %(adoptions)s::text[]) as gone (id, adoption)
- where gone.adoption in (select c.adoption from relay.cutovers c where c.finished_at is null)
- group by gone.adoption
+select erased.adoption, array_agg(erased.id)
+  from unnest(%(ids)s::bigint[], %(adoptions)s::text[]) as erased (id, adoption)
+ where erased.adoption in (select c.adoption from relay.cutovers c where c.finished_at is null)
+ group by erased.adoption
 
 -- name: lock_keys
 -- Lock the stuck keys of the deleted messages. A later statement must read their parked messages: until a row is locked, other
@@ -163,8 +163,8 @@ select k.sink, k.key_hash
 -- Lock history batches, and count the messages to erase in each. `addresses` and `ids` are parallel arrays of batch numbers and ids. An id
 -- alone is ambiguous, because ids can repeat after a restore that omitted the sequence.
 select (select count(*)
-          from unnest(%(addresses)s::text[]::bigint[], %(ids)s::bigint[]) as gone (batch, id)
-         where gone.batch = b.batch and gone.id = any(b.ids))
+          from unnest(%(addresses)s::text[]::bigint[], %(ids)s::bigint[]) as erased (batch, id)
+         where erased.batch = b.batch and erased.id = any(b.ids))
   from relay.history_batches b
  where b.sink = %(sink)s and b.batch = any(%(addresses)s::text[]::bigint[])
  order by b.batch
@@ -173,8 +173,8 @@ select (select count(*)
 -- name: delete_batches
 delete from relay.history_batches b
  where b.sink = %(sink)s and b.batch = any(%(addresses)s::text[]::bigint[])
-   and b.ids <@ array(select gone.id from unnest(%(addresses)s::text[]::bigint[], %(ids)s::bigint[]) as gone (batch, id)
-                       where gone.batch = b.batch)
+   and b.ids <@ array(select erased.id from unnest(%(addresses)s::text[]::bigint[], %(ids)s::bigint[]) as erased (batch, id)
+                       where erased.batch = b.batch)
 
 -- name: rewrite_batches
 -- After `delete_batches`: take the messages out of every array of the remaining batches.
@@ -190,12 +190,12 @@ update relay.history_batches b
                        b.transactions, b.destinations, b.positions)
                 as m (id, message_id, kind, key, payload, body, headers, max_attempts, created_at, transaction, destination,
                       position)
-          where m.id <> all(gone.ids)),
-       failures = nullif(b.failures - gone.ids::text[], '{}')
+          where m.id <> all(erased.ids)),
+       failures = nullif(b.failures - erased.ids::text[], '{}')
   from (select batch, array_agg(id) as ids
           from unnest(%(addresses)s::text[]::bigint[], %(ids)s::bigint[]) as pair (batch, id)
-         group by batch) gone
- where b.sink = %(sink)s and b.batch = any(%(addresses)s::text[]::bigint[]) and b.batch = gone.batch
+         group by batch) erased
+ where b.sink = %(sink)s and b.batch = any(%(addresses)s::text[]::bigint[]) and b.batch = erased.batch
 
 -- name: await_replays
 -- Wait for replay steps that may be copying erased messages. Each step locks its row of relay.replays before it reads any message.
@@ -203,11 +203,11 @@ select from relay.replays where finished_at is null for share
 
 -- name: mentions
 -- Count the audit entries, actions, holds and replays in whose filter an operator entered the key or the header's value.
-with wanted (value) as (
+with erased_values (value) as (
   select to_jsonb(%(key)s::text) where %(key)s::text is not null
   union all
   select unnest(%(header_values)s::text[]::jsonb[])
-), typed (place, filter) as (
+), stored_filters (relation_name, filter) as (
   select 'relay.audit', filter from relay.audit where command not like '%%erase'
   union all
   select 'relay.actions', filter from relay.actions
@@ -216,12 +216,12 @@ with wanted (value) as (
   union all
   select 'relay.replays', jsonb_build_array(key) from relay.replays
 )
-select place, count(*)
-  from typed
- where exists (select from wanted
+select relation_name, count(*)
+  from stored_filters
+ where exists (select from erased_values
                 where jsonb_path_exists(filter, 'strict $.**{0 to 3} ? (@ == $value)', jsonb_build_object('value', value), true))
- group by place
- order by place
+ group by relation_name
+ order by relation_name
 
 -- name: old_statistics
 -- The tables whose planner statistics still contain values from columns that ANALYZE now skips. pg_stats shows only the columns that this

@@ -34,15 +34,15 @@ select sink, relay.hash_of(key, null) as key_hash, key, min(id) - 1, clock_times
 
 -- name: lock_ahead
 -- Check the next `each` ready messages of every shard. Lock those that match a hold, and return their ctids and holds.
-select (select l.ctid from relay.outbox l where l.ctid = next.place for update skip locked), next.hold
+select (select l.ctid from relay.outbox l where l.ctid = candidate.row_ctid for update skip locked), candidate.hold
   from generate_series(0, %(shards)s - 1) as slice (shard)
  cross join lateral (
-       select o.ctid as place, relay.hold_of(o.sink, o.kind, o.key, o.headers) as hold
+       select o.ctid as row_ctid, relay.hold_of(o.sink, o.kind, o.key, o.headers) as hold
          from relay.outbox o
         where o.sink = %(sink)s and o.shard = slice.shard and o.run_at is null and o.id > %(after)s
         order by o.id
-        limit %(each)s) next
- where next.hold is not null
+        limit %(each)s) candidate
+ where candidate.hold is not null
 
 -- name: list
 -- The active holds, each with the number of messages that wait for it, including later messages of the same keys.
@@ -76,7 +76,7 @@ with messages as (
    where ctid = any(array(select k.ctid from relay.stuck_keys k where k.hold = %(hold)s limit %(most)s
                              for update skip locked))
   returning sink
-), over as (
+), deleted_hold as (
   delete from relay.holds
    where ctid = any(array(select h.ctid from relay.holds h where h.id = %(hold)s and h.until <= now() for update skip locked))
      and not exists (table messages) and not exists (table keys)

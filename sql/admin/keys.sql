@@ -39,15 +39,15 @@ select k.sink, convert_to(k.key, getdatabaseencoding()), min(h.id)
        select o.kind, o.key, o.headers from relay.outbox o
         where o.sink = k.sink and relay.hash_of(o.key, null) = k.key_hash and o.key = k.key and o.run_at = 'infinity'
         order by o.id
-        limit 1) next
+        limit 1) head
   join relay.holds h
     on h.until > now() and coalesce(h.sink, k.sink) = k.sink
-   and relay.matches(next.kind, next.key, next.headers, relay.like_of(h.kind), h.key, h.header, h.header_values)
+   and relay.matches(head.kind, head.key, head.headers, relay.like_of(h.kind), h.key, h.header, h.header_values)
  where exists (select from relay.holds)
    and (%(sink)s::text is null or k.sink = %(sink)s)
    and (%(digests)s::bytea[] is null or k.key_digest = any(%(digests)s))
    and (%(keys)s::text[] is null and k.retry_at is null
-        or k.key_hash = any(array(select relay.hash_of(named, null) from unnest(%(keys)s::text[]) named))
+        or k.key_hash = any(array(select relay.hash_of(key_text, null) from unnest(%(keys)s::text[]) key_text))
            and k.key = any(%(keys)s::text[]))
  group by k.sink, k.key
  order by k.sink, k.key

@@ -32,7 +32,7 @@ select o.message_id, o.kind, o.sink, left(o.error, 100)
 
 -- name: of_sink
 -- The pending messages of `sink`. Each branch matches an index, so that the messages of other sinks are not read.
-select o.ctid as place, o.* from relay.outbox o where o.sink = %(sink)s and o.run_at is null
+select o.ctid as row_ctid, o.* from relay.outbox o where o.sink = %(sink)s and o.run_at is null
  union all
 select o.ctid, o.* from relay.outbox o
  where o.sink = %(sink)s and (o.run_at is not null) is true and {admin/messages/waiting_state} = any('{later,retrying,keyed,held}')
@@ -101,7 +101,7 @@ with recursive shards as (
           where o.run_at is null and (o.sink, o.shard) > (shards.sink, shards.shard)
           order by o.sink, o.shard
           limit 1) later
-), first as materialized (
+), scanned as materialized (
   select slice.*, ready.*
     from (select sink, shard, least(%(expected)s, 100) + (2 * %(expected)s::bigint + 1000) / count(*) over () as share
             from shards
@@ -113,13 +113,13 @@ with recursive shards as (
             and (%(ids)s::bigint[] is null or %(message_ids)s::uuid[] is not null or m.id = any(%(ids)s))
           order by m.id
           limit slice.share) ready
-), read as (
+), scan_end as (
   select coalesce(min(id), %(last)s) as id
-    from (select max(id) as id from first group by sink, shard, share having count(*) = share) cut_short
+    from (select max(id) as id from scanned group by sink, shard, share having count(*) = share) truncated_shards
 )
-select page.id, page.place, read.id
-  from read
-  left join lateral (select id, place from first where matches and id <= read.id order by id limit %(messages)s) page on true
+select page.id, page.place, scan_end.id
+  from scan_end
+  left join lateral (select id, place from scanned where matches and id <= scan_end.id order by id limit %(messages)s) page on true
  order by page.id
 
 -- name: describe

@@ -48,7 +48,7 @@ select o.ctid::text, o.id, o.dedupe_key is not null, {admin/rerouting/has_route}
 -- - The header relay.at becomes a run_at again, because the new broker may not support delays.
 -- - Claim tokens are dropped, because the new sink has no fence records for them.
 with batch as (
-  select o.ctid as place, o.*,
+  select o.ctid as row_ctid, o.*,
          case when jsonb_typeof(o.headers -> 'relay.at') = 'number' and o.headers -> 'relay.at' between '0' and '253402300799'
               then case when not o.headers @? 'strict $.**{200}' then to_timestamp(round((o.headers -> 'relay.at')::numeric, 6)) end
          end as broker_run_at
@@ -68,7 +68,7 @@ with batch as (
    order by id
       on conflict do nothing
   returning id, sink
-), gone as (
-  delete from relay.outbox where ctid = any(array(select place from batch where id in (select id from moved)))
+), deleted as (
+  delete from relay.outbox where ctid = any(array(select row_ctid from batch where id in (select id from moved)))
 )
 select id from moved where sink <> 'unrouted'

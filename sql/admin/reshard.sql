@@ -46,10 +46,10 @@ update relay.dead d
 update relay.outbox
    set run_at = null, due_at = coalesce(due_at, created_at), returned_xid = pg_current_xact_id()::text::bigint
  where ctid = any(array(
-         select waiting.place
+         select waiting.row_ctid
            from relay.stuck_keys k
           cross join lateral (
-                select o.ctid as place
+                select o.ctid as row_ctid
                   from relay.outbox o
                  where o.sink = k.sink and relay.hash_of(o.key, null) = k.key_hash and o.key = k.key
                     and o.run_at = 'infinity'
@@ -63,27 +63,27 @@ update relay.outbox
 -- (VACUUM FULL, pg_repack) or a manual update can move a row into pages that were already done, so this checks the whole table in
 -- one snapshot. A stuck key that still has parked messages stays until its retry time. Returns whether resharding ended, and
 -- whether messages must be moved again.
-with ours as (
+with target_sink as (
   select s.shards from relay.sinks s where s.name = %(sink)s and s.resharding and s.shards = %(shards)s
 ), misplaced as (
-  select exists (select from relay.outbox o cross join ours
+  select exists (select from relay.outbox o cross join target_sink
                   where o.sink = %(sink)s
-                    and o.shard <> relay.shard_of(o.key, o.message_id, ours.shards))
-      or exists (select from relay.dead d cross join ours
+                    and o.shard <> relay.shard_of(o.key, o.message_id, target_sink.shards))
+      or exists (select from relay.dead d cross join target_sink
                   where d.sink = %(sink)s
-                    and d.shard <> relay.shard_of(d.key, d.message_id, ours.shards))
-         as found
+                    and d.shard <> relay.shard_of(d.key, d.message_id, target_sink.shards))
+         as has_rows
 ), unstuck as (
   delete from relay.stuck_keys k
    using misplaced
-   where k.sink = %(sink)s and %(shards)s = 0 and not misplaced.found
+   where k.sink = %(sink)s and %(shards)s = 0 and not misplaced.has_rows
      and not exists (select from relay.outbox o
                       where o.sink = k.sink and relay.hash_of(o.key, null) = k.key_hash and o.key = k.key
                         and o.run_at = 'infinity')
 ), ended as (
   update relay.sinks s set resharding = false
     from misplaced
-   where s.name = %(sink)s and s.resharding and s.shards = %(shards)s and not misplaced.found
+   where s.name = %(sink)s and s.resharding and s.shards = %(shards)s and not misplaced.has_rows
   returning s.name
 )
-select exists (select from ended), (select found from misplaced)
+select exists (select from ended), (select has_rows from misplaced)

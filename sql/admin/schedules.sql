@@ -86,11 +86,11 @@ update relay.schedules
  where name = ({admin/schedules/lock_unchanged})
 
 -- name: status
-select s.name, s.cron, s.timezone, s.kind, extract(epoch from coming.tick)::float8, extract(epoch from s.last_tick)::float8,
-       extract(epoch from coming.tick - now())::float8, s.error, p.reason, extract(epoch from now() - p.paused_at)::float8
+select s.name, s.cron, s.timezone, s.kind, extract(epoch from upcoming.tick)::float8, extract(epoch from s.last_tick)::float8,
+       extract(epoch from upcoming.tick - now())::float8, s.error, p.reason, extract(epoch from now() - p.paused_at)::float8
   from relay.schedules s
   left join relay.schedule_pauses p on p.name = s.name
- cross join lateral (select case when p.name is null then s.next_tick end) coming (tick)
+ cross join lateral (select case when p.name is null then s.next_tick end) upcoming (tick)
  order by s.name
 
 -- name: take

@@ -29,22 +29,22 @@ select n.name, c.oid as relid, p.fires,
 -- All current and former adoptions, with the reports of the running relays. Earlier releases do not write relay.source_tables, so their
 -- adoptions come from the reports. A job queue that no relay reports is omitted if its cut-over was finished or rolled back.
 with reports as materialized (
-  select a.name, a.said || jsonb_build_object('report_age_seconds', greatest(extract(epoch from now() - r.seen_at), 0)) as said
-    from relay.live_relays r cross join lateral jsonb_each(r.adoptions) as a (name, said)
-), known as (
+  select a.name, a.report || jsonb_build_object('report_age_seconds', greatest(extract(epoch from now() - r.seen_at), 0)) as report
+    from relay.live_relays r cross join lateral jsonb_each(r.adoptions) as a (name, report)
+), adopted_tables as (
   select distinct on (name, adoption) *
-    from (select s.name, s.adoption, s.sink, s.is_permanent, 1 as nth from relay.source_tables s where s.adoption <> ''
+    from (select s.name, s.adoption, s.sink, s.is_permanent, 1 as precedence from relay.source_tables s where s.adoption <> ''
            union all
-          select r.said ->> 'table', r.name, r.said ->> 'sink', false, 2 from reports r where r.said ? 'table') k
-   order by name, adoption, nth
+          select r.report ->> 'table', r.name, r.report ->> 'sink', false, 2 from reports r where r.report ? 'table') k
+   order by name, adoption, precedence
 )
 select k.name, k.adoption, k.sink,
        exists (select from relay.sinks s where s.name = k.sink and s.paused_at is not null) or c.share is not distinct from 0,
        coalesce(r.reports, '[]')::text
-  from known k
+  from adopted_tables k
   left join relay.cutovers c on c.adoption = k.adoption
- cross join lateral (select jsonb_agg(r.said) as reports from reports r
-                      where r.name = k.adoption and coalesce(r.said ->> 'table', k.name) = k.name) r
+ cross join lateral (select jsonb_agg(r.report) as reports from reports r
+                      where r.name = k.adoption and coalesce(r.report ->> 'table', k.name) = k.name) r
  where r.reports is not null or c.adoption is null or c.share > 0 and (c.finished_at is null or k.is_permanent)
  order by k.name, k.adoption
 
@@ -98,20 +98,20 @@ names (name, aliases, default_column, required) as (
          ('tracingspancontext', '{tracing.span.context.field}', 'tracingspancontext', false)
 ), arguments as (
   -- In tgargs each argument ends in a zero byte.
-  select t.oid, a.nth, a.text, n.name, btrim(substr(a.text, strpos(a.text, '=') + 1)) as column_name
+  select t.oid, a.ordinal, a.text, n.name, btrim(substr(a.text, strpos(a.text, '=') + 1)) as column_name
     from triggers t
    cross join lateral (
-         select convert_from(decode(found[1], 'hex'), getdatabaseencoding()) as text, nth
-           from regexp_matches(encode(t.tgargs, 'hex'), '((?:[1-9a-f].|0[1-9a-f])*)00', 'g') with ordinality m (found, nth)) a
+         select convert_from(decode(hex_match[1], 'hex'), getdatabaseencoding()) as text, ordinal
+           from regexp_matches(encode(t.tgargs, 'hex'), '((?:[1-9a-f].|0[1-9a-f])*)00', 'g') with ordinality m (hex_match, ordinal)) a
     left join names n
       on strpos(a.text, '=') > 0
      and regexp_replace(btrim(split_part(a.text, '=', 1)), '^transforms\.[^.]+\.', '') = any (n.name || n.aliases)
 ), columns as (
-  select t.oid, n.name, coalesce(given.column_name, n.default_column) as column_name,
-         coalesce(given.column_name, n.default_column) = any(t.present) as is_present,
-         coalesce(given.column_name <> '' or n.name = 'payload' and given.column_name = '', n.required) as required
+  select t.oid, n.name, coalesce(arg.column_name, n.default_column) as column_name,
+         coalesce(arg.column_name, n.default_column) = any(t.present) as is_present,
+         coalesce(arg.column_name <> '' or n.name = 'payload' and arg.column_name = '', n.required) as required
     from triggers t cross join names n
-    left join lateral (select a.column_name from arguments a where a.oid = t.oid and a.name = n.name order by a.nth desc limit 1) given
+    left join lateral (select a.column_name from arguments a where a.oid = t.oid and a.name = n.name order by a.ordinal desc limit 1) arg
       on true
 ), problems as (
   select oid, format('the unknown argument %L', text) as problem from arguments where name is null

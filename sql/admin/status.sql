@@ -65,11 +65,11 @@ with recursive counts as (
     from relay.dead d group by sink
 ), unknown as (
   select sink, count(*) over () - 100 as unlisted
-    from (select sink from counts union select sink from dead) named
-   where sink <> 'unrouted' and not exists (select from relay.sinks s where s.name = named.sink)
+    from (select sink from counts union select sink from dead) used_sinks
+   where sink <> 'unrouted' and not exists (select from relay.sinks s where s.name = used_sinks.sink)
 ), names as (
   select name, case when resharding then 'its messages are being moved: relay reshard' else paused_reason end
-           as paused_reason, true as known
+           as paused_reason, true as is_configured
     from relay.sinks
   union all
   select 'unrouted', null, false
@@ -86,7 +86,7 @@ with recursive counts as (
           where o.sink = shards.sink and o.run_at is null and o.shard > shards.shard
           order by o.shard limit 1) next
 ), oldest as (
-  select slice.sink, min(first.due_at) as due_at, min(first.due_at) - interval '1 second' > min(first.unread_from) as may_be_unread
+  select slice.sink, min(head.due_at) as due_at, min(head.due_at) - interval '1 second' > min(head.unread_from) as may_be_unread
     from (select sink, shard, 1000 / count(*) over (partition by sink) as share from shards where shard >= 0) slice
    cross join lateral (
          select min(d.due_at) as due_at, case when count(*) > slice.share then max(d.created_at) end as unread_from
@@ -94,7 +94,7 @@ with recursive counts as (
                    from relay.outbox o
                   where o.sink = slice.sink and o.shard = slice.shard and o.run_at is null and {admin/status/is_unclaimed}
                   order by o.id
-                  limit slice.share + 1) d) first
+                  limit slice.share + 1) d) head
    group by slice.sink
 )
 select names.name,
@@ -106,7 +106,7 @@ select names.name,
                - least(oldest.due_at, (select min(s.due_at) from ({claims/destinations/oldest_surplus}) s where s.sink = names.name)))::float8,
        names.paused_reason,
        (select min(r.circuits ->> names.name) from relay.live_relays r),
-       names.known,
+       names.is_configured,
        exists (select from relay.live_relays r
                 where r.sinks is null or r.sinks -> names.name -> 'waits' = 'null'),
        coalesce(counts.waiting - counts.parked - counts.retrying, 0)::bigint, coalesce(counts.retrying, 0)::bigint,
@@ -115,7 +115,7 @@ select names.name,
        (select extract(epoch from clock_timestamp() - s.paused_at)::float8 from relay.sinks s where s.name = names.name),
        coalesce(dead.expired, 0),
        oldest.may_be_unread,
-       (select count(*) from relay.destinations d where d.sink = names.name and d.failures > 0 and names.known),
+       (select count(*) from relay.destinations d where d.sink = names.name and d.failures > 0 and names.is_configured),
        (select greatest(max(unlisted), 0) from unknown)
   from names
   left join counts on counts.sink = names.name

@@ -33,10 +33,10 @@ select format('the database went back in time, as a relay noticed at %s UTC: com
 
 -- name: idle_adoptions
 -- Adoptions for which a running relay reports that it moves no jobs.
-select format('adoption "%s" moves no jobs: %s', a.name, string_agg(distinct a.said ->> 'waits', '; '))
+select format('adoption "%s" moves no jobs: %s', a.name, string_agg(distinct a.report ->> 'waits', '; '))
   from relay.live_relays r
- cross join lateral jsonb_each(r.adoptions) as a (name, said)
- where a.said ->> 'waits' is not null
+ cross join lateral jsonb_each(r.adoptions) as a (name, report)
+ where a.report ->> 'waits' is not null
  group by a.name
  order by a.name
 
@@ -55,8 +55,8 @@ select format('schedule "%s" has not written its tick of %s UTC: %s', s.name,
 select format('sink "%s": relay %s cannot renew its leases, so work is stopped and repeated: see heartbeat_failed in its log. '
               'Behind a pooler, let jobs take fewer connections, or set database.listen_url to a direct one', s.name, r.worker)
   from relay.live_relays r
- cross join lateral jsonb_each(r.sinks) as s (name, said)
- where s.said ->> 'loses_leases' = 'true'
+ cross join lateral jsonb_each(r.sinks) as s (name, report)
+ where s.report ->> 'loses_leases' = 'true'
  order by s.name, r.worker
 
 -- name: old_holds
@@ -92,19 +92,19 @@ select format('sink "%s", days of its history that are overdue and not dropped: 
 -- Detect a restore that failed to drop the old outbox. A restore creates all tables before it loads any rows. So a message that is newer
 -- than the outbox table but older than relay.migrations must predate the restore. The xmin of a table's row in pg_depend shows when the
 -- table was created.
-with made as (
+with table_ages as (
   select max(age(d.xmin)) filter (where d.objid = 'relay.outbox'::regclass) as outbox,
-         max(age(d.xmin)) filter (where d.objid = 'relay.migrations'::regclass) as others
+         max(age(d.xmin)) filter (where d.objid = 'relay.migrations'::regclass) as other_tables
     from pg_depend d
    where d.classid = 'pg_class'::regclass and d.objid in ('relay.outbox'::regclass, 'relay.migrations'::regclass)
      and d.refclassid = 'pg_namespace'::regclass
 )
 select 'a restore has not replaced relay.outbox, which still has messages from before it; start no relay, drop the schema, and '
        'restore again', 'drop schema relay cascade;'
-  from made
- where case when made.outbox > made.others
-            then exists (select from (select o.xmin from relay.outbox o limit 1000) o (written)
-                          where age(o.written) between made.others + 1 and made.outbox) end
+  from table_ages
+ where case when table_ages.outbox > table_ages.other_tables
+            then exists (select from (select o.xmin from relay.outbox o limit 1000) o (row_xmin)
+                          where age(o.row_xmin) between table_ages.other_tables + 1 and table_ages.outbox) end
 
 -- name: publications
 -- Publications that make every row change expensive, and those that no replica identity can satisfy.
@@ -163,9 +163,9 @@ with gap as (
                         and (r.kind = p.kind or p.kind like r.kind_like and position('?' in r.kind) = 0))
 )
 select format('routes of kind "%s" leave buckets out: %s; these messages go to no sink: add a route and apply it',
-              kind, string_agg(buckets, ', ' order by first)),
+              kind, string_agg(buckets, ', ' order by first_bucket)),
        'relay apply'
-  from (select kind, min(bucket) as first, format('[%s, %s]', min(bucket), max(bucket) + 1) as buckets
+  from (select kind, min(bucket) as first_bucket, format('[%s, %s]', min(bucket), max(bucket) + 1) as buckets
           from gap group by kind, island) gaps
  group by kind
  order by kind
@@ -173,13 +173,13 @@ select format('routes of kind "%s" leave buckets out: %s; these messages go to n
 -- name: skipped_jobs
 -- Skipped jobs that no worker will run: relays take all other jobs, and no native workers remain.
 select format('adoption "%s" leaves jobs in its table: %s', a.name,
-              string_agg(distinct format('%s of %s (%s)', s.one ->> 'jobs', s.one ->> 'kind', s.one ->> 'reason'), ', ')),
+              string_agg(distinct format('%s of %s (%s)', s.job_group ->> 'jobs', s.job_group ->> 'kind', s.job_group ->> 'reason'), ', ')),
        format('relay adopt inventory %s', a.name)
   from relay.live_relays r
- cross join lateral jsonb_each(r.adoptions) as a (name, said)
+ cross join lateral jsonb_each(r.adoptions) as a (name, report)
  cross join lateral jsonb_array_elements(
-         case when jsonb_typeof(a.said -> 'staying') = 'array' then a.said -> 'staying' end) as s (one)
- where a.said ->> 'share' = '100' and a.said ->> 'native_workers' in ('stop', 'none')
+         case when jsonb_typeof(a.report -> 'staying') = 'array' then a.report -> 'staying' end) as s (job_group)
+ where a.report ->> 'share' = '100' and a.report ->> 'native_workers' in ('stop', 'none')
  group by a.name
  order by a.name
 

@@ -19,13 +19,13 @@ and not exists (select from pg_policy p cross join unnest(p.polroles) r (id)
 -- name: steps
 -- The fields of `Step`. A grant is required if this role lacks the privilege. The table's owner also grants it to relay_worker,
 -- so that relays can use a restricted role. Locking a row needs UPDATE, even if the row is then deleted.
-with t as ({adopt/bridge/table}), wanted as (
+with t as ({adopt/bridge/table}), worker_access as (
   select array['select', 'update'] || case when %(deletes)s then array['delete'] end as privileges,
          to_regrole('relay_worker')::oid as worker,
          (select n.oid from pg_namespace n where n.nspname = 'relay') as relay_schema
 ), steps as (
   select s.*
-    from t, wanted w,
+    from t, worker_access w,
          lateral (select t.is_owner and (w.worker is not null or w.relay_schema is null)) g (may_grant),
          lateral (values
            (1, format('grant relay_worker to %%I;', current_user), false, false,
@@ -50,9 +50,9 @@ with t as ({adopt/bridge/table}), wanted as (
                          where r.tgrelid = t.oid
                            and (r.tgname = 'relay_wake' or f.pronamespace = w.relay_schema and f.proname = 'wake_adoption')),
             false)
-         ) s (nth, sql, is_allowed, is_useful, is_required)
+         ) s (ordinal, sql, is_allowed, is_useful, is_required)
 )
-select sql, is_required, is_allowed from steps where is_useful or is_required order by nth
+select sql, is_required, is_allowed from steps where is_useful or is_required order by ordinal
 
 -- name: index
 -- Returns whether this role owns the table, and whether the index is valid (null if the index does not exist).

@@ -78,12 +78,12 @@ select virtualtransaction, pid
 -- Each shard's new watermark: the id before its first ready message, and no higher than `highest`.
 select least((select o.id - 1
                 from relay.outbox o
-               where o.sink = %(sink)s and o.shard = slice.nth - 1 and o.run_at is null and o.id > slice.watermark
+               where o.sink = %(sink)s and o.shard = slice.ordinal - 1 and o.run_at is null and o.id > slice.watermark
                order by o.id
                limit 1),
              %(highest)s)
-  from unnest(%(watermarks)s::bigint[]) with ordinality as slice (watermark, nth)
- order by slice.nth
+  from unnest(%(watermarks)s::bigint[]) with ordinality as slice (watermark, ordinal)
+ order by slice.ordinal
 
 -- name: registered_workers
 -- The number of the sink's workers in all relays that can deliver it. A relay of an earlier release reports no number, and counts as 1.
@@ -154,15 +154,15 @@ returning c.token
 -- The messages in other workers' claims that narrow_to_keys has marked. A claim never gains messages, so the result stays complete. A null
 -- id means that the message was deleted, so its key is unknown.
 select c.token, o.id, o.key
-  from relay.open_claims(%(server)s::timestamptz, %(since)s, %(older_xids)s::bigint[]) listed
- cross join lateral (select * from relay.claims c where c.token = listed.token and c.worker ~ ' [(]keys only[)]$' offset 0) c
+  from relay.open_claims(%(server)s::timestamptz, %(since)s, %(older_xids)s::bigint[]) open_claim
+ cross join lateral (select * from relay.claims c where c.token = open_claim.token and c.worker ~ ' [(]keys only[)]$' offset 0) c
  cross join lateral unnest(c.ids, array(select s.shard from unnest(c.shards, c.counts) as s (shard, messages)
                                          cross join generate_series(1, s.messages))) as claimed (id, shard)
   left join lateral (
        select o.id, o.key from relay.outbox o
         where o.sink = %(sink)s and o.shard = claimed.shard and o.run_at is null and o.id = claimed.id
         limit 1) o on true
- where listed.sink = %(sink)s collate "C" and listed.token <> all(%(own)s::uuid[])
+ where open_claim.sink = %(sink)s collate "C" and open_claim.token <> all(%(own)s::uuid[])
 
 -- name: shares
 -- The priority and fairness group of these claimed messages. Messages that have neither are omitted.

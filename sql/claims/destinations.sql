@@ -57,16 +57,16 @@ select d.sink, d.destination, d.failures
 -- searches.sql. Locked rows are skipped, because an open transaction may be cancelling them.
 with parked as not materialized (
   select o.id from relay.outbox o where o.sink = %(sink)s and o.destination = %(destination)s and o.run_at = 'infinity'
-), start as materialized (
-  select bottom.id + floor(random() * (top.id - bottom.id + 1))::bigint as id
-    from (select id from parked order by id limit 1) bottom
-   cross join (select id from parked order by id desc limit 1) top
-), drawn as materialized (
-  select run.id
-    from ((select id from parked where id >= (select id from start) order by id limit %(sampled)s)
+), sample_start as materialized (
+  select first_row.id + floor(random() * (last_row.id - first_row.id + 1))::bigint as id
+    from (select id from parked order by id limit 1) first_row
+   cross join (select id from parked order by id desc limit 1) last_row
+), random_ids as materialized (
+  select sample.id
+    from ((select id from parked where id >= (select id from sample_start) order by id limit %(sampled)s)
           union all
-          (select id from parked where id < (select id from start) order by id limit %(sampled)s)
-          limit %(sampled)s) run
+          (select id from parked where id < (select id from sample_start) order by id limit %(sampled)s)
+          limit %(sampled)s) sample
    order by random()
    limit %(random)s
 )
@@ -78,11 +78,11 @@ select * from (select o.id, o.ctid from relay.outbox o
                 where o.sink = %(sink)s and o.destination = %(destination)s and o.run_at = 'infinity' and o.id < %(below)s
                 order by o.id desc limit %(newest)s for update skip locked) newest
  union all
-select one.*
-  from drawn
+select random_row.*
+  from random_ids
  cross join lateral (select o.id, o.ctid from relay.outbox o
-                      where o.sink = %(sink)s and o.destination = %(destination)s and o.run_at = 'infinity' and o.id = drawn.id
-                      limit 1 for update skip locked) one
+                      where o.sink = %(sink)s and o.destination = %(destination)s and o.run_at = 'infinity' and o.id = random_ids.id
+                      limit 1 for update skip locked) random_row
 
 -- name: unpark
 -- Unpark messages. They keep their `destination`, which marks them as probes, so relays send them instead of parking them again.
@@ -103,30 +103,30 @@ select * from (select k.upto + 1, k.sink, k.key_hash, k.key_digest from relay.st
  union all
 (select * from (select k.upto + 1, k.sink, k.key_hash, k.key_digest from relay.stuck_keys k
                  where k.sink = %(sink)s and k.destination = %(destination)s and k.key_hash >= %(from)s
-                 order by k.key_hash limit %(random)s for update skip locked) above
+                 order by k.key_hash limit %(random)s for update skip locked) from_start
   union all
  select * from (select k.upto + 1, k.sink, k.key_hash, k.key_digest from relay.stuck_keys k
                  where k.sink = %(sink)s and k.destination = %(destination)s and k.key_hash < %(from)s
-                 order by k.key_hash limit %(random)s for update skip locked) below
+                 order by k.key_hash limit %(random)s for update skip locked) wrapped_around
   limit %(random)s)
 
 -- name: reschedule
 -- Schedule the next probe of a locked destination. If messages were unparked, their settle normally does that, and the minute is only a
 -- fallback in case they are deleted by hand. If all messages were locked, try again in a second. If no messages wait, delete the
 -- destination's row.
-with waits as (
+with backlog as (
   select exists (select from relay.outbox o
                   where o.sink = %(sink)s and o.destination = %(destination)s and o.run_at = 'infinity')
-      or exists (select from relay.stuck_keys k where k.sink = %(sink)s and k.destination = %(destination)s) as something
-), moved as (
+      or exists (select from relay.stuck_keys k where k.sink = %(sink)s and k.destination = %(destination)s) as has_messages
+), rescheduled as (
   update relay.destinations
      set retry_at = clock_timestamp() + case when %(unparked)s > 0 then interval '1 minute' else interval '1 second' end,
          failures = case when %(works)s then 0 else failures end
-   where sink = %(sink)s and destination = %(destination)s and (%(unparked)s > 0 or (select something from waits))
+   where sink = %(sink)s and destination = %(destination)s and (%(unparked)s > 0 or (select has_messages from backlog))
   returning destination
 )
 delete from relay.destinations
- where sink = %(sink)s and destination = %(destination)s and not exists (select from moved)
+ where sink = %(sink)s and destination = %(destination)s and not exists (select from rescheduled)
 
 -- name: register_orphans
 -- Insert the missing row of a destination that has parked messages or keys, as after a change by hand, so that it is probed.
@@ -238,7 +238,7 @@ select d.sink, d.destination, d.reason, extract(epoch from clock_timestamp() - d
                                     and o.run_at = 'infinity'
                                   limit %(most)s) waiting
                            where k.sink = d.sink and k.destination = d.destination
-                           limit %(most)s) of_keys)
+                           limit %(most)s) behind_keys)
        end
   from (select d.*
           from relay.destinations d

@@ -10,7 +10,7 @@ select set_config('lock_timeout', %(timeout)s, true)
 -- Reinsert messages under their existing ids, so that the insert triggers apply the declared options and drop duplicates. `options` maps
 -- each id to its options. A message's existing values take precedence, except for its sink. A message that already has a due_at gets no
 -- delay, and its lifetime counts from that time.
-with gone as (
+with deleted as (
   delete from relay.outbox where ctid = any(%(ctids)s) returning *
 )
 insert into relay.outbox (id, sink, kind, key, payload, body, headers, message_id, run_at, due_at, attempts, max_attempts, deaths,
@@ -30,7 +30,7 @@ select o.id, target.sink, o.kind, coalesce(o.key, d.key), o.payload, o.body,
        coalesce(o.expires_at, d.expires_at, coalesce(o.due_at, o.created_at) + make_interval(secs => d.lifetime)),
        coalesce(o.priority, d.priority), o.prior_tokens, case when o.attempts > 0 or o.deaths > 0 then o.last_error end,
        o.past_errors, o.created_at, o.copies, o.native, o.failed_attempts, o.error_texts
-  from gone o
+  from deleted o
  cross join lateral jsonb_to_record(%(options)s::jsonb -> o.id::text)
        as d (is_marked boolean, queue text, sink text, key text, headers jsonb, run_at timestamptz, delay float8, max_attempts integer,
              dedupe_key text, on_duplicate text, max_wait float8, expires_at timestamptz, lifetime float8, priority text)

@@ -100,14 +100,14 @@ select statement_timestamp(), r.id, o.created_at, relay.hash_of(o.key, null), r.
 -- name: lock_rows
 -- Lock the rows of a claim, and return their current ctids for the statements below. Rows whose sink or run_at has changed are omitted.
 -- Each row is looked up by shard and id: given only the ids and stale statistics, the planner would scan a whole shard.
-select found.place
-  from unnest(%(shards)s::smallint[], %(ids)s::bigint[]) as wanted (shard, id)
+select outbox_row.row_ctid
+  from unnest(%(shards)s::smallint[], %(ids)s::bigint[]) as message_ref (shard, id)
  cross join lateral (
-       select o.ctid as place
+       select o.ctid as row_ctid
          from relay.outbox o
-        where o.sink = %(sink)s and o.shard = wanted.shard and o.run_at is null and o.id = wanted.id
+        where o.sink = %(sink)s and o.shard = message_ref.shard and o.run_at is null and o.id = message_ref.id
         limit 1
-          for update) found
+          for update) outbox_row
 
 -- name: backoff
 -- The seconds until a retry: exponential backoff with full jitter. `attempts` does not yet include the attempt that has just failed. The
@@ -148,7 +148,7 @@ update relay.outbox
 -- messages in `untried`, which were not sent.
 -- After a failover to a logical replica, relay.dead may already contain the id, so the message gets a new id. Its fence records refer to
 -- the old id, so a random token replaces its tokens and keeps it in doubt.
-with gone as (
+with deleted as (
   delete from relay.outbox
    where ctid = any(%(ctids)s)
   returning *, (%(reasons)s::text[])[{claims/settle/nth}] as reason,
@@ -164,16 +164,16 @@ select coalesce(new_id, id), sink, shard, kind, key, payload, body, headers, mes
        relay.remember(past_errors, last_error, reason, attempts), created_at, expires_at, copies, priority,
        id = any(%(expired)s::bigint[]),
        relay.add_attempt(failed_attempts, id <> all(%(untried)s::bigint[]), {claims/settle/failure}), {claims/settle/error_texts}
-  from gone
+  from deleted
  where (headers ? 'relay.cancelled' and expires_at is not null) is not true
 
 -- name: note_arrived
 -- Record messages that were not sent again because the broker had them already.
-with old as (
+with pruned as (
   delete from relay.arrived where found_at < now() - interval '1 day'
 )
 insert into relay.arrived (id, sink, message_id)
-select id, %(sink)s, message_id from unnest(%(ids)s::bigint[], %(message_ids)s::uuid[]) as found (id, message_id)
+select id, %(sink)s, message_id from unnest(%(ids)s::bigint[], %(message_ids)s::uuid[]) as arrival (id, message_id)
     on conflict (id) do update set message_id = excluded.message_id, sink = excluded.sink, found_at = excluded.found_at
 
 -- name: release
@@ -199,17 +199,17 @@ update relay.outbox
        past_errors = relay.remember(past_errors, last_error, coalesce((%(reasons)s::text[])[{claims/settle/nth}], last_error), attempts),
        last_error = coalesce((%(reasons)s::text[])[{claims/settle/nth}], last_error)
  where ctid = any(array(
-         select case when wanted.reason is not null then found.place
-                     else (select b.ctid from relay.outbox b where b.ctid = found.place for update skip locked) end
-           from unnest(%(shards)s::smallint[], %(ids)s::bigint[], %(reasons)s::text[]) as wanted (shard, id, reason)
+         select case when message_ref.reason is not null then outbox_row.row_ctid
+                     else (select b.ctid from relay.outbox b where b.ctid = outbox_row.row_ctid for update skip locked) end
+           from unnest(%(shards)s::smallint[], %(ids)s::bigint[], %(reasons)s::text[]) as message_ref (shard, id, reason)
           cross join lateral (
-                select o.ctid as place
+                select o.ctid as row_ctid
                   from relay.outbox o
-                 where o.sink = %(sink)s and o.shard = wanted.shard and o.run_at is null and o.id = wanted.id
-                 limit 1) found))
+                 where o.sink = %(sink)s and o.shard = message_ref.shard and o.run_at is null and o.id = message_ref.id
+                 limit 1) outbox_row))
 
 -- name: stick_keys
--- Mark keys as stuck from the message `first` on. The CASE chooses retry_at:
+-- Mark keys as stuck from the message `head_id` on. The CASE chooses retry_at:
 -- - Now, if the entry has no reason. It only adds a message to a stuck key, but that key may have been released meanwhile.
 -- - Now, if the message is neither dead nor parked, because it was cancelled while it ran.
 -- - In a day, if the key waits for a destination. A probe normally releases the key earlier.
@@ -217,23 +217,23 @@ update relay.outbox
 -- - Null for a blocked key, which only an operator can release.
 insert into relay.stuck_keys as stuck (sink, key_hash, key, upto, retry_at, reason, destination)
 select distinct on (key_hash, t.key)
-       %(sink)s, relay.hash_of(t.key, null) as key_hash, t.key, t.first - 1,
+       %(sink)s, relay.hash_of(t.key, null) as key_hash, t.key, t.head_id - 1,
        case when t.reason is null then now()
-            when case when t.blocked then (select d.id from relay.dead d where d.id = t.first)
+            when case when t.blocked then (select d.id from relay.dead d where d.id = t.head_id)
                       else (select o.id from relay.outbox o
                              where o.sink = %(sink)s and relay.hash_of(o.key, null) = relay.hash_of(t.key, null)
-                               and o.run_at = 'infinity' and o.id = t.first
+                               and o.run_at = 'infinity' and o.id = t.head_id
                              limit 1) end is null then now()
             when t.destination is not null then clock_timestamp() + interval '1 day'
             when not t.blocked then clock_timestamp() + make_interval(secs =>
               greatest(t.after, (select {claims/settle/backoff} from (select t.attempts - 1) as previous (attempts)
-                                  where t.first <> all(%(with_own_backoff)s::bigint[]))))
+                                  where t.head_id <> all(%(with_own_backoff)s::bigint[]))))
        end,
        t.reason, t.destination
   from unnest(%(keys)s::text[], %(ids)s::bigint[], %(blocked)s::boolean[], %(afters)s::float8[],
               %(attempts)s::bigint[], %(reasons)s::text[], %(destinations)s::text[])
-       as t (key, first, blocked, after, attempts, reason, destination)
- order by key_hash, t.key, t.reason is null, t.first
+       as t (key, head_id, blocked, after, attempts, reason, destination)
+ order by key_hash, t.key, t.reason is null, t.head_id
     on conflict (sink, key_hash, key_digest) do update
    set upto = least(stuck.upto, excluded.upto),
        retry_at = case when stuck.retry_at is null then null
@@ -253,11 +253,11 @@ select distinct on (key_hash, t.key)
 -- Statistics ignore dead rows, so the planner underestimates a full index scan. To prevent such a scan, each key is looked up separately,
 -- and "is true" rules out the index stuck_keys_due.
 select k.*
-  from unnest(array(select distinct relay.hash_of(k, null) from unnest(%(keys)s::text[]) k order by 1)) as wanted (key_hash)
+  from unnest(array(select distinct relay.hash_of(k, null) from unnest(%(keys)s::text[]) k order by 1)) as hashes (key_hash)
  cross join lateral (
        select k.sink, k.key_hash, k.key_digest
          from relay.stuck_keys k
-        where k.sink = %(sink)s and k.key_hash = wanted.key_hash
+        where k.sink = %(sink)s and k.key_hash = hashes.key_hash
           and (k.key = any(%(keys)s::text[]) and k.retry_at is not null and k.hold is null) is true
         order by k.key_digest
           for update) k
@@ -273,9 +273,9 @@ select sink, key_hash, key_digest
 
 -- name: locked_keys
 -- The rows that lock_stuck_keys or lock_due_keys has locked. "offset 0" forces a separate lookup for each key.
-select k.*, locked.nth
-  from unnest(%(sinks)s::text[], %(hashes)s::bigint[], %(digests)s::bytea[]) with ordinality as locked (sink, key_hash, key_digest, nth)
- cross join lateral (select k.ctid as place, k.sink, k.key_hash, k.key from relay.stuck_keys k
+select k.*, locked.ordinal
+  from unnest(%(sinks)s::text[], %(hashes)s::bigint[], %(digests)s::bytea[]) with ordinality as locked (sink, key_hash, key_digest, ordinal)
+ cross join lateral (select k.ctid as row_ctid, k.sink, k.key_hash, k.key from relay.stuck_keys k
                       where k.sink = locked.sink and k.key_hash = locked.key_hash and k.key_digest = locked.key_digest
                      offset 0) k
 
@@ -283,12 +283,12 @@ select k.*, locked.nth
 -- Lock the oldest parked messages of each locked key. A row that another transaction is changing is returned with a null ctid, because
 -- waiting for it could take long. The caller must not unpark the key's later messages. A single UPDATE would skip such a row unnoticed.
 -- The CASE rechecks the ctid, because older minor versions of PostgreSQL follow an updated row to its new version without that check.
-select k.nth, waiting.id,
-       (select case when o.ctid = waiting.place then o.ctid end
-          from relay.outbox o where o.ctid = waiting.place for update skip locked)
+select k.ordinal, waiting.id,
+       (select case when o.ctid = waiting.row_ctid then o.ctid end
+          from relay.outbox o where o.ctid = waiting.row_ctid for update skip locked)
   from ({claims/settle/locked_keys}) k
  cross join lateral (
-       select o.ctid as place, o.id
+       select o.ctid as row_ctid, o.id
          from relay.outbox o
         where o.sink = k.sink and relay.hash_of(o.key, null) = k.key_hash and o.key = k.key and o.run_at = 'infinity'
         order by o.id
@@ -298,27 +298,28 @@ select k.nth, waiting.id,
 -- Retry these keys in a second, because another transaction has locked their next message.
 update relay.stuck_keys
    set retry_at = clock_timestamp() + interval '1 second'
- where ctid = any(array(select k.place from ({claims/settle/locked_keys}) k))
+ where ctid = any(array(select k.row_ctid from ({claims/settle/locked_keys}) k))
 
 -- name: unpark_waiting
 -- Unpark these messages, and raise the send limits of their keys. Delete the keys that had nothing left to unpark. `destination` is set if
 -- the messages are probes.
 -- Settling the last of these messages unparks the next ones, so retry_at is only a fallback in case that message is deleted by hand. The
 -- subquery around the ctids stops the planner from scanning a small table sequentially.
-with next as (
+with unparked as (
   update relay.outbox
      set run_at = null, due_at = coalesce(due_at, created_at), destination = %(destination)s::text, hold = null,
          returned_xid = pg_current_xact_id()::text::bigint
    where ctid = any(array(select unnest(%(ctids)s::tid[])))
   returning id, sink, key
 ), keys as materialized (
-  select k.place, last.id as last_id
+  select k.row_ctid, last_unparked.id as last_id
     from ({claims/settle/locked_keys}) k
-    left join (select sink, key, max(id) as id from next group by sink, key) last on last.sink = k.sink and last.key = k.key
-), moved as (
+    left join (select sink, key, max(id) as id from unparked group by sink, key) last_unparked
+      on last_unparked.sink = k.sink and last_unparked.key = k.key
+), advanced_keys as (
   update relay.stuck_keys k
      set upto = keys.last_id, retry_at = clock_timestamp() + interval '10 minutes', destination = null, hold = null
     from keys
-   where k.ctid = keys.place and keys.last_id is not null
+   where k.ctid = keys.row_ctid and keys.last_id is not null
 )
-delete from relay.stuck_keys where ctid = any(array(select place from keys where last_id is null))
+delete from relay.stuck_keys where ctid = any(array(select row_ctid from keys where last_id is null))

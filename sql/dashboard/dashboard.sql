@@ -41,17 +41,17 @@ select s.name, s.paused_at is not null as is_paused, left(s.paused_reason, 300) 
 -- The sink and state of the message list that starts with the oldest message. Scheduled messages count only if no other message waits.
 -- Indexes: outbox_ready, outbox_waiting, outbox_scheduled.
 select sink, case when state = 'claimed' then 'due' else state end as state
-  from (select first.*, 0 as rank
-          from unnest(array(select name from relay.sinks) || 'unrouted'::text) as named (sink)
+  from (select head.*, 0 as rank
+          from unnest(array(select name from relay.sinks) || 'unrouted'::text) as sink_names (sink)
          cross join lateral (
                (select m.sink, m.state, m.created_at from relay.messages m
-                 where m.run_at is null and m.sink = named.sink order by m.shard, m.id limit 1)
+                 where m.run_at is null and m.sink = sink_names.sink order by m.shard, m.id limit 1)
                union all
                (select m.sink, {admin/messages/state}, m.created_at from relay.messages m
-                 where m.run_at = 'infinity' and m.sink = named.sink order by relay.hash_of(m.key, null), m.id limit 1)) first
+                 where m.run_at = 'infinity' and m.sink = sink_names.sink order by relay.hash_of(m.key, null), m.id limit 1)) head
         union all
         (select m.sink, m.state, m.created_at, case when m.state = 'later' then 1 else 0 end from relay.messages m
-          where m.run_at < 'infinity' order by m.run_at limit 1)) firsts
+          where m.run_at < 'infinity' order by m.run_at limit 1)) candidates
  order by rank, created_at
  limit 1
 
@@ -399,40 +399,40 @@ select id as major, 0 as minor, null as place, id, sink, convert_to(kind, getdat
 -- Like `range_of_dead`, for history batches. A batch can hold one message or thousands. To avoid reading arrays, the number is estimated
 -- from the stored size of `message_ids`, which is never compressed.
 select (select min(batch)
-          from (select batch, sum(messages) over (order by batch desc rows unbounded preceding) - messages as before
+          from (select batch, sum(messages) over (order by batch desc rows unbounded preceding) - messages as newer_messages
                   from (select batch, pg_column_size(message_ids) / 16 + 10 as messages
                           from relay.history_batches
                          where batch <= %(highest)s
                          order by batch desc
-                         limit %(messages)s / 10 + 1) newest) summed
-         where before < %(messages)s),
+                         limit %(messages)s / 10 + 1) newest) running_totals
+         where newer_messages < %(messages)s),
        (select min(batch) from relay.history_batches), (select max(batch) from relay.history_batches)
 
 -- name: search_delivered
 -- If `before` is given, the search resumes before that position in the batch `highest`. The history stores no dedupe_key.
-select b.batch as major, m.nth as minor, null as place, m.id, b.sink, convert_to(m.kind, getdatabaseencoding()) as kind,
+select b.batch as major, m.ordinal as minor, null as place, m.id, b.sink, convert_to(m.kind, getdatabaseencoding()) as kind,
        convert_to(left(m.key, 2000), getdatabaseencoding()) as key, m.message_id, null as dedupe_key, 'delivered' as state,
        m.created_at, null as expires_at, null as priority, b.delivered_at as at, b.claimed_at, b.worker,
        left(m.destination, 200) as destination, left(m.position, 200) as position,
        convert_to((b.failures -> m.id::text)::text, getdatabaseencoding()) as failures, null as reason
   from relay.history_batches b
  cross join unnest(b.ids, b.message_ids, b.kinds, b.keys, b.created_ats, b.destinations, b.positions, {headers}::jsonb[])
-            with ordinality as m (id, message_id, kind, key, created_at, destination, position, fields, nth)
+            with ordinality as m (id, message_id, kind, key, created_at, destination, position, fields, ordinal)
  where b.batch between %(lowest)s and %(highest)s
    -- This test rules out most batches without unnesting their arrays.
    and (%(pattern)s::text is not null or %(header)s::text is not null or b.keys && %(texts)s::text[] or b.kinds && %(texts)s::text[]
         or %(jid)s::bytea is not null or %(id)s::bigint is not null and %(id)s::bigint = any(b.ids)
         or %(message_id)s::uuid is not null and %(message_id)s::uuid = any(b.message_ids))
-   and (%(before)s::bigint is null or b.batch < %(highest)s or m.nth < %(before)s::bigint)
+   and (%(before)s::bigint is null or b.batch < %(highest)s or m.ordinal < %(before)s::bigint)
    and (m.id = %(id)s::bigint or m.message_id = %(message_id)s::uuid or m.key = any(%(texts)s::text[])
         or m.kind = any(%(texts)s::text[]) or m.kind like relay.like_of(%(pattern)s::text)
         or substr(uuid_send(m.message_id), 1, 12) = %(jid)s::bytea
         or (m.fields -> %(header)s::text) = any(%(header_values)s::text[]::jsonb[]))
- order by b.batch desc, m.nth desc
+ order by b.batch desc, m.ordinal desc
  limit %(rows)s
 
 -- name: propose_action
-with forgotten as (
+with pruned as (
   delete from relay.actions
    where changed_at < now() - case when confirmed_at is null then interval '1 day' else interval '30 days' end
 )

@@ -47,9 +47,9 @@ select pg_catalog.set_config('role', 'none', true), pg_catalog.set_config('searc
 -- name: lost_backends
 -- For each given backend that still exists, return its 1-based position, and whether it waits for a synchronous standby. The time checks
 -- exclude a new backend that reuses the pid, and a pooled backend that now serves another client.
-select lost.nth, a.wait_event is not distinct from 'SyncRep'
+select lost.ordinal, a.wait_event is not distinct from 'SyncRep'
   from unnest(%(pid)s::integer[], %(server_started)s::float8[], %(seen_at)s::float8[], %(is_pooled)s::boolean[])
-       with ordinality as lost (pid, server_started, seen_at, is_pooled, nth)
+       with ordinality as lost (pid, server_started, seen_at, is_pooled, ordinal)
   join pg_stat_activity a on a.pid = lost.pid
  where lost.server_started = date_part('epoch', pg_postmaster_start_time())
    and date_part('epoch', a.backend_start) <= lost.seen_at

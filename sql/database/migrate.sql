@@ -10,10 +10,10 @@
 -- connected role. The columns are:
 -- - has_migrations: whether relay.migrations exists.
 -- - foreign_owners: the objects that have an untrusted owner.
--- - matters_to_readers: whether such an owner also rules out read-only use. It does not if the connected role cannot add schemas, and so
+-- - blocks_read_only_use: whether such an owner also rules out read-only use. It does not if the connected role cannot add schemas, and so
 --   was never meant to migrate, and if the schema and relay.migrations have the same owner.
--- - odd: a description of relay.migrations, if it is not an ordinary table.
--- - others: some objects in the schema, if relay.migrations is missing.
+-- - unsafe_features: a description of relay.migrations, if it is not an ordinary table.
+-- - other_objects: some objects in the schema, if relay.migrations is missing.
 with schema as (
   select n.oid, n.nspowner from pg_catalog.pg_namespace n where n.nspname operator(pg_catalog.=) 'relay'
 ), migrations as (
@@ -21,14 +21,14 @@ with schema as (
     from pg_catalog.pg_class c join schema on c.relnamespace operator(pg_catalog.=) schema.oid
    where c.relname operator(pg_catalog.=) 'migrations'
 ), owned as (
-  select 'schema relay' as what, nspowner as owner from schema
+  select 'schema relay' as object_name, nspowner as owner from schema
    union all
   select 'relay.migrations', relowner from migrations
 ), database as (
   select d.oid, d.datdba from pg_catalog.pg_database d where d.datname operator(pg_catalog.=) pg_catalog.current_database()
 ), foreign_owners as (
   select pg_catalog.string_agg(
-           pg_catalog.format('%s belongs to role %I', owned.what, pg_catalog.pg_get_userbyid(owned.owner)), ', ') as facts
+           pg_catalog.format('%s belongs to role %I', owned.object_name, pg_catalog.pg_get_userbyid(owned.owner)), ', ') as description
     from owned cross join database
    where owned.owner operator(pg_catalog.<>) database.datdba
      and not pg_catalog.pg_has_role(owned.owner, current_user, 'member')
@@ -37,7 +37,7 @@ with schema as (
                       where m.roleid operator(pg_catalog.=) owned.owner
                         and m.grantor operator(pg_catalog.<>) owned.owner
                         and pg_catalog.pg_get_userbyid(m.member) operator(pg_catalog.=) current_user)
-), odd as (
+), unsafe_features as (
   select pg_catalog.concat_ws(
            ', ',
            case when m.relkind operator(pg_catalog.<>) 'r'
@@ -53,10 +53,10 @@ with schema as (
                  and exists (select from pg_catalog.pg_policy p
                               where p.polrelid operator(pg_catalog.=) m.oid
                                 and pg_catalog.pg_get_expr(p.polqual, p.polrelid) operator(pg_catalog.<>) 'true')
-                then 'a table with row security' end) as facts
+                then 'a table with row security' end) as description
     from migrations m
-), others as (
-  select pg_catalog.string_agg(pg_catalog.pg_describe_object(o.classid, o.objid, o.objsubid), ', ') as facts
+), other_objects as (
+  select pg_catalog.string_agg(pg_catalog.pg_describe_object(o.classid, o.objid, o.objsubid), ', ') as description
     from (select d.classid, d.objid, d.objsubid
             from pg_catalog.pg_depend d join schema on d.refobjid operator(pg_catalog.=) schema.oid
            where d.refclassid operator(pg_catalog.=) 'pg_catalog.pg_namespace'::pg_catalog.regclass
@@ -64,12 +64,12 @@ with schema as (
            limit 5) o
 )
 select exists (select from migrations) as has_migrations,
-       (select facts from foreign_owners) as foreign_owners,
+       (select description from foreign_owners) as foreign_owners,
        (select pg_catalog.has_database_privilege(oid, 'create') from database)
          or exists (select from schema cross join migrations
-                     where schema.nspowner operator(pg_catalog.<>) migrations.relowner) as matters_to_readers,
-       (select case when facts operator(pg_catalog.<>) '' then facts end from odd) as odd,
-       (select facts from others) as others
+                     where schema.nspowner operator(pg_catalog.<>) migrations.relowner) as blocks_read_only_use,
+       (select case when description operator(pg_catalog.<>) '' then description end from unsafe_features) as unsafe_features,
+       (select description from other_objects) as other_objects
 
 -- name: applied_migrations
 -- The applied versions, each with whether relay.migrations lists it. Names are qualified as in schema_state.
@@ -90,7 +90,7 @@ with schema as (
    union all
   select a.attname from pg_catalog.pg_attribute a join relations r on a.attrelid operator(pg_catalog.=) r.oid
    where r.relname operator(pg_catalog.=) 'relays'
-), made (version, name) as (
+), markers (version, name) as (
   values (1, 'outbox'), (2, 'debezium_outbox'), (3, 'names_sinks'), (4, 'restored'), (5, 'arrived'), (6, 'destinations'),
          (7, 'serving'), (8, 'newly_claimed'), (9, 'adoptions'), (10, 'cutovers'), (11, 'handovers'), (12, 'audit'),
          (13, 'paces'), (14, 'history_batches'), (15, 'head_starts'), (16, 'holds'), (17, 'figures'),
@@ -98,9 +98,9 @@ with schema as (
 )
 select version, true from relay.migrations
  union all
-select made.version, false from made
- where made.version operator(pg_catalog.<) all (select version from relay.migrations)
-   and exists (select from names where names.name operator(pg_catalog.=) made.name)
+select markers.version, false from markers
+ where markers.version operator(pg_catalog.<) all (select version from relay.migrations)
+   and exists (select from names where names.name operator(pg_catalog.=) markers.name)
  union all
 select pg_catalog.generate_series(21, pg_catalog.substring(f.prosrc, '^select ([0-9]{1,4})$')::pg_catalog.int4), false
   from functions f
@@ -141,20 +141,20 @@ declare
   v_object record;
 begin
   for v_object in
-    select o.what, o.owner::regrole
+    select o.type_and_name, o.owner::regrole
       from (select case c.relkind when 'c' then 'type ' else 'table ' end || c.oid::regclass, c.relname, c.relowner
               from pg_class c where c.relnamespace = 'relay'::regnamespace and c.relkind in ('r', 'p', 'v', 'S', 'c')
              union all
             select 'routine ' || p.oid::regprocedure, p.proname, p.proowner
-              from pg_proc p where p.pronamespace = 'relay'::regnamespace) o (what, name, owner)
+              from pg_proc p where p.pronamespace = 'relay'::regnamespace) o (type_and_name, name, owner)
      where o.owner <> v_owner and pg_has_role(o.owner, v_owner, 'member')
        and (o.name = any('{{{names}}}') or o.name ~ '^((history|ledger)_([0-9]{{8}}|default$)|(publish|enqueue)_v1$)')
   loop
     if not pg_has_role(v_object.owner, 'usage') then
       raise exception '% belongs to role %, not to the schema''s owner %. To repair that, run once as % or as a superuser: relay migrate',
-        v_object.what, v_object.owner, v_owner, v_object.owner;
+        v_object.type_and_name, v_object.owner, v_owner, v_object.owner;
     end if;
-    execute format('alter %s owner to %s', v_object.what, v_owner);
+    execute format('alter %s owner to %s', v_object.type_and_name, v_owner);
   end loop;
 end
 $owners$
@@ -249,18 +249,18 @@ do $lock$
 declare
   v_until constant timestamptz := clock_timestamp() + interval '10 s';
   v_round integer := 0;
-  v_began timestamptz;
+  v_round_start timestamptz;
   v_pause interval := '0';
 begin
   loop
     v_round := v_round + 1;
-    v_began := clock_timestamp();
+    v_round_start := clock_timestamp();
     begin
       perform set_config('lock_timeout', '1s', true);
       lock table relay.claims in exclusive mode;
-      v_pause := (clock_timestamp() - v_began) / 2;
+      v_pause := (clock_timestamp() - v_round_start) / 2;
       -- Check several times, because a statement that is already running may be about to block.
-      for v_look in 1 .. 3 loop
+      for v_check in 1 .. 3 loop
         perform pg_sleep(0.002);
         if exists (with locks as materialized (
                      select l.pid, l.granted from pg_locks l join pg_class c on c.oid = l.relation
@@ -268,12 +268,12 @@ begin
                         and c.relnamespace = 'relay'::regnamespace and l.pid <> pg_backend_pid())
                    select from locks l group by l.pid having bool_or(l.granted) and not bool_and(l.granted)) then
           -- Wait for the relay that settled last to queue its next claim too.
-          if v_look = 1 then
+          if v_check = 1 then
             perform pg_sleep_for(v_pause);
           end if;
           raise lock_not_available;
         end if;
-        if v_look = 1 then
+        if v_check = 1 then
           perform set_config('lock_timeout', '50ms', true);
           lock table relay.claims, relay.stuck_keys, relay.dead in access exclusive mode;
         end if;
@@ -484,7 +484,7 @@ declare
   v_settings constant pg_catalog.text[] := '{{lock_timeout,statement_timeout,idle_in_transaction_session_timeout,search_path,'
                                 'standard_conforming_strings}}';
   v_state pg_catalog.record;
-  v_before constant pg_catalog.text[] := array(select pg_catalog.current_setting(s) from pg_catalog.unnest(v_settings) s);
+  v_old_values constant pg_catalog.text[] := array(select pg_catalog.current_setting(s) from pg_catalog.unnest(v_settings) s);
 begin
 -- Several instances of an application may run this script at once, without retries. So wait long enough for another migration to finish.
 perform pg_catalog.set_config('lock_timeout', '5min', true),
@@ -494,23 +494,23 @@ execute $begin$
 $begin$;
 
 -- Check the schema both before and after migrating, because another role could create it in between.
-for v_time in 1 .. 2 loop
-if v_time = 2 then
+for v_pass in 1 .. 2 loop
+if v_pass = 2 then
 {steps}
 end if;
 execute $state$
 {state}
 $state$ into v_state;
-if v_state.foreign_owners is not null or v_state.odd is not null or v_state.others is not null then
+if v_state.foreign_owners is not null or v_state.unsafe_features is not null or v_state.other_objects is not null then
   raise exception 'schema relay might run code of others with your rights, so nothing was changed: %',
-    concat_ws('; ', v_state.foreign_owners, v_state.odd, v_state.others)
+    concat_ws('; ', v_state.foreign_owners, v_state.unsafe_features, v_state.other_objects)
     using hint = 'It must belong to the connected role, a member of it, a superuser, the owner of the database, or a role that '
                  'another role granted to it; and be empty, or have an ordinary table relay.migrations without rules, '
                  'triggers, children and policies.';
 end if;
 end loop;
 -- Restore the original settings, in case the caller's transaction continues.
-perform pg_catalog.set_config(s.name, s.before, true) from rows from (unnest(v_settings), unnest(v_before)) s (name, before);
+perform pg_catalog.set_config(s.name, s.old_value, true) from rows from (unnest(v_settings), unnest(v_old_values)) s (name, old_value);
 end
 $relay_migration$;
 
@@ -556,14 +556,14 @@ select not exists (select from pg_catalog.pg_stat_progress_create_index p
 
 -- name: begin_builds
 -- A build blocks no writer, so it may wait and work without a limit. Returns the former settings, as a literal for end_builds.
-with former as materialized (
-  select s.name, s.setting, wanted.value
+with old_settings as materialized (
+  select s.name, s.setting, build_settings.value
     from (values ('lock_timeout', '0'), ('statement_timeout', '0'), ('transaction_timeout', '0'),
-                 ('search_path', 'pg_catalog, pg_temp')) wanted (name, value)
-    join pg_catalog.pg_settings s on s.name operator(pg_catalog.=) wanted.name
+                 ('search_path', 'pg_catalog, pg_temp')) build_settings (name, value)
+    join pg_catalog.pg_settings s on s.name operator(pg_catalog.=) build_settings.name
 )
 select pg_catalog.quote_literal(pg_catalog.json_object_agg(name, setting)::pg_catalog.text)
-  from former
+  from old_settings
  where pg_catalog.set_config(name, value, false) is not null
 
 -- name: end_builds

@@ -12,48 +12,48 @@ select relay.store_job_failure(%(sink)s, %(source)s, %(group)s, m.message_id, m.
               %(rejected)s::boolean[], %(suspect)s::boolean[], %(max_attempts)s::integer[], %(traceback)s::text[],
               %(traceback_with_text)s::text[]) with ordinality
        as m (message_id, kind, error, payload, body, key, headers, created_us, after, counted, rejected, suspect, max_attempts,
-             traceback, traceback_with_text, nth)
- order by m.nth
+             traceback, traceback_with_text, ordinal)
+ order by m.ordinal
 
 -- name: find
 -- The rows that `store` has written for these messages, each with its position. The dedupe_key is that of relay.store_failure.
-select m.nth, o.*
-  from unnest(%(keys)s::text[], %(digests)s::text[]) with ordinality as m (key, digest, nth)
+select m.ordinal, o.*
+  from unnest(%(keys)s::text[], %(digests)s::text[]) with ordinality as m (key, digest, ordinal)
  cross join lateral (
-       select f.ctid as place, f.id, f.shard, f.run_at from relay.outbox f
+       select f.ctid as row_ctid, f.id, f.shard, f.run_at from relay.outbox f
         where f.sink = %(sink)s
           and f.dedupe_key = 'consumed:' || lpad(coalesce(relay.hash_of(m.key, null) & 9223372036854775807, 0)::text, 20, '0')
                              || ':from:' || %(source)s::text || ':' || %(group)s::text || ':' || m.digest
         limit 1) o
 
 -- name: stored
-select found.nth from ({delivery/consuming/find}) found
+select stored_jobs.ordinal from ({delivery/consuming/find}) stored_jobs
 
 -- name: claim
 -- Claim messages that this transaction has stored, and return each with its position. Other workers see the rows and their claim
 -- together, so no lock is needed. In an ordered sink the claim is narrowed to its keys, as claims/claims/narrow_to_keys does, because
 -- other workers may have the shards.
-with found as materialized (
-  select found.* from ({delivery/consuming/find}) found
-   where found.run_at is null
+with stored_jobs as materialized (
+  select stored_jobs.* from ({delivery/consuming/find}) stored_jobs
+   where stored_jobs.run_at is null
      and (select not s.resharding and (s.shards > 0) = %(ordered)s from relay.sinks s where s.name = %(sink)s)
 ), claim as (
   insert into relay.claims (token, sink, worker, claimed_at, locked_until, ids, shards, counts)
   select %(token)s::uuid, %(sink)s, %(worker)s::text || case when %(ordered)s then ' (keys only)' else '' end, clock_timestamp(),
-         clock_timestamp() + make_interval(secs => %(lease)s::float8), array(select f.id from found f order by f.shard, f.id),
+         clock_timestamp() + make_interval(secs => %(lease)s::float8), array(select f.id from stored_jobs f order by f.shard, f.id),
          array_agg(s.shard order by s.shard) filter (where %(ordered)s), array_agg(s.messages order by s.shard) filter (where %(ordered)s)
-    from (select f.shard, count(*)::integer as messages from found f group by f.shard) s
+    from (select f.shard, count(*)::integer as messages from stored_jobs f group by f.shard) s
   having count(*) > 0
 )
-select found.nth, m.*
-  from found
- cross join lateral relay.read_batch(%(sink)s, array[found.place], false, false, %(ordered)s, %(ordered)s) m
- order by found.id
+select stored_jobs.ordinal, m.*
+  from stored_jobs
+ cross join lateral relay.read_batch(%(sink)s, array[stored_jobs.row_ctid], false, false, %(ordered)s, %(ordered)s) m
+ order by stored_jobs.id
 
 -- name: waiting
 -- The array position and `KeyState` of each given key that is waiting. A distant retry_at alone does not mean that the key is stuck,
 -- because claims/settle/unpark_waiting also sets it while the retry is ready or running.
-select k.nth,
+select k.ordinal,
        coalesce((select case when s.retry_at is null or s.hold is not null then 'blocked'
                              when s.retry_at > now() + make_interval(secs => %(seconds)s::float8) and not exists (
                                     select from relay.outbox o
@@ -62,7 +62,7 @@ select k.nth,
                              then 'stuck' end
                    from relay.stuck_keys s
                   where s.sink = %(sink)s and s.key_hash = relay.hash_of(k.key, null) and s.key = k.key), 'waiting')
-  from unnest(%(keys)s::text[]) with ordinality as k (key, nth)
+  from unnest(%(keys)s::text[]) with ordinality as k (key, ordinal)
  where relay.is_key_waiting(%(sink)s, k.key)
 
 -- name: keys
@@ -76,15 +76,15 @@ select k.key from relay.stuck_keys k where k.sink = %(sink)s and k.retry_at is n
 -- name: report
 -- The columns of relay `r`'s report on sink `s`: the sink's name, the source sink and consumer group (if any), the measured lag, and the
 -- current age of the last received message.
-s.name, s.said #>> '{consumes,0}', s.said #>> '{consumes,1}', s.said ->> 'lag',
-(s.said ->> 'received_seconds')::float8 + extract(epoch from clock_timestamp() - r.seen_at)::float8
+s.name, s.report #>> '{consumes,0}', s.report #>> '{consumes,1}', s.report ->> 'lag',
+(s.report ->> 'received_seconds')::float8 + extract(epoch from clock_timestamp() - r.seen_at)::float8
 
 -- name: reports
 -- The running relays' reports on the sinks that they serve, the oldest relay first. Relays themselves use `telemetry/stats/reports`.
 select {delivery/consuming/report}
   from relay.live_relays r
- cross join jsonb_each(r.sinks) as s (name, said)
- where s.said ->> 'waits' is null
+ cross join jsonb_each(r.sinks) as s (name, report)
+ where s.report ->> 'waits' is null
  order by r.started_at
 
 -- name: pauses

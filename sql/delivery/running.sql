@@ -8,10 +8,10 @@ with jobs as materialized (
   select * from unnest(%(numbers)s::bigint[], %(sinks)s::text[], %(ids)s::bigint[], %(message_ids)s::uuid[], %(kinds)s::text[],
                        %(keys)s::text[], %(attempts)s::integer[], %(seconds)s::float8[])
                 as j (number, sink, id, message_id, kind, key, attempt, seconds)
-), own as materialized (
+), existing_rows as materialized (
   select r.*
     from unnest(%(reported)s::bigint[]) as reported (number)
-   cross join lateral (select r.ctid as place, r.number, r.id, r.valid_until, r.cancelled_at from relay.running_jobs r
+   cross join lateral (select r.ctid as row_ctid, r.number, r.id, r.valid_until, r.cancelled_at from relay.running_jobs r
                         where r.relay = %(relay)s and r.number = reported.number
                        offset 0) r
 ), cancelled as materialized (
@@ -20,7 +20,7 @@ with jobs as materialized (
   delete from relay.running_jobs
    where ctid = any(array(
            select r.ctid from relay.running_jobs r
-            where r.ctid = any(array(select place from own where number not in (select number from jobs)))
+            where r.ctid = any(array(select row_ctid from existing_rows where number not in (select number from jobs)))
               for update skip locked))
 ), written as (
   insert into relay.running_jobs (relay, number, sink, id, message_id, kind, key, attempt, started_at, valid_until, cancelled_at)
@@ -29,10 +29,10 @@ with jobs as materialized (
          case when j.id is null then (select min(c.cancelled_at) from cancelled c where (c.sink, c.message_id) = (j.sink, j.message_id)) end
     from jobs j
    where (j.number, j.id is null) not in (
-           select number, id is null from own where valid_until > now() + make_interval(secs => %(valid)s::float8 / 2))
+           select number, id is null from existing_rows where valid_until > now() + make_interval(secs => %(valid)s::float8 / 2))
       on conflict (relay, number) do update set valid_until = excluded.valid_until, id = excluded.id
 )
-select number from own where cancelled_at is not null
+select number from existing_rows where cancelled_at is not null
 
 -- name: delete_leftovers
 -- Delete the rows of relays that have died, and those that a failed report has left. A cancellation is kept for a day.
@@ -60,13 +60,13 @@ select r.id, r.sink, convert_to(r.kind, getdatabaseencoding()), convert_to(r.key
 
 -- name: lock_message
 -- Lock a job's message, if the job's relay still holds its claim. The claim supplies the shard for the index lookup.
-select o.place
+select o.row_ctid
   from relay.running_jobs r
   join relay.claims c on c.sink = r.sink and starts_with(c.worker, r.relay || ':')
  cross join lateral unnest(c.ids, array(select s.shard from unnest(c.shards, c.counts) as s (shard, messages)
                                          cross join generate_series(1, s.messages))) as claimed (id, shard)
  cross join lateral (
-       select o.ctid as place from relay.outbox o
+       select o.ctid as row_ctid from relay.outbox o
         where o.sink = r.sink and o.shard = coalesce(claimed.shard, 0) and o.run_at is null and o.id = claimed.id and claimed.id = r.id
         limit 1
           for update) o
@@ -82,7 +82,7 @@ update relay.running_jobs r
 -- Delete the locked message of a cancelled job. A message with a dedupe_key is marked as expired instead, so that no duplicate starts while
 -- the job is still running. Its worker deletes it when the job ends. If that worker crashes, claims/settle/dead sees the header
 -- relay.cancelled and deletes the message.
-with kept as (
+with marked_cancelled as (
   update relay.outbox
      set expires_at = least(expires_at, clock_timestamp()), headers = coalesce(headers, '{}') || '{"relay.cancelled": true}'
    where ctid = any(%(ctids)s) and dedupe_key is not null

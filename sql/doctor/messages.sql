@@ -5,18 +5,18 @@
 -- Relays create the ledger's daily partitions days ahead, so a missing partition suggests that an event trigger prevents it.
 with tomorrow as (
   select to_char((now() + interval '24 hours') at time zone 'UTC', 'YYYYMMDD') as day
-), missing (what) as (
+), missing (purpose) as (
   -- Once its default partition has rows, the ledger gets no daily ones.
   select 'the ledger of a cut-over' from tomorrow t
    where exists (select from relay.cutovers c where c.finished_at is null) and to_regclass('relay.ledger_' || t.day) is null
      and coalesce(pg_relation_size(to_regclass('relay.ledger_default')), 0) = 0
 )
-select format('relays have not made tomorrow''s table for %s; these event triggers run when they try: %s', m.what,
+select format('relays have not made tomorrow''s table for %s; these event triggers run when they try: %s', m.purpose,
               string_agg(quote_ident(e.evtname), ', ' order by e.evtname)), null
   from missing m cross join pg_event_trigger e
  where e.evtenabled in ('O', 'A') and exists (select from relay.live_relays) and not ({admin/replication/is_prepared})
- group by m.what
- order by m.what
+ group by m.purpose
+ order by m.purpose
 
 -- name: sink_unavailable
 -- The failures that relays have recorded. The doctor sends nothing, so its broker checks cannot see a refusal of the send itself.
@@ -39,21 +39,21 @@ with recursive waiting as not materialized (
   select sink, {admin/messages/waiting_state} as state
     from relay.outbox
    where (run_at is not null) is true
-), named (state, sink, nth) as (
+), used_sinks (state, sink, ordinal) as (
   select state, '', 0 from unnest(array['due', 'later', 'retrying', 'keyed', 'held']) as state
   union all
   select state,
          case when state = 'due'
-              then (select o.sink from relay.outbox o where o.run_at is null and o.sink > named.sink order by o.sink limit 1)
-              else (select w.sink from waiting w where w.state = named.state and w.sink > named.sink order by w.sink limit 1) end,
-         nth + 1
-    from named
-   where named.sink is not null and nth <= 20 + (select count(*) from relay.sinks)
+              then (select o.sink from relay.outbox o where o.run_at is null and o.sink > used_sinks.sink order by o.sink limit 1)
+              else (select w.sink from waiting w where w.state = used_sinks.state and w.sink > used_sinks.sink order by w.sink limit 1) end,
+         ordinal + 1
+    from used_sinks
+   where used_sinks.sink is not null and ordinal <= 20 + (select count(*) from relay.sinks)
 )
 select format('messages name the sink "%s", which is not configured', sink),
        format('relay messages list --sink=''%s''', replace(sink, '''', '''\'''''))
-  from named
- where sink not in ('', 'unrouted') and not exists (select from relay.sinks s where s.name = named.sink)
+  from used_sinks
+ where sink not in ('', 'unrouted') and not exists (select from relay.sinks s where s.name = used_sinks.sink)
  group by sink
  order by sink
  limit 20

@@ -38,12 +38,12 @@ with schema as (
     from schema join pg_proc p on p.pronamespace = schema.oid
    cross join aclexplode(coalesce(p.proacl, acldefault('f', p.proowner))) a
    where a.grantee = 0 and p.prosecdef
-), named as (
-  select object, grantee, case grantee when 0 then 'public' else quote_ident(pg_get_userbyid(grantee)) end as who,
+), object_grants as (
+  select object, grantee, case grantee when 0 then 'public' else quote_ident(pg_get_userbyid(grantee)) end as grantee_name,
          string_agg(distinct lower(privilege_type), ', ') as privileges
     from grants
    group by object, grantee
-), kept as (
+), column_grants as (
   -- Revoking a table privilege also revokes the column privileges that writers need, so the suggested command grants those again.
   select a.grantee, string_agg(quote_ident(c.attname), ', ' order by c.attnum) as columns
     from schema join pg_class t on t.relnamespace = schema.oid and t.relname = 'outbox'
@@ -53,19 +53,19 @@ with schema as (
      and (a.grantee, 'relay.outbox', 'INSERT') in (select grantee, object, privilege_type from grants)
    group by a.grantee
 )
-select format('%s has %s', who, string_agg(format('%s on %s', privileges, object), '; ' order by object)),
-       concat_ws(' ', 'begin;', string_agg(format('revoke %s on %s from %s;', privileges, object, who), ' ' order by object),
-                 'grant insert (' || columns || ') on relay.outbox to ' || who || ';', 'commit;')
-  from named left join kept using (grantee)
- group by who, columns
- order by who
+select format('%s has %s', grantee_name, string_agg(format('%s on %s', privileges, object), '; ' order by object)),
+       concat_ws(' ', 'begin;', string_agg(format('revoke %s on %s from %s;', privileges, object, grantee_name), ' ' order by object),
+                 'grant insert (' || columns || ') on relay.outbox to ' || grantee_name || ';', 'commit;')
+  from object_grants left join column_grants using (grantee)
+ group by grantee_name, columns
+ order by grantee_name
 
 -- name: rights_missing
 -- Roles that lack a privilege that writers, relays or the dashboard need. This checks the group roles, their login members (which may have
 -- NOINHERIT), and the connected role, which relays use. If a group role lacks a privilege, its members are not listed.
 with tables as (
   select c.oid, c.relname, c.relkind from pg_class c where c.relnamespace = to_regnamespace('relay')
-), needs (needed_by, name) as (
+), required_functions (needed_by, name) as (
   values ('relay_writer', 'publish'), ('relay_writer', 'enqueue'), ('relay_writer', 'cancel'), ('relay_writer', 'reschedule'),
          ('relay_worker', 'newly_claimed'), ('relay_worker', 'remember'), ('relay_worker', 'add_token'),
          ('relay_worker', 'set_identities'), ('relay_worker', 'matches'), ('relay_worker', 'withdraw'),
@@ -78,8 +78,8 @@ with tables as (
                     or r.rolcanlogin and pg_has_role(r.oid, to_regrole(g.name), 'member')
                        -- Skip role administrators: a role's creator automatically becomes a member, but only in order to grant the role.
                        and not r.rolcreaterole
-), lacks as (
-  select r.*, l.what
+), missing_privileges as (
+  select r.*, l.description
     from roles r
    cross join lateral (
          select 'usage on schema relay' where not has_schema_privilege(r.oid, to_regnamespace('relay'), 'usage')
@@ -88,7 +88,7 @@ with tables as (
           where r.acts_as in ('relay_writer', 'relay_worker')
             and case when t.relname = 'outbox_id_seq' then not has_sequence_privilege(r.oid, t.oid, 'usage') end
          union all
-         select format('execute on relay.%I', p.proname) from needs n join pg_proc p on p.proname = n.name
+         select format('execute on relay.%I', p.proname) from required_functions n join pg_proc p on p.proname = n.name
           where n.needed_by = r.acts_as and p.pronamespace = to_regnamespace('relay')
             and not has_function_privilege(r.oid, p.oid, 'execute')
          union all
@@ -112,22 +112,22 @@ with tables as (
          union all
          select format('delete on relay.%I', t.relname) from tables t
           where r.acts_as = 'relay_operator' and t.relname in ('outbox', 'dead')
-            and not has_table_privilege(r.oid, t.oid, 'delete')) l (what)
+            and not has_table_privilege(r.oid, t.oid, 'delete')) l (description)
 )
-select format('role %I lacks %s%s', rolname, array_to_string((array_agg(what))[:3], ', '),
+select format('role %I lacks %s%s', rolname, array_to_string((array_agg(description))[:3], ', '),
               case when count(*) > 3 then format(' and %s more', count(*) - 3) end),
        case when is_group then 'relay migrate'
             when not pg_has_role(oid, to_regrole(acts_as), 'member') then format('grant %s to %I;', acts_as, rolname)
             when current_setting('server_version_num')::int < 160000 then format('alter role %I inherit;', rolname)
             else format('grant %s to %I with inherit true;', acts_as, rolname) end
-  from lacks l
- where is_group or not exists (select from lacks g where g.is_group and g.acts_as = l.acts_as)
+  from missing_privileges l
+ where is_group or not exists (select from missing_privileges g where g.is_group and g.acts_as = l.acts_as)
  group by oid, rolname, acts_as, is_group
  order by rolname
 
 -- name: roles_missing
 select format('role %s does not exist', name), format('create role %s nologin;', name)
-  from (values ('relay_writer'), ('relay_worker'), ('relay_viewer'), ('relay_operator'), ('relay_consumer')) wanted (name)
+  from (values ('relay_writer'), ('relay_worker'), ('relay_viewer'), ('relay_operator'), ('relay_consumer')) group_roles (name)
  where to_regnamespace('relay') is not null and to_regrole(name) is null
 
 -- name: debezium_columns

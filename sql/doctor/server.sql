@@ -129,7 +129,7 @@ select format('session %s (role %I, application %L) %s a lock that stops writes 
 -- name: time_zone
 -- Time zones other than UTC, in this session or in a role's default settings.
 with zones as (
-  select 'this session' as whose, current_setting('TimeZone') as zone, format('database %I', current_database()) as target
+  select 'this session' as subject, current_setting('TimeZone') as zone, format('database %I', current_database()) as target
   union all
   select format('role %I', r.rolname), o.option_value, format('role %I in database %I', r.rolname, current_database())
     from pg_roles r
@@ -141,7 +141,7 @@ with zones as (
             and s.setdatabase in (0, (select oid from pg_database where datname = current_database()))
           order by s.setdatabase desc limit 1) o
 )
-select format('%s has the time zone %s', whose, zone), format('alter %s set timezone = ''UTC'';', target)
+select format('%s has the time zone %s', subject, zone), format('alter %s set timezone = ''UTC'';', target)
   from zones
  where zone !~* '^(etc/)?(utc|uct|gmt|universal|zulu|greenwich)([+-]?0)?$'
 
@@ -150,9 +150,9 @@ select format('%s has the time zone %s', whose, zone), format('alter %s set time
 with recursive members (member, granted, through_login) as (
   select m.member, m.roleid, false from pg_auth_members m join pg_roles r on r.oid = m.roleid where r.rolname = 'rds_iam'
    union
-  select m.member, m.roleid, above.through_login or r.rolcanlogin
-    from members above
-    join pg_auth_members m on m.roleid = above.member
+  select m.member, m.roleid, parent.through_login or r.rolcanlogin
+    from members parent
+    join pg_auth_members m on m.roleid = parent.member
     join pg_roles r on r.oid = m.roleid
 )
 select format('role %I is a member of rds_iam through %I', r.rolname, granted.rolname),
@@ -160,5 +160,5 @@ select format('role %I is a member of rds_iam through %I', r.rolname, granted.ro
   from members m
   join pg_roles r on r.oid = m.member
   join pg_roles granted on granted.oid = m.granted
- where r.rolcanlogin and not exists (select from members own where own.member = m.member and not own.through_login)
+ where r.rolcanlogin and not exists (select from members membership where membership.member = m.member and not membership.through_login)
  order by 1

@@ -16,8 +16,8 @@ select format('relay.%I has autovacuum_enabled = off', c.relname),
 
 -- name: autovacuum_settings
 -- Settings that delay or slow down autovacuum on the two tables that every delivery changes. A table's setting overrides the server's.
--- `ours` is the value that the migrations set, and `highest` is the highest acceptable value.
-with wanted (relname, name, ours, highest) as (
+-- `recommended_value` is the value that the migrations set, and `highest` is the highest acceptable value.
+with recommendations (relname, name, recommended_value, highest) as (
   values ('outbox', 'autovacuum_vacuum_scale_factor', 0.02, 0.1),
          ('outbox', 'autovacuum_vacuum_threshold', 2000, 100000),
          ('outbox', 'autovacuum_vacuum_cost_delay', 0, 2),
@@ -26,8 +26,8 @@ with wanted (relname, name, ours, highest) as (
          ('claims', 'autovacuum_vacuum_cost_delay', 0, 2)
 )
 select format('relay.%I has %s = %s', w.relname, w.name, coalesce(o.option_value, s.setting)),
-       format('alter table relay.%I set (%s = %s);', w.relname, w.name, w.ours)
-  from wanted w
+       format('alter table relay.%I set (%s = %s);', w.relname, w.name, w.recommended_value)
+  from recommendations w
   join pg_class c on c.relname = w.relname and c.relnamespace = to_regnamespace('relay')
   join pg_settings s on s.name = w.name
   left join pg_options_to_table(c.reloptions) o on o.option_name = w.name

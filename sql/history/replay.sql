@@ -112,8 +112,8 @@ select set_config('lock_timeout', '50ms', true), set_config('idle_in_transaction
 -- name: undelivered
 -- The messages that the source has not delivered yet: ready, scheduled and parked, each from its index. A dead message counts
 -- while it blocks its key, because later ones wait for it. Copies from replays are left out, as in `choose`.
-select m.place::text, m.id
-  from (select o.ctid as place, o.id, o.kind, o.headers, o.created_at
+select m.row_ctid::text, m.id
+  from (select o.ctid as row_ctid, o.id, o.kind, o.headers, o.created_at
           from relay.outbox o where o.sink = %(source)s and o.run_at is null
          union all
         select o.ctid, o.id, o.kind, o.headers, o.created_at

@@ -4,7 +4,7 @@
 -- The newest messages with a given message_id, key or id, from the outbox, relay.dead and the history. All tables are read in one snapshot,
 -- so a message that moves between them is seen exactly once. The searched columns have no index, because that would slow down every insert.
 -- In the history, only the arrays of ids or keys are searched. Text is returned as bytes, as in admin/dead/page.
-with found as (
+with stored_messages as (
   (select o.id, o.sink, o.kind, o.key, o.message_id, o.created_at, o.headers -> 'relay.replay' as replay,
           case when o.due_at is null and o.last_error is null and o.run_at is distinct from 'infinity' then o.xmin end as xact,
           case when o.run_at = 'infinity' then 'waiting' when o.run_at is not null then 'scheduled'
@@ -65,12 +65,12 @@ select m.id, m.sink, convert_to(m.kind, getdatabaseencoding()), convert_to(left(
        m.message_id, m.created_at, (select r.id from relay.replays r where to_jsonb(r.id) = m.replay and r.target = m.sink),
        m.xact::text::bigint, m.state, m.at, m.claimed_at, m.worker, convert_to(m.failures::text, getdatabaseencoding()),
        m.destination, m.position, m.reason
-  from (select * from found
+  from (select * from stored_messages
          union all
         (select distinct on (t.id) t.id, t.sink, t.kind, %(key)s::text, t.message_id, t.created_at, null::jsonb, null::xid,
                 'delivered', t.at, null::timestamptz, null, null::jsonb, t.destination, t.position, null
            from traces t
-          where t.sink = coalesce(%(sink)s, t.sink) and t.id not in (select id from found)
+          where t.sink = coalesce(%(sink)s, t.sink) and t.id not in (select id from stored_messages)
           order by t.id, t.created_at)) m
  order by m.id desc
  limit %(messages)s

@@ -44,9 +44,9 @@ select (select json_object_agg(s.name, least(%(last_id)s::bigint,
              (select date_part('epoch', o.expires_at) from relay.outbox o where {maintenance/maintenance/is_expired} order by o.expires_at limit 1)),
        pg_postmaster_start_time()::text, pg_snapshot_xmax(pg_current_snapshot())::text::bigint,
        array(select xid from (select pg_snapshot_xip(pg_current_snapshot())::text::bigint
-                               union select c.created_xid from ({maintenance/floors/claims}) c) open (xid)
+                               union select c.created_xid from ({maintenance/floors/claims}) c) open_xids (xid)
               where xid < pg_snapshot_xmax(pg_current_snapshot())::text::bigint),
-       date_part('epoch', clock_timestamp() - began.at),
+       date_part('epoch', clock_timestamp() - scan_start.at),
        coalesce(pg_sequence_last_value('relay.outbox_id_seq'), 0), date_part('epoch', clock_timestamp()),
        array(select w.virtualtransaction from ({claims/claims/writers}) w)
-  from (select clock_timestamp() as at offset 0) began
+  from (select clock_timestamp() as at offset 0) scan_start

@@ -43,13 +43,14 @@ update relay.outbox
 update relay.outbox
    set due_at = run_at, run_at = null, returned_xid = pg_current_xact_id()::text::bigint
  where ctid = any(array(
-         select due.place
-           from unnest(array(select name from relay.sinks where not resharding)) as named (sink)
+         select due.row_ctid
+           from unnest(array(select name from relay.sinks where not resharding)) as sink_names (sink)
           cross join unnest('{later,retrying}'::text[]) as states (state)
           cross join lateral (
-                select o.ctid as place
+                select o.ctid as row_ctid
                   from relay.outbox o
-                 where (o.run_at is not null) is true and o.sink = named.sink and o.run_at >= {maintenance/floors/due_from} and o.run_at <= now()
+                 where (o.run_at is not null) is true and o.sink = sink_names.sink
+                   and o.run_at >= {maintenance/floors/due_from} and o.run_at <= now()
                    and {admin/messages/waiting_state} = states.state
                  order by o.run_at
                  limit %(each)s
@@ -60,14 +61,14 @@ update relay.outbox
 -- time before which no message or key is due. Only earlier releases can exceed the limit of 1,000 destinations.
 -- ORDER BY with LIMIT replaces min(), which reads all rows if the planner expects no match, as it does for an outbox with one sink.
 select date_part('epoch', least(
-         first.at,
+         earliest.at,
          ({admin/schedules/next_due}),
          (select min(retry_at) from relay.destinations
            where sink = any(array(select name from relay.sinks where paused_at is null and not resharding))))) - date_part('epoch', now()),
        (select json_agg(json_build_array(d.sink, d.destination, d.reason, d.failures, d.retry_at is null))
-          from unnest(array(select name from relay.sinks)) as named (sink)
-         cross join lateral (select * from relay.destinations k where k.sink = named.sink order by k.destination limit 1000) d),
-       date_part('epoch', least(first.at, now()))
+          from unnest(array(select name from relay.sinks)) as candidate (sink)
+         cross join lateral (select * from relay.destinations k where k.sink = candidate.sink order by k.destination limit 1000) d),
+       date_part('epoch', least(earliest.at, now()))
   from (select least(
           (select run_at from relay.outbox
             where run_at >= {maintenance/floors/due_from} and run_at < {maintenance/floors/due_until} and run_at < 'infinity'
@@ -77,24 +78,24 @@ select date_part('epoch', least(
             where retry_at >= {maintenance/floors/due_from} and retry_at < {maintenance/floors/due_until}
               and sink <> all(array(select name from relay.sinks where resharding))
             order by retry_at limit 1)) as at
-        offset 0) first
+        offset 0) earliest
 
 -- name: ended_holds
 -- The holds that have ended. A settle can park messages for a hold that was just deleted, so a skip scan also collects the hold ids from
 -- messages and keys.
-with recursive of_messages (hold) as (
+with recursive message_holds (hold) as (
   select min(o.hold) from relay.outbox o
    union all
-  select (select min(o.hold) from relay.outbox o where o.hold > before.hold) from of_messages before where before.hold is not null
-), of_keys (hold) as (
+  select (select min(o.hold) from relay.outbox o where o.hold > previous.hold) from message_holds previous where previous.hold is not null
+), key_holds (hold) as (
   select min(k.hold) from relay.stuck_keys k
    union all
-  select (select min(k.hold) from relay.stuck_keys k where k.hold > before.hold) from of_keys before where before.hold is not null
+  select (select min(k.hold) from relay.stuck_keys k where k.hold > previous.hold) from key_holds previous where previous.hold is not null
 )
-select named.hold
-  from (table of_messages union table of_keys union select h.id from relay.holds h where h.until <= now()) named
- where named.hold is not null
-   and not exists (select from relay.holds h where h.id = named.hold and h.until > now())
+select candidate.hold
+  from (table message_holds union table key_holds union select h.id from relay.holds h where h.until <= now()) candidate
+ where candidate.hold is not null
+   and not exists (select from relay.holds h where h.id = candidate.hold and h.until > now())
 
 -- name: is_expired
 -- The condition that the row `o` of relay.outbox has expired, above the floor.
@@ -118,7 +119,7 @@ select o.ctid, o.id, o.sink, coalesce(pg_column_size(o.payload), pg_column_size(
 -- name: wake_keys
 -- Handle rows of relay.withdrawn: a stuck key is due at once if the withdrawn message was its first. A blocked key stays
 -- blocked. A row whose key is locked by a settle is left for the next run. The row count is the number of rows handled.
-with notes as materialized (
+with withdrawals as materialized (
   select w.nth, w.sink, w.key_hash, w.id,
          (select count(*) from relay.stuck_keys k where k.sink = w.sink and k.key_hash = w.key_hash) as keys,
          array(select k.ctid from relay.stuck_keys k where k.sink = w.sink and k.key_hash = w.key_hash
@@ -129,12 +130,12 @@ with notes as materialized (
      set retry_at = now()
    where retry_at is not null
      and ctid = any(array(
-           select unnest(n.locked) from notes n
+           select unnest(n.locked) from withdrawals n
             where (select o.id from relay.outbox o
                     where o.sink = n.sink and relay.hash_of(o.key, null) = n.key_hash and o.run_at = 'infinity' and o.id < n.id
                     limit 1) is null))
 )
-delete from relay.withdrawn where nth = any(array(select nth from notes where keys = cardinality(locked)))
+delete from relay.withdrawn where nth = any(array(select nth from withdrawals where keys = cardinality(locked)))
 
 -- name: ledger_partitions
 select relay.keep_ledger()::text where exists (select from relay.cutovers)

@@ -8,10 +8,10 @@
 -- Writers are locked out, so all messages below the new id followed the old routes, and all later messages follow the new routes. See also
 -- relay.reserve_ids.
 insert into relay.handovers (id, old_sink, old_kinds, new_sink, new_kinds, reason, buckets, unsent)
-select drawn.id, %(old_sink)s, %(old_kinds)s::text[], %(new_sink)s, %(new_kinds)s::text[],
-       format('hand-over: waits for messages of sink "%%s" before id %%s', %(old_sink)s::text, drawn.id),
+select boundary.id, %(old_sink)s, %(old_kinds)s::text[], %(new_sink)s, %(new_kinds)s::text[],
+       format('hand-over: waits for messages of sink "%%s" before id %%s', %(old_sink)s::text, boundary.id),
        %(buckets)s::smallint[], %(buckets)s::smallint[]
-  from nextval('relay.outbox_id_seq') as drawn (id)
+  from nextval('relay.outbox_id_seq') as boundary (id)
 
 -- name: waiting
 -- The claimed messages that must wait for a hand-over, each with the reason.
@@ -49,7 +49,7 @@ ready as materialized (
            from relay.outbox f
           where f.sink = h.old_sink and f.run_at is null and f.id < h.id
           limit %(messages)s) o
-), found as (
+), unfinished_buckets as (
   select bucket from ready
    union
   select unnest(h.unsent) from h where (select count(*) from ready) >= %(messages)s
@@ -65,7 +65,7 @@ ready as materialized (
    union
   select unnest(earlier.buckets) from h join relay.handovers earlier on earlier.new_sink = h.old_sink and earlier.id < h.id
 )
-select array(select bucket from found where bucket is not null)::smallint[]
+select array(select bucket from unfinished_buckets where bucket is not null)::smallint[]
 
 -- name: unsent
 with h as materialized (
@@ -83,22 +83,22 @@ with h as materialized (
 -- Remove the finished buckets from a hand-over. A bucket is finished when the old sink has sent its messages and, with awaits_consumers,
 -- when they have also been `consumed`. Both arrays only shrink, so relays can safely run this concurrently. If the parameter `unsent` is
 -- null, that column is not changed.
-with next as (
-  select h.id, left_over.unsent,
+with new_state as (
+  select h.id, remaining.unsent,
          array(select b from unnest(h.buckets) b
-                where b = any (left_over.unsent) or s.awaits_consumers and b <> all (%(consumed)s::smallint[])) as buckets
+                where b = any (remaining.unsent) or s.awaits_consumers and b <> all (%(consumed)s::smallint[])) as buckets
     from relay.handovers h
     left join relay.sinks s on s.name = h.old_sink
    cross join lateral (select array(select b from unnest(h.unsent) b
-                                     where b = any (coalesce(%(unsent)s::smallint[], h.unsent))) as unsent) left_over
+                                     where b = any (coalesce(%(unsent)s::smallint[], h.unsent))) as unsent) remaining
    where h.id = %(id)s
 )
 update relay.handovers h
-   set unsent = array(select b from unnest(h.unsent) b where b = any (next.unsent)),
-       buckets = array(select b from unnest(h.buckets) b where b = any (next.buckets)),
+   set unsent = array(select b from unnest(h.unsent) b where b = any (new_state.unsent)),
+       buckets = array(select b from unnest(h.buckets) b where b = any (new_state.buckets)),
        changed_at = clock_timestamp()
-  from next
- where h.id = next.id and not (h.unsent <@ next.unsent and h.buckets <@ next.buckets)
+  from new_state
+ where h.id = new_state.id and not (h.unsent <@ new_state.unsent and h.buckets <@ new_state.buckets)
 
 -- name: sent
 -- The buckets that the old sink has sent, and that now wait only for its consumers.

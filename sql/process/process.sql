@@ -6,35 +6,35 @@ select name, shards, case when resharding then 'its messages are being moved: re
 
 -- name: register
 -- Insert or refresh this relay's registration. Returns, for each sink, the time at which the relay first reported its current destination.
-with said as (
+with report as (
   insert into relay.relays as r (worker, host, version, schema_version, backend_pid, idle_until, circuits, adoptions, sinks)
   select %(worker)s, %(host)s, %(version)s, %(schema_version)s, %(backend_pid)s,
          clock_timestamp() + make_interval(secs => %(idle_for)s), %(circuits)s, %(adoptions)s,
-         (select coalesce(jsonb_object_agg(n.name, n.said || jsonb_build_object('since',
-                   case when before.sinks -> n.name -> 'destination' = n.said -> 'destination'
-                        then before.sinks -> n.name -> 'since'
+         (select coalesce(jsonb_object_agg(n.name, n.report || jsonb_build_object('since',
+                   case when previous.sinks -> n.name -> 'destination' = n.report -> 'destination'
+                        then previous.sinks -> n.name -> 'since'
                         else to_jsonb(extract(epoch from clock_timestamp())::float8) end)), '{}')
-            from jsonb_each(%(sinks)s::jsonb) as n (name, said)
-            left join relay.relays before on before.worker = %(worker)s)
+            from jsonb_each(%(sinks)s::jsonb) as n (name, report)
+            left join relay.relays previous on previous.worker = %(worker)s)
   on conflict (worker) do update
      set seen_at = clock_timestamp(), idle_until = excluded.idle_until, circuits = excluded.circuits,
          sinks = excluded.sinks, adoptions = excluded.adoptions, backend_pid = excluded.backend_pid
   returning r.sinks
 )
-select s.name, (s.said ->> 'since')::float8
-  from said
- cross join lateral jsonb_each(said.sinks) as s (name, said)
+select s.name, (s.report ->> 'since')::float8
+  from report
+ cross join lateral jsonb_each(report.sinks) as s (name, report)
 
 -- name: other_relays
 -- The destinations of the other relays' sinks. A relay may outlive its session, so only the age of its row shows that it is
 -- gone. The last column is true if that relay measures the sink's lag.
-select s.name, r.worker, s.said ->> 'destination', (s.said ->> 'since')::float8, s.said ->> 'waits',
-       case when s.said #>> '{lag,lag}' is null then false else {process/process/is_live} end
+select s.name, r.worker, s.report ->> 'destination', (s.report ->> 'since')::float8, s.report ->> 'waits',
+       case when s.report #>> '{lag,lag}' is null then false else {process/process/is_live} end
   from relay.relays r
- cross join lateral jsonb_each(r.sinks) as s (name, said)
+ cross join lateral jsonb_each(r.sinks) as s (name, report)
  where r.worker <> %(worker)s
    and r.seen_at > clock_timestamp() - interval '30 seconds'
-   and s.said ->> 'destination' is not null
+   and s.report ->> 'destination' is not null
 
 -- name: is_live
 -- Whether the row `r` of relay.relays is live, as in the view relay.live_relays. Frequent statements avoid the view, because it reads all
@@ -45,45 +45,46 @@ select s.name, r.worker, s.said ->> 'destination', (s.said ->> 'since')::float8,
 -- name: covered_sinks
 -- The sinks that a more recently started relay is watching, because it listens for them or is busy with them. The newest relay usually
 -- covers all sinks. The CTE is evaluated lazily, so no other relay's JSON is then expanded.
-with younger as materialized (
-  select array(select s.name from jsonb_each(r.sinks) as s (name, said)
-                where s.said ->> 'watch' in ('listens', 'busy') and s.said ->> 'waits' is null and not r.circuits ? s.name) as sinks
+with newer_relays as materialized (
+  select array(select s.name from jsonb_each(r.sinks) as s (name, report)
+                where s.report ->> 'watch' in ('listens', 'busy') and s.report ->> 'waits' is null and not r.circuits ? s.name) as sinks
     from (select * from relay.relays
-           where (started_at, worker) > (select me.started_at, me.worker from relay.relays me where me.worker = %(worker)s)
+           where (started_at, worker) > (select self.started_at, self.worker from relay.relays self where self.worker = %(worker)s)
            order by started_at desc
           offset 0) r
    where {process/process/is_live}
 )
 select s.name
   from unnest(%(sinks)s::text[]) as s (name)
- where (select true from younger where s.name = any(younger.sinks) limit 1)
+ where (select true from newer_relays where s.name = any(newer_relays.sinks) limit 1)
 
 -- name: call_for_help
 -- Notify the next older relay that can run this sink's jobs, on its own channel: see relay/process/call_for_help.py.
-select pg_notify(next.channel, %(sink)s)
+select pg_notify(helper.channel, %(sink)s)
   from (select r.sinks -> %(sink)s ->> 'channel' as channel
           from (select * from relay.relays
-                 where (started_at, worker) < (select me.started_at, me.worker from relay.relays me where me.worker = %(worker)s)
+                 where (started_at, worker) < (select self.started_at, self.worker from relay.relays self where self.worker = %(worker)s)
                  order by started_at desc, worker desc
                 offset 0) r
          where r.sinks -> %(sink)s ->> 'channel' is not null and r.sinks -> %(sink)s ->> 'waits' is null
            and not r.circuits ? %(sink)s and {process/process/is_live}
-         limit 1) next
+         limit 1) helper
 
 -- name: ready_sinks
 -- The sinks that have a ready message older than the sink's entry in `waits`, in seconds.
-select asked.name
-  from unnest(%(sinks)s::text[], %(waits)s::float8[]) as asked (name, wait)
+select target_sink.name
+  from unnest(%(sinks)s::text[], %(waits)s::float8[]) as target_sink (name, wait)
  where (select true
           from relay.sinks s
          cross join lateral ({maintenance/floors/shards}) slice
          cross join lateral (
                select from relay.outbox o
                 where o.sink = s.name and o.shard = slice.shard and o.run_at is null and o.id > slice.after
-                  and (asked.wait = 0 or o.created_at not between now() - make_interval(secs => asked.wait) and clock_timestamp())
+                  and (target_sink.wait = 0
+                       or o.created_at not between now() - make_interval(secs => target_sink.wait) and clock_timestamp())
                 order by o.id
-                limit 1) first
-         where s.name = asked.name and s.paused_at is null and not s.resharding
+                limit 1) earliest
+         where s.name = target_sink.name and s.paused_at is null and not s.resharding
          limit 1)
 
 -- name: poll
@@ -96,7 +97,7 @@ select array_remove(array[case when exists ({maintenance/maintenance/missing_ide
                           case when exists ({maintenance/maintenance/expired_claims}) then 'reaper' end], null),
        array({process/process/ready_sinks}), array({process/process/covered_sinks}),
        (select json_agg(json_build_array(known.name, known.shards, known.paused)) from ({process/process/known_sinks}) known),
-       next_due.*, (select id from ({claims/claims/last_id}) drawn (id, server)), open_xids.*, date_part('epoch', clock_timestamp())
+       next_due.*, (select id from ({claims/claims/last_id}) allocated (id, server)), open_xids.*, date_part('epoch', clock_timestamp())
   from ({maintenance/maintenance/next_due}) next_due (seconds, destinations, due_from)
  cross join ({claims/claims/open_xids}) open_xids (server, claims, running, next_xid)
 

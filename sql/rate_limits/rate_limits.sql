@@ -4,20 +4,21 @@
 insert into relay.paces (sink) select name from relay.sinks where name = %(sink)s on conflict do nothing
 
 -- name: row
--- Find the row of relay.paces for the sink `asked.sink`. The row is updated constantly, so its dead index entries pile up while an old
+-- Find the row of relay.paces for `target_sink.sink`. The row is updated constantly, so its dead index entries pile up while an old
 -- snapshot blocks vacuum. The live entry is usually the last, so scan backwards. The comparison uses "<=", because with "=" the planner
 -- would drop the ORDER BY.
-select * from (select p.ctid as place, p.* from relay.paces p where p.sink <= asked.sink order by p.sink desc limit 1) last
- where last.sink = asked.sink
+select * from (select p.ctid as row_ctid, p.* from relay.paces p where p.sink <= target_sink.sink order by p.sink desc limit 1) last
+ where last.sink = target_sink.sink
 
 -- name: own_row
-select p.* from (select %(sink)s::text as sink) asked cross join lateral ({rate_limits/rate_limits/row}) p
+select p.* from (select %(sink)s::text as sink) target_sink cross join lateral ({rate_limits/rate_limits/row}) p
 
 -- name: places
 -- Lock the row `p`, and return two ctids for an UPDATE: the version in our snapshot, and the newest version. They differ after a concurrent
 -- update. Both are needed, because PostgreSQL finds the row by the first ctid, and then rechecks the WHERE clause against the newest
 -- version.
-array[p.place, (select newest.ctid from relay.paces newest where newest.sink <= p.sink order by newest.sink desc limit 1 for no key update)]
+array[p.row_ctid,
+      (select newest.ctid from relay.paces newest where newest.sink <= p.sink order by newest.sink desc limit 1 for no key update)]
 
 -- name: state
 -- The rate and window state of these sinks. Writes nothing, so a relay that is idle or waits costs no WAL.
@@ -25,12 +26,12 @@ select p.sink, rate, slowed_to, tokens, greatest(extract(epoch from clock_timest
        state, taken - consumed, depth_limit, depth, age, memory,
        extract(epoch from clock_timestamp() - answered_at)::float8,
        failure, extract(epoch from clock_timestamp() - failed_since)::float8
-  from unnest(%(sinks)s::text[]) as asked (sink)
+  from unnest(%(sinks)s::text[]) as target_sink (sink)
  cross join lateral ({rate_limits/rate_limits/row}) p
 
 -- name: take
 select from relay.take_allowance(%(sink)s, %(messages)s::integer, %(rate)s::float8, %(burst)s::float8, %(slow_start)s::float8, %(window)s,
-                                 %(depth)s::integer, %(shares)s::json, %(after)s::bigint) as taken (is_allowed)
+                                 %(depth)s::integer, %(shares)s::json, %(after)s::bigint) as allowance (is_allowed)
  where is_allowed
 
 -- name: close_blind
@@ -58,7 +59,7 @@ update relay.paces
    set asked_at = clock_timestamp()
  where ctid = any((select {rate_limits/rate_limits/places} from ({rate_limits/rate_limits/own_row}) p where {rate_limits/rate_limits/is_read_due})::tid[])
    and {rate_limits/rate_limits/is_read_due}
-returning (select before.taken from ({rate_limits/rate_limits/own_row}) before)
+returning (select old_row.taken from ({rate_limits/rate_limits/own_row}) old_row)
           - (select coalesce(sum(cardinality(c.ids)), 0) from ({maintenance/floors/claims}) c where c.sink = %(sink)s collate "C")
 
 -- name: end_read

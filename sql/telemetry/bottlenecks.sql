@@ -10,7 +10,7 @@ select r.sinks -> %(sink)s ->> 'load'
 -- The most frequent key among the first ready messages of each shard, its count, and the size of that sample. At most `rows` messages
 -- are read. Those of the last seconds are left out, because they are the ordinary flow and not the backlog.
 with sample as materialized (
-  select first.hash, first.key
+  select oldest.hash, oldest.key
     from relay.sinks s
    cross join lateral ({maintenance/floors/shards}) slice
    cross join lateral (
@@ -18,8 +18,8 @@ with sample as materialized (
            from relay.outbox o
           where o.sink = s.name and o.shard = slice.shard and o.run_at is null and o.id > slice.after
           order by o.id
-          limit greatest(%(rows)s::integer / greatest(s.shards, 8), 1)) first
-   where s.name = %(sink)s and first.created_at < now() - interval '5 seconds'
+          limit greatest(%(rows)s::integer / greatest(s.shards, 8), 1)) oldest
+   where s.name = %(sink)s and oldest.created_at < now() - interval '5 seconds'
 )
 select key, count(*), (select count(*) from sample), (select s.fair_by from relay.sinks s where s.name = %(sink)s)
   from sample

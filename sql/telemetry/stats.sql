@@ -27,8 +27,8 @@ select substr(sink, length('lost:') + 1), sum(due)::bigint
 -- Like `delivery/consuming/reports`, but avoids the expensive view relay.live_relays.
 select {delivery/consuming/report}
   from relay.relays r
- cross join jsonb_each(r.sinks) as s (name, said)
- where {process/process/is_live} and s.said ->> 'waits' is null
+ cross join jsonb_each(r.sinks) as s (name, report)
+ where {process/process/is_live} and s.report ->> 'waits' is null
  order by r.started_at
 
 -- name: elect
@@ -47,7 +47,7 @@ select coalesce((select f.worker = %(worker)s
 -- name: sinks
 -- Each sink's pause and open circuit, and its numbers of relays, claimed messages and unavailable destinations.
 with live as materialized (
-  select r.circuits, array(select s.name from jsonb_each(r.sinks) as s (name, said) where s.said ->> 'waits' is null) as served
+  select r.circuits, array(select s.name from jsonb_each(r.sinks) as s (name, report) where s.report ->> 'waits' is null) as served
     from relay.relays r
    where {process/process/is_live}
 )
@@ -110,15 +110,15 @@ with claimed as materialized (
             and m.state = 'keys'
          offset 0) parked
    where k.state in ('blocked_keys', 'stuck_keys')
-), known (sink) as (
+), known_sinks (sink) as (
   select name from relay.sinks union select 'unrouted'
 ), ranges (sink, after, before) as (
-  select sink, null, null from known
+  select sink, null, null from known_sinks
   union all
-  select null, sink, lead(sink) over (order by sink) from (table known union all select '') bounds
+  select null, sink, lead(sink) over (order by sink) from (table known_sinks union all select '') bounds
 )
-select r.sink, wanted.state,
-       case when wanted.state = 'due' and r.sink <> 'unrouted'
+select r.sink, counter.state,
+       case when counter.state = 'due' and r.sink <> 'unrouted'
             then (select count(*)
                     from (select
                             from relay.sinks s
@@ -132,17 +132,17 @@ select r.sink, wanted.state,
                                  select o.id from relay.outbox o
                                   where o.sink = s.name and o.shard >= greatest(s.shards, 1) and o.run_at is null) ready
                            where s.name = r.sink and ready.id not in (select unnest(claimed.ids) from claimed)
-                           limit wanted.most) i)
+                           limit counter.max_count) i)
             when r.sink is not null
-            then (select count(*) from (select from items i where i.state = wanted.state and i.sink = r.sink limit wanted.most) i)
+            then (select count(*) from (select from items i where i.state = counter.state and i.sink = r.sink limit counter.max_count) i)
             when r.before is not null
             then (select count(*) from (select from items i
-                                         where i.state = wanted.state and i.sink > r.after and i.sink < r.before
-                                         limit wanted.most) i)
-            else (select count(*) from (select from items i where i.state = wanted.state and i.sink > r.after limit wanted.most) i)
+                                         where i.state = counter.state and i.sink > r.after and i.sink < r.before
+                                         limit counter.max_count) i)
+            else (select count(*) from (select from items i where i.state = counter.state and i.sink > r.after limit counter.max_count) i)
        end
   from ranges r
- cross join unnest(%(states)s::text[], %(most)s::integer[]) as wanted (state, most)
+ cross join unnest(%(states)s::text[], %(most)s::integer[]) as counter (state, max_count)
 
 -- name: oldest
 -- The age of each sink's oldest due message. The search reads the first 1000 ready messages by id, divided among the non-empty shards. An
@@ -164,15 +164,15 @@ with recursive claimed as materialized (
 ), shards (sink, shard, after) as (
   select sink, shard, 0 from stranded where is_found
   union all
-  select s.name, slice.shard, first.id - 1
+  select s.name, slice.shard, head.id - 1
     from relay.sinks s
    cross join lateral ({maintenance/floors/shards}) slice
    cross join lateral (
          select o.id from relay.outbox o
           where o.sink = s.name and o.shard = slice.shard and o.run_at is null and o.id > slice.after
-          order by o.id limit 1) first
+          order by o.id limit 1) head
 ), due (sink, due_at, unread_from) as (
-  select slice.sink, min(first.due_at), case when count(*) > 1000 / slice.shards then max(first.created_at) end
+  select slice.sink, min(head.due_at), case when count(*) > 1000 / slice.shards then max(head.created_at) end
     from (select *, count(*) over (partition by sink) as shards from shards) slice
    cross join lateral (
          select greatest(o.due_at, o.created_at, 'epoch',
@@ -182,17 +182,17 @@ with recursive claimed as materialized (
           where o.sink = slice.sink and o.shard = slice.shard and o.run_at is null and o.id > slice.after
             and o.id not in (select unnest(claimed.ids) from claimed)
           order by o.id
-          limit 1000 / slice.shards + 1) first
+          limit 1000 / slice.shards + 1) head
    group by slice.sink, slice.shard, slice.shards
   union all
   select s.name, overdue.due_at, null
     from relay.sinks s
-   cross join unnest(array['later', 'retrying']) as wanted (state)
+   cross join unnest(array['later', 'retrying']) as states (state)
    cross join lateral (
          select greatest(o.run_at, o.created_at, 'epoch') as due_at
            from relay.outbox o
           where (o.run_at is not null) is true and o.sink = s.name and o.run_at >= {maintenance/floors/due_from} and o.run_at <= now()
-            and {admin/messages/waiting_state} = wanted.state
+            and {admin/messages/waiting_state} = states.state
           order by o.run_at
           limit 100) overdue
   union all

@@ -10,7 +10,7 @@ select current_user::text, current_database()::text,
 -- session cannot forge come first. The query text is not read.
 with target as (
   select * from pg_stat_activity where pid = %(pid)s
-), its_roles as (
+), target_roles as (
   -- All roles that the session's role inherits from, or can switch to with SET ROLE. A superuser is a member of every role.
   select r.* from target t, pg_roles r where pg_has_role(t.usesysid, r.oid, 'member')
 ), powers as (
@@ -22,8 +22,8 @@ with target as (
                       case when r.rolbypassrls or r.rolsuper then 'BYPASSRLS' end,
                       case when starts_with(r.rolname, 'pg_') and r.rolname <> 'pg_database_owner' then r.rolname::text end]) power
    where power is not null
-), more_than_ours as (
-  select power from powers where role in (select oid from its_roles)
+), extra_powers as (
+  select power from powers where role in (select oid from target_roles)
   except
   select power from powers where pg_has_role(role, 'member')
 ), start_backup as (
@@ -46,16 +46,16 @@ select case
          when t.usename is null then 'unknown role'
          -- Termination would not roll the commit back, but would make it visible before the standby has it.
          when t.wait_event = 'SyncRep' then 'commit waits for a standby'
-         when exists (select from its_roles where rolsuper) then 'superuser'
+         when exists (select from target_roles where rolsuper) then 'superuser'
          -- has_function_privilege sees only this database's grants, whereas pg_shdepend covers all databases.
-         when exists (select from its_roles r, start_backup f
+         when exists (select from target_roles r, start_backup f
                        where r.rolreplication
                           or has_function_privilege(r.oid, f.oid, 'execute')
                           or exists (select from pg_shdepend d
                                       where (d.classid, d.objid, d.refobjid) = ('pg_proc'::regclass, f.oid, r.oid)))
            then 'role may take backups'
-         when exists (select from more_than_ours)
-           then (select 'role has more rights: ' || string_agg(power, ', ' order by power) from more_than_ours)
+         when exists (select from extra_powers)
+           then (select 'role has more rights: ' || string_agg(power, ', ' order by power) from extra_powers)
          when t.pid in (select pid from dumps) then 'looks like a backup'
          -- The workers of pg_dump --jobs share its snapshot. Terminating such a session would not help vacuum while the dump runs.
          when t.backend_xid is null

@@ -46,16 +46,16 @@ select p.pubname::text,
 -- name: members
 -- A publication's tables outside the schema relay. A partitioned table stands for its partitions, unless the publication lists
 -- them individually.
-with listed as (
+with listed_tables as (
   select r.prrelid as relid, coalesce(to_jsonb(r) ->> 'prqual', to_jsonb(r) ->> 'prattrs') is not null as is_filtered
     from pg_publication_rel r join pg_publication p on p.oid = r.prpubid
    where p.pubname = %(publication)s::name
 ), members as (
-  table listed
+  table listed_tables
    union
   select coalesce(pg_partition_root(t.relid)::oid, t.relid), false
     from pg_get_publication_tables(%(publication)s::text) t
-   where not exists (select from listed l where l.relid = t.relid or l.relid in (select pg_partition_ancestors(t.relid)))
+   where not exists (select from listed_tables l where l.relid = t.relid or l.relid in (select pg_partition_ancestors(t.relid)))
 )
 select format('%%I.%%I', n.nspname, c.relname), c.oid = any (%(oids)s::oid[]), m.is_filtered
   from members m join pg_class c on c.oid = m.relid join pg_namespace n on n.oid = c.relnamespace

@@ -121,7 +121,7 @@ reset lock_timeout
 -- A job must not become due before an earlier job with the same key. So end times only increase, and a lower share takes effect
 -- only after the last end time has passed. Past end times are kept for a minute, because now() in a relay's open transaction may
 -- still be earlier.
-with installed as (
+with installed_trigger as (
   select t.tgdeferrable
     from pg_trigger t
     join pg_proc p on p.oid = t.tgfoid
@@ -132,16 +132,16 @@ with installed as (
               -- A delay could violate a check constraint that is newer than the trigger, so the trigger's source must contain
               -- every check. Triggers without a gate evaluate no checks, and are exempt.
               else %(at_insert)s and (t.tgqual is null or 0 < all (select strpos(p.prosrc, unnest(%(checks)s::text[])))) end
-), wanted as (
+), active_cutover as (
   select c.adoption, c.share
     from relay.cutovers c
    where c.adoption = %(adoption)s and c.share > 0 and c.finished_at is null
-     and (%(condition)s::text is not null or exists (table installed))
+     and (%(condition)s::text is not null or exists (table installed_trigger))
 ), renewed as (
   insert into relay.head_starts as h (adoption, share, ends, claim_condition, skipped)
   select w.adoption, w.share, array[now() + %(seconds)s * interval '1 s'], %(condition)s,
          array(select hashtextextended(id, 0) from unnest(%(skipped)s::text[]) id)
-    from wanted w
+    from active_cutover w
   on conflict (adoption) do update
      set share = excluded.share, claim_condition = excluded.claim_condition, skipped = excluded.skipped,
          ends = excluded.ends || array(select e from unnest(h.ends) e where e > now() - interval '1 min')
@@ -150,7 +150,7 @@ with installed as (
          and (h.ends[1] < excluded.ends[1] - %(seconds)s * interval '1 s' / 4
               or h.ends[1] < excluded.ends[1] and (h.share < excluded.share or not h.skipped @> excluded.skipped))
 )
-select (select exists (select from installed i where i.tgdeferrable) from wanted)
+select (select exists (select from installed_trigger i where i.tgdeferrable) from active_cutover)
 
 -- name: withdraw
 -- The end times are kept, because relays use them to recognize the jobs that are still delayed.

@@ -28,8 +28,8 @@ with native as (
                 count(*) filter (where p.polpermissive and p.condition = 'true') > 0
                   and count(*) filter (where not p.polpermissive and p.condition <> 'true') = 0
            from policies p
-          where exists (select from unnest(p.polroles) as given (id)
-                         where case when given.id = 0 then true else pg_has_role(r.oid, given.id, 'usage') end)
+          where exists (select from unnest(p.polroles) as policy_role (id)
+                         where case when policy_role.id = 0 then true else pg_has_role(r.oid, policy_role.id, 'usage') end)
          ) checks (passes_some, passes_all)
    where not r.rolsuper and r.rolname !~ '^pg_|^relay_worker$'
      and has_any_column_privilege(r.oid, c.oid, 'insert')
@@ -38,35 +38,35 @@ with native as (
   -- A producer can insert jobs, and either can log in or holds the privilege directly. Relays do not count, because they insert
   -- only during a rollback.
   select r.oid, r.role, r.is_exempt, c.oid as native,
-         (select heir.role from privileged heir
-           where not heir.is_free and pg_has_role(heir.oid, r.oid, 'usage')
-           order by heir.oid <> r.oid, heir.role limit 1) as limited
+         (select member_role.role from privileged member_role
+           where not member_role.is_free and pg_has_role(member_role.oid, r.oid, 'usage')
+           order by member_role.oid <> r.oid, member_role.role limit 1) as limited
     from privileged r cross join native c
    where r.may_insert
      and (r.rolcanlogin or r.oid = c.relowner or r.oid in (select g.grantee from aclexplode(c.relacl) g)
           or r.oid in (select g.grantee from pg_attribute a cross join aclexplode(a.attacl) g where a.attrelid = c.oid))
-), needs (object, privileges, tested_column, tested_privilege) as (
+), required_grants (object, privileges, tested_column, tested_privilege) as (
   values ('head_starts', 'select', 'ends', 'select'),
          ('own_reserved_jobs', 'select, delete, insert (adoption, source, job_id, job), update (reserved_at)', 'job', 'insert'),
          ('own_delayed_jobs', 'insert', 'delayed', 'insert'),
          ('shadow_jobs', 'insert (adoption, source, job)', 'job', 'insert')
-), lacking as materialized (
+), missing_grants as materialized (
   select p.role, p.limited,
          array(select format('grant usage on schema relay to %%I;', p.role)
                 where not exists (select from pg_namespace n
                                    where n.nspname = 'relay' and has_schema_privilege(p.oid, n.oid, 'usage')))
          || array(select format('grant %%s on relay.%%I to %%I;', w.privileges, w.object, p.role)
-                    from needs w
+                    from required_grants w
                    where w.object = any (%(objects)s::text[])
                      and (select has_column_privilege(p.oid, t.oid, w.tested_column, w.tested_privilege)
                             from pg_class t join pg_namespace n on n.oid = t.relnamespace
                            where n.nspname = 'relay' and t.relname = w.object) is not true
                    order by w.object) as grants,
-         array(select needed from unnest(%(on_native)s::text[]) needed
-                where not has_table_privilege(p.oid, p.native, needed) or needed <> 'insert' and not p.is_exempt) as on_native
+         array(select privilege from unnest(%(on_native)s::text[]) privilege
+                where not has_table_privilege(p.oid, p.native, privilege) or privilege <> 'insert' and not p.is_exempt) as on_native
     from producers p
 )
-select role, grants, limited, on_native from lacking where grants <> '{}' or on_native <> '{}' order by role
+select role, grants, limited, on_native from missing_grants where grants <> '{}' or on_native <> '{}' order by role
 
 -- name: workers
 -- Returns each role that can claim jobs but cannot read relay.head_starts, with the GRANT statements that it needs. A role counts
@@ -83,9 +83,9 @@ with workers as materialized (
      and (has_any_column_privilege(r.oid, c.oid, 'update') or has_table_privilege(r.oid, c.oid, 'delete'))
      and (r.rolcanlogin or r.oid = c.relowner or r.oid in (select g.grantee from aclexplode(c.relacl) g))
      and (not c.relrowsecurity or r.rolbypassrls or not c.relforcerowsecurity and pg_has_role(r.oid, c.relowner, 'usage')
-          or exists (select from pg_policy p cross join unnest(p.polroles) as given (id)
+          or exists (select from pg_policy p cross join unnest(p.polroles) as policy_role (id)
                       where p.polrelid = c.oid and p.polpermissive and p.polcmd in ('*', 'w', 'd')
-                        and case when given.id = 0 then true else pg_has_role(r.oid, given.id, 'usage') end))
+                        and case when policy_role.id = 0 then true else pg_has_role(r.oid, policy_role.id, 'usage') end))
 )
 select w.role, array[format('grant usage on schema relay to %%I;', w.role), format('grant select on relay.head_starts to %%I;', w.role)]
   from workers w

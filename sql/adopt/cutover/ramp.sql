@@ -18,8 +18,8 @@ select c.adoption, r.id,
             then 'unattended'
             else 'running' end,
        r.ramp::text,
-       array_to_string(array(select one ->> 'name' from jsonb_array_elements(r.ramp -> 'checks') one
-                              where r.ramp ->> 'state' = 'stepped_back' and one ->> 'result' in ('fails', 'unknown')), ',')
+       array_to_string(array(select ramp_check ->> 'name' from jsonb_array_elements(r.ramp -> 'checks') ramp_check
+                              where r.ramp ->> 'state' = 'stepped_back' and ramp_check ->> 'result' in ('fails', 'unknown')), ',')
   from relay.cutovers c
  cross join lateral (select l.id, l.details -> 'ramp' as ramp
                        from relay.cutover_log l

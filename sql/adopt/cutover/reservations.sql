@@ -101,9 +101,9 @@ select pg_try_advisory_lock(hashtext('relay cutover of ' || %(adoption)s), 2)
 
 -- name: lock
 -- Locks the oldest jobs that were reserved at least `seconds` ago, as many as fit into a batch, but at least one.
-select s.place::text
-  from (select f.place, sum(f.size) over (order by f.is_refused, f.reserved_at rows unbounded preceding) - f.size as before
-          from (select r.ctid as place, r.is_refused, r.reserved_at, octet_length(r.job::text) as size
+select s.row_ctid::text
+  from (select f.row_ctid, sum(f.size) over (order by f.is_refused, f.reserved_at rows unbounded preceding) - f.size as bytes_before
+          from (select r.ctid as row_ctid, r.is_refused, r.reserved_at, octet_length(r.job::text) as size
                   from relay.reserved_jobs r
                  where r.adoption = %(adoption)s
                    and (r.source = to_regclass(format('%%I.%%I', %(schema)s::text, %(table)s::text))
@@ -112,7 +112,7 @@ select s.place::text
                  order by r.is_refused, r.reserved_at
                  limit %(limit)s
                    for update skip locked) f) s
- where s.before < %(bytes)s
+ where s.bytes_before < %(bytes)s
 
 -- name: rows
 -- Reserved jobs as rows of the native table. This replaces that table in the statements of a move.
@@ -131,8 +131,8 @@ delete from relay.reserved_jobs r
 -- name: rename
 -- Renames columns in saved rows, and keeps their order. A column whose new name is empty is left out.
 update relay.reserved_jobs r
-   set job = (select json_object_agg(coalesce(%(names)s::jsonb ->> e.key, e.key), e.value order by e.nth)
-                from json_each_text(r.job) with ordinality as e (key, value, nth)
+   set job = (select json_object_agg(coalesce(%(names)s::jsonb ->> e.key, e.key), e.value order by e.ordinal)
+                from json_each_text(r.job) with ordinality as e (key, value, ordinal)
                where %(names)s::jsonb ->> e.key is distinct from '')
  where r.ctid = any (%(places)s::tid[])
 returning r.ctid::text

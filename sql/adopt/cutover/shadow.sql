@@ -59,7 +59,7 @@ with waiting as (
      and k.upto = dead.id - 1
 )
 insert into relay.moves (adoption, ids)
-select %(adoption)s, array_agg(gone.id) from (table waiting union all select id from dead) gone having count(*) > 0
+select %(adoption)s, array_agg(deleted.id) from (table waiting union all select id from dead) deleted having count(*) > 0
 returning cardinality(ids)
 
 -- name: drop

@@ -58,16 +58,16 @@ select ((counts.inserts - e.inserts
 -- name: measured_share
 -- Returns the numbers of moved jobs and of inserts into the native table since the last change of share, and the number of jobs
 -- that were waiting at that change.
-with changed as (
+with last_change as (
   select l.at, l.details from relay.cutover_log l
    where l.adoption = %(adoption)s and (l.step in ('start', 'set', 'pause', 'rollback') or l.details ? 'ramp')
    order by l.id desc limit 1
 )
 select (select coalesce(sum(cardinality(m.native_ids)), 0)::bigint from relay.moves m
-         where m.adoption = %(adoption)s and m.at > changed.at),
-       (select c.inserts from relay.cutovers c where c.adoption = %(adoption)s) - (changed.details -> 'before' ->> 'inserts')::bigint,
-       (changed.details -> 'before' ->> 'waiting')::bigint
-  from changed
+         where m.adoption = %(adoption)s and m.at > last_change.at),
+       (select c.inserts from relay.cutovers c where c.adoption = %(adoption)s) - (last_change.details -> 'before' ->> 'inserts')::bigint,
+       (last_change.details -> 'before' ->> 'waiting')::bigint
+  from last_change
 
 -- name: recent_share
 -- Like measured_share, since the newest sample at this share that is `seconds` old.

@@ -12,15 +12,15 @@ select pg_stat_force_next_flush()
 
 -- name: rehearsed
 -- The ctids of the messages that this transaction's rehearsal has written, found through relay.moves.
-select found.place::text
+select outbox_row.row_ctid::text
   from (select m.ids from relay.moves m where m.adoption = %(adoption)s and m.at >= now() order by m.at desc) moved
- cross join unnest(moved.ids) as given (id)
+ cross join unnest(moved.ids) as message_ref (id)
  cross join lateral (
        select o.ctid from relay.outbox o
-        where o.sink = %(sink)s and o.run_at is null and o.id = given.id
+        where o.sink = %(sink)s and o.run_at is null and o.id = message_ref.id
           and o.shard = any (array(select generate_series(0, coalesce(max(s.shards), 0))::smallint
                                      from relay.sinks s where s.name = %(sink)s))
-       offset 0) as found (place)
+       offset 0) as outbox_row (row_ctid)
 
 -- name: lock
 -- Waits for all batches in progress, which hold this lock in shared mode (`begin` in transfer.sql). A frozen relay loses the lock

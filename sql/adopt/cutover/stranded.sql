@@ -64,12 +64,12 @@ select count(*), coalesce(%(at)s::timestamptz, now()), {adopt/cutover/stranded/i
 -- name: take_over
 -- Adds the table `source` to the recorded oids, so that its reserved jobs belong to the adoption. Updates no row if that table
 -- has no reserved jobs.
-with taken as (
+with former_tables as (
   select jsonb_agg(distinct r.source::oid::bigint) as ids from relay.reserved_jobs r
    where r.adoption = %(adoption)s and r.source::text = %(source)s
 )
 update relay.cutover_log l
-   set details = l.details || jsonb_build_object('tables', coalesce(l.details -> 'tables', '[]') || taken.ids)
-  from taken
+   set details = l.details || jsonb_build_object('tables', coalesce(l.details -> 'tables', '[]') || former_tables.ids)
+  from former_tables
  where l.id = {adopt/cutover/stranded/start_row}
-   and taken.ids is not null
+   and former_tables.ids is not null

@@ -27,53 +27,53 @@ select sum(pg_stat_get_xact_tuples_updated(relid) + pg_stat_get_xact_tuples_dele
 -- name: count
 -- Adds this transaction's changes of the native table to relay.own_changes. A session normally flushes its statistics once a
 -- second; this forces a flush at the commit, so that both numbers grow together.
-with counted as materialized (
+with this_transaction as materialized (
   select u.changes - %(before)s::bigint as changes, pg_stat_force_next_flush() from (
 {unreported}
   ) u
-), added as (
+), updated_slot as (
   update relay.own_changes o
-     set changes = o.changes + counted.changes
-    from counted
+     set changes = o.changes + this_transaction.changes
+    from this_transaction
    where o.native = %(native)s::text
      and o.slot = (select f.slot from relay.own_changes f where f.native = %(native)s::text limit 1 for update skip locked)
   returning true
 )
 insert into relay.own_changes (native, changes)
-select %(native)s::text, counted.changes from counted where not exists (select from added)
+select %(native)s::text, this_transaction.changes from this_transaction where not exists (select from updated_slot)
 
 -- name: sessions
 -- Records the sessions, other than relays, whose current or last statement names the native table, or a function that does.
 -- Without pg_read_all_stats, other roles' statements are hidden; then only their locks reveal them.
-with looked as materialized (
+with native_table as materialized (
   select counts.relations, %(table)s::name::text as name from (
 {counts}
   ) counts
    where cardinality(counts.relations) > 0
-), called as materialized (
+), native_functions as materialized (
   select distinct p.proname::text as name
-    from looked
-    join pg_proc p on strpos(p.prosrc, looked.name) > 0 and p.prorettype <> 'trigger'::regtype and p.provolatile = 'v'
+    from native_table
+    join pg_proc p on strpos(p.prosrc, native_table.name) > 0 and p.prorettype <> 'trigger'::regtype and p.provolatile = 'v'
     join pg_namespace n on n.oid = p.pronamespace and n.nspname not in ('pg_catalog', 'information_schema', 'relay')
-), seen as (
+), client_sessions as (
   select a.usename::text as role, coalesce(a.application_name, '') as application,
          coalesce(host(a.client_addr), '') as address,
-         bool_or(coalesce(l.mode not in ('AccessShareLock', 'RowShareLock'), false) or calls.one
+         bool_or(coalesce(l.mode not in ('AccessShareLock', 'RowShareLock'), false) or calls.uses_table
                  or a.query ~* '\m(insert|update|delete)\M') as writes
-    from looked
+    from native_table
    cross join pg_stat_activity a
-   cross join lateral (select exists (select from called where strpos(a.query, called.name) > 0) as one) calls
-    left join pg_locks l on l.pid = a.pid and l.relation = any (looked.relations)
+   cross join lateral (select exists (select from native_functions where strpos(a.query, native_functions.name) > 0) as uses_table) calls
+    left join pg_locks l on l.pid = a.pid and l.relation = any (native_table.relations)
          and l.database = (select d.oid from pg_database d where d.datname = current_database())
    where a.datname = current_database() and coalesce(a.backend_type, 'client backend') = 'client backend'
      and a.usename is not null and a.pid <> pg_backend_pid()
      and a.application_name not like 'outbox-relay %%' and a.application_name not like 'relay %%'
-     and (l.relation is not null or calls.one or strpos(a.query, looked.name) > 0)
+     and (l.relation is not null or calls.uses_table or strpos(a.query, native_table.name) > 0)
      and (a.state is distinct from 'idle' or a.state_change > now() - interval '1 minute')
    group by 1, 2, 3
 )
 insert into relay.native_sessions as s (adoption, role, application, address, writes)
-select %(adoption)s, seen.role, seen.application, seen.address, seen.writes from seen
+select %(adoption)s, client_sessions.role, client_sessions.application, client_sessions.address, client_sessions.writes from client_sessions
  order by 2, 3, 4
 on conflict (adoption, role, application, address)
    do update set last_seen = clock_timestamp(), writes = s.writes or excluded.writes
@@ -81,11 +81,11 @@ on conflict (adoption, role, application, address)
 -- name: inserts
 -- Records the table's insert count, which also reveals clients that are too brief for `sessions`. A count that has fallen (after
 -- a reset of the statistics, or a dropped partition) may still include new inserts.
-with counted as (
+with table_stats as (
 {counts}
 )
 update relay.cutovers c
-   set inserts = counted.inserts,
-       inserted_at = case when counted.inserts <> c.inserts and counted.inserts > 0 then clock_timestamp() else c.inserted_at end
-  from counted
- where c.adoption = %(adoption)s and c.inserts is distinct from counted.inserts
+   set inserts = table_stats.inserts,
+       inserted_at = case when table_stats.inserts <> c.inserts and table_stats.inserts > 0 then clock_timestamp() else c.inserted_at end
+  from table_stats
+ where c.adoption = %(adoption)s and c.inserts is distinct from table_stats.inserts

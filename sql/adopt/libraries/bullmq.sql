@@ -21,13 +21,13 @@ select 'migration ' || coalesce(max(m.version)::text, 'unknown') from {migration
 -- then seq. A queue that is paused, or has a global concurrency or rate limit, is left to BullMQ.
 -- BullMQ's indexes are sorted only within a queue and state, so this merges the first jobs of each such group. Only the selected
 -- jobs are then locked and checked again.
-with recursive names(queue) as (
+with recursive queue_names(queue) as (
   select min(j.queue) from {jobs} j
   union all
-  select (select min(j.queue) from {jobs} j where j.queue > n.queue) from names n where n.queue is not null
-), first as materialized (
+  select (select min(j.queue) from {jobs} j where j.queue > n.queue) from queue_names n where n.queue is not null
+), candidates as materialized (
   select c.*
-    from names n
+    from queue_names n
    cross join lateral (
      (select j.queue, j.id, j.priority, j.seq
         from {jobs} j
@@ -56,7 +56,7 @@ with recursive names(queue) as (
 select j.queue || ':' || j.seq || ':' || j.id as id, j.queue, j.name as kind, j.data::text as body, null::text as key,
        case when j.state = 'delayed' then to_timestamp(greatest(j.process_at_ms, 0) / 1000.0) end as run_at,
        j.attempts_made as attempts, nullif(greatest(j.max_attempts, 1), 1) as max_attempts, j.priority, null::text as headers
-  from first f
+  from candidates f
  cross join lateral (
    select j.* from {stored} j
     where j.ctid = (select s.ctid from {stored} s where s.queue = f.queue and s.id = f.id)
@@ -71,10 +71,10 @@ select j.queue || ':' || j.seq || ':' || j.id as id, j.queue, j.name as kind, j.
 
 -- name: save
 -- Like `save` in rows.sql, for ids of the form QUEUE:SEQ:ID.
-select given.id,
+select job_ref.id,
        (select {saved} from {jobs} j
-         where j.queue = split_part(given.id, ':', 1) and j.id = regexp_replace(given.id, '^[^:]*:[^:]*:', '')) as job
-  from unnest(%(ids)s::text[]) as given (id)
+         where j.queue = split_part(job_ref.id, ':', 1) and j.id = regexp_replace(job_ref.id, '^[^:]*:[^:]*:', '')) as job
+  from unnest(%(ids)s::text[]) as job_ref (id)
  where %(save)s
 
 -- name: complete

@@ -51,20 +51,20 @@ delete from {jobs} j where j.id = any (%(ids)s::text[]::bigint[])
 --
 -- Workers sort a named queue only by priority and time, and a head start gives many jobs the same time. To break these ties, jobs
 -- up to the last restored job are moved earlier by a few microseconds.
-with back as materialized (
+with restored_jobs as materialized (
   select j.id, j.task_id, j.job_queue_id, m.task, m.queue
     from rows from (pg_catalog.unnest(%(ids)s::text[]::bigint[]), pg_catalog.unnest(%(their_kinds)s::text[]),
                     pg_catalog.unnest(%(their_queues)s::text[])) m (id, task, queue)
     join {jobs} j on j.id = m.id
 ), new_tasks as (
   insert into {tasks} (id, identifier) overriding system value
-  select max(b.task_id), b.task from back b where not exists (select from {tasks} t where t.identifier = b.task) group by b.task
+  select max(b.task_id), b.task from restored_jobs b where not exists (select from {tasks} t where t.identifier = b.task) group by b.task
       on conflict (identifier) do update set identifier = excluded.identifier
   returning id, identifier
 ), new_queues as (
   insert into {queues} (id, queue_name) overriding system value
   select max(b.job_queue_id), b.queue
-    from back b
+    from restored_jobs b
    where b.job_queue_id is not null and not exists (select from {queues} q where q.queue_name = b.queue)
    group by b.queue
       on conflict (queue_name) do update set queue_name = excluded.queue_name
@@ -75,23 +75,24 @@ with back as materialized (
                   (select t.id from new_tasks t where t.identifier = b.task)) as task_id,
          coalesce((select q.id from {queues} q where q.queue_name = b.queue),
                   (select q.id from new_queues q where q.queue_name = b.queue)) as job_queue_id
-    from back b
-), placed as (
+    from restored_jobs b
+), queued_jobs as (
   select j.id, j.priority, j.run_at, l.job_queue_id from linked l join {jobs} j on j.id = l.id
   union all
   select j.id, j.priority, j.run_at, j.job_queue_id
     from {jobs} j
    where j.is_available and j.job_queue_id in (select l.job_queue_id from linked l) and j.id not in (select l.id from linked l)
-), line as (
+), queue_order as (
   select p.*, p.id <= l.last as may_change,
          interval '1 microsecond' operator(pg_catalog.*) pg_catalog.count(*) filter (where p.id <= l.last) over (
-           partition by p.job_queue_id, p.priority order by p.run_at, p.id rows between unbounded preceding and 1 preceding) as before
-    from placed p
+           partition by p.job_queue_id, p.priority order by p.run_at, p.id rows between unbounded preceding and 1 preceding) as time_offset
+    from queued_jobs p
     join (select l.job_queue_id, max(l.id) as last from linked l group by 1) l on l.job_queue_id = p.job_queue_id
 ), spread as (
   select l.id, l.may_change,
-         min(l.run_at - l.before) over (partition by l.job_queue_id, l.priority order by l.run_at desc, l.id desc) + l.before as run_at
-    from line l
+         min(l.run_at - l.time_offset) over (partition by l.job_queue_id, l.priority order by l.run_at desc, l.id desc)
+         + l.time_offset as run_at
+    from queue_order l
 ), changes as (
   select id, l.task_id, l.job_queue_id, s.run_at from linked l full join (select * from spread where may_change) s using (id)
 )

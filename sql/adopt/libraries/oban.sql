@@ -42,7 +42,7 @@ with recursive lanes(state, queue) as (
                        union all
                        (select j.state, j.queue from {jobs} j where j.state > l.state order by j.state, j.queue limit 1)
                        limit 1) n
-), first as materialized (
+), candidates as materialized (
   select c.id
     from lanes l
    cross join lateral (
@@ -66,7 +66,7 @@ with recursive lanes(state, queue) as (
 select j.id::text as id, j.queue, j.worker as kind, j.args::text as body, null::text as key,
        j.scheduled_at at time zone 'UTC' as run_at, j.attempt as attempts, j.max_attempts, j.priority::integer as priority,
        {headers} as headers
-  from first f
+  from candidates f
  cross join lateral (select j.* from {jobs} j where j.id = f.id offset 0 for update skip locked) j
  where j.state in ('available', 'scheduled', 'retryable')
    and {reason} is null
@@ -84,9 +84,9 @@ new.scheduled_at := v_end at time zone 'UTC';
 -- name: undelay
 -- Reinserts delayed jobs as available, so that `finish` completes them. It would delete scheduled jobs, and Oban would then
 -- accept a duplicate of a unique job. A concurrent stager cannot see the new row, so it cannot revive the completed job.
-with gone as (delete from {jobs} j where j.id = any (%(ids)s::text[]::bigint[]) returning j as job)
+with deleted as (delete from {jobs} j where j.id = any (%(ids)s::text[]::bigint[]) returning j as job)
 insert into {jobs} ({written}) overriding system value
-select {written} from gone cross join pg_catalog.jsonb_populate_record(gone.job, '{{"state": "available"}}')
+select {written} from deleted cross join pg_catalog.jsonb_populate_record(deleted.job, '{{"state": "available"}}')
 
 -- name: complete
 -- Completes every job, for a role that may not delete. Oban's stager can then revive a job that was not yet available.
@@ -116,8 +116,8 @@ select id from completed union all select id from deleted
 -- Reinserts the restored jobs, to protect them from Oban's pruner. The pruner reads the ids of completed jobs without a lock,
 -- waits for the rollback's lock, and then deletes the jobs regardless of their state. Its delete follows an updated row, but not
 -- a reinserted row.
-with gone as (delete from {jobs} j where j.id = any (%(ids)s::text[]::bigint[]) returning j.*)
-insert into {jobs} ({written}) overriding system value select {written} from gone
+with deleted as (delete from {jobs} j where j.id = any (%(ids)s::text[]::bigint[]) returning j.*)
+insert into {jobs} ({written}) overriding system value select {written} from deleted
 
 -- name: sample
 -- No index has this order. The columns are computed after the limit, to avoid computing them for every sorted row.

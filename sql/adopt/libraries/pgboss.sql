@@ -52,14 +52,14 @@ select 'schema ' || coalesce(max(v.version)::text, 'unknown') from {versions} v
 -- job's id is unique only within its queue, so the returned id includes the queue.
 -- pg-boss's index is sorted only within a queue, so this merges the first jobs of each queue. The selected jobs are then locked
 -- and checked again, because a worker may have claimed them meanwhile.
-with recursive names(name) as (
+with recursive queue_names(name) as (
   (select j.name from {stored} j order by j.name using {below} limit 1)
   union all
   select (select j.name from {stored} j where n.name {below} j.name order by j.name using {below} limit 1)
-    from names n where n.name is not null
-), first as materialized (
+    from queue_names n where n.name is not null
+), candidates as materialized (
   select n.name, c.id
-    from names n
+    from queue_names n
    cross join lateral (
      select j.id, j.priority, j.{created_on} as created_on
        from {jobs} j
@@ -81,7 +81,7 @@ select j.id || '/' || j.name as id, j.name as queue, j.name as kind, coalesce(j.
        {group_id}::text as key, j.{start_after} as run_at,
        case when j.{started_on} is null then 0 else least(j.{retry_count}, 2147483646) + 1 end as attempts,
        least(j.{retry_limit}, 2147483646) + 1 as max_attempts, j.priority, {trace_context}::text as headers
-  from first f
+  from candidates f
  cross join lateral (select j.* from {jobs} j where j.name = f.name and j.id = f.id offset 0 for update skip locked) j
  where j.state < 'active'
    and {reason} is null
@@ -90,15 +90,15 @@ select j.id || '/' || j.name as id, j.name as queue, j.name as kind, coalesce(j.
 
 -- name: give_back
 update {jobs} t set {column} = t.{column} operator(pg_catalog.-) pg_catalog.make_interval(secs => %(seconds)s)
-  from pg_catalog.unnest(%(ids)s::text[]) as given (id)
- where t.name operator(pg_catalog.=) pg_catalog.substr(given.id, 38) and t.id operator(pg_catalog.=) pg_catalog.left(given.id, 36)::uuid
+  from pg_catalog.unnest(%(ids)s::text[]) as job_ref (id)
+ where t.name operator(pg_catalog.=) pg_catalog.substr(job_ref.id, 38) and t.id operator(pg_catalog.=) pg_catalog.left(job_ref.id, 36)::uuid
    and {is_delayed}
 
 -- name: save
 -- Like `save` in rows.sql: an id is unique in its queue only.
 select j.id || '/' || j.name as id, {saved} as job
   from {jobs} j
-  join unnest(%(ids)s::text[]) as given (id) on j.name = substr(given.id, 38) and j.id = left(given.id, 36)::uuid
+  join unnest(%(ids)s::text[]) as job_ref (id) on j.name = substr(job_ref.id, 38) and j.id = left(job_ref.id, 36)::uuid
  where %(save)s
 
 -- name: finish

@@ -15,8 +15,8 @@ select coalesce((select e.extversion from pg_extension e where e.extname = 'pgmq
 -- As in pgmq.read_grouped, no message overtakes an earlier, invisible message of its group. `hidden` keeps such waiting groups
 -- from filling the batch, and is evaluated only if a message has a group.
 with hidden as materialized (
-  select jsonb_object_agg(h.key, h.first) as firsts
-    from (select j.headers ->> 'x-pgmq-group' as key, min(j.msg_id) as first
+  select jsonb_object_agg(h.key, h.head_id) as head_id_by_key
+    from (select j.headers ->> 'x-pgmq-group' as key, min(j.msg_id) as head_id
             from {stored} j
            where j.vt > statement_timestamp() and not (j.read_ct = 0 and {is_due}) and j.headers ->> 'x-pgmq-group' is not null
            group by 1) h
@@ -30,14 +30,14 @@ with hidden as materialized (
      and j.msg_id <> all (%(staying)s::text[]::bigint[])
      and (%(share)s = 100 or relay.bucket_of(j.headers ->> 'x-pgmq-group', j.msg_id::text, null) < %(share)s)
      and (j.headers ->> 'x-pgmq-group' is null
-          or (j.msg_id > ((select firsts from hidden) ->> (j.headers ->> 'x-pgmq-group'))::bigint) is not true)
+          or (j.msg_id > ((select head_id_by_key from hidden) ->> (j.headers ->> 'x-pgmq-group'))::bigint) is not true)
    order by j.msg_id
    limit %(limit)s
      for update of j skip locked
-), passed as materialized (
+), passed_over as materialized (
   -- Messages that could not be locked: a consumer is reading them, or another relay moves them.
-  select jsonb_object_agg(p.key, p.first) as firsts
-    from (select j.headers ->> 'x-pgmq-group' as key, min(j.msg_id) as first
+  select jsonb_object_agg(p.key, p.head_id) as head_id_by_key
+    from (select j.headers ->> 'x-pgmq-group' as key, min(j.msg_id) as head_id
             from {jobs} j
            where j.msg_id < (select max(l.msg_id) from locked l) and j.msg_id not in (select l.msg_id from locked l)
              and j.headers ->> 'x-pgmq-group' is not null
@@ -49,7 +49,7 @@ with hidden as materialized (
 select l.msg_id::text as id, null::text as queue, l.kind, l.message::text as body, l.key, l.vt as run_at,
        l.read_ct::integer as attempts, null::integer as max_attempts, null::integer as priority, l.headers::text as headers
   from locked l
- where l.key is null or (l.msg_id > ((select firsts from passed) ->> l.key)::bigint) is not true
+ where l.key is null or (l.msg_id > ((select head_id_by_key from passed_over) ->> l.key)::bigint) is not true
  order by l.msg_id
 
 -- name: delete

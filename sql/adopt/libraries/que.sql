@@ -19,18 +19,18 @@ select coalesce(substring(obj_description(c.oid, 'pg_class') from '^[0-9]+$'), '
 -- Takes the jobs that Que's lockers would lock (`poll_jobs` in lib/que/poller.rb of que 2.4), by priority, run_at and id. Like
 -- Que, this takes an advisory lock on the job's id, but only until the transaction ends. A locker may finish a job and release
 -- its lock after this statement's snapshot. So "for update" reads each row again, and finished or deleted jobs are left out.
-with recursive names(queue) as (
+with recursive queue_names(queue) as (
   (select j.queue from {jobs} j
     where {current} and j.finished_at is null and j.expired_at is null order by j.queue limit 1)
   union all
   select (select j.queue from {jobs} j
            where {current} and j.finished_at is null and j.expired_at is null and j.queue > n.queue
            order by j.queue limit 1)
-    from names n where n.queue is not null
+    from queue_names n where n.queue is not null
 ), locked as materialized (
   select c.id
     from (select d.id
-            from names n
+            from queue_names n
            cross join lateral (
              select j.id, j.priority, j.run_at
                from {jobs} j

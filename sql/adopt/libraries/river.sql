@@ -44,7 +44,7 @@ with recursive lanes(state, queue) as (
                        union all
                        (select j.state, j.queue from {jobs} j where j.state > l.state order by j.state, j.queue limit 1)
                        limit 1) n
-), first as materialized (
+), candidates as materialized (
   select c.id
     from lanes l
    cross join lateral (
@@ -67,7 +67,7 @@ with recursive lanes(state, queue) as (
 select j.id::text as id, j.queue, j.kind, coalesce(j.args, '{{}}')::text as body, null::text as key,
        j.scheduled_at as run_at, j.attempt::integer as attempts, j.max_attempts::integer as max_attempts,
        j.priority::integer as priority, {headers} as headers
-  from first f
+  from candidates f
  cross join lateral (select j.* from {jobs} j where j.id = f.id offset 0 for update skip locked) j
  where j.state in ('available', 'scheduled', 'retryable')
    and {reason} is null
@@ -87,8 +87,8 @@ update {jobs} j
 -- a reinserted row.
 -- River Pro's delete trigger writes to workflow tables on which the relay has no privileges. The setting disables that trigger,
 -- which is safe because these jobs belong to no workflow.
-with gone as (delete from {jobs} j where j.id = any (%(ids)s::text[]::bigint[]) returning j.*)
-insert into {jobs} ({written}) overriding system value select {written} from gone
+with deleted as (delete from {jobs} j where j.id = any (%(ids)s::text[]::bigint[]) returning j.*)
+insert into {jobs} ({written}) overriding system value select {written} from deleted
  where pg_catalog.set_config('river.skip_workflow_delete_enqueue', 'on', true) is not null
 
 -- name: sample

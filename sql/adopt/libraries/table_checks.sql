@@ -28,10 +28,10 @@ select n.nspname::text, c.relname::text, a.attname::text, format_type(a.atttypid
 with policies as (
   select p.*, coalesce(pg_get_expr(p.polqual, p.polrelid), 'true') = 'true' as is_true
     from pg_policy p
-   where exists (select from unnest(p.polroles) as given (id)
-                  where case when given.id = 0 then true
-                             when %(role)s::text is null then pg_has_role(given.id, 'usage')
-                             else given.id = to_regrole(%(role)s::text) end)
+   where exists (select from unnest(p.polroles) as policy_role (id)
+                  where case when policy_role.id = 0 then true
+                             when %(role)s::text is null then pg_has_role(policy_role.id, 'usage')
+                             else policy_role.id = to_regrole(%(role)s::text) end)
 )
 select format('%%I.%%I', w.schema, w.name), restrictive.name
   from unnest(%(schemas)s::text[], %(tables)s::text[]) as w (schema, name)
@@ -42,42 +42,42 @@ select format('%%I.%%I', w.schema, w.name), restrictive.name
  where case when %(role)s::text is not null then c.relrowsecurity and restrictive.name is not null
             else row_security_active(c.oid)
                  and (restrictive.name is not null
-                      or exists (select from unnest(array['r', 'w']) as needed (command)
+                      or exists (select from unnest(array['r', 'w']) as commands (command)
                                   where not exists (select from policies p
                                                      where p.polrelid = c.oid and p.polpermissive and p.is_true
-                                                       and p.polcmd::text in ('*', needed.command)))) end
+                                                       and p.polcmd::text in ('*', commands.command)))) end
  order by 1
 
 -- name: grants
 -- The statements that let relay_worker adopt a library's jobs, each with whether the connected role lacks that grant. The main
 -- table's sequence needs no grant, as a rollback restores a job with its id.
-with wanted as (
-  select c.oid, c.relnamespace, c.relrowsecurity, format('%%I.%%I', w.schema, w.name) as name, w.schema, w.nth,
+with native_tables as (
+  select c.oid, c.relnamespace, c.relrowsecurity, format('%%I.%%I', w.schema, w.name) as name, w.schema, w.ordinal,
          string_to_array(replace(w.privileges, ' ', ''), ',') as privileges,
          (w.schema, w.name) = (%(schema)s, %(table)s) as is_main
-    from unnest(%(schemas)s::text[], %(tables)s::text[], %(privileges)s::text[]) with ordinality as w (schema, name, privileges, nth)
+    from unnest(%(schemas)s::text[], %(tables)s::text[], %(privileges)s::text[]) with ordinality as w (schema, name, privileges, ordinal)
     join pg_namespace n on n.nspname = w.schema
     join pg_class c on c.relnamespace = n.oid and c.relname = w.name
-), statements (part, nth, statement, is_missing) as (
+), statements (part, ordinal, statement, is_missing) as (
   select distinct 1, 0, format('grant usage on schema %%I to relay_worker;', w.schema),
          not has_schema_privilege(w.relnamespace, 'usage')
-    from wanted w
+    from native_tables w
    union all
-  select 2, w.nth, format('grant %%s on %%s to relay_worker;', array_to_string(w.privileges, ', '), w.name),
+  select 2, w.ordinal, format('grant %%s on %%s to relay_worker;', array_to_string(w.privileges, ', '), w.name),
          exists (select from unnest(w.privileges) p where not has_table_privilege(w.oid, p))
-    from wanted w
+    from native_tables w
    union all
   select distinct 3, 0, format('grant usage on sequence %%I.%%I to relay_worker;', n.nspname, s.relname),
          not has_sequence_privilege(s.oid, 'usage')
-    from wanted w
+    from native_tables w
     join pg_attrdef a on a.adrelid = w.oid
     join pg_depend d on d.classid = 'pg_attrdef'::regclass and d.objid = a.oid and d.refclassid = 'pg_class'::regclass
     join pg_class s on s.oid = d.refobjid and s.relkind = 'S'
     join pg_namespace n on n.oid = s.relnamespace
    where 'insert' = any (w.privileges) and not w.is_main
    union all
-  select 4, w.nth, format('create policy relay_worker on %%s to relay_worker using (true);', w.name), false
-    from wanted w
+  select 4, w.ordinal, format('create policy relay_worker on %%s to relay_worker using (true);', w.name), false
+    from native_tables w
    where w.relrowsecurity and not exists (select from pg_policy p where p.polrelid = w.oid and p.polname = 'relay_worker')
 )
-select statement, is_missing from statements order by part, nth, statement
+select statement, is_missing from statements order by part, ordinal, statement

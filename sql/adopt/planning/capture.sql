@@ -48,8 +48,8 @@ delete from {table} t where ({stored}) = ({new});
 -- A trigger that does not exist yet, in the form that admin/source_tables/check_triggers reads. It needs no schema relay.
 with triggers as (
   select c.oid, 'relay'::name as tgname, c.oid as tgrelid,
-         (select string_agg(convert_to(a.text, getdatabaseencoding()) || decode('00', 'hex'), '' order by a.nth)
-            from unnest({arguments}::text[]) with ordinality a (text, nth)) as tgargs,
+         (select string_agg(convert_to(a.text, getdatabaseencoding()) || decode('00', 'hex'), '' order by a.ordinal)
+            from unnest({arguments}::text[]) with ordinality a (text, ordinal)) as tgargs,
          array(select a.attname::text from pg_attribute a
                 where a.attrelid = c.oid and a.attnum > 0 and not a.attisdropped order by a.attnum) as present
     from pg_class c join pg_namespace n on n.oid = c.relnamespace

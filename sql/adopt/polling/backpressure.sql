@@ -12,9 +12,9 @@ select newest.*
 
 -- name: buffers
 -- The fields of `Buffer`, for each sink that the adoption can feed.
-select s.name, counted.*, (select coalesce(sum(cardinality(c.ids)), 0) from ({maintenance/floors/claims}) c where c.sink = s.name)
+select s.name, buffer_counts.*, (select coalesce(sum(cardinality(c.ids)), 0) from ({maintenance/floors/claims}) c where c.sink = s.name)
   from relay.sinks s
- cross join lateral (select count(*) filter (where o.is_ours), count(*) from ({adopt/polling/backpressure/newest}) o) counted
+ cross join lateral (select count(*) filter (where o.is_ours), count(*) from ({adopt/polling/backpressure/newest}) o) buffer_counts
  where s.name = %(sink)s or %(sink)s::text is null and s.name in (select r.sink from relay.routes r)
 
 -- name: parked
@@ -41,9 +41,9 @@ select case when count(distinct o.key) <= %(few)s then array_agg(distinct coales
 -- Returns how many rows must move, in the table's order, to reach up to `wanted` rows that could be sent now. A row could be sent
 -- if its key or kind is not buffered, or if it goes to one of the `open` sinks. A row whose kind matches no route counts too,
 -- because its translated kind may match one.
-select coalesce(max(sendable.nth), 0)
-  from (select due.nth
-          from (select s.kind, s.key, row_number() over () as nth
+select coalesce(max(sendable.ordinal), 0)
+  from (select due.ordinal
+          from (select s.kind, s.key, row_number() over () as ordinal
                   from (
 {sample}
 ) s

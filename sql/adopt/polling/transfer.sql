@@ -28,7 +28,7 @@ select exists (select from relay.sinks s where %(sink)s::text is null or s.name 
            and a.attrelid = (select k.oid from pg_class k
                               where k.relname = %(table)s::name
                                 and k.relnamespace = (select n.oid from pg_namespace n where n.nspname = %(schema)s::name))) as columns
-  from (select) one
+  from (select) single_row
   left join relay.cutovers c on c.adoption = %(adoption)s
 
 -- name: lock_order
@@ -41,21 +41,21 @@ select case when exists (select from relay.sinks s where s.shards > 0 and (%(sin
 -- Wraps the library's `take`, and keeps its order. Bodies are returned until they total `bytes`, although the first body may
 -- exceed that. The remaining jobs are unlocked when the transaction ends. A body above message_bytes is never read. run_at is
 -- returned as text, and is null if the job is due or only has a head start.
-with taken as materialized (
+with locked_jobs as materialized (
 {take}
 ), numbered as (
-  select taken.*, row_number() over () as nth, octet_length(taken.body) as size,
-         sum(octet_length(taken.body)) over (rows unbounded preceding) as bytes,
-         coalesce(taken.run_at = any ({ends}), false) as reserved
-    from taken
+  select locked_jobs.*, row_number() over () as ordinal, octet_length(locked_jobs.body) as size,
+         sum(octet_length(locked_jobs.body)) over (rows unbounded preceding) as bytes,
+         coalesce(locked_jobs.run_at = any ({ends}), false) as reserved
+    from locked_jobs
 )
 select n.id, n.queue, n.kind,
-       case when n.size <= %(message_bytes)s and (n.nth = 1 or n.bytes <= %(bytes)s) then n.body end as body,
+       case when n.size <= %(message_bytes)s and (n.ordinal = 1 or n.bytes <= %(bytes)s) then n.body end as body,
        n.key, case when n.run_at > clock_timestamp() and not n.reserved then n.run_at::text end as run_at,
        n.attempts, n.max_attempts, n.priority, n.headers,
        n.reserved and n.run_at > now() as reserved, n.size {metadata_names}
   from numbered n
- order by n.nth
+ order by n.ordinal
 
 -- name: insert
 -- Inserts the messages in order. `rows` holds a JSON array for each message, without its payload or body. A job keeps its attempt

@@ -22,10 +22,10 @@ select c.oid, c.relkind in ('r', 'p') as is_table, c.relrowsecurity,
 -- The primary key comes first. An expression of an index has null in place of a column's name.
 select i.indisunique, pg_get_expr(i.indpred, i.indrelid, true) as predicate,
        array(select a.attname::text
-               from unnest(i.indkey::smallint[]) with ordinality as k (number, nth)
+               from unnest(i.indkey::smallint[]) with ordinality as k (number, ordinal)
                left join pg_attribute a on a.attrelid = i.indrelid and a.attnum = k.number
-              where k.nth <= i.indnkeyatts order by k.nth) as columns,
-       array(select k.flags & 1 = 1 from unnest(i.indoption::smallint[]) with ordinality as k (flags, nth) order by k.nth),
+              where k.ordinal <= i.indnkeyatts order by k.ordinal) as columns,
+       array(select k.flags & 1 = 1 from unnest(i.indoption::smallint[]) with ordinality as k (flags, ordinal) order by k.ordinal),
        i.indpred::text !~ 'FUNCEXPR|COERCETODOMAIN'
          and not exists (select from pg_depend d
                           where d.classid = 'pg_class'::regclass and d.objid = i.indexrelid

@@ -63,12 +63,12 @@ select (select min(case
 
 -- name: deferred_check
 -- A constraint or a trigger that may look at a new job at the commit, when a reservation has marked it as done.
-select min(found.name)
+select min(deferred_constraint.name)
   from pg_class c
   join pg_namespace n on n.oid = c.relnamespace
  cross join lateral (select c.oid union select p.relid::oid from pg_partition_tree(c.oid) p) family (oid)
   join pg_trigger t on t.tgrelid = family.oid and t.tgconstraint <> 0 and (t.tgdeferrable or not t.tgisinternal)
- cross join lateral (select k.conname::text from pg_constraint k where k.oid = t.tgconstraint) found (name)
+ cross join lateral (select k.conname::text from pg_constraint k where k.oid = t.tgconstraint) deferred_constraint (name)
  where n.nspname = %(schema)s and c.relname = %(table)s and t.tgname !~ '^relay_head_start_'
 
 -- name: dependents
@@ -83,7 +83,7 @@ with recursive family (oid) as (
     from family f
     join pg_attribute a on a.attrelid = f.oid and a.attname = %(column)s
     join pg_depend d on d.refclassid = 'pg_class'::regclass and d.refobjid = a.attrelid and d.refobjsubid = a.attnum
-), found (words) as (
+), dependents (description) as (
   -- A trigger's code can read any column, so every trigger on insert, update or delete counts.
   select 'the trigger ' || quote_ident(t.tgname)
     from family f join pg_trigger t on t.tgrelid = f.oid
@@ -122,6 +122,6 @@ with recursive family (oid) as (
                                          where r.oid = d.objid and (r.ev_type <> '1' or w.reloptions::text ~ 'check_option'))
          else d.classid::regclass::text not in ('pg_constraint', 'pg_trigger', 'pg_statistic_ext') end
 )
-select array(select f.words from found f order by 1),
+select array(select f.description from dependents f order by 1),
        exists (select from family f join pg_trigger t on t.tgrelid = f.oid
                 where t.tgname ~ '^relay_head_start_' and not t.tgdeferrable)
