@@ -10,8 +10,8 @@
 -- connected role. The columns are:
 -- - has_migrations: whether relay.migrations exists.
 -- - foreign_owners: the objects that have an untrusted owner.
--- - blocks_read_only_use: whether such an owner also rules out read-only use. It does not if the connected role cannot add schemas, and so
---   was never meant to migrate, and if the schema and relay.migrations have the same owner.
+-- - blocks_read_only_use: whether read-only commands must also refuse an untrusted owner. They accept that owner only if the connected role
+--   cannot create schemas (so another role had to migrate), and the schema and relay.migrations have the same owner.
 -- - unsafe_features: a description of relay.migrations, if it is not an ordinary table.
 -- - other_objects: some objects in the schema, if relay.migrations is missing.
 with schema as (
@@ -160,7 +160,8 @@ end
 $owners$
 
 -- name: become_owner
--- Run the upgrade as the owner, because the owner's SECURITY DEFINER functions must be able to replace the functions that it creates.
+-- Switch to the owner's role, so that the owner also owns the functions that the upgrade creates. Some SECURITY DEFINER functions run as
+-- the owner and replace other functions, which requires owning them.
 select set_config('relay.migrating_role', current_setting('role'), true), set_config('role', pg_get_userbyid(o.owner), true)
   from ({database/migrate/owner}) o (owner)
 
@@ -243,8 +244,9 @@ $lock$
 -- for that lock may already hold a lock on the outbox. In that case, the loop releases its locks and tries again. A busy relay's next
 -- statement is a settle, which waits without holding any lock.
 --
--- This works only if all relays are in the same phase. Otherwise, the claiming and settling relays swap phases in every round, and the loop
--- never ends. Two pauses bring them into step. Each is half of our wait for the lock, which lasts about as long as a settle.
+-- A round succeeds only if no relay is claiming. If some relays claim while others settle, the two groups can swap roles in every round,
+-- and every round fails. So the loop pauses in two places, to let one group catch up with the other. Each pause lasts about half a settle.
+-- The loop estimates a settle's duration from its own wait for the lock on relay.claims.
 do $lock$
 declare
   v_until constant timestamptz := clock_timestamp() + interval '10 s';
@@ -423,8 +425,9 @@ $$;
 create trigger rollout_unmark before update of deaths on relay.outbox
   for each row when (new.claim_token = any(new.prior_tokens)) execute function relay.rollout_unmark();
 
--- For Kafka with exactly_once, an old relay cannot read a newer relay's claim log, so it must not claim the messages that such a relay left
--- in doubt. Their tokens are UUIDs of version 8.
+-- With Kafka's exactly_once, a relay reads the claim log to learn whether a message in doubt was already sent. An old relay cannot read a
+-- newer relay's log, and could send the message twice. So this trigger refuses an old relay's claim if a message has a newer relay's token
+-- (a UUID of version 8) in prior_tokens.
 create function relay.rollout_refuse_doubt() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp
 as $$
@@ -515,7 +518,8 @@ end
 $relay_migration$;
 
 -- name: indexes_and_constraints
--- Each index and each check or foreign key of the schema, and whether it is valid. Names say pg_catalog, as in schema_state.
+-- List the schema's indexes, check constraints and foreign keys, each with whether it is valid. Names are qualified with pg_catalog,
+-- because the statement may run with an application's search_path.
 select c.relname::pg_catalog.text, i.indisvalid
   from pg_catalog.pg_namespace n
   join pg_catalog.pg_class c on c.relnamespace operator(pg_catalog.=) n.oid

@@ -12,8 +12,8 @@ select count(*) from (
 ) j where j.run_at > now() and j.run_at <= now() + make_interval(secs => %(horizon)s)
 
 -- name: verified
--- Seconds at the current share that clean runs of `relay verify` cover without a gap, ending within the last hour. A run that
--- found a problem voids all earlier runs.
+-- Returns the length in seconds of the longest unbroken period that runs of `relay verify` have checked. The period must end within the
+-- last hour. Only the time since the last change of share counts, and only the runs after the last run that found a problem.
 with runs as (
   select l.id, (l.details -> 'clean')::boolean as clean,
          tstzrange((l.details ->> 'from')::timestamptz, (l.details ->> 'to')::timestamptz) * tstzrange(c.changed_at, null) as span

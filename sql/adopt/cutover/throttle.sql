@@ -18,9 +18,11 @@ select coalesce(array_agg(relid), '{}') as relations,
 select coalesce(sum(o.changes), 0)::bigint as changes from relay.own_changes o where o.native = %(native)s
 
 -- name: unreported
--- The updates and deletes in the native table that this session has not yet flushed to the statistics. This includes earlier
--- transactions, which behind a pooler may be a worker's. The native schema may be in the search_path, so use exact types or
--- pg_catalog.
+-- Counts the rows of the native table that this session has updated or deleted, but not yet reported to PostgreSQL's statistics.
+-- The count can include the session's earlier transactions, and behind a pooler a native worker may have run those. So the relay reads
+-- the count before and after a batch, and records only the difference.
+-- The search_path may include the native schema. Each call has exact argument types or is qualified with pg_catalog, so that no function in
+-- that schema can be a closer match.
 select sum(pg_stat_get_xact_tuples_updated(relid) + pg_stat_get_xact_tuples_deleted(relid))::bigint as changes
   from pg_catalog.unnest(%(relations)s::oid[]) relid
 
