@@ -193,10 +193,10 @@ def refuse_foreign(query: Query, *, only_reads: bool) -> bool:
     Raises:
         ActionRequired: the schema has an untrusted owner, or contains unexpected objects.
     """
-    has_migrations, foreign_owners, matters_to_readers, unsafe_features, other_objects = query(
+    has_migrations, foreign_owners, blocks_read_only_use, unsafe_features, other_objects = query(
         statement("database/migrate/schema_state")
     )[0]
-    if foreign_owners and (matters_to_readers or not only_reads):
+    if foreign_owners and (blocks_read_only_use or not only_reads):
         raise ActionRequired(
             f"{foreign_owners}: expected the connected role, a member of it, a superuser, the owner of the database, "
             "or a role that another role granted to it, as its owner's code could run with your rights. Nothing was "

@@ -281,9 +281,8 @@ class NatsConnection(Connection[Publication]):
                     reply_subject for reply_subject, (target, _) in self._pending_replies.items() if target == subject
                 )
                 for message in [message for message in transfer.in_flight.values() if message.destination == subject]:
-                    transfer.mark_in_doubt(
-                        [message]
-                    )  # The subject may be mapped to a stream that this account cannot see.
+                    # The subject may be mapped to a stream that this account cannot see.
+                    transfer.mark_in_doubt([message])
                     transfer.answered(message, Defer(errors.NO_STREAM, subject))
 
     def _on_acknowledgement(self, message: Publication, transfer: Transfer, reply: Msg | None) -> None:
