@@ -14,6 +14,7 @@ from pydantic import BaseModel, ValidationError
 
 from relay.admin.apply_plan import Difference, RouteRow, SinkRow, difference
 from relay.basics.statements import statement
+from relay.config.interpolation import variable_text
 from relay.config.load import reload_stored
 from relay.config.settings import BaseSettings, Settings
 from relay.database.connection import Database
@@ -114,7 +115,7 @@ def describe_reports(reports: dict[str, Drift], sinks: Collection[str] = ()) -> 
 
 
 def _applies_at_start(settings: Settings) -> bool:
-    flag = settings.sources.env.get("OUTBOX_RELAY_APPLY_UNLESS_REPLACED", "")
+    flag = variable_text(settings.sources.env, "OUTBOX_RELAY_APPLY_UNLESS_REPLACED")
     return flag.strip().lower() in ("1", "true", "t", "yes", "y", "on")
 
 

@@ -13,7 +13,7 @@ import click
 
 from relay.commands import Globals
 from relay.commands.connection import database_of
-from relay.commands.options import duration, reason
+from relay.commands.options import VariableOption, duration, reason
 from relay.commands.output import confirm, print_json, print_notice, print_result
 from relay.errors import ConfigError
 from relay.runtime.terminal import counted
@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     metavar="DURATION",
     # The Helm chart sets the variable, because older images ignore unknown variables but reject unknown options.
     envvar="OUTBOX_RELAY_APPLY_DRAIN",
+    cls=VariableOption,
     help="Remove a sink's routes first, and wait this long for it to drain. A sink that is not empty is kept.",
 )
 @click.option(
@@ -44,6 +45,7 @@ if TYPE_CHECKING:
     is_flag=True,
     # The deployment recipes set the variable, because older releases would reject the option.
     envvar="OUTBOX_RELAY_APPLY_UNLESS_REPLACED",
+    cls=VariableOption,
     help="Do nothing if this file was applied before and a newer configuration has replaced it. Use this in startup "
     "scripts, so that restarting a host does not undo a deployment. A file that was modified after the newer "
     "configuration was applied is not skipped.",

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from relay.commands import Globals
-from relay.commands.options import duration
+from relay.commands.options import VariableOption, duration
 from relay.commands.output import print_json
 from relay.config.key_paths import nearest
 from relay.errors import CheckFailed, UsageError
@@ -39,6 +39,7 @@ COLOURS: Final = {"problem": "red", "advice": "yellow", "unchecked": "cyan"}
     "sinks",
     multiple=True,
     envvar="OUTBOX_RELAY_DOCTOR_SINKS",
+    cls=VariableOption,
     metavar="NAME",
     help="Check only this sink's broker and jobs, as needed by relay run --sink NAME. May be repeated.",
 )

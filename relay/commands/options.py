@@ -36,6 +36,15 @@ T = TypeVar("T")
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 
+class VariableOption(click.Option):
+    """An option whose `envvar` may have the quotes and line ending of an env file."""
+
+    def resolve_envvar_value(self, ctx: click.Context) -> str | None:
+        from relay.config.interpolation import trimmed, unquoted
+
+        return unquoted(trimmed(super().resolve_envvar_value(ctx) or "")) or None
+
+
 def stacked(*options: Decorator) -> Decorator:
     """Combine option decorators into one. `--help` lists the options in the order given."""
     return lambda command: reduce(lambda inner, option: option(inner), reversed(options), command)

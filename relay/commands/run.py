@@ -8,6 +8,7 @@ import click
 
 from relay.commands import Globals
 from relay.commands.dashboard_server import dashboard_server
+from relay.commands.options import VariableOption
 from relay.commands.output import print_json
 from relay.config.key_paths import nearest
 from relay.errors import UsageError
@@ -22,6 +23,7 @@ from relay.errors import UsageError
 @click.option(
     "--stop-timeout",
     envvar="OUTBOX_RELAY_STOP_TIMEOUT",
+    cls=VariableOption,
     metavar="DURATION",
     help="Time to shut down: your supervisor's delay from SIGTERM to SIGKILL. Default: 10s, or none with --grace.",
 )
@@ -31,6 +33,7 @@ from relay.errors import UsageError
     "--setup",
     is_flag=True,
     envvar="OUTBOX_RELAY_SETUP",
+    cls=VariableOption,
     help="First install the schema and the configured bridges, if they are missing. This removes nothing.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Log in JSON, overriding log.format.")

@@ -15,7 +15,7 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from relay.config.key_paths import KeyPath, too_deep
-from relay.config.masking import MASK, secret_name
+from relay.config.masking import MASK, mask_url, secret_name
 from relay.config.text import BOM, BadText, TooDeep, parse_toml, read_text
 
 MAX_SECRET_MIB: Final = 1
@@ -33,6 +33,15 @@ _VERBATIM: Final = re.compile(
     r"(?i)(pass(word|wd|phrase)?|pwd|secret|(access|api|secret)_?key|token|user\.info|^sql|^where)$"
 )
 _CONNINFO_KEY: Final = re.compile(r"(?:^|\s)\w++\s*+=\s*+'?$")
+_PARTIAL_NAME: Final = re.compile(r"(?:[\w.:/@+-]|\{[\w.:-]*+\})*+")
+"""The start of a name, a template or a URL. Unlike in JSON or SQL, quotes that follow it have no meaning."""
+_MARKER: Final = "\0"
+"""Marks the position of one reference in a string."""
+_ADDRESS_PART: Final = re.compile(
+    rf"^{_SCHEME.pattern}(?:[^/?#]*[:@/])?{_MARKER}(?![^/]*@)(?:[:/?]|$)"
+    rf"|\b(?:host|port|dbname)\s*+=\s*+'?{_MARKER}'?(?:\s|$)"
+)
+"""Matches if the marker stands for the whole host, port or database of a URL or a connection string."""
 
 
 class BadReference(ValueError):
@@ -118,6 +127,16 @@ def unquoted(text: str) -> str:
     return value if isinstance(value, str) else text
 
 
+def variable_text(env: Mapping[str, str], name: str) -> str:
+    """Return a variable's text without the quotes and line ending of an env file; empty if the variable is unset."""
+    return unquoted(trimmed(env.get(name, "")))
+
+
+def is_address_part(reference: str, value: str) -> bool:
+    """Return whether `reference` supplies the whole host, port or database in the string `value`."""
+    return bool(_ADDRESS_PART.search(_REFERENCE.sub(lambda match: _MARKER if match[1] == reference else "x", value)))
+
+
 def is_verbatim(path: KeyPath) -> bool:
     """Return whether the setting is a password or SQL, in which quotes may be a part of the value."""
     return (
@@ -130,7 +149,7 @@ def interpolate(value: Any, resolve: Callable[[str, KeyPath], str], path: KeyPat
 
     `path` is the location of `value` in the configuration; `resolve` gets the path of each string. `$${` stands for a
     literal `${`. Inserted text is not searched for references. Inside a URL or connection string it is escaped, unless
-    `escape` is false, which is for results that are only displayed.
+    `escape` is false, which is for results that are only displayed. In those, a password is masked.
     """
     if isinstance(value, dict):
         return {key: interpolate(child, resolve, (*path, key), escape=escape) for key, child in value.items()}
@@ -143,26 +162,45 @@ def interpolate(value: Any, resolve: Callable[[str, KeyPath], str], path: KeyPat
         if match[1] is None:
             return "${"
         text = resolve(match[1], path)
-        if match.start() == 0 and not is_verbatim(path):
+        # Replace other references by a placeholder, so that their punctuation is not taken for the URL's.
+        before, after = _REFERENCE.sub("x", value[: match.start()]), _REFERENCE.sub("x", value[match.end() :])
+        is_password = _MARKER not in mask_url(before + _MARKER + after)
+        if not (is_password or is_verbatim(path)) and _is_unquoted_after(before, match[1], path):
             text = unquoted(text)
-        return _escaped(text, value[: match.start()], value[match.end() :], path) if escape else text
+        if escape:
+            return _escaped(text, before, after, path)
+        # Mask now, because the end of an unescaped password cannot be found later.
+        return MASK if is_password else text
 
     return _REFERENCE.sub(replace, value)
 
 
-def _escaped(text: str, before: str, after: str, path: KeyPath) -> str:
-    """Escape a reference's `text` for its position between `before` and `after` in a URL or connection string."""
-    # Replace other references by a placeholder, so that their punctuation is not taken for the URL's.
-    before, after = _REFERENCE.sub("x", before), _REFERENCE.sub("x", after)
-    scheme = _SCHEME.match(before)
-    if scheme:
-        return _escape_in_url(text, before[scheme.end() :], after)
+def _is_unquoted_after(before: str, reference: str, path: KeyPath) -> bool:
+    """Return whether the quotes around a reference's text are removed, if the reference follows `before`."""
+    # Later in a string, quotes may belong to a secret, or to an SQL identifier of an adoption.
+    if before and (secret_name(reference) or path[:1] == ("adopt",)):
+        return False
+    return bool(_PARTIAL_NAME.fullmatch(before)) or _is_conninfo_value(before, path)
+
+
+def _is_conninfo_value(before: str, path: KeyPath) -> bool:
+    """Return whether a value of a `key=value` connection string starts after `before`."""
     is_connection_string = path[:1] in (("database",), ("watchdog",)) or (
         path[:1] == ("dashboard",) and str(path[-1]).endswith("url")
     )
-    if is_connection_string and _CONNINFO_KEY.search(before):
-        return re.sub(r"([\s'\\])", r"\\\1", text)
-    return text
+    return is_connection_string and bool(_CONNINFO_KEY.search(before))
+
+
+def _escaped(text: str, before: str, after: str, path: KeyPath) -> str:
+    """Escape a reference's `text` for its position between `before` and `after` in a URL or connection string."""
+    if scheme := _SCHEME.match(before):
+        return _escape_in_url(text, before[scheme.end() :], after)
+    if not _is_conninfo_value(before, path):
+        return text
+    is_in_quotes = re.sub(r"\\.", "", before).count("'") % 2 == 1
+    if not text and after[:1].isspace() and not is_in_quotes:
+        return "''"  # libpq would otherwise read the next parameter as this value.
+    return re.sub(r"([\s'\\])", r"\\\1", text)
 
 
 def _escape_in_url(text: str, before: str, after: str) -> str:

@@ -15,11 +15,12 @@ from relay.config.interpolation import (
     BadReference,
     check_limits,
     interpolate,
+    is_address_part,
     look_up,
     referenced,
     show,
-    trimmed,
     unquoted,
+    variable_text,
 )
 from relay.config.key_paths import MISSING, KeyPath, find, put, spell
 from relay.config.masking import MASK, mask_value, mask_wrong
@@ -62,6 +63,8 @@ class Sources:
         """The problem line of each string with a reference that could not be resolved."""
         self._reference_texts: dict[str, str] = {}
         """The text of each reference. It is read once, so that all settings see the same version of a file."""
+        self._filled_references: set[str] = set()
+        """The references that have had a text since the configuration was loaded. Copies share this set."""
         self._raw_tree = tree
         self.tree: dict[str, Any] = deepcopy(tree)
         self._display_tree = interpolate(tree, lambda reference, _: show(reference, env), escape=False)
@@ -83,6 +86,7 @@ class Sources:
         """
         sources = Sources(self.file, self._raw_tree, self._origins, self._env)
         sources._reference_texts = self._reference_texts if same_files else {}
+        sources._filled_references = self._filled_references
         return sources
 
     def has_changed_files(self) -> bool:
@@ -124,7 +128,7 @@ class Sources:
             BadReference: a reference cannot be resolved.
         """
         value = find(self._raw_tree, path)
-        return value if value is MISSING else interpolate(value, lambda name, _: look_up(name, self._env), path)
+        return value if value is MISSING else interpolate(value, lambda name, _: self._read_reference(name), path)
 
     def current(self, path: KeyPath, loaded_url: str) -> str:
         """Return the connection string at `path` with its references resolved now, or `loaded_url` if none is written
@@ -168,7 +172,7 @@ class Sources:
             return value if path in self._origins or referenced(raw_value) else None
         if path not in self._origins or isinstance(raw_value, str):
             return None
-        text = unquoted(trimmed(self._env[self._origins[path]]))
+        text = variable_text(self._env, self._origins[path])
         with suppress(BadReference):  # `resolve` reports the error.
             text = interpolate(text, lambda reference, _: look_up(reference, self._env), path)
         return text
@@ -262,13 +266,29 @@ class Sources:
     def _look_up(self, reference: str, path: KeyPath, needed: bool) -> str:
         try:
             if reference not in self._reference_texts:
-                self._reference_texts[reference] = look_up(reference, self._env)
-            return self._reference_texts[reference]
+                self._reference_texts[reference] = self._read_reference(reference)
         except BadReference as error:
             self._unresolved.setdefault(path, self._problem_line(path, error.expected, error.got))
             if needed:
                 self.require(path)
             return f"${{{reference}}}"
+        text = self._reference_texts[reference]
+        # This is no error, because the address is valid, and a deployment may rely on its default.
+        if needed and not unquoted(text) and is_address_part(reference, str(find(self._raw_tree, path))):
+            self.warn(path, f"${{{reference}}} is blank, so the default host, port or database is used")
+        return text
+
+    def _read_reference(self, reference: str) -> str:
+        """Return the current text of a reference. Raises `BadReference`, also for a file that has become empty.
+
+        A file is empty while it is being rewritten. Using it then could drop a password or select another database.
+        """
+        text = look_up(reference, self._env)
+        if text:
+            self._filled_references.add(reference)
+        elif reference in self._filled_references:
+            raise BadReference(f"text in ${{{reference}}}", "an empty file")
+        return text
 
 
 def setting_names(path: KeyPath) -> list[str]:
@@ -283,7 +303,7 @@ def setting_names(path: KeyPath) -> list[str]:
 
 def config_file(config: Path | None, env: Mapping[str, str]) -> Path:
     """Return the configuration file's path: `config`, else `RELAY_CONFIG`, else `./relay.toml`."""
-    return config or Path(env.get("RELAY_CONFIG") or "relay.toml")
+    return config or Path(variable_text(env, "RELAY_CONFIG") or "relay.toml")
 
 
 def read_sources(config: Path | None, env: Mapping[str, str], valid_keys: Mapping[str, Collection[str]]) -> Sources:
@@ -293,7 +313,7 @@ def read_sources(config: Path | None, env: Mapping[str, str], valid_keys: Mappin
         ConfigError: the file cannot be read or is not TOML, or there is neither a file nor a database in `env`.
     """
     path = config_file(config, env)
-    is_explicit = config is not None or bool(env.get("RELAY_CONFIG"))
+    is_explicit = config is not None or bool(variable_text(env, "RELAY_CONFIG"))
     tree = _read(path) if is_explicit or Path(START_FOLDER.locate_config(path)).exists() else None
     problems: list[str] = []
     merged_tree: dict[str, Any] = tree or {}

@@ -413,7 +413,10 @@ class Supervisor:
             except Exception as error:  # noqa: BLE001 - a plug-in may raise anything
                 if not sink.has_rejected_secrets:
                     text = "sink keeps its secrets: the new ones are missing or invalid; run `relay config check`"
-                    log.warning(text, code="secrets_rejected", sink=sink.name, error=type(error).__name__)
+                    problems = error.problems if isinstance(error, ConfigError) else []
+                    log.warning(
+                        text, code="secrets_rejected", sink=sink.name, error=type(error).__name__, problems=problems
+                    )
                 sink.has_rejected_secrets = True
 
     def _set_reason(self, sink: SinkState, reason: str | None) -> None:

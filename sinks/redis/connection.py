@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
@@ -196,11 +196,20 @@ def sentinel_pools(
 
 def _user_options(location: Location, config: SinkConfig) -> dict[str, Any]:
     """Return the options of redis-py from the URL's query and from `client`."""
+    _check_numbers(config.client)
     user_options = {**location.options, **config.client}
     if isinstance(verify := user_options.get("ssl_cert_reqs"), str):
         # Celery's URLs say CERT_NONE, where redis-py wants "none".
         user_options["ssl_cert_reqs"] = verify.lower().removeprefix("ssl.").removeprefix("cert_")
     return user_options
+
+
+def _check_numbers(client: Mapping[str, Any]) -> None:
+    """Raise `BadClient` for a text in place of a number, which redis-py would notice only on connecting."""
+    for name in ("db", "health_check_interval", "socket_read_size"):
+        value = client.get(name)
+        if isinstance(value, str) and value and not (name == "db" and value.isdecimal()):
+            raise BadClient({name: "a number without a unit"})
 
 
 def _validated_pool(make_pool: Callable[[], redis.ConnectionPool]) -> redis.ConnectionPool:

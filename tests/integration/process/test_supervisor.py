@@ -432,3 +432,20 @@ def test_a_changed_secret_restarts_only_its_sink_and_only_if_it_is_valid(relay, 
     secret.write_text("2")
     running.until_served(main=2, other=1)
     assert (running.look(), running.supervisor.workers[-1]) == ([], workers[-1])
+
+
+@pytest.mark.parametrize("url", ["redis://127.0.0.1:1/{}", "redis://:{}@127.0.0.1:1/0"], ids=["database", "password"])
+def test_an_emptied_secret_file_takes_effect_only_with_a_reload(relay, relay_database_url, tmp_path, url):
+    (secret := tmp_path / "secret").write_text("3")
+    sink = {"type": "redis-stream", "url": url.format(f"${{file:{secret}}}")}
+    applied(relay_database_url, main=sink)
+    running = relay(main=sink)
+    running.until_served(main=1)
+    workers = running.supervisor.workers
+
+    secret.write_text("\n")
+    assert "secrets_rejected" in running.look()
+    assert running.supervisor.workers == workers
+    running.supervisor.reload()
+    wait_until(lambda: "sink_served" in running.look())
+    assert running.supervisor.workers != workers

@@ -7,12 +7,15 @@ from copy import deepcopy
 from importlib.resources import files
 
 import pytest
+from psycopg.conninfo import conninfo_to_dict
 
+from relay.commands.run import run
 from relay.config import load as loader
 from relay.config.effective import load_effective
+from relay.config.interpolation import interpolate
 from relay.config.key_paths import find, put
 from relay.config.load import load
-from relay.errors import ConfigError
+from relay.errors import ConfigError, DatabaseUnavailable
 from sinks.kafka.options import producer_options
 from tests.unit.configured import DATABASE, MEMORY, problems, settings, write
 
@@ -238,3 +241,79 @@ def test_a_token_function_in_the_working_directory(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "path", list(filter(None, sys.path)))
     settings(tmp_path, KAFKA + 'client.oauth_cb = "local_tokens:fetch"', {"BROKERS": "127.0.0.1:1"})
     assert sys.modules.pop("local_tokens")
+
+
+@pytest.mark.parametrize(
+    ("key", "url", "is_warned"),
+    [
+        ("RELAY_SINKS__A__URL", "redis://${BLANK}/0", True),
+        ("RELAY_SINKS__A__URL", "redis://:a@${BLANK}/0", True),
+        ("RELAY_SINKS__A__URL", "redis://127.0.0.1:${BLANK}/0", True),
+        ("RELAY_SINKS__A__URL", "redis://127.0.0.1:1/${BLANK}", True),
+        ("RELAY_DATABASE_URL", "postgresql://127.0.0.1/${BLANK}?sslmode=require", True),
+        ("RELAY_DATABASE_URL", "host=127.0.0.1 dbname=${BLANK} user=a", True),
+        ("RELAY_SINKS__A__URL", "redis://${BLANK}:${BLANK}@127.0.0.1:1/0", False),
+        ("RELAY_DATABASE_URL", "postgresql://127.0.0.1/shop${BLANK}?${BLANK}", False),
+        ("RELAY_DATABASE_URL", "host=127.0.0.1 password=${BLANK}", False),
+    ],
+)
+def test_a_blank_host_port_or_database_gives_a_warning(tmp_path, key, url, is_warned):
+    warnings = settings(tmp_path, SIDEKIQ, {key: url, "BLANK": ""}).sources.warnings
+    assert ["${BLANK}" in warning for warning in warnings] == [True] * is_warned
+
+
+@pytest.mark.parametrize("written", ["${PW}", "'${PW}'", " ${PW}"])
+def test_a_blank_value_does_not_consume_the_next_connection_parameter(tmp_path, written):
+    env = {"RELAY_DATABASE_URL": f"host=127.0.0.1 password={written} dbname=shop", "PW": ""}
+    parameters = conninfo_to_dict(settings(tmp_path, MEMORY, env).database.url)
+    assert (parameters["password"], parameters["dbname"]) == ("", "shop")
+
+
+@pytest.mark.parametrize("password", ["a hunter2", "a&hunter2", "a'hunter2", "a' hunter2"])
+@pytest.mark.parametrize("url", ["host=a password=${PW}", "host=a password='${PW}'", "postgresql://a/b?password=${PW}"])
+def test_a_password_is_masked_whatever_its_variable_is_called(tmp_path, url, password):
+    env = {"RELAY_DATABASE_URL": url, "PW": password}
+    assert "hunter2" not in str(load_effective(write(tmp_path, MEMORY), env))
+    misspelled = url + ("&" if "://" in url else " ") + "sslmod=require"
+    assert "hunter2" not in str(problems(tmp_path, MEMORY, env | {"RELAY_DATABASE_URL": misspelled}))
+
+
+@pytest.mark.parametrize(
+    ("path", "written", "expected"),
+    [
+        ("sinks.a.queue", "mail_${V}", "mail_3"),
+        ("sinks.a.stream", "{kind}:${V}", "{kind}:3"),
+        ("sinks.a.url", "redis://:${V}@a/${V}", "redis://:%223%22@a/3"),
+        ("database.url", "password=${V} dbname=${V}", 'password="3" dbname=3'),
+        ("sinks.a.client.password", "a${V}", 'a"3"'),
+        ("sinks.a.client", '{"name":${V}}', '{"name":"3"}'),
+        ("adopt.a.table", "public.${V}", 'public."3"'),
+    ],
+)
+def test_quotes_are_removed_inside_a_name_or_an_address(path, written, expected):
+    assert interpolate(written, lambda *_: '"3"', tuple(path.split("."))) == expected
+
+
+def test_an_emptied_file_does_not_select_the_default_database(tmp_path):
+    (file := tmp_path / "name").write_text("shop")
+    loaded = settings(tmp_path, MEMORY, {"RELAY_DATABASE_URL": f"postgresql://127.0.0.1/${{file:{file}}}"})
+    file.write_text("\n")
+    with pytest.raises(DatabaseUnavailable, match=str(file)):
+        loaded.sources.current(("database", "url"), loaded.database.url)
+
+
+@pytest.mark.parametrize(
+    ("option", "text"), [("HEALTH_CHECK_INTERVAL", "30s"), ("SOCKET_READ_SIZE", "1MB"), ("DB", "a")]
+)
+def test_a_redis_option_that_must_be_a_number(tmp_path, option, text):
+    (problem,) = problems(tmp_path, SIDEKIQ, {f"RELAY_SINKS__A__CLIENT__{option}": text})
+    assert f"RELAY_SINKS__A__CLIENT__{option}" in problem
+
+
+@pytest.mark.parametrize("form", ['"{}"', "'{}'", "{}\r"])
+def test_variables_of_commands_as_env_files_supply_them(tmp_path, monkeypatch, form):
+    monkeypatch.setenv("OUTBOX_RELAY_SETUP", form.format("true"))
+    monkeypatch.setenv("OUTBOX_RELAY_STOP_TIMEOUT", form.format("30s"))
+    options = run.make_context("run", []).params
+    assert (options["setup"], options["stop_timeout"]) == (True, "30s")
+    assert list(load(None, {"RELAY_CONFIG": form.format(write(tmp_path, SIDEKIQ))}).sinks) == ["a"]
