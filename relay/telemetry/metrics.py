@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 from importlib.metadata import version
 
@@ -168,7 +169,8 @@ class Metrics:
         series."""
         for name, metric in self._window.items():
             if (value := values.get(name)) is None:
-                metric.remove(sink)
+                with suppress(KeyError):  # Older versions of prometheus_client raise it for a missing series.
+                    metric.remove(sink)
             else:
                 metric.labels(sink).set(value)
 

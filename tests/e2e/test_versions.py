@@ -44,6 +44,7 @@ TOOLS = {
 NEED_BULLMQ = [
     "tests/unit/redis/test_bullmq_options.py",
     "tests/unit/config/test_registry.py::test_every_sink_of_this_package_loads",
+    "tests/unit/config/test_value_sources.py::test_every_setting_through_every_source[sinks]",
 ]
 """Tests in the folders of other extras that run only in the environment of bullmq."""
 
