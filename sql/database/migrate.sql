@@ -11,7 +11,7 @@
 -- - has_migrations: whether relay.migrations exists.
 -- - foreign_owners: the objects that have an untrusted owner.
 -- - blocks_read_only_use: whether read-only commands must also refuse an untrusted owner. They accept that owner only if the connected role
---   cannot create schemas (so another role had to migrate), and the schema and relay.migrations have the same owner.
+--   cannot add schemas (so another role had to migrate), and the schema and relay.migrations have the same owner.
 -- - unsafe_features: a description of relay.migrations, if it is not an ordinary table.
 -- - other_objects: some objects in the schema, if relay.migrations is missing.
 with schema as (
@@ -228,6 +228,17 @@ begin
      from (select distinct jsonb_object_keys(nullif(to_jsonb(r) -> 'adoptions', 'null')) from relay.relays r order by 1) adoption (name);
   perform set_config('lock_timeout', '2s', true);
   lock table relay.claims in exclusive mode;
+  -- A relay counts its backlog without those locks, and a count can outlast the short timeout. So give read-only statements of relays about
+  -- two seconds to finish. Waiting for the outbox's lock instead would block writers.
+  for v_check in 1..100 loop
+    exit when not exists (
+      select from pg_locks l join pg_stat_activity a using (pid)
+       where a.datname = current_database() and starts_with(a.application_name, 'outbox-relay')
+       group by l.pid
+      having bool_and(l.granted) and bool_and(l.mode = 'AccessShareLock') filter (where l.relation = 'relay.outbox'::regclass)
+         and l.pid <> pg_backend_pid());
+    perform pg_sleep(0.02);
+  end loop;
   perform set_config('lock_timeout', '{outbox_wait_s}s', true);
   if {with_tables} then
     lock table relay.claims, relay.stuck_keys, relay.dead in access exclusive mode;

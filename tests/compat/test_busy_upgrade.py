@@ -1,13 +1,15 @@
 """`relay migrate` gets its locks beside relays that never rest."""
 
-from contextlib import ExitStack, contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 
+from relay.database.connection import Database
 from relay.database.migrations import Migration, migrations, newest_version, script
 from tests.compat.deployment import Deployment
 from tests.compat.releases import LOCKED, TREE, install
-from tests.servers.base import wait_until
+from tests.servers.base import autocommit, wait_until
 from tests.servers.proxy import FaultProxy
 
 pytestmark = pytest.mark.timeout(900)
@@ -80,6 +82,25 @@ def test_an_upgrade_gets_its_locks_at_the_first_attempt(upgrades, sinks, databas
             deployment.sql(script([file]))
             wait_for_progress(deployment, "jobs")
             wait_for_progress(deployment, "relay.outbox where sink <> 'bridged'")
+
+
+def test_an_upgrade_waits_for_a_relays_slow_count_before_it_locks_the_outbox(relay_database_url):
+    upgrade = script([Migration(newest_version() + 1, "later", "alter table relay.outbox add column later integer;")])
+    is_pausing = "select from pg_stat_activity where pid = %s and wait_event = 'PgSleep'"
+    with (
+        autocommit(relay_database_url) as migrator,
+        autocommit(relay_database_url) as writer,
+        closing(Database(relay_database_url)) as database,
+        ThreadPoolExecutor() as pool,
+    ):
+        pid = migrator.info.backend_pid
+        with database.transaction() as reader:
+            reader.execute("select count(*) from relay.outbox")
+            result = pool.submit(migrator.execute, upgrade.encode())
+            wait_until(lambda: result.done() or writer.execute(is_pausing, [pid]).rowcount, interval=0.01)
+            writer.execute("insert into relay.outbox (kind, payload) values ('a', '1')")
+        result.result()
+        assert writer.execute("select kind, later from relay.outbox").fetchall() == [("a", None)]
 
 
 @pytest.mark.parametrize("schema", [LOCKED, *(pytest.param(schema, marks=pytest.mark.long) for schema in (25, 37, 45))])
