@@ -71,9 +71,7 @@ TARGETS = (
     Target("200 a second to Kafka: PostgreSQL CPU, against Debezium", 200, "postgres_us", *_KAFKA, at_most=4.4),
     Target("the same with linger", 200, "postgres_us", "relay-kafka-linger", "debezium", at_most=2.4),
 )
-"""The pass marks, which find a regression. Most are a quarter worse than the figures of `docs/reference/benchmarks.md`,
-because runs differ by nearly that much.
-"""
+"""The pass marks, which find a regression. Most allow a margin of a quarter, because runs differ by nearly that."""
 NETWORK_TARGETS = (
     Target("throughput to Kafka in order, against Debezium", *_THROUGHPUT, *_KAFKA, at_least=0.75),
     Target("200 a second to Kafka: latency, p50, against Debezium", 200, "p50_ms", *_KAFKA, at_most=3.0),
