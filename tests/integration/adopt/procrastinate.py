@@ -50,10 +50,15 @@ def defer(url: str, count: int, *, first: int = 1) -> None:
 
 @contextmanager
 def worker(url: str, folder: Path) -> Iterator[Server]:
-    """A native worker, as a process of its own."""
+    """Run a Procrastinate worker in its own process, and wait until it has registered in the database."""
+
+    def is_registered() -> bool:
+        with psycopg.connect(url, autocommit=True) as conn:
+            return bool(conn.execute("select 1 from procrastinate_workers").fetchone())
+
     script = folder / "worker.py"
     script.write_text(WORKER, encoding="utf-8")
-    with run_server([sys.executable, str(script), url], ready=lambda: True, name="procrastinate") as server:
+    with run_server([sys.executable, str(script), url], ready=is_registered, name="procrastinate") as server:
         yield server
 
 
