@@ -67,7 +67,7 @@ class RedisSink(Sink[RedisOptionsT_co], Measured, Examined):
     def __init__(self, config: SinkConfig[RedisOptionsT_co]) -> None:
         """Raises `ValueError` if redis-py does not know an option of `client`."""
         super().__init__(config)
-        self.location = location = parse(config.options.url)
+        self.location = location = parse(config.options.url).overridden_by(config.client)
         self._is_open = False
         self.fence: ServerFence | SlotFence
         if location.kind == "cluster":

@@ -14,7 +14,7 @@ from urllib.parse import SplitResult, unquote, urlsplit
 from pydantic import AfterValidator, Field
 from redis.connection import parse_url
 
-from sinks.base import SinkOptions
+from sinks.base import BadClient, SinkOptions
 
 Address = tuple[str, int]
 Kind = Literal["server", "sentinel", "cluster"]
@@ -47,6 +47,18 @@ class Location:
         return str(self) == str(replace(other, addresses=self.addresses)) and (
             self.kind == "server" or not {*self.addresses}.isdisjoint(other.addresses)
         )
+
+    def overridden_by(self, client: Mapping[str, Any]) -> Location:
+        """Return this location with the database and address from a sink's `client` table, which take precedence.
+
+        Raises:
+            BadClient: a blank `db` would select database 0, although the URL names another.
+        """
+        if client.get("db") == "" and self.options.get("db"):
+            raise BadClient({"db": "a number, because it replaces the database of the URL"})
+        names = ("db", "host", "port", "path") if self.kind == "server" else ("db",)
+        overrides = {name: client[name] for name in names if client.get(name, "") != ""}
+        return replace(self, options={**self.options, **overrides})
 
 
 def parse(url: str) -> Location:

@@ -50,7 +50,8 @@ class SqsSink(AwsSink[SqsOptions, SqsClient], Measured, Tracked, Examined, Consu
 
     def fingerprint(self) -> str:
         options = self.config.options
-        return f"sqs {self._endpoint or options.region or ''} queue {options.prefix}{options.queue}"
+        region = options.region or self.config.client.get("region_name")
+        return f"sqs {self._endpoint or region or ''} queue {options.prefix}{options.queue}"
 
     @property
     def sole_destination(self) -> str | None:

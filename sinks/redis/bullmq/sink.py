@@ -62,7 +62,7 @@ class BullMqSink(Sink[BullMqOptions], Measured, Tracked, Examined, Previewed):
     def __init__(self, config: SinkConfig[BullMqOptions]) -> None:
         """Raises `ValueError` if redis-py does not know an option of `client`."""
         super().__init__(config)
-        self._location = parse(config.options.url)
+        self._location = parse(config.options.url).overridden_by(config.client)
         self._maker = JobMaker(config)
         self._server: ServerFence | ClusterQueues
         if self._location.kind == "cluster":

@@ -396,16 +396,20 @@ def test_a_relay_that_could_serve_nothing_does_not_start(
     assert str(raised.value) == Facts(text)
 
 
-def test_a_new_address_in_a_secret_file_moves_all_relays_together(relay, relay_database_url, redis_url, tmp_path):
-    (secret := tmp_path / "url").write_text("redis://127.0.0.1:1/0")
-    sink = {"type": "redis-stream", "url": f"${{file:{secret}}}"}
+@pytest.mark.parametrize("key", ["url", "client.db"])
+def test_a_new_address_in_a_secret_file_moves_all_relays_together(relay, relay_database_url, redis_url, tmp_path, key):
+    before, after = ("redis://127.0.0.1:1/0", redis_url) if key == "url" else ("1", "2")
+    (secret := tmp_path / "address").write_text(before)
+    reference = f"${{file:{secret}}}"
+    address = {"url": reference} if key == "url" else {"url": redis_url, "client": {"db": reference}}
+    sink = {"type": "redis-stream", **address}
     applied(relay_database_url, main=sink)
     first, second = relay(main=sink), relay(main=sink)
     first.until_served(main=1)
     second.until_served(main=1)
     old = first.registered[-1]["main"].destination
 
-    secret.write_text(redis_url)
+    secret.write_text(after)
     first.until_served()
     assert second.context.relay_name in first.waits()["main"]
     wait_until(lambda: "sink_served" in second.look())

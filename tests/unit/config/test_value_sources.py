@@ -310,6 +310,37 @@ def test_a_redis_option_that_must_be_a_number(tmp_path, option, text):
     assert f"RELAY_SINKS__A__CLIENT__{option}" in problem
 
 
+def fingerprint(tmp_path, sink_type, keys):
+    sink = settings(tmp_path, f'{DATABASE}[sinks.a]\ntype = "{sink_type}"\n{keys}', {}).sinks["a"]
+    return sink.sink_class(sink.config).fingerprint()
+
+
+@pytest.mark.parametrize("sink_type", ["sidekiq", "celery", "redis-stream", "bullmq"])
+@pytest.mark.parametrize(
+    ("url", "client", "equivalent_url"),
+    [
+        ("redis://127.0.0.1:1/1", "{ db = 0 }", "redis://127.0.0.1:1/0"),
+        ("redis://127.0.0.1:1", '{ db = "" }', "redis://127.0.0.1:1/0"),
+        ("redis://localhost:1", '{ host = "127.0.0.1", port = 2, db = "3" }', "redis://127.0.0.1:2/3"),
+        ("redis+sentinel://127.0.0.1:1/main", "{ db = 2, port = 3 }", "redis+sentinel://127.0.0.1:1/main/2"),
+    ],
+)
+def test_a_redis_destination_includes_the_address_in_client(tmp_path, sink_type, url, client, equivalent_url):
+    overridden = fingerprint(tmp_path, sink_type, f'url = "{url}"\nclient = {client}')
+    assert overridden == fingerprint(tmp_path, sink_type, f'url = "{equivalent_url}"')
+
+
+@pytest.mark.parametrize("key", ["region", "client.region_name"])
+def test_an_sqs_destination_includes_the_region(tmp_path, key):
+    assert fingerprint(tmp_path, "sqs", f'queue = "jobs"\n{key} = "eu-west-1"') == "sqs eu-west-1 queue jobs"
+
+
+@pytest.mark.parametrize(("keys", "variable"), [("", "RELAY_SINKS__A__CLIENT__DB"), ('client.db = "${DB}"', "DB")])
+def test_a_blank_variable_does_not_replace_the_database_of_a_redis_url(tmp_path, keys, variable):
+    (problem,) = problems(tmp_path, SIDEKIQ + keys, {"RELAY_SINKS__A__URL": "redis://127.0.0.1:1/1", variable: ""})
+    assert variable in problem
+
+
 @pytest.mark.parametrize("form", ['"{}"', "'{}'", "{}\r"])
 def test_variables_of_commands_as_env_files_supply_them(tmp_path, monkeypatch, form):
     monkeypatch.setenv("OUTBOX_RELAY_SETUP", form.format("true"))
