@@ -16,6 +16,7 @@ from django.db.backends.base.creation import TEST_DATABASE_PREFIX
 
 from relay.__main__ import LIBRARIES
 from relay.basics.private_api import private_api
+from relay.config.interpolation import variable_text
 from relay.errors import UsageError
 
 if TYPE_CHECKING:
@@ -47,7 +48,7 @@ def config_file() -> Path | None:
     The path comes from the environment variable `RELAY_CONFIG`, or else from the setting of that name. The default is
     `relay.toml` in `BASE_DIR` or in the current folder.
     """
-    if setting := os.environ.get("RELAY_CONFIG", "").strip("\"'\r\n") or getattr(settings, "RELAY_CONFIG", None):
+    if setting := variable_text(os.environ, "RELAY_CONFIG") or getattr(settings, "RELAY_CONFIG", None):
         return Path(setting)
     default_paths = [Path(getattr(settings, "BASE_DIR", "."), "relay.toml"), Path("relay.toml")]
     return next(filter(Path.exists, default_paths), None)

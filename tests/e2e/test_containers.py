@@ -83,6 +83,20 @@ def test_the_entrypoint_of_a_windows_clone_starts(tools, tmp_path):
     assert tools.run(["CMD", f"{tmp_path}/clone/docker/entrypoint", "run"], {}) == 0
 
 
+@pytest.mark.parametrize("form", ["{}", '"{}"', "'{}'"])
+def test_the_bridge_script_reads_quoted_variables(tools, tmp_path, form):
+    tools.add("relay", "echo")
+    (file := tmp_path / "relay.toml").touch()
+    environment = {"PATH": f"{tools.folder}:/usr/bin:/bin", "RELAY_CONFIG": form.format(file)}
+
+    def printed(setup):
+        env = environment | {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SETUP": form.format(setup)}
+        return subprocess.check_output([ROOT / "docker" / "bridge", "relay", "run"], env=env, text=True).split()
+
+    assert printed("false") == ["run"]
+    assert {"init", "--yes", "run"} <= set(printed("true"))
+
+
 def test_the_commands_with_which_a_release_tries_its_image(database_url, tmp_path):
     workflow = (ROOT / ".github" / "workflows" / "release.yml").read_text().replace("\\\n", "")
     words = shlex.split(re.findall(r"docker run .*", workflow)[0])

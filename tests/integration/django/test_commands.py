@@ -207,3 +207,11 @@ def test_base_package_migrates_and_writes_with_psycopg2(empty, tmp_path):
     assert empty.manage("shell", "-c", "import shop.enqueue").stdout
     assert warnings(empty).keys() == {"W003"}
     assert "[relay]" in empty.manage("relay", "status", code=1).stderr
+
+
+def test_a_quoted_variable_names_the_configuration_file(site):
+    site.configure(SINK)
+    file = site.settings.pop("RELAY_CONFIG")
+    site.variables["RELAY_CONFIG"] = f'"{file}"\r'
+    program = "from relay.django.project import config_file; print(config_file())"
+    assert site.manage("shell", "--command", program).stdout.splitlines()[-1] == file
