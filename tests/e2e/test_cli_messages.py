@@ -85,7 +85,7 @@ def test_a_relay_obeys_holds_and_expires_messages(outbox: Outbox) -> None:
         outbox.insert(2, "late", run_at="2100-01-01", expires_at="2000-01-01")
         wait_until(lambda: outbox.count() == outbox.count("run_at = 'infinity'") == 36, what="only held messages")
         wait_until(lambda: relay.metric("relay_messages_total", outcome="expired") == 2, what="the count of expired")
-        assert relay.events("messages_expired")
+        wait_until(lambda: relay.events("messages_expired"), what="the log line")
         assert [one.id for one in outbox.broker.deliveries()] == free
         status = outbox.run_relay("status").stdout
         assert "hold 1 on kind invoice.*, 36 messages waiting: wrong tax" in status

@@ -106,7 +106,7 @@ def test_a_secret_that_comes_late_is_found(filed: Outbox) -> None:
         wait_until(lambda: relay.events("sink_not_served"))
         (filed.folder / "late").write_text("true")
         delivers(filed, "other")
-        assert check(filed) == ""
+        wait_until(lambda: check(filed) == "", what="the sink being registered as served")
 
 
 def test_one_that_is_not_in_the_database_is_taken_up_once_it_is(filed: Outbox) -> None:
@@ -118,7 +118,7 @@ def test_one_that_is_not_in_the_database_is_taken_up_once_it_is(filed: Outbox) -
         assert event["reason"] == Facts("relay apply")
         assert filed.run_relay("apply").returncode == 0
         delivers(filed, "other")
-        assert check(filed) == ""
+        wait_until(lambda: check(filed) == "", what="the sink being registered as served")
         write(filed, main={})
         assert filed.run_relay("apply", "--yes").returncode == 0
         wait_until(lambda: said(filed, "other") == [], what="the sink being given up")
@@ -173,8 +173,8 @@ def test_order_begins_and_ends_while_relays_run(filed: Outbox) -> None:
         delivers(filed, "main")
         filed.sql("update relay.sinks set shards = 0")
         wait_until(lambda: said(filed, "main") != [None])
+        wait_until(lambda: check(filed) == Facts('order = "key" ... no order ... database'), what="the reason")
         assert 'sink "main": no relay serves it: ' in check(filed)
-        assert check(filed) == Facts('order = "key" ... no order ... database')
         write(filed, main={})
         relay.signal(signal.SIGHUP)
         delivers(filed, "main")
@@ -231,9 +231,10 @@ def test_a_relay_that_was_killed_keeps_nobody_waiting_for_long(filed: Outbox) ->
     with filed.relay() as old:
         delivers(filed, "main")
         old.kill()
-    status = filed.run_relay("status")
-    assert "0 relays" in status.stdout
-    filed.sql("update relay.relays set seen_at = seen_at - interval '30 seconds'")
+    # Keep the registration fresh, so that only the end of its backend can remove the relay from the list.
+    filed.sql("update relay.relays set seen_at = now() + interval '1 hour'")
+    wait_until(lambda: "0 relays" in filed.run_relay("status").stdout, what="the end of its backend")
+    filed.sql("update relay.relays set seen_at = now() - interval '30 seconds'")
     write(filed, main={"folder": str(elsewhere(filed, "there")), "place": "there"})
     with filed.relay():
         wait_until(lambda: said(filed, "main") == [None])

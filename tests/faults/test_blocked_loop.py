@@ -44,6 +44,7 @@ def test_a_task_that_an_ended_job_has_left_fails_livez_if_it_blocks(shop, outbox
     write(shop, "leaves a task")
     with outbox.relay() as relay:
         wait_until(lambda: "async handlers" in json.loads(relay.get("livez"))["stuck"], what="/livez failing")
+        wait_until(lambda: relay.events("event_loop_blocked"), what="the log line")
         assert [event["kind"] for event in relay.events("event_loop_blocked")] == ["blocks"]
         shop.touch("mended")
         shop.wait_until_finished()

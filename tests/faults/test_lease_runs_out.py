@@ -59,7 +59,7 @@ def test_a_relay_that_slept_past_its_lease_sends_nothing_more(outbox: Outbox) ->
             taken = len(outbox.broker.deliveries())
             sleeper.signal(signal.SIGCONT)
             wait_until(lambda: sleeper.metric("relay_lease_lost_total") == 1)
-            assert heir.metric("relay_reaped_total") == 20
+            wait_until(lambda: heir.metric("relay_reaped_total") == 20, what="the count of reaped messages")
         assert len(outbox.broker.deliveries()) == taken, "the one that slept went on sending"
         later = outbox.insert(5)
         outbox.wait_until_empty()

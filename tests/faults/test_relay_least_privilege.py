@@ -73,7 +73,6 @@ def test_a_right_that_is_taken_away_and_given_back(outbox: Outbox, role: str, or
         ids = outbox.insert(10, key="k")
         wait_until(outbox.broker.calls)
         outbox.sql("revoke update on relay.outbox from relay_worker")
-        outbox.broker.script()
         outbox.broker.script(kinds={"made": "retry"})
         wait_until(lambda: not relay.ready())
         later = outbox.insert(10, key="k")

@@ -48,7 +48,7 @@ def test_another_relay_takes_over(outbox, way, order):
             wait_until(lambda: waiting_for(outbox, "ClientWrite"))
             with outbox.relay() as healthy:
                 outbox.wait_until_empty(timeout=60)
-                assert way == "proxy" or healthy.events("stalled_session_ended")
+                wait_until(lambda: way == "proxy" or healthy.events("stalled_session_ended"), what="the log line")
             stalled.kill()
     assert set(outbox.broker.copies()) == set(ids)
 
