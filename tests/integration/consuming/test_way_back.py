@@ -120,6 +120,8 @@ def test_from_the_table_to_the_broker(request, outbox, broker):
     write(shop, JOBS, 2)
     with outbox.relay():
         wait_for_last(shop, FIRST_JOBS, 2)
+        # The held keys run independently of the others, and `mend` requeues only a job that is already dead.
+        wait_until(lambda: all(order_of(shop, HELD).values()) and outbox.count(table="dead"), what="the held jobs")
         assert order_of(shop, HELD) == {key: [1] for key in HELD}
         mend(shop)
         wait_for_last(shop, HELD, 2)

@@ -36,7 +36,7 @@ def test_a_statement_that_was_given_up_does_not_go_on(database_url: str) -> None
         for _ in range(4):
             with pytest.raises(DatabaseUnavailable):
                 ours.query("select from public.held")
-        assert sessions(database_url, "given up") <= 1
+        wait_until(lambda: sessions(database_url, "given up") <= 1, what="the end of the closed sessions")
 
 
 def test_a_transaction_that_nobody_goes_on_with_keeps_no_locks(database_url: str) -> None:
