@@ -25,6 +25,12 @@ from tests.servers.webhooks import Raw
 OK = b"HTTP/1.1 200 OK\r\n"
 
 
+@pytest.fixture
+def awaits_other_calls(monkeypatch):
+    """Classify an ambiguous failure only after a concurrent call has ended, however late its response is."""
+    monkeypatch.setattr("sinks.runtime.scheduling.scheduler.RECENT_S", 3600)
+
+
 def result(outcome):
     return ("counted" if outcome.counted else "uncounted") if isinstance(outcome, Retry) else type(outcome).__name__
 
@@ -56,6 +62,7 @@ def test_outcomes_while_every_request_gets_one_status(receiver, statuses, fixed_
 
 
 @pytest.mark.parametrize(("status", "later"), [(400, "counted"), (500, "counted"), (403, "uncounted")])
+@pytest.mark.usefixtures("awaits_other_calls")
 def test_an_attempt_counts_once_the_endpoint_has_accepted_others_in_between(receiver, status, later):
     receiver.answer = lambda request: status if request.body.startswith(b"[1,") else 204
     bad = message(1)
@@ -88,6 +95,7 @@ def test_an_outage_costs_one_round(receiver, status):
     assert len(receiver.requests) == 2
 
 
+@pytest.mark.usefixtures("awaits_other_calls")
 def test_a_failure_that_may_be_the_message_s_stops_no_other_request(receiver):
     receiver.answer = lambda request: 502 if request.body.startswith(b"[0,") else 204
     with opened(receiver.url, in_flight=2) as sink:
