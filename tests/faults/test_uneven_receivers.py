@@ -266,7 +266,7 @@ def test_messages_with_which_relays_have_died_run_one_at_a_time_and_stop_no_othe
     suspects = [outbox.insert(payload='"slow"', key=f"suspect {number}", deaths=2)[0] for number in range(3)]
     write(outbox, 20)
     with outbox.relay():
-        wait_until(lambda: outbox.count() == 3)
+        wait_until(lambda: outbox.count() == 3 and "slow" in got)
         assert got.count("slow") == 1
         # The others are in no claim, so a crash costs them nothing.
         wait_until(lambda: outbox.sql("select ids from relay.claims") == [(suspects[:1],)])
@@ -302,7 +302,7 @@ def test_such_messages_stop_no_others_with_a_slow_database(outbox, sink):
     outbox.insert(6, payload='"slow"', deaths=2)
     write(outbox, 20)
     with FaultProxy.before(outbox.url, 0.05) as proxy, outbox.relay("--grace", "0s", url=proxy.url(outbox.url)):
-        wait_until(lambda: outbox.count("deaths is null") == 0)
+        wait_until(lambda: outbox.count("deaths is null") == 0 and "slow" in got)
         assert got.count("slow") == 1
 
 

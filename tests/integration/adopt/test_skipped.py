@@ -48,6 +48,7 @@ def test_one_list_and_no_finish_unless_native_workers_remain(queue):
     run(queue, "cutover start jobs")
     run(queue, "cutover set jobs 100")
     with queue.relay():
+        wait_until(lambda: len(queue.broker.deliveries()) >= 2)
         reported = "select adoptions -> 'jobs' -> 'staying' from relay.relays"
         wait_until(lambda: listed(queue.sql(reported)[0][0]) == expected, interval=0.2)
         assert listed(run(queue, "status --json")["relays"][0]["adoptions"]["jobs"]["staying"]) == expected

@@ -136,6 +136,7 @@ def test_operators_see_destination_reason_age_and_number(outbox: Outbox) -> None
     with outbox.relay() as relay:
         outbox.insert(20, kind="lost")
         outbox.insert(1)
+        wait_until(lambda: parked(outbox) >= 20 - PROBE_MESSAGES)
         wait_until(lambda: outbox.run_relay("status", "--check").returncode == 3, timeout=30)
         check = outbox.run_relay("status", "--check")
         for words in ("queue-1", "denied: AccessDenied", "messages that wait: ", "unavailable for "):
@@ -165,6 +166,8 @@ def test_a_sink_of_which_nothing_is_delivered_has_an_open_circuit(outbox: Outbox
         ids = outbox.insert(1000, kind="lost")
         circuits: Callable[[], Any] = lambda: outbox.sql("select circuits from relay.relays")[0][0]  # noqa: E731
         wait_until(lambda: circuits() == {"main": "queue-1: denied: AccessDenied"})
+        # The relay can report the circuit before it has settled its first batch.
+        wait_until(lambda: outbox.count(table="destinations") if sole else parked(outbox) == len(ids))
         check = outbox.run_relay("status", "--check")
         assert check.returncode == 3
         assert "open: queue-1: denied" in check.stdout
@@ -200,6 +203,8 @@ def test_a_relay_that_starts_later_sends_nothing_but_probes(outbox: Outbox) -> N
     with outbox.relay():
         outbox.insert(5, kind="lost")
         wait_until(lambda: parked(outbox) == 5)
+    # The relay may have unparked a probe just before it stopped.
+    outbox.sql("update relay.outbox set run_at = 'infinity'")
     outbox.sql("update relay.destinations set retry_at = now() + interval '1 hour'")
     with outbox.relay():
         wait_until(lambda: outbox.count("seen_at is not null", table="relays") == 1)

@@ -468,6 +468,7 @@ def test_a_check_takes_the_abandoned_rows_of_a_large_table_from_a_relay(outbox, 
     assert (found(), bool(found(thorough=True))) == (None, True)
     with outbox.relay() as relay:
         wait_until(found, timeout=60, interval=0.5)
+        wait_until(lambda: relay.events("rows_abandoned"))
         assert len(relay.events("rows_abandoned")) == 1
 
 
