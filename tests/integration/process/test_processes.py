@@ -30,7 +30,7 @@ def test_all_deliver_reload_and_stop_as_one(outbox):
         hold_one_claim_each(outbox, 3)
         outbox.broker.script()
         wait_until(lambda: relay.metric("relay_messages_total", outcome="delivered") == 3)
-        assert relay.metric("relay_delivery_latency_seconds_count") == 3
+        wait_until(lambda: relay.metric("relay_delivery_latency_seconds_count") == 3)
         wait_until(lambda: relay.metric("relay_figures_timestamp_seconds") and relay.metric("relay_listener_up"))
         samples = [one for family in text_string_to_metric_families(relay.get("metrics")) for one in family.samples]
         assert len({(one.name, str(one.labels)) for one in samples}) == len(samples)
@@ -58,6 +58,7 @@ def test_a_second_signal_releases_the_claims_of_all(outbox):
     outbox.configure(lease="60s", send_timeout="30s", batch_messages=1)
     with outbox.relay("--processes", "2", "--grace", "60s") as relay:
         hold_one_claim_each(outbox, 2)
+        wait_until(lambda: len(outbox.broker.calls()) == 2)
         relay.signal(signal.SIGTERM)
         wait_until(lambda: len(relay.events("relay_draining")) == 2)
         relay.signal(signal.SIGTERM)

@@ -331,6 +331,7 @@ def test_one_that_is_wrong_is_tried_again_now_and_then(
     relay: Make, relay_database_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A file that was missing may be there. One that is not in the configuration any more is not tried."""
+    monkeypatch.setattr(supervisor, "RETRY_INTERVAL_S", 3600.0)
     applied(relay_database_url, main=MEMORY, other=MEMORY)
     one = relay(main=MEMORY, other={**MEMORY, "keep": "maybe"})
     assert one.look() == ["sink_served", "sink_not_served"]

@@ -79,7 +79,7 @@ def test_only_an_answer_of_the_broker_closes_a_circuit(outbox: Outbox) -> None:
         wait_until(lambda: relay.events("sink_unavailable"))
         wait_until(lambda: len(outbox.broker.calls()) >= 4)
         assert relay.events("sink_recovered") == []
-        assert outbox.run_relay("status", "--check").returncode == 3
+        wait_until(lambda: outbox.run_relay("status", "--check").returncode == 3)
         outbox.broker.script()
         outbox.wait_until_empty()
         wait_until(lambda: relay.events("sink_recovered"))

@@ -195,8 +195,8 @@ def test_two_relays_drain_through_a_window(outbox: Outbox, redis_url: str, redis
         pace = json.loads(outbox.run_relay("status", "--json").stdout)["sinks"]["main"]["pace"]
         assert (pace["rate"], pace["window"]["depth_limit"]) == (200, 50)
         assert "main waits: its window is full" in outbox.run_relay("status").stdout
-        assert other.metric("relay_paced_seconds_total", by="window") > 0
+        wait_until(lambda: other.metric("relay_paced_seconds_total", by="window") > 0)
+        wait_until(lambda: one.events("sink_paced"))
         wait_until(consume, timeout=90, interval=0.05)
         assert (one.exit_code(), other.exit_code()) == (0, 0)
-        assert one.events("sink_paced")
     assert max(depths) == 50

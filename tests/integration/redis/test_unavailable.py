@@ -27,6 +27,7 @@ def test_the_only_stream_of_a_wrong_type_opens_the_circuit(
     with outbox.relay():
         outbox.insert(50)
         wait_until(lambda: "WRONGTYPE" in circuits(outbox).get("main", ""))
+        wait_until(lambda: outbox.count(table="destinations"))
         check = outbox.run_relay("status", "--check")
         assert check.returncode == 3
         assert 'destination "main" is unavailable' in check.stderr

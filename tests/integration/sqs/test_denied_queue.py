@@ -57,6 +57,7 @@ def test_a_denied_queue_costs_two_writes_a_row_and_two_calls_a_probe(
         before, called = updates(outbox), len(sqs_stub.sends())
         filled_at = time.monotonic()
         fill(outbox)
+        wait_until(lambda: outbox.count(table="destinations"))
         wait_until(lambda: outbox.run_relay("status", "--check").returncode == 3, timeout=30)
         if queue != "denied":
             wait_until(lambda: outbox.count("run_at = 'infinity'") >= MANY - 1, timeout=30)

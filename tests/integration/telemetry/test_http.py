@@ -59,7 +59,7 @@ def test_one_relay_counts_what_waits_for_all(outbox: Outbox) -> None:
             wait_until(lambda: seen(second) == [5, 7, 0], what="the second relay counting")
             outbox.sql("update relay.sinks set paused_at = null, paused_reason = null")
             wait_until(lambda: seen(second) == [0, 7, 0], what="the delivery being counted")
-            assert second.metric("relay_last_delivery_timestamp_seconds", sink="main") > 1e9
+            wait_until(lambda: second.metric("relay_last_delivery_timestamp_seconds", sink="main") > 1e9)
 
 
 def test_metrics_count_the_clients_that_a_sink_replaced(outbox: Outbox) -> None:
