@@ -29,8 +29,9 @@ def test_what_the_database_refuses_is_found_until_it_takes_it(outbox: Outbox, or
     with outbox.relay(wait=False) as relay:
         ids = outbox.insert(5, key="k")
         wait_until(lambda: relay.metric("relay_unsettled_claims", sink="main") == 1)
-        wait_until(lambda: outbox.run_relay("status", "--check").returncode == 3, timeout=30)
+        wait_until(lambda: "not today" in outbox.run_relay("status", "--check").stderr)
         check = outbox.run_relay("status", "--check")
+        assert check.returncode == 3
         assert "claims cannot be settled" in check.stderr
         assert "not today" in check.stderr
         assert len(outbox.broker.calls()) == 1, "what was sent is settled, never sent again"
