@@ -364,12 +364,12 @@ class Service:
         began_at, cleanup_s = min(self._signalled_at, time.monotonic()), WATCHER.longest_cleanup_s
         deadlines = StopPlan(*(began_at + seconds for seconds in self._plan_stop(cleanup_s)))
         claimed_count = self._claimed_messages()
+        self._shutdown.stop()
         log.info(
             "stopping, once the messages that are still claimed have been sent",
             code="relay_draining",
             messages=claimed_count,
         )
-        self._shutdown.stop()
         self._parent.stop()
         self._supervisor.stop()
         self._adoptions.wake_all()

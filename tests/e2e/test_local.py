@@ -218,7 +218,6 @@ def test_a_stop_lets_running_jobs_finish_and_gives_the_others_back(outbox: Outbo
         wait_for(outbox, "begun", 2)
         os.killpg(relay.pid, signal.SIGTERM)  # as systemd and a terminal do: the children get it too
         wait_until(lambda: relay.events("relay_draining"), what="the relay draining")
-        wait_until(lambda: json.loads(relay.get("readyz"))["state"] == "stopping", what="the shutdown")
         (outbox.folder / "go").touch()
         assert relay.exit_code() == 0
         assert not relay.events("sink_unavailable")

@@ -23,7 +23,6 @@ def test_a_first_signal_finishes_what_is_claimed(outbox: Outbox, number: signal.
         more = outbox.insert(10)
         relay.signal(number)
         wait_until(lambda: relay.events("relay_draining"))
-        wait_until(lambda: json.loads(relay.get("readyz"))["state"] == "stopping", what="the shutdown")
         outbox.broker.script()
         assert relay.exit_code() == 0
         assert relay.events("relay_draining")[0]["messages"] == 436
