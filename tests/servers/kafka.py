@@ -202,12 +202,16 @@ class KafkaCluster:
         acl = AclBinding(*_acl(name, operation, user, **of))
         admin = self.admin()
         admin.create_acls([acl])[acl].result(timeout=20)
+        # The controller confirms an ACL before the broker has applied it.
+        given = AclBindingFilter(*_acl(name, operation, user, **of))
+        wait_until(lambda: admin.describe_acls(given).result(timeout=20), what="the new ACL")
 
     def disallow(self, name: str, operation: AclOperation, *, user: str = "relay", **of: Any) -> None:
         """Take back what `allow` gave."""
         given = AclBindingFilter(*_acl(name, operation, user, **of))
         admin = self.admin()
         admin.delete_acls([given])[given].result(timeout=20)
+        wait_until(lambda: not admin.describe_acls(given).result(timeout=20), what="the removal of the ACL")
 
     def denials(self, topic: str) -> int:
         """How often somebody was denied a topic, by the brokers' own logs. Not where they run in containers."""

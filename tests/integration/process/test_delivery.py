@@ -18,11 +18,17 @@ def test_a_message_is_delivered_and_leaves(outbox: Outbox) -> None:
 
 def test_two_relays_share_a_backlog(outbox: Outbox) -> None:
     outbox.configure(workers=2)
-    outbox.broker.script(each=0.001, hang=True)
+    outbox.broker.script(each=0.001)
     with outbox.relay() as one, outbox.relay() as other:
         ids = outbox.insert(2000)
-        wait_until(lambda: {call.pid for call in outbox.broker.calls()} == {one.pid, other.pid})
-        outbox.broker.script(each=0.001)
+
+        def both_send():
+            # Keep a backlog, so that one relay cannot finish while the other waits for a CPU.
+            if outbox.count() < 2000:
+                ids.extend(outbox.insert(500))
+            return len({call.pid for call in outbox.broker.calls()}) == 2
+
+        wait_until(both_send)
         outbox.wait_until_empty()
     assert outbox.broker.copies() == dict.fromkeys(ids, 1)
     by_process = {delivery.pid for delivery in outbox.broker.deliveries()}

@@ -593,13 +593,11 @@ def test_clients_that_were_replaced_are_counted_once(worker: Make) -> None:
 def test_its_end_closes_the_sink_and_the_connection(worker: Make) -> None:
     one = worker()
     one.engine.run_once()
+    ((pid,),) = one.claims.database.query("select pg_backend_pid()")
     one.engine.close()
     assert one.broker.did == ["open", "close"]
     with closing(Database(one.here.url)) as other:
-        count = (
-            "select count(*) from pg_stat_activity where datname = current_database() and application_name = %(name)s"
-        )
-        assert other.query(count, {"name": "outbox-relay worker"})[0][0] == 0
+        wait_until(lambda: other.query("select 1 from pg_stat_activity where pid = %(pid)s", {"pid": pid}) == [])
 
 
 @ORDERS
