@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.compat.releases import Release
+from tests.harness.json_lines import read_json_lines
 from tests.harness.outbox import LONG_LEASE, Relay
 from tests.servers import forked
 from tests.servers.base import LOCALHOST, autocommit, free_port, port_open, run_server
@@ -104,8 +105,7 @@ class Deployment:
 
     def in_file(self, sink):
         """What a sink of type `file` has delivered, in order."""
-        file = self.folder / f"{sink}.jsonl"
-        return [json.loads(line) for line in file.read_text().split("\n")[:-1]] if file.exists() else []
+        return read_json_lines(self.folder / f"{sink}.jsonl")
 
 
 def copies(payloads):

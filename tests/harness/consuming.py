@@ -18,6 +18,7 @@ from uuid import uuid4
 from relay.config.consume import open_source
 from relay.config.load import load
 from sinks.local import Defer, Reject
+from tests.harness.json_lines import read_json_lines
 from tests.servers.base import wait_until
 from tests.servers.proxy import FaultProxy
 
@@ -203,9 +204,7 @@ class Shop:
 
     def notes(self, what="done"):
         """The notes of one sort, or with `...` all, oldest first."""
-        file = self.outbox.folder / "notes.jsonl"
-        lines = file.read_text().split("\n")[:-1] if file.exists() else []
-        return [note for note in map(json.loads, lines) if what in (..., note["what"])]
+        return [note for note in read_json_lines(self.outbox.folder / "notes.jsonl") if what in (..., note["what"])]
 
     def numbers(self, what="done", key=...):
         """The `n` of each noted payload, in the order of the notes."""

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from sinks.local import Defer, Message, Reject, Retry
+from tests.harness.json_lines import read_json_lines
 
 FOLDER = "TEST_JOBS_FOLDER"
 
@@ -40,9 +41,7 @@ def note(message: Message, what: str) -> None:
 
 def notes(where: Path, what: str | None = None) -> list[dict[str, Any]]:
     """What was written down, oldest first."""
-    file = where / "notes.jsonl"
-    lines = file.read_text().split("\n")[:-1] if file.exists() else []
-    return [line for line in map(json.loads, lines) if what in (None, line["what"])]
+    return [line for line in read_json_lines(where / "notes.jsonl") if what in (None, line["what"])]
 
 
 def take(message: Message) -> None:

@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from tests.harness.json_lines import read_json_lines
+
 
 @dataclass(frozen=True)
 class Delivery:
@@ -75,8 +77,4 @@ class ScriptedBroker:
             (self.folder / name).unlink(missing_ok=True)
 
     def _lines(self, name: str) -> list[dict[str, Any]]:
-        file = self.folder / name
-        if not file.exists():
-            return []
-        # A line that is being written has no end yet.
-        return [json.loads(line) for line in file.read_text().split("\n")[:-1]]
+        return read_json_lines(self.folder / name)
