@@ -78,7 +78,8 @@ def retry_for_locks(
     except RetryError as error:
         raise ActionRequired(
             f"no lock within {time_limit:g} s, nothing was changed. Locks are held by: {holders(database, schema)}. "
-            "End the sessions that are not relays, or try again when they have finished"
+            "End the sessions that are not relays, or try again when they have finished. "
+            "If relays keep holding the locks, stop them until this command is done"
         ) from error.last_attempt.exception()
 
 
