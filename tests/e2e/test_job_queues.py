@@ -12,6 +12,7 @@ import pytest
 import relay
 from tests.harness.command import Command
 from tests.harness.facts import Facts
+from tests.harness.json_lines import read_json_lines
 from tests.servers.base import wait_until
 
 APPLICATION = """
@@ -108,7 +109,7 @@ class Project:
 
     def notes(self, field="what"):
         file = self.folder / "notes"
-        return [json.loads(line)[field] for line in file.read_text().split("\n")[:-1]] if file.exists() else []
+        return [record[field] for record in read_json_lines(file)]
 
     @contextmanager
     def running(self, *arguments):

@@ -12,6 +12,7 @@ import weakref
 from contextlib import contextmanager
 
 from relay.jobs import Reject, Retry, Snooze, current_message, job, should_stop
+from tests.harness.json_lines import read_json_lines
 from tests.harness.local_handlers import folder, note
 
 TENANT = contextvars.ContextVar("tenant", default=None)
@@ -132,8 +133,7 @@ def _event(what):
 
 
 def hook_events(where):
-    file = where / "hooks.jsonl"
-    return [json.loads(line) for line in file.read_text().splitlines()] if file.exists() else []
+    return read_json_lines(where / "hooks.jsonl")
 
 
 async def on_start():
