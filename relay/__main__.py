@@ -24,6 +24,7 @@ LIBRARIES: Final = (
     "rich",
     "structlog",
     "tenacity",
+    "tomlkit",
     "tzdata",
 )
 """The packages that the extra `relay` installs."""

@@ -1,53 +1,47 @@
-"""`relay init --table`: drafts a bridge, shows what it will do, and installs it."""
+"""`relay init --table`: drafts or changes a bridge, has the user confirm it, and installs it."""
 
 from __future__ import annotations
 
-import fcntl
 import logging
 import os
 import shlex
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import asdict, dataclass
-from pathlib import Path
-from tempfile import NamedTemporaryFile
-from typing import Any, Final, TypeVar
+from functools import partial
+from typing import Any, Final
 
 import click
 
-from relay.adopt.bridge.draft import SINK_PREFIX, BridgeDraft, draft_bridge
+from relay.adopt.bridge.answers import confirm_rows
+from relay.adopt.bridge.config_file import ConfigFile, locked
+from relay.adopt.bridge.draft import SINK_PREFIX, STATE_LISTS, BridgeDraft
 from relay.adopt.bridge.install import OwnerNeeded, install, needs_migration, owner_script, pending_steps, table_steps
-from relay.adopt.bridge.review import Review, review_bridge
 from relay.adopt.libraries.table import Table
 from relay.adopt.planning.plan import Planner, Relation, is_bridge
-from relay.adopt.planning.toml_text import section, toml_value
+from relay.adopt.planning.toml_text import escaped, toml_value
 from relay.basics.statements import statement
 from relay.commands import Globals
+from relay.commands.bridge_facts import FACTS, ROWS, Fact, Preview, fact_of
+from relay.commands.bridge_prompts import Dialogue
 from relay.commands.output import confirm, print_json, print_notice
 from relay.commands.setup import print_remaining, setup_database
 from relay.config.adoptions import AdoptionSettings
-from relay.config.interpolation import parse_value
+from relay.config.interpolation import strings_of
 from relay.config.key_paths import nearest
 from relay.config.load import load, load_base
-from relay.config.masking import mask_value, secret_name
-from relay.config.settings import BaseSettings, Settings, SinkSettings
+from relay.config.masking import mask_value
+from relay.config.settings import Settings
 from relay.config.sources import config_file
-from relay.config.text import BadText
+from relay.config.text import parse_toml
 from relay.database.connection import Database
-from relay.doctor.brokers import examine_broker
 from relay.errors import ActionRequired, CheckFailed, ConfigError, UsageError
-from relay.runtime.terminal import counted, cut, one_line, shown
-from sinks.doctor import Backlog
+from relay.runtime.terminal import one_line, shown
 
-T = TypeVar("T", bound=BaseSettings)
-
-BROKER_TIMEOUT_S: Final = 10.0
-LONGEST_VALUE: Final = 2000
-"""The number of characters after which a value of the example is cut off."""
-NEXT_STEPS: Final = """\
+NEXT_STEPS: Final = """
 The bridge is set up in {file}. This command has sent nothing. Next:
-  1. Stop the table's old reader, and let it finish its rows. Otherwise rows can be sent twice.
+  1. Stop the table's old reader, and any code that sends a row right after its commit. Otherwise rows arrive twice.
   2. Start your consumers.
   3. {run}"""
 
@@ -62,7 +56,10 @@ class BridgeSetup:
     new_sink: dict[str, Any]
     """The type and address from --sidekiq or --kafka; empty without them."""
     sink_name: str | None
+    facts: dict[Fact, str]
+    """The SQL from --where, --done and --send."""
     answers: dict[str, Any]
+    """The values from --set, by setting."""
     accepted: set[str]
     has_consent: bool
     shows_payload: bool
@@ -71,95 +68,140 @@ class BridgeSetup:
     def run(self) -> None:
         # Silence the logs of the broker's client library, because the findings report the same problems.
         logging.basicConfig(handlers=None if self.options.debug else [logging.NullHandler()])
-        with _locked(self.file):
-            self._original_contents = self._read_file()
-            base = self._load("", load_base)
+        path = config_file(self.options.config, os.environ)
+        with locked(path):
+            file = self._file = ConfigFile(path, self.database_url, overwrite=self.force)
+            base = file.load(file.text, load_base)
             if self.database_url not in (None, base.sources.copy().at("database", "url")):
                 raise UsageError(f"--url differs from {base.database_origin()}, which relay run would use")
             with setup_database(self.options, base) as database:
                 planner = Planner(database, base.sources)
-                table = planner.table_named(self.table_name)
-                settings = self._load("", load)
-                if adoption := next(
-                    (candidate for candidate in settings.adopt.values() if candidate.adapter.table == table), None
-                ):
-                    self._complete_existing(database, settings, adoption)
+                table, settings = planner.table_named(self.table_name), file.load(file.text, load)
+                if adoption := next((other for other in settings.adopt.values() if other.adapter.table == table), None):
+                    name, text = adoption.name, self._revise(database, settings, adoption)
                 else:
-                    self._create(database, settings, planner, table)
-        run = ["relay", "run", *(["--config", str(self.file)] if self.options.config else [])]
-        self._print(*NEXT_STEPS.format(file=self.file, run=shlex.join(run)).splitlines())
+                    name = self._choose_name(database, planner, table)
+                    text = self._create(database, settings, table, name)
+                self._install(database, name, text)
+        run = shlex.join(["relay", "run", *(["--config", str(path)] if self.options.config else [])])
+        restart = ", or restart the relays that are running" if adoption and text != file.text else ""
+        self._print(*NEXT_STEPS.format(file=path, run=run + restart).splitlines())
 
-    @property
-    def file(self) -> Path:
-        return config_file(self.options.config, os.environ)
-
-    def _create(self, database: Database, existing: Settings, planner: Planner, table: Relation) -> None:
-        name = self._choose_name(database, planner, table)
+    def _create(self, database: Database, existing: Settings, table: Relation, name: str) -> str:
+        """Return the file's text with a new, confirmed bridge."""
         sink = self._sink_keys(existing)
         # The draft infers states and formats from the rows, so the role must be able to read them.
         if database.query(statement("adopt/bridge/may_read"), {"schema": table[0], "table": table[1]}) != [(True,)]:
             raise OwnerNeeded(table_steps(database, table))
-        draft = draft_bridge(database, table, sink, self.answers, is_new_sink=not self.sink_name)
-        while self._ask_questions(draft):
-            draft = draft_bridge(database, table, sink, self.answers, is_new_sink=not self.sink_name)
-        unanswered = {setting: text for setting, text in draft.questions.items() if setting not in self.accepted}
-        addition = draft.toml(name, table, self.sink_name)
-        draft.sink = mask_value([], draft.sink)
-        self._print_section(f"Configuration for {self.file}", draft.toml(name, table, self.sink_name).splitlines())
-        self._report(questions=unanswered)
-        try:
-            settings = self._load(addition, load)
-            review = self._review(database, settings, settings.adopt[name], draft.notes)
-        except (ConfigError, ActionRequired) as error:
-            # An unanswered question is the likely cause of the error, so report the questions if there are any.
-            if not unanswered:
-                raise
-            print_notice(f"Warning: {error}")
-            raise self._unanswered_error(draft, unanswered) from error
-        if unanswered:
-            raise self._unanswered_error(draft, unanswered)
-        self._require_accepted(self._find_problems(settings.sinks[self.sink_name or name], review))
-        self._confirm(database, settings.adopt[name], f"Write {self.file}, and install this?")
-        try:
-            self.file.write_bytes(self._contents_with(addition))
-        except OSError as error:
-            raise UsageError(f"{self.file}: cannot write the file: {error.strerror}") from error
-        self._install(database, settings, settings.adopt[name])
+        draft = BridgeDraft(database, table, sink, owns_sink=not self.sink_name)
+        # The inference depends on the sink's format.
+        for setting, value in self.answers.items():
+            if setting.startswith(SINK_PREFIX):
+                draft.answer(setting, value)
+        draft.infer(self.answers.get("key"))
+        text_of = partial(self._file.with_bridge, name=name, sink=self.sink_name or name)
+        return self._confirmed_text(self._with_options(draft, self.answers), name, text_of, is_new=True)
 
-    def _complete_existing(self, database: Database, settings: Settings, adoption: AdoptionSettings) -> None:
-        """Complete a configured bridge. Nothing is inferred again, because other rows could give another result."""
-        if not (isinstance(adoption.adapter, Table) and adoption.sink and is_bridge(database, adoption)):
+    def _revise(self, database: Database, settings: Settings, adoption: AdoptionSettings) -> str:
+        """Return the file's text with any new answers. Nothing is inferred again, because the rows have changed."""
+        name, sink, sources = adoption.name, adoption.sink, settings.sources.copy()
+        if not (isinstance(adoption.adapter, Table) and sink and is_bridge(database, adoption)):
             raise UsageError(
-                f"[adopt.{adoption.name}] already reads this table, but not as a bridge to one sink: "
+                f"[adopt.{name}] already reads this table, but not as a bridge to one sink: "
                 "see relay docs start/bridge.md#turn-a-migration-into-a-bridge"
             )
-        if conflicts := list(self._differences(settings, adoption)):
+        sink_type = settings.sinks[sink].type
+        if self.sink_name not in (None, sink) or self.new_sink.get("type") not in (None, sink_type):
             raise UsageError(
-                f"{self.file} already bridges this table with another {', '.join(conflicts)}: edit the file"
+                f'{self._file.path} already bridges this table to the {sink_type} sink "{sink}": edit the file'
             )
+        owns_sink = [other.name for other in settings.adopt.values() if other.sink == sink] == [sink]
+        before = BridgeDraft(
+            database, adoption.adapter.table, sources.at("sinks", sink) | {"type": sink_type}, owns_sink=owns_sink
+        )
+        before.keys = sources.expanded("adopt", name) | adoption.options.model_dump(mode="json", exclude_unset=True)
+        # The sink's order is stored in the database, where only `relay apply` changes it.
+        before.answered = {*before.keys, "done", "order", "sink.topic", "sink.order"} - {*STATE_LISTS, "left_behind"}
+
+        def text_of(draft: BridgeDraft) -> str:
+            trees = (
+                {"adopt": {name: escaped(version.keys)}, "sinks": {sink: version.sink}} for version in (before, draft)
+            )
+            return self._file.with_changes(sources, *trees)
+
+        address = {f"sink.client.{option}": value for option, value in self.new_sink.get("client", {}).items()}
+        address |= {"sink.url": self.new_sink["url"]} if "url" in self.new_sink else {}
+        draft = self._with_options(before, address | self.answers)
         # A container that restarts must not wait for a count of the table, or for its broker.
-        if not self.has_consent:
-            review = self._review(database, settings, adoption, [])
-            self._require_accepted(self._find_problems(settings.sinks[adoption.sink], review))
-            if needs_migration(database) or any(step.is_automatic for step in pending_steps(database, adoption)):
-                self._confirm(database, adoption, "Install this?")
-        self._install(database, settings, adoption)
+        if self.has_consent and text_of(draft) == self._file.text:
+            return self._file.text
+        return self._confirmed_text(draft, name, text_of, is_new=False)
 
-    def _differences(self, settings: Settings, adoption: AdoptionSettings) -> Iterator[str]:
-        """Yield the settings for which the options contradict the file."""
-        sources = settings.sources.copy()
-        for setting, value in ({"sink": self.sink_name or adoption.sink} | self._sink_answers() | self.answers).items():
-            section_path = (
-                ("sinks", str(adoption.sink)) if setting.startswith(SINK_PREFIX) else ("adopt", adoption.name)
-            )
-            if sources.at(*section_path, *setting.removeprefix(SINK_PREFIX).split(".", 1)) != (
-                None if value == "" else value
-            ):
-                yield setting
+    def _with_options(self, before: BridgeDraft, answers: Mapping[str, Any]) -> BridgeDraft:
+        with before.revised() as draft:
+            for fact, source in self.facts.items():
+                try:
+                    fact.answer(draft, source)
+                except UsageError as error:
+                    raise UsageError(f"{fact.option}: {error}") from error
+            for setting, value in answers.items():
+                draft.answer(setting, value)
+        if ROWS.name in self.accepted:
+            confirm_rows(draft)
+        draft.guesses = self._unanswered(draft.guesses)
+        return draft
 
-    def _sink_answers(self) -> dict[str, Any]:
-        client = {f"sink.client.{option}": value for option, value in self.new_sink.get("client", {}).items()}
-        return client | {f"sink.{name}": self.new_sink[name] for name in ("type", "url") if name in self.new_sink}
+    def _confirmed_text(
+        self, draft: BridgeDraft, name: str, text_of: Callable[[BridgeDraft], str], *, is_new: bool
+    ) -> str:
+        """Show the three facts, and return the file's new text once no question or problem remains."""
+
+        def check(draft: BridgeDraft) -> Preview:
+            settings = self._file.load(text_of(draft), load)
+            return Preview(draft, settings, name, shows_payload=self.shows_payload, is_new=is_new)
+
+        if sys.stdin.isatty() and not self.has_consent:
+            given_facts = [fact for fact in FACTS if fact in self.facts or fact.name in self.accepted]
+            preview = Dialogue(draft, check, self.accepted).run(given_facts)
+            self._report_preview(preview, {})
+            return text_of(preview.draft)
+        try:
+            preview = check(draft)
+        except (ConfigError, ActionRequired) as error:
+            # An unanswered question is the likely cause of the error, so report the questions if there are any.
+            if not draft.guesses:
+                raise
+            print_notice(f"Warning: {error}")
+            raise self._unanswered_error(draft, draft.guesses) from error
+        questions = self._unanswered(preview.questions)
+        self._report_preview(preview, questions)
+        for fact in FACTS:
+            self._print_section(fact.title, preview.lines(fact))
+        self._print_section("Check", draft.notes)
+        if questions:
+            raise self._unanswered_error(draft, questions)
+        if preview.is_unknown(ROWS):
+            raise UsageError("expected the states of a waiting row: pass your poller's condition with --where")
+        if lines := [
+            f"{text} (to go on: --accept {code})"
+            for code, text in preview.problems.items()
+            if code not in self.accepted
+        ]:
+            raise CheckFailed("\n".join(map(one_line, ["nothing was changed", *lines])))
+        return text_of(draft)
+
+    def _unanswered(self, questions: Mapping[str, str]) -> dict[str, str]:
+        return {name: text for name, text in questions.items() if self.accepted.isdisjoint((name, fact_of(name).name))}
+
+    def _unanswered_error(self, draft: BridgeDraft, questions: Mapping[str, str]) -> UsageError:
+        self._report(questions=questions)
+        values = {name: f" = {toml_value(value)}" for name in questions if (value := draft.value_of(name))}
+        self._print_section("Questions", [f"{name}{values.get(name, '')}: {text}" for name, text in questions.items()])
+        options = " ".join(dict.fromkeys(f"{fact_of(name).option} SQL" for name in questions))
+        return UsageError(
+            f"nothing was changed, because the table leaves these questions open. Answer them in a terminal, or with "
+            f"{options} or --set NAME=VALUE. If the guesses are right, pass --accept {','.join(questions)}"
+        )
 
     def _choose_name(self, database: Database, planner: Planner, table: Relation) -> str:
         """Return a name for the adoption and its sink. Raises `UsageError` if the table must not get a new bridge."""
@@ -173,14 +215,15 @@ class BridgeSetup:
             ((used_names, previous_name),) = database.query(statement("adopt/bridge/known"), {"table": qualified_name})
         if previous_name and not self.force:
             raise UsageError(
-                f"a relay has read {qualified_name} with [adopt.{previous_name}], which {self.file} lacks. "
+                f"a relay has read {qualified_name} with [adopt.{previous_name}], which {self._file.path} lacks. "
                 "Use that configuration, "
                 f"because a new draft could differ. To start again, run: "
                 f"relay adopt forget {shlex.quote(qualified_name)}"
             )
+        previous_name = previous_name or self._file.former_name(table)
         if unconfigured_names := [name for name in used_names if planner.free_name(name) == name != previous_name]:
             print_notice(
-                f"Warning: this database also has {', '.join(unconfigured_names)}, which {self.file} lacks. "
+                f"Warning: this database also has {', '.join(unconfigured_names)}, which {self._file.path} lacks. "
                 "A database has one "
                 "configuration, so add the bridge to that file with --config FILE"
             )
@@ -200,116 +243,38 @@ class BridgeSetup:
             raise UsageError(f"--set does not change a configured sink: edit [sinks.{self.sink_name}]")
         return dict(existing.sources.at("sinks", self.sink_name))
 
-    def _ask_questions(self, draft: BridgeDraft) -> bool:
-        """Ask the open questions on a terminal. Returns True after an answer that changes the draft."""
-        for setting, question in draft.questions.items():
-            if setting in self.accepted or self.has_consent or not sys.stdin.isatty():
-                continue
-            print_notice(f"\n{question}\n  {setting} = {toml_value(draft.value_of(setting))}")
-            if not click.confirm("Keep this setting?", default=None, err=True):
-                answer = click.prompt(f'Enter a value as in relay.toml, or "" for none. {setting}', err=True)
-                self.answers[setting] = parse_answer(setting, answer.strip())
-                return True
-            self.accepted.add(setting)
-        return False
-
-    def _unanswered_error(self, draft: BridgeDraft, questions: dict[str, str]) -> UsageError:
-        lines = [f"{name} = {toml_value(draft.value_of(name))}: {text}" for name, text in questions.items()]
-        self._print_section("Questions", lines)
-        return UsageError(
-            f"nothing was changed, because a wrong guess could lose data. Confirm with --accept {','.join(questions)}, "
-            f"or correct with {' '.join(f'--set {setting}=VALUE' for setting in questions)}"
-        )
-
-    def _review(self, database: Database, settings: Settings, adoption: AdoptionSettings, notes: list[str]) -> Review:
-        review = review_bridge(database, adoption, settings.sinks[str(adoption.sink)], payload=self.shows_payload)
-        review.warnings += notes
-        self._report(**asdict(review))
-        fields = [f"{name}: {cut(str(value), LONGEST_VALUE)}" for name, value in review.example.items() if name != "id"]
-        title = f"Row {review.example['id']}, as the consumer receives it" if fields else "Example"
-        self._print_section(title, fields or ["There is no row to show. Run this command again when there is one."])
-        outcome = "is deleted" if review.done == "delete" else f"stays in the table, and gets {toml_value(review.done)}"
-        scheduled_text = f", and {review.scheduled:,} more when they are due" if review.scheduled else ""
-        skipped_text = (
-            f"It leaves the other rows alone, including {review.failed:,} failed and {review.running:,} running."
-        )
-        if review.running and adoption.adapter.options.key:
-            scheduled_text += ". Rows behind a running row of their key wait for it"
-        self._print_section(
-            "What relay run will do",
-            [
-                f"It sends {counted(review.due, 'row')} at first{scheduled_text}.",
-                skipped_text,
-                *([f"The sampled rows go to: {', '.join(review.destinations)}"] if review.destinations else []),
-                f"Once the relay has taken a row, the row {outcome}.",
-                f"Columns that do not arrive as they are: {', '.join(review.unsent_columns) or 'none'}",
-            ],
-        )
-        self._print_section(
-            "Check (to correct a setting, use --set NAME=VALUE, or edit the file later)", review.warnings
-        )
-        return review
-
-    def _find_problems(self, sink: SinkSettings, review: Review) -> dict[str, str]:
-        """Check the broker and the review. Return the problems that affect delivery, keyed by their --accept code."""
-        findings = examine_broker(sink, Backlog(messages=1, destinations=(*review.destinations,)), BROKER_TIMEOUT_S)
-        texts = {finding: f"{finding.what}. {finding.kind.fix}" for finding in findings}
-        self._report(broker=[{"code": finding.kind.code, "what": finding.what} for finding in findings])
-        self._print_section("Broker", [f"{finding.kind.level}: {text}" for finding, text in texts.items()] or ["ok"])
-        problems = {finding.kind.code: finding.what for finding in findings if finding.kind.level == "problem"}
-        if review.dropped_headers:
-            problems["dropped_headers"] = f"consumers would not receive {', '.join(review.dropped_headers)}"
-        if review.refused:
-            problems["refused_rows"] = f"some rows cannot be sent: {'; '.join(review.refused)}"
-        return problems
-
-    def _require_accepted(self, problems: dict[str, str]) -> None:
-        if lines := [
-            f"{text} (to go on: --accept {code})" for code, text in problems.items() if code not in self.accepted
-        ]:
-            raise CheckFailed("\n".join(map(one_line, ["nothing was changed", *lines])))
-
-    def _confirm(self, database: Database, adoption: AdoptionSettings, question: str) -> None:
+    def _install(self, database: Database, name: str, text: str) -> None:
+        """Write the file and prepare the database, if the user agrees."""
+        file, settings = self._file, self._file.load(text, load)
+        adoption, is_changed = settings.adopt[name], text != file.text
         schema = ['the schema "relay" of this release, as relay migrate installs it'] * needs_migration(database)
-        steps = [step.sql for step in pending_steps(database, adoption)]
-        title = f'To install in the database "{database.connection().info.dbname}"'
-        self._print_section(title, [*schema, f'the sink "{adoption.sink}", if it is new', *steps])
-        if not self.has_consent:
-            confirm(question)
-
-    def _install(self, database: Database, settings: Settings, adoption: AdoptionSettings) -> None:
+        steps = pending_steps(database, adoption) if is_changed or not self.has_consent else []
+        if is_changed or (not self.has_consent and (schema or any(step.is_automatic for step in steps))):
+            title = f'To install in the database "{database.connection().info.dbname}"'
+            self._print_section(
+                title, [*schema, f'the sink "{adoption.sink}", if it is new', *(step.sql for step in steps)]
+            )
+            if _secrets(text) - _secrets(file.text if file.exists else ""):
+                print_notice(
+                    f"Warning: {file.path} will contain a password. To keep it out, pass a variable: '${{NAME}}'"
+                )
+            if not self.has_consent:
+                confirm(f"Write {file.path}, and install this?" if is_changed else "Install this?")
+        if is_changed:
+            file.write(text)
         remaining_steps = install(database, settings, [adoption], print_notice)
         print_remaining(remaining_steps)
-        self._report(file=self.file, adoption=adoption.name, owner_sql=owner_script(remaining_steps))
+        self._report(file=file.path, adoption=name, owner_sql=owner_script(remaining_steps))
 
-    def _read_file(self) -> bytes:
-        if self.file.exists() and not self.force:
-            load_base(self.file, os.environ)  # This raises a helpful error if the file is unreadable.
-            return self.file.read_bytes()
-        if not (self.database_url or os.environ.get("RELAY_DATABASE_URL")):
-            raise UsageError("expected the database's URL in --url or RELAY_DATABASE_URL")
-        return section("database", {"url": self.database_url}).encode() if self.database_url else b""
-
-    def _contents_with(self, addition: str) -> bytes:
-        return b"\n".join(filter(None, [self._original_contents, addition.encode()]))
-
-    def _load(self, addition: str, loader: Callable[[Path, Any], T]) -> T:
-        """Load the configuration as it would be with `addition`, without changing its file."""
-        if not addition and self.file.exists() and not self.force:
-            return loader(self.file, os.environ)
-        try:
-            # The file's own folder may be the only one that a container can write to.
-            with NamedTemporaryFile(dir=self.file.parent, prefix=".relay-draft-") as draft:
-                draft.write(self._contents_with(addition))
-                draft.flush()
-                try:
-                    settings = loader(Path(draft.name), os.environ)
-                except ConfigError as error:
-                    raise ConfigError([text.replace(draft.name, "the draft") for text in error.problems]) from error
-        except OSError as error:
-            raise UsageError(f"{self.file}: cannot write to its folder: {error.strerror}") from error
-        settings.sources.file = str(self.file)
-        return settings
+    def _report_preview(self, preview: Preview, questions: Mapping[str, str]) -> None:
+        self._report(**asdict(preview.review))
+        self._report(
+            questions=questions,
+            warnings=[*preview.review.warnings, *filter(None, [preview.draft.warning]), *preview.draft.notes],
+            facts={fact.name: None if preview.is_unknown(fact) else preview.sql(fact) for fact in FACTS},
+            broker=[{"code": finding.kind.code, "what": finding.what} for finding in preview.findings],
+            records=asdict(preview.records),
+        )
 
     def _report(self, **fields: Any) -> None:
         if self.options.as_json:
@@ -317,35 +282,15 @@ class BridgeSetup:
 
     def _print_section(self, title: str, lines: list[str]) -> None:
         if lines:
-            self._print(f"{title}:", *(f"  {line}".rstrip() for line in lines), "")
+            self._print("", title, *(f"  {line}" for line in lines))
 
     def _print(self, *lines: str) -> None:
         if not self.options.as_json:
             click.echo("\n".join(map(shown, lines)))
 
 
-def parse_answer(setting: str, text: str) -> Any:
-    """Return the value of a setting, which the user writes as TOML or as plain text."""
-    try:
-        value = parse_value(text)
-    except BadText as error:
-        raise UsageError(f"{setting}: {error}") from error
-    if setting in ("waiting", "running", "failed", "empty", "order", "left_behind") and value != "":
-        return value if isinstance(value, list | dict) else [parse_value(part.strip()) for part in text.split(",")]
-    # A password may look like a number.
-    return text if secret_name(setting) and not isinstance(value, str) else value
-
-
-@contextmanager
-def _locked(file: Path) -> Iterator[None]:
-    """Lock the file's folder, so that only one of the containers that share a volume drafts the bridge."""
-    try:
-        folder = os.open(file.parent, os.O_RDONLY)
-    except OSError as error:
-        raise UsageError(f"{file}: cannot open its folder: {error.strerror}") from error
-    try:
-        with suppress(OSError):  # Some network file systems cannot lock a folder.
-            fcntl.flock(folder, fcntl.LOCK_EX)
-        yield
-    finally:
-        os.close(folder)
+def _secrets(text: str) -> set[str]:
+    """Return the values with a literal password in the database's and the sinks' sections of a file."""
+    tree = parse_toml(text)
+    sections = [tree.get("database"), *tree.get("sinks", {}).values()]
+    return {value for value in strings_of(sections) if "${" not in value} - set(strings_of(mask_value([], sections)))

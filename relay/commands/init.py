@@ -27,6 +27,11 @@ Wrote {file}. Next:
 @click.option("--sidekiq", metavar="URL", help="Send the table's rows to Sidekiq, through this Redis server.")
 @click.option("--kafka", metavar="HOST:PORT", help="Send the table's rows to Kafka, through these bootstrap servers.")
 @single_option("--sink", metavar="NAME", help="Send the table's rows to a configured sink of any type.")
+@single_option("--where", metavar="SQL", help="Which rows are sent, as in: sent_at is null order by id")
+@single_option("--done", metavar="SQL", help="What happens to a sent row: delete, or as in: sent_at = now()")
+@click.option(
+    "--send", multiple=True, metavar="SQL", help="What the consumer receives, as in: topic = 'orders', key = id"
+)
 @click.option(
     "--set",
     "answers",
@@ -35,9 +40,9 @@ Wrote {file}. Next:
     help="Override a setting of the bridge. For a setting of its sink, use sink.NAME=VALUE.",
 )
 @click.option(
-    "--accept", multiple=True, metavar="NAMES", help="Confirm these guesses or findings, separated by commas."
+    "--accept", multiple=True, metavar="NAMES", help="Confirm these facts, guesses or findings, separated by commas."
 )
-@click.option("--yes", is_flag=True, help="Install the bridge without asking. Guesses still need --accept.")
+@click.option("--yes", is_flag=True, help="Install the bridge without asking. Open questions still need answers.")
 @click.option("--no-payload", is_flag=True, help="Mask the values of the example row.")
 @click.option("--jobs", multiple=True, metavar="MODULE", help="Run the Python jobs of this module; may be repeated.")
 @click.option("--url", metavar="URL", help="Write this database URL into the file.")
@@ -58,9 +63,9 @@ def init(
 ) -> None:
     """Bridge an existing table to a broker, or write a commented relay.toml.
 
-    With --table, the command infers what the columns mean, shows a row as the consumer will receive it, and checks the
-    broker. If you agree, it adds the bridge to relay.toml, and prepares the database. It sends nothing, and is safe to
-    repeat. See: relay docs bridge
+    With --table, the command proposes which rows are sent, what happens to a sent row, and what the consumer receives.
+    You confirm each fact, or replace it with your poller's SQL. It then adds the bridge to relay.toml, and prepares the
+    database. It sends nothing. Repeat it to change an answer. See: relay docs bridge
 
     Without --table or --jobs, the command writes a configuration that delivers relay.outbox to Redis Streams.
     """
@@ -100,13 +105,18 @@ def _bridge(
     sidekiq: str | None,
     kafka: str | None,
     sink: str | None,
+    where: str | None,
+    done: str | None,
+    send: tuple[str, ...],
     answers: tuple[str, ...],
     accept: tuple[str, ...],
     yes: bool,
     no_payload: bool,
 ) -> None:
+    from relay.adopt.bridge.answers import parse_setting
     from relay.adopt.planning.plan_sinks import CUSTOM_TABLE_SINKS
     from relay.commands.bridge import BridgeSetup
+    from relay.commands.bridge_facts import FACTS
 
     if len([*filter(None, (sidekiq, kafka, sink))]) > 1:
         raise UsageError("expected one of --sidekiq, --kafka and --sink, got several")
@@ -119,17 +129,11 @@ def _bridge(
         new_sink = {"type": "kafka", "client": {"bootstrap.servers": kafka.strip().replace("kafka://", "")}}
     accepted = {name for names in accept for name in names.replace(",", " ").split()}
     # A container passes several answers in one environment variable, one per line.
-    settings = dict(_answer(line) for text in answers for line in text.splitlines() if line.strip())
-    BridgeSetup(options, table.strip(), url, new_sink, sink, settings, accepted, yes, not no_payload, force).run()
-
-
-def _answer(text: str) -> tuple[str, Any]:
-    from relay.commands.bridge import parse_answer
-
-    name, equals, value = map(str.strip, text.partition("="))
-    if not (name and equals):
-        raise UsageError("--set: expected NAME=VALUE, such as kind=job_class")
-    return name, parse_answer(name, value)
+    settings = dict(parse_setting(line) for text in answers for line in text.splitlines() if line.strip())
+    facts = {fact: source for fact, source in zip(FACTS, (where, done, ", ".join(send)), strict=True) if source}
+    BridgeSetup(
+        options, table.strip(), url, new_sink, sink, facts, settings, accepted, yes, not no_payload, force
+    ).run()
 
 
 def _starter(jobs: tuple[str, ...], url: str | None) -> str:

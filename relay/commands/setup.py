@@ -8,8 +8,7 @@ from contextlib import closing, contextmanager
 import click
 
 from relay.admin.audit import acting
-from relay.adopt.bridge.install import OwnerNeeded, Step, install, needs_migration, owner_script
-from relay.adopt.libraries.table import Table
+from relay.adopt.bridge.install import OwnerNeeded, Step, configured_bridges, install, needs_migration, owner_script
 from relay.commands import Globals
 from relay.commands.connection import open_database
 from relay.commands.migrate import MIGRATION_TIMEOUT_S
@@ -21,13 +20,8 @@ from relay.database.connection import Database
 def set_up_all(options: Globals) -> None:
     """Install what the configuration needs, with all of its bridges."""
     settings = options.settings(brokers=False, stored=True)
-    bridges = [
-        adoption
-        for adoption in settings.adopt.values()
-        if isinstance(adoption.adapter, Table) and adoption.native_workers == "none" and adoption.cutover is None
-    ]
     with setup_database(options, settings) as database:
-        print_remaining(install(database, settings, bridges, print_notice))
+        print_remaining(install(database, settings, configured_bridges(settings), print_notice))
 
 
 @contextmanager

@@ -70,7 +70,10 @@ def translated(error: psycopg.Error, needs: Role = "relay_worker") -> RelayError
         is_disconnected = isinstance(error, psycopg.OperationalError | psycopg.InterfaceError)
         return DatabaseUnavailable(text) if is_disconnected else ActionRequired(text)
     if state in PUBLISHED_CODES and error.diag.source_function in (PUBLISHED_SOURCE, None):
-        return DatabaseUnavailable(f"{text} ({state}): relays set that within seconds; where none runs: relay migrate")
+        return DatabaseUnavailable(
+            f"{text} ({state}): a table of your own needs a primary key or a REPLICA IDENTITY. In the schema relay, "
+            "relays set that within seconds; where none runs: relay migrate"
+        )
     if state.startswith(TRANSIENT_CLASSES) or state in TRANSIENT_CODES:
         return DatabaseUnavailable(f"{text} ({state})")
     if state.startswith(("42", "3F", "23", "P0")) and (match := _FOREIGN_TRIGGER.search(error.diag.context or "")):

@@ -8,12 +8,14 @@ from typing import Final
 
 from relay.admin.apply_plan import difference
 from relay.admin.drift import drift_problems
+from relay.adopt.bridge.install import configured_bridges
 from relay.adopt.cutover import faults
 from relay.adopt.inventory.backlog import current_source_tables
 from relay.adopt.inventory.report import kind_warnings, read_kinds, read_unknown
 from relay.adopt.libraries import table_checks
 from relay.adopt.libraries.custom_table.indexes import missing_indexes
 from relay.adopt.libraries.custom_table.unsent_columns import dropped_headers_warning
+from relay.adopt.libraries.custom_table.write_order import unordered_key_warning
 from relay.adopt.libraries.table import Table
 from relay.basics.statements import statement
 from relay.config.schedule_checks import objections
@@ -61,6 +63,12 @@ def adopted_tables(database: Database, settings: Settings) -> Iterator[Finding]:
             sinks = [sink for sink in settings.sinks.values() if adoption.sink in (None, sink.name)]
             for warning in filter(None, (dropped_headers_warning(table, sink) for sink in sinks)):
                 yield KINDS["adoption_drops_headers"].found(f'adoption "{name}": {warning}')
+            if (
+                (sink := settings.sinks.get(adoption.sink or ""))
+                and not sink.ordered
+                and (key_warning := unordered_key_warning(table.options, sink.name))
+            ):
+                yield KINDS["adoption_sink_unordered"].found(f'adoption "{name}": {key_warning}')
             if (order_warning := table.order_caveat) and any(sink.ordered for sink in sinks):
                 yield KINDS["adoption_unordered"].found(
                     f'adoption "{name}": {order_warning}', f"relay adopt plan {name}"
@@ -82,12 +90,20 @@ def cutovers(database: Database, settings: Settings) -> Iterator[Finding]:
 
 def source_tables(database: Database, settings: Settings, earlier_findings: Sequence[Finding]) -> Iterator[Finding]:
     """Yield a finding for each table that is late or has stopped, unless an earlier finding has the cause."""
+    bridges = [adoption.name for adoption in configured_bridges(settings)]
     for table in current_source_tables(database, settings, thorough=True):
         if (fault := table.fault(LATE_S)) and not (
             table.problem and any(table.problem in finding.what for finding in earlier_findings)
         ):
             yield KINDS["source_table_stopped" if table.problem or table.abandoned else "source_table_late"].found(
                 fault, "relay status"
+            )
+        if table.excluded_rows:
+            yield KINDS["source_table_excluded_rows"].found(f"{table.title} has {table.excluded_text}")
+        elif table.excluded_rows is None and table.adoption in bridges and not table.problem:
+            yield NOT_CHECKED.found(
+                f"the excluded rows of {table.title}: counting them failed or took too long",
+                "relay doctor --timeout 5m",
             )
         if table.notice:
             yield KINDS["cutover_not_started"].found(

@@ -19,7 +19,10 @@ STALE_COUNT_S: Final = 30.0
 """The age in seconds from which a count is shown as out of date."""
 BUSY_FRACTION: Final = 0.7
 """Relays that move rows for this fraction of the time are not waiting for the sink."""
-_COUNT_FIELDS: Final = ("backlog", "oldest_seconds", "is_capped", "count_age_seconds", "abandoned", "abandoned_rows")
+_COUNT_FIELDS: Final = (
+    *("backlog", "oldest_seconds", "is_capped", "count_age_seconds"),
+    *("abandoned", "abandoned_rows", "excluded_rows"),
+)
 
 
 class Polling(BaseModel):
@@ -90,6 +93,8 @@ class SourceTable(BaseModel):
     """A description of the rows that a former poller has left unfinished, with the remedy."""
     abandoned_rows: int = 0
     """The number of abandoned rows, which `backlog` includes."""
+    excluded_rows: dict[str, int] | None = None
+    """The number of a bridge's rows that are neither done nor waiting, by reason. None if they were not counted."""
     notice: str | None = None
     """The next step for a table whose cut-over is configured, but was never started. This is not an error."""
 
@@ -123,6 +128,13 @@ class SourceTable(BaseModel):
             return "unknown"
         count_age = f" (counted {self.count_age_seconds:,.0f} seconds ago)" if self.is_stale else ""
         return f"{'at least ' * self.is_capped}{counted(self.backlog, 'row')}{count_age}"
+
+    @property
+    def excluded_text(self) -> str:
+        """A description of `excluded_rows`; empty if there are none."""
+        counts = self.excluded_rows or {}
+        reasons = "; ".join(f"{reason}: {count:,}" for reason, count in counts.items())
+        return reasons and f"{counted(sum(counts.values()), 'row')} neither done nor waiting ({reasons})"
 
     def fault(self, max_age: float) -> str | None:
         """Return a line for an operator if the table has stopped, or a row has been due for over `max_age` seconds."""

@@ -65,7 +65,7 @@ class Difference:
     names: list[str] = field(default_factory=list)
     """The fields or kinds that differ. The difference is also accepted if each is accepted, as `CODE:NAME`."""
     cause: str | None = None
-    """What the evidence says about missing records or a partitioner, such as `unsent`."""
+    """What the evidence says about missing records, a partitioner or a header, such as `unsent`."""
 
 
 @dataclass

@@ -68,3 +68,7 @@ drop index concurrently if exists {index}
 -- The names that are in use in this database, and the adoption that has read this table before, if any.
 select array(select s.name from relay.sinks s union select c.adoption from relay.cutovers c union select t.adoption from relay.source_tables t),
        (select min(t.adoption) from relay.source_tables t where t.name = %(table)s and t.adoption <> '')
+
+-- name: plan
+-- Checks a statement without running it.
+explain {statement}

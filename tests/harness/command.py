@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import json
 import os
+import pty
+import select
 import subprocess
 import sys
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -35,6 +38,37 @@ sink = "orders"
 """
 
 
+class Terminal:
+    """A command that waits for an answer. `screen` is its output since the last answer."""
+
+    def __init__(self, process: subprocess.Popen[bytes], keyboard: int) -> None:
+        self.process, self._keyboard = process, keyboard
+        self.screen = self.transcript = ""
+        self._read()
+
+    def answer(self, *lines: str) -> str:
+        """Type each line at a prompt, and return the output after the last one."""
+        for line in lines:
+            assert self.process.returncode is None, self.transcript
+            os.write(self._keyboard, f"{line}\n".encode())
+            self.transcript += f"{line}\n"
+            print(line)
+            self._read()
+        return self.screen
+
+    def _read(self) -> None:
+        output = b""
+        while not output.endswith((b"\n> ", b"[y/N]: ")):
+            assert select.select([self.process.stdout], [], [], 100)[0], output
+            if not (data := os.read(self.process.stdout.fileno(), 65536)):
+                self.process.wait(100)
+                break
+            output += data
+        self.screen = output.decode()
+        self.transcript += self.screen
+        print(self.screen, end="")
+
+
 @dataclass(frozen=True)
 class Command:
     """Runs `relay` on one database, in a folder whose relay.toml `configure` writes."""
@@ -56,6 +90,19 @@ class Command:
             stderr=subprocess.PIPE,
             text=True,
         )
+
+    @contextmanager
+    def terminal(self, *args: str) -> Iterator[Terminal]:
+        """With a terminal as its input, so that it asks questions."""
+        keyboard, stdin = pty.openpty()
+        argv, output = [sys.executable, "-m", "relay", *args], {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        with forked.popen(argv, cwd=self.folder, env=self._environment({}), stdin=stdin, **output) as process:
+            try:
+                yield Terminal(process, keyboard)
+            finally:
+                process.kill()
+                os.close(keyboard)
+                os.close(stdin)
 
     def run(self, *args: str, stdin: str = "", **env: str) -> subprocess.CompletedProcess[str]:
         """To its end, however it ends."""

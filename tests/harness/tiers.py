@@ -22,6 +22,8 @@ CORE = (
     # Bridges and cut-overs.
     *_files("integration/adopt", "bridge_basics"),
     "integration/adopt/bridge/test_init.py::test_the_example_is_the_job_that_arrives",
+    "integration/adopt/bridge/test_answers.py::test_a_typo_loses_no_answer",
+    "integration/adopt/bridge/test_rows.py::test_rows_that_contradict_a_guess_need_an_answer",
     *_files("integration/adopt/outboxes", "capture"),
     *_files("integration/adopt/cutover", "head_start rollback"),
     *_files("contract/adopt", "solid_queue table"),

@@ -1,144 +1,191 @@
-"""Drafts the configuration of a bridge, and decides which guesses the user must confirm."""
+"""The settings of a bridge while `relay init` works on them: inferred or configured at first, and then answered."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass
-from typing import Any, Final
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from copy import deepcopy
+from typing import Any, Final, Self
+
+import psycopg
 
 from relay.adopt.inventory.obstacles import relation_problem
 from relay.adopt.inventory.sample import Sample
 from relay.adopt.libraries.custom_table import vocabulary as words
 from relay.adopt.libraries.custom_table.catalog import read_definition
-from relay.adopt.libraries.sql_text import names_in
-from relay.adopt.planning import plan_sinks
 from relay.adopt.planning.capture import read_metadata
 from relay.adopt.planning.drafts.draft import Draft
 from relay.adopt.planning.drafts.drafting import draft_columns, fit_to_sink
-from relay.adopt.planning.drafts.outbox import IS_CAPTURED, first_warning
-from relay.adopt.planning.toml_text import escaped, section
+from relay.adopt.planning.drafts.outbox import IS_CAPTURED, SENDS_BY_ITSELF, first_warning
+from relay.adopt.planning.drafts.time_zone import draft_time_zone
 from relay.basics.statements import statement
 from relay.config.interpolation import strings_of
 from relay.database.connection import Database
-from relay.errors import ActionRequired
+from relay.errors import ActionRequired, UsageError
 
 SINK_PREFIX: Final = "sink."
 """The prefix of an answer that is a setting of the sink, and not of the adoption."""
-_HARMLESS_SETTINGS: Final = frozenset(
-    {"waiting", "failed", "empty", "key", "priority", "order", "attempts", "max_attempts", "queue"}
-)
-"""The settings for which a wrong guess loses no data. At worst, rows stay in the table or are sent out of order."""
+STATE_LISTS: Final = ("waiting", "running", "failed")
 
 
-@dataclass
-class BridgeDraft:
-    adoption: dict[str, Any]
-    """The settings of `[adopt.NAME]` that describe the table."""
-    sink: dict[str, Any]
-    questions: dict[str, str]
-    """The guesses that could lose data, each as a question, by setting."""
-    notes: list[str]
+class BridgeDraft(Draft):
+    """A draft with its sink. Its `guesses` are the questions that the table leaves open."""
+
+    def __init__(self, database: Database, table: tuple[str, str], sink: Mapping[str, Any], *, owns_sink: bool) -> None:
+        self.database, self.relation = database, table
+        with self._sampling() as conn:
+            if (definition := read_definition(conn, table)) is None:
+                raise ActionRequired(f"the table {'.'.join(table)} has just been dropped")
+        super().__init__(table[1], definition, self.sample, is_bridge=True)
+        self.sink = deepcopy(dict(sink))
+        self.owns_sink = owns_sink
+        """False if the sink may have other messages, so that answers must not change it."""
+        self.answered: set[str] = set()
+        """The settings that the user has given. Unlike guesses, they do not follow other answers."""
+        self.has_given_payload = False
+        """True if the user has stated the consumer's whole payload, so that no question about other columns remains."""
+        self.warning: str | None = None
+        """A reason not to bridge this table at all."""
+
+    def infer(self, key: object = None) -> None:
+        """Propose all settings. The order depends on `key`. Raises `ActionRequired` if the table cannot be bridged."""
+        with self._sampling() as conn:
+            if relation_problem(conn, self.relation):
+                raise ActionRequired(
+                    f"expected {'.'.join(self.relation)} to be a table of this database, and not a view"
+                )
+            if read_metadata(conn, self.relation).is_captured:
+                raise ActionRequired(IS_CAPTURED)
+            if isinstance(key, str) and key in self.definition.columns:
+                self.set("key", key)
+            draft_columns(self)
+            fit_to_sink(self, self.sink)
+        if self.definition.runs_untrusted_code(" ".join(strings_of(self.keys))):
+            raise ActionRequired("the draft would run casts or functions of the table's owner: see relay adopt plan")
+        if self.is_outbox and (warning := first_warning(self)) != SENDS_BY_ITSELF:
+            self.warning = warning
+        self._draft_kafka_sink()
+
+    @contextmanager
+    def revised(self) -> Iterator[Self]:
+        """Yield a copy to answer, and then update its dependent guesses. A wrong answer leaves this draft intact."""
+        draft = deepcopy(self, {id(shared): shared for shared in (self.database, self.sample, self.definition)})
+        with draft._sampling():
+            yield draft
+            draft._follow_answers(self)
 
     def value_of(self, setting: str) -> Any:
-        is_sink_setting = setting.startswith(SINK_PREFIX)
-        return (self.sink if is_sink_setting else self.adoption).get(setting.removeprefix(SINK_PREFIX))
+        """Return the value of a setting as `--set` names it; an empty text if it has none."""
+        if not setting.startswith(SINK_PREFIX):
+            return self.keys.get(setting, "")
+        name, _, option = setting.removeprefix(SINK_PREFIX).partition(".")
+        value = self.sink.get(name, "")
+        return (value.get(option, "") if isinstance(value, dict) else "") if option else value
 
-    def toml(self, name: str, table: tuple[str, str], configured_sink: str | None) -> str:
-        """Return the sections to add to the configuration."""
-        location = {**({} if table[0] == "public" else {"schema": table[0]}), "table": table[1]}
-        common_settings = {"library": "table", **location, "sink": configured_sink or name, "native_workers": "none"}
-        comments = {"native_workers": "The relay is the only reader of this table."}
-        adoption = section(f"adopt.{name}", escaped({**common_settings, **self.adoption}), comments)
-        return adoption if configured_sink else f"{section(f'sinks.{name}', self.sink)}\n{adoption}"
+    def answer(self, setting: str, value: Any) -> None:
+        """Give a setting the user's value. An empty text removes the setting."""
+        self.answered.add(setting)
+        self.guesses.pop(setting, None)
+        if not setting.startswith(SINK_PREFIX):
+            self.remove({"kind": "kind_is", "kind_is": "kind"}.get(setting, "") if value != "" else "")
+            _put(self.keys, setting, value)
+        elif self.owns_sink:
+            name, _, option = setting.removeprefix(SINK_PREFIX).partition(".")
+            if option and not isinstance(self.sink.get(name), dict):
+                self.sink[name] = {}
+            _put(self.sink[name] if option else self.sink, option or name, value)
+        elif value != self.value_of(setting):
+            raise UsageError(f"{setting}: other messages may use this sink, so edit its section in the file")
+
+    @property
+    def changes(self) -> dict[str, Any]:
+        """The new values of a sent row, by column. It is empty if the row is deleted."""
+        return done if isinstance(done := self.keys.get("done"), dict) else {}
+
+    def forget_done(self) -> None:
+        """Make it an open question what happens to a sent row."""
+        self.remove("done")
+        self.answered.discard("done")
+        self.set("done", "delete", "Does your poller delete a sent row, or which values does it write?")
+
+    @contextmanager
+    def _sampling(self) -> Iterator[psycopg.Connection[Any]]:
+        # No transaction stays open while the user thinks.
+        with self.database.transaction() as conn:
+            self.sample = Sample(conn, self.relation)
+            conn.execute(statement("adopt/inventory/report/begin"))
+            yield conn
+
+    def _follow_answers(self, before: Self) -> None:
+        changed = {name for name in self.keys | before.keys if self.keys.get(name) != before.keys.get(name)}
+        if changed & {"state", "waiting", "done"}:
+            self._drop_contradicted_states(before)
+        if changed & {"run_at", "locked_until", "created_at", "done"} and "time_zone" not in self.answered:
+            draft_time_zone(self)
+        if changed & {"kind", "kind_is", "key"}:
+            self._draft_kafka_sink()
+        sent_columns = self.columns_in(self.keys.get("body")) if "body" in self.answered else []
+        if all(column in sent_columns for column in self.columns_in(self.keys.get("headers"))):
+            self.guesses.pop("headers", None)
+        if changed and "left_behind" not in self.answered:
+            self._draft_left_behind(before)
+
+    def _drop_contradicted_states(self, before: Self) -> None:
+        """Keep sent and waiting rows from counting as running, because a running row blocks its key."""
+        keys = self.keys
+        is_other_column = keys.get("state") != before.keys.get("state")
+        taken_states = [self.changes.get(str(keys.get("state")))]
+        for name in STATE_LISTS:
+            value = keys.get(name)
+            if isinstance(value, list):
+                if name not in self.answered:
+                    keys[name] = [state for state in value if state not in taken_states]
+                    if name != "waiting" and (is_other_column or not keys[name]):
+                        self.remove(name)
+                    elif keys[name] != value and len(keys[name]) == 1:
+                        self.guesses.pop(name, None)
+                taken_states += value
+            elif name == "running" and name not in self.answered:
+                columns = {column.name for column in self.columns_in(value)}
+                # The condition still works if a sent row gets one of the marks that it was drafted for.
+                if columns & self.changes.keys() and not columns & self.changes.keys() & before.changes.keys():
+                    self.remove(name)
+
+    def _draft_kafka_sink(self) -> None:
+        if self.sink["type"] != "kafka":
+            return
+        kind = words.plain(str(self.keys.get("kind")))
+        if words.TOPIC.search(kind) or kind in words.LIKE_TOPIC:
+            self.guesses.pop("kind", None)
+            self.guesses.pop("sink.topic", None)
+        elif self.owns_sink and "topic" not in self.sink and "sink.topic" not in self.answered:
+            self.guesses["sink.topic"] = "No column seems to name a topic. Do your consumers read this one?"
+        if self.owns_sink and "sink.order" not in self.answered:
+            _put(self.sink, "order", "key" if "key" in self.keys else "")
+
+    def _used_columns(self) -> list[str]:
+        return [column.name for column in self.columns_in([self.keys | {"left_behind": []}, list(self.changes)])]
+
+    def _draft_left_behind(self, before: Self) -> None:
+        """List the unused columns again. An answer can start to use one, or replace the only setting that did."""
+        used_names = self._used_columns()
+        candidates = dict.fromkeys([*before.keys.get("left_behind", ()), *before._used_columns()])
+        names = [name for name in candidates if name not in used_names]
+        _put(self.keys, "left_behind", names or "")
+        contents = [before.keys.get(name) for name in ("kind", "body", "headers", "key", "queue", "message_id")]
+        if self.guesses.pop("left_behind", None):
+            contents.append(before.keys.get("left_behind"))
+        lost_names = [
+            column.name
+            for column in self.columns_in(contents)
+            if column.name in names and not words.BOOKKEEPING.search(words.plain(column.name))
+        ]
+        if lost_names and not self.has_given_payload:
+            self.ask("left_behind", f"Can consumers do without {', '.join(lost_names)}? If not, add it to body.")
 
 
-def draft_bridge(
-    database: Database,
-    table: tuple[str, str],
-    sink: Mapping[str, Any],
-    answers: Mapping[str, Any],
-    *,
-    is_new_sink: bool,
-) -> BridgeDraft:
-    """Infer the settings of a bridge to `sink`. `answers` override them, and an empty answer removes a setting.
-
-    Raises:
-        ActionRequired: the table cannot be bridged.
-    """
-    adoption_answers = {name: value for name, value in answers.items() if not name.startswith(SINK_PREFIX)}
-    sink = dict(sink)
-    for name in (name for name in answers if name not in adoption_answers):
-        setting, _, option = name.removeprefix(SINK_PREFIX).partition(".")
-        other_options = sink[setting] if isinstance(sink.get(setting), dict) else {}
-        sink[setting] = {**other_options, option: answers[name]} if option else answers[name]
-    with database.transaction() as conn:
-        sample = Sample(conn, table)
-        conn.execute(statement("adopt/inventory/report/begin"))
-        definition = read_definition(conn, table)
-        if definition is None or relation_problem(conn, table):
-            raise ActionRequired(f"expected {'.'.join(table)} to be a table of this database, and not a view")
-        if read_metadata(conn, table).is_captured:
-            raise ActionRequired(IS_CAPTURED)
-        draft = Draft(table[1], definition, sample, is_bridge=True)
-        if isinstance(key := adoption_answers.get("key"), str) and key in definition.columns:
-            draft.set("key", key)  # The drafted order depends on the key.
-        draft_columns(draft)
-        fit_to_sink(draft, sink)
-    if definition.runs_untrusted_code(" ".join(strings_of(draft.keys))):
-        raise ActionRequired("the draft would run casts or functions of the table's owner: see relay adopt plan")
-    warning = first_warning(draft) if draft.is_outbox else None
-    _apply_answers(draft, adoption_answers)
-    harmless_settings = _HARMLESS_SETTINGS | ({"done"} if draft.keys.get("done", "delete") != "delete" else set())
-    harmless_settings -= {"waiting"} if draft.keys.get("waiting") == [] else set()
-    questions = {name: text for name, text in draft.guesses.items() if name not in harmless_settings}
-    notes = [*filter(None, [warning]), *draft.notes]
-    notes += [f"{name}: {text}" for name, text in draft.guesses.items() if name in harmless_settings]
-    if sink["type"] == "kafka" and "key" not in draft.keys:
-        notes.append("Must some events stay in order? Without a key, they can arrive in any order: --set key=COLUMN")
-    elif sink["type"] == "kafka" and is_new_sink:
-        sink.setdefault("order", "key")
-    if (
-        sink["type"] == "sidekiq"
-        and is_new_sink
-        and "active_job" not in sink
-        and isinstance(draft.keys.get("kind"), str)
-    ):
-        notes.append("Are these Active Job classes, and not plain Sidekiq jobs? Then add --set sink.active_job=true")
-    kind = words.plain(str(draft.keys.get("kind")))
-    names_topic = words.TOPIC.search(kind) or kind in words.LIKE_TOPIC
-    if sink["type"] == "kafka" and names_topic:
-        questions.pop("kind", None)
-    elif sink["type"] == "kafka" and is_new_sink and "topic" not in sink:
-        sink["topic"] = plan_sinks.topic_template(sink)
-        questions["sink.topic"] = "Do your consumers read one topic for each kind? No column seems to name a topic."
-    return BridgeDraft(draft.keys, {name: value for name, value in sink.items() if value != ""}, questions, notes)
-
-
-def _apply_answers(draft: Draft, answers: Mapping[str, Any]) -> None:
-    def columns_in(settings: Any) -> set[str]:
-        return {name for text in strings_of(settings) for name in (text, *names_in(text))} & set(
-            draft.definition.columns
-        )
-
-    left_behind = draft.keys.pop("left_behind", [])
-    drafted_columns = columns_in(draft.keys)
-    for name, value in answers.items():
-        draft.remove({"kind": "kind_is", "kind_is": "kind"}.get(name, name))
-        draft.remove(name)
-        if value != "":
-            draft.set(name, value)
-    if columns_in(draft.keys.get("headers")) <= columns_in(answers.get("body")):
-        draft.guesses.pop("headers", None)
-    if "left_behind" in answers:
-        return
-    # An answer can start using a column, or replace the only setting that used one, so `left_behind` is recomputed.
-    done_setting = draft.keys.get("done")
-    used_columns = columns_in(draft.keys).union(done_setting if isinstance(done_setting, dict) else ())
-    displaced_columns = sorted(drafted_columns - used_columns)
-    left_behind = [name for name in (*left_behind, *displaced_columns) if name not in used_columns]
-    earlier_question = draft.guesses.pop("left_behind", None)
-    useful_columns = [name for name in left_behind if not words.BOOKKEEPING.search(words.plain(name))]
-    if left_behind:
-        draft.set("left_behind", left_behind)
-    if useful_columns and (earlier_question or displaced_columns):
-        draft.ask("left_behind", f"Can consumers do without {', '.join(useful_columns)}? If not, add it to body.")
+def _put(settings: dict[str, Any], name: str, value: Any) -> None:
+    if value == "":
+        settings.pop(name, None)
+    else:
+        settings[name] = value

@@ -47,6 +47,15 @@ class OwnerNeeded(ActionRequired):
         self.steps = steps
 
 
+def configured_bridges(settings: Settings) -> list[AdoptionSettings]:
+    """Return the adoptions of custom tables that have neither another reader nor a cut-over."""
+    return [
+        adoption
+        for adoption in settings.adopt.values()
+        if isinstance(adoption.adapter, Table) and adoption.native_workers == "none" and adoption.cutover is None
+    ]
+
+
 def owner_script(steps: Sequence[Step]) -> str:
     """Return the steps as input for psql."""
     set_timeout, reset_timeout = (

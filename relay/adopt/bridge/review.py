@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import closing, suppress
 from dataclasses import asdict, dataclass
 from datetime import datetime
@@ -10,9 +11,12 @@ from typing import Any, Final
 import psycopg
 from psycopg.sql import SQL
 
-from relay.adopt.inventory.examples import sampled_job
+from relay.adopt.inventory.examples import Example, examples, sampled_job
 from relay.adopt.inventory.report import read_inventory
+from relay.adopt.inventory.row_counts import count_excluded, read_progress
+from relay.adopt.libraries.custom_table.checks import REFUSALS
 from relay.adopt.libraries.custom_table.fragments import TRUE
+from relay.adopt.libraries.custom_table.options import Expression
 from relay.adopt.libraries.custom_table.unsent_columns import (
     KAFKA_HEADERS,
     dropped_header_columns,
@@ -20,6 +24,7 @@ from relay.adopt.libraries.custom_table.unsent_columns import (
     unsent_columns,
     wire_format,
 )
+from relay.adopt.libraries.custom_table.write_order import unordered_key_warning
 from relay.adopt.libraries.table import Table
 from relay.adopt.polling.conversion import MOVE_ALL, Move, message_headers, plan_move
 from relay.adopt.polling.limits import message_of
@@ -29,6 +34,7 @@ from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
+from relay.errors import ActionRequired
 from sinks.base import Message, SinkUnavailable, Unsendable
 from sinks.shared.preview import Rendered
 
@@ -42,11 +48,20 @@ class Review:
 
     example: dict[str, Any]
     """A row as its consumer would receive it. It is empty if the table has no row that can be sent."""
+    received: dict[str, str | None]
+    """The example's parts as text, by the names that `--send` has for them."""
     due: int
     scheduled: int
     failed: int
     running: int
     """The number of rows that are marked as running. Like failed rows, they stay in the table."""
+    excluded_rows: dict[str, int] | None
+    """The number of rows that are neither done nor waiting, by reason. It includes the failed and running rows."""
+    done_rows: int | None
+    """This and the next three fields are those of `Progress`."""
+    passed_over: int
+    most_attempts: int
+    oldest_seconds: float | None
     done: Any
     """The adoption's setting: "delete", or the new values of a sent row."""
     unsent_columns: list[str]
@@ -62,12 +77,17 @@ def review_bridge(database: Database, adoption: AdoptionSettings, sink: SinkSett
     """Count and sample the table. Without `payload`, the example's values are masked. Raises `ActionRequired`."""
     table = Table.of(adoption.adapter)
     inventory = read_inventory(database, adoption, sink, payload=payload)
-    sendable_examples = [example for example in inventory.examples if not example.refusal]
+    with database.transaction() as conn:
+        conn.execute(statement("adopt/inventory/report/begin"))
+        _check_update(conn, table)
+        progress, excluded_rows = read_progress(conn, adoption), count_excluded(conn, adoption)
+    rows, messages = _sample_messages(database, adoption)
+    all_examples = inventory.examples or examples(adoption, sink, rows, payload=payload)
+    sendable_examples = [example for example in all_examples if not example.refusal]
     example = (
         {name: value for name, value in asdict(sendable_examples[0]).items() if value} if sendable_examples else {}
     )
     destinations: list[str | None] = []
-    messages = _sample_messages(database, adoption)
     reserved_headers = KAFKA_HEADERS if wire_format(keys_of(sink)) == "kafka" else ()
     overwritten_headers = [
         f"the rows' own header {name}"
@@ -83,8 +103,12 @@ def review_bridge(database: Database, adoption: AdoptionSettings, sink: SinkSett
                 destinations.append(destination)
     refusals = [*map(_describe, inventory.problems)]
     refusals = refusals or [f"row {example.id}: {example.refusal}" for example in inventory.examples if example.refusal]
+    key_warning = None if sink.ordered else unordered_key_warning(table.options, sink.name)
     return Review(
         example=example,
+        received=_received(sink.type, sendable_examples[0], example) if sendable_examples else {},
+        excluded_rows=excluded_rows,
+        **progress._asdict(),
         due=sum(count.due for count in inventory.counts),
         scheduled=sum(count.scheduled for count in inventory.counts),
         failed=sum(count.failed for count in inventory.counts),
@@ -96,16 +120,60 @@ def review_bridge(database: Database, adoption: AdoptionSettings, sink: SinkSett
             set(filter(None, [*destinations, *(example.destination for example in sendable_examples)]))
         ),
         refused=refusals,
-        warnings=[*inventory.warnings, *inventory.unknown],
+        warnings=[*inventory.warnings, *inventory.unknown, *filter(None, [key_warning])],
     )
+
+
+def _check_update(conn: psycopg.Connection[Any], table: Table) -> None:
+    """Raise `ActionRequired` if an expression of `done` has a type that its column does not accept."""
+    if any(isinstance(value, Expression) for value in table.options.changes.values()):
+        query = SQL(statement("adopt/bridge/plan")).format(statement=table.statement("update"))
+        try:
+            with suppress(psycopg.errors.InsufficientPrivilege), conn.transaction():
+                conn.execute(query, {**table.values(), "ids": []}, prepare=False)
+        except REFUSALS as error:
+            raise ActionRequired(f"done: {error.diag.message_primary}") from error
+
+
+def _received(sink_type: str, example: Example, rendered: dict[str, Any]) -> dict[str, str | None]:
+    def pairs(values: dict[str, Any]) -> str:
+        return ", ".join(f"{name}: {value}" for name, value in values.items())
+
+    headers = dict(example.headers)
+    if "topic" in rendered:
+        headers = {
+            name.removeprefix("header "): value for name, value in rendered.items() if name.startswith("header ")
+        }
+        return {name: rendered[name] for name in ("topic", "key", "value")} | {"headers": pairs(headers)}
+    if sink_type == "kafka":
+        return {"topic": example.destination, "key": example.key, "value": example.arguments, "headers": pairs(headers)}
+    queue = headers.pop("queue", None)
+    if sink_type == "sidekiq":
+        retry = json.dumps(example.retry["retry"])
+        return {
+            "class": example.name,
+            "args": example.arguments,
+            "queue": queue,
+            "attributes": pairs(headers),
+            "retry": retry,
+        }
+    return {
+        "kind": example.name,
+        "key": example.key,
+        "body": example.arguments,
+        "queue": queue and str(queue),
+        "headers": pairs(headers),
+    }
 
 
 def _describe(group: Skipped) -> str:
     return f'{group.jobs:,} of kind "{group.kind}", such as row {group.example}: {group.reason}'
 
 
-def _sample_messages(database: Database, adoption: AdoptionSettings) -> list[tuple[str, Message]]:
-    """Return a sample of the waiting rows as (job id, message) pairs.
+def _sample_messages(
+    database: Database, adoption: AdoptionSettings
+) -> tuple[list[dict[str, Any]], list[tuple[str, Message]]]:
+    """Return a sample of the waiting rows, both as they were read and as (job id, message) pairs.
 
     If no row is waiting, because the old poller keeps up, the sample is taken from all rows instead.
     """
@@ -117,7 +185,8 @@ def _sample_messages(database: Database, adoption: AdoptionSettings) -> list[tup
         # The configured SQL expressions may fail for finished rows. The sample then stays empty.
         with suppress(psycopg.DataError), conn.transaction():
             pages = pages or list(sampled(conn, adoption, SAMPLE_ROWS, waiting=TRUE, order=SQL("null::integer")))
-        jobs = [sampled_job(row) for page in pages for row in page if row["body"] is not None]
+        rows = [row for page in pages for row in page if row["body"] is not None]
+        jobs = [sampled_job(row) for row in rows]
         metadata = read_metadata(conn, adoption, [job.id for job in jobs], with_created_at=True)
         message_ids = MessageIds(conn.info.dbname, table)
     for job in jobs:
@@ -127,4 +196,4 @@ def _sample_messages(database: Database, adoption: AdoptionSettings) -> list[tup
             message = message_of(move.content, message_headers(adoption, move.job, move.content))
             created_us = round(created_at.timestamp() * 1e6)
             messages.append((job.id, message._replace(message_id=move.message_id, created_us=created_us)))
-    return messages
+    return rows, messages

@@ -6,6 +6,7 @@ import re
 import time
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
@@ -26,14 +27,14 @@ from relay.adopt.libraries.table import Table
 from relay.adopt.library import identifier
 from relay.adopt.polling.conversion import MOVE_ALL, message_headers, plan_move
 from relay.adopt.polling.limits import message_of
-from relay.adopt.polling.reading import SkippedJob, read_jobs
+from relay.adopt.polling.reading import SkippedJob, jobs_of, read_rows, with_byte_limit
 from relay.adopt.polling.rows import UNREAD, MessageIds, read_metadata
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import UNROUTED
 from relay.database.connection import Database
 from relay.database.scans import query_by_scan, scan, snapshot
-from relay.errors import ActionRequired, UsageError
+from relay.errors import ActionRequired, SchemaMismatch, UsageError
 from sinks.base import Message, read_headers
 from sinks.contract.takeover import Position, SampleRow
 
@@ -99,11 +100,10 @@ def _location_params(picked_rows: Sequence[PickedRow]) -> dict[str, Any]:
 
 
 def _has_fed_relay(database: Database, table: tuple[str, str]) -> bool:
-    return bool(
-        database.query(statement("adopt/comparison/samples/has_fed_relay"), {"schema": table[0], "table": table[1]})[0][
-            0
-        ]
-    )
+    params = {"schema": table[0], "table": table[1]}
+    with suppress(SchemaMismatch):  # `relay init` compares before it installs the schema.
+        return database.query(statement("adopt/comparison/samples/has_fed_relay"), params) == [(True,)]
+    return False
 
 
 def _unrouted_kinds(database: Database, sink: str, rows: Iterable[SampleRow | SkippedJob]) -> set[str]:
@@ -195,7 +195,10 @@ def _read_adopted_rows(
     locations = _location_params(
         sorted(picked_rows, key=lambda picked_row: (not picked_row.is_included, picked_row.is_recent))
     )
-    jobs = {job.id: job for job in read_jobs(conn, adoption, _sql("jobs", names), {**locations, "bytes": MAX_BYTES})}
+    query = with_byte_limit(_sql("jobs", names), has_head_starts=False)
+    jobs = {
+        job.id: job for job in jobs_of(adoption, read_rows(conn, adoption, query, {**locations, "bytes": MAX_BYTES}))
+    }
     metadata = read_metadata(conn, adoption, list(jobs), with_created_at=True)
     rows_by_id: dict[str, SampleRow | SkippedJob] = {}
     message_ids = MessageIds(conn.info.dbname, table)

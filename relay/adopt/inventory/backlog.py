@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
+import psycopg
 from psycopg.sql import SQL
 
 from relay.adopt.inventory.abandoned import Abandoned, find_abandoned, is_small
+from relay.adopt.inventory.row_counts import count_excluded
 from relay.adopt.libraries import table_checks
 from relay.adopt.libraries.custom_table.fragments import AND
 from relay.adopt.libraries.custom_table.indexes import needed_indexes
@@ -27,6 +29,8 @@ from relay.runtime.log import log
 from relay.runtime.timers import Interval, period_s
 from relay.telemetry.source_tables import MOST_COUNTED, Polling, SourceTable, read_source_tables
 
+T = TypeVar("T")
+
 COUNT_INTERVAL_S: Final = 10.0
 """Seconds between counts. A count reaches the stats up to 15 seconds later, through the relay's registration."""
 COUNT_TIME_FRACTION: Final = 0.02
@@ -34,7 +38,7 @@ COUNT_TIME_FRACTION: Final = 0.02
 MAX_COUNT_INTERVAL_S: Final = 60.0
 """The longest pause after a count that found rows, so that a backlog that is gone cannot raise an alert."""
 SEARCH_TIME_FRACTION: Final = 0.0005
-"""The largest fraction of a relay's time that searches for abandoned rows may take, while they find none."""
+"""The largest fraction of a relay's time for counting excluded rows, and for searches that find no abandoned rows."""
 MAX_TRACKED: Final = 100
 """The maximum number of rows whose age a relay tracks by id, in a table without timestamps."""
 
@@ -84,10 +88,15 @@ def count_backlog(
     return Backlog(*row)
 
 
-def search_abandoned(
-    database: Database, adoption: AdoptionSettings, share: int, *, only_if_small: bool = False
-) -> Abandoned | None:
-    """Return the rows that a former poller has left unfinished; None if there are none, or workers may still run.
+def search_table(
+    search: Callable[[psycopg.Connection[Any], AdoptionSettings], T],
+    database: Database,
+    adoption: AdoptionSettings,
+    share: int,
+    *,
+    only_if_small: bool = False,
+) -> T | None:
+    """Run a search for rows that are never sent, which may need a full scan. Returns None if workers may still run.
 
     Raises:
         RelayError: the table cannot be read, or is too large for `only_if_small`.
@@ -98,7 +107,7 @@ def search_abandoned(
         conn.execute(statement("adopt/inventory/report/begin"))
         if only_if_small and not is_small(conn, adoption.adapter):
             raise ActionRequired("the table is too large for a quick search")
-        return find_abandoned(conn, adoption)
+        return search(conn, adoption)
 
 
 def partial_share_warning(name: str, share: int) -> str:
@@ -124,7 +133,8 @@ class BacklogWatch:
         self._first_seen_at: dict[str | None, float] = {}
         """The monotonic time at which a count first saw each row that has no timestamp, by id."""
         self._abandoned: Abandoned | None = None
-        self._search_timer = Interval(0.0)
+        self._excluded_rows: dict[str, int] | None = None
+        self._search_timer, self._excluded_timer = Interval(0.0), Interval(0.0)
 
     def count(self, database: Database) -> None:
         """Count again, and restart `timer`."""
@@ -139,6 +149,11 @@ class BacklogWatch:
         previous_s, self._count_s = self._count_s, time.monotonic() - started
         pause_s = period_s(min(previous_s, self._count_s), COUNT_TIME_FRACTION, shortest_s=COUNT_INTERVAL_S)
         self.timer.restart(min(pause_s, MAX_COUNT_INTERVAL_S if self._report.get("backlog") else math.inf))
+        if self._report and self._excluded_timer.is_due():
+            started = time.monotonic()
+            with suppress(RelayError):
+                self._excluded_rows = search_table(count_excluded, database, self._adoption, share)
+            self._excluded_timer.restart(period_s(time.monotonic() - started, SEARCH_TIME_FRACTION))
 
     def _new_report(self, database: Database, share: int) -> dict[str, Any]:
         adoption, has_workers = self._adoption, self._adoption.has_native_workers(share)
@@ -190,7 +205,7 @@ class BacklogWatch:
         if self._search_timer.is_due():
             started, previously_abandoned = time.monotonic(), self._abandoned
             with suppress(RelayError):
-                self._abandoned = search_abandoned(database, self._adoption, share)
+                self._abandoned = search_table(find_abandoned, database, self._adoption, share)
             fraction = COUNT_TIME_FRACTION if self._abandoned else SEARCH_TIME_FRACTION
             self._search_timer.restart(period_s(time.monotonic() - started, fraction))
             if self._abandoned and not previously_abandoned:
@@ -201,6 +216,8 @@ class BacklogWatch:
         """Return the fields of the adoption's report. Any thread may call this."""
         report, abandoned = self._report, self._abandoned
         counts = report and {**report, "count_age_seconds": round(time.monotonic() - self._counted_at, 3)}
+        if self._excluded_rows is not None:
+            counts = {**counts, "excluded_rows": self._excluded_rows}
         return {**counts, "abandoned": abandoned.text, "abandoned_rows": abandoned.rows} if abandoned else counts
 
 
@@ -210,7 +227,7 @@ def current_source_tables(database: Database, settings: BaseSettings, *, thoroug
     The configured tables are counted now if this role may read them, so the result does not need a running relay.
 
     Args:
-        thorough: also search large tables for abandoned rows, instead of using the relays' last result.
+        thorough: also search large tables for rows that are never sent, instead of using the relays' last result.
     """
     tables = {(table.name, table.adoption): table for table in read_source_tables(database)}
     for adoption in _valid_adoptions(settings):
@@ -258,8 +275,9 @@ def _count_table(
             problems = [f"the table does not exist; create it, or correct [adopt.{adoption.name}]"]
         return table.model_copy(update={"problem": "; ".join(problems) or table.problem})
     with suppress(RelayError):
-        abandoned = search_abandoned(database, adoption, share, only_if_small=not thorough)
+        abandoned = search_table(find_abandoned, database, adoption, share, only_if_small=not thorough)
         table.abandoned_rows, table.abandoned = abandoned or (0, None)
+        table.excluded_rows = search_table(count_excluded, database, adoption, share, only_if_small=not thorough)
     # As with the outbox, a missing relay is a problem only while rows are due.
     return _with_count(table, backlog, table.problem if backlog.rows or has_relays else None)
 

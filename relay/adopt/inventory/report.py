@@ -19,6 +19,7 @@ from relay.adopt.inventory import obstacles
 from relay.adopt.inventory.abandoned import find_abandoned
 from relay.adopt.inventory.definers import definer_warnings
 from relay.adopt.inventory.examples import Example, examples
+from relay.adopt.inventory.row_counts import exhausted_warnings
 from relay.adopt.inventory.sample import Spread
 from relay.adopt.libraries import table_checks
 from relay.adopt.libraries.custom_table.unsent_columns import dropped_headers_warning
@@ -138,10 +139,11 @@ def read_inventory(
         definer_notes = definer_warnings(conn, library.table, library.options.head_start_by) if has_trigger else []
         is_outbox = adoption.native_workers == "none" and isinstance(library, Table) and library.failing is None
         abandoned = find_abandoned(conn, adoption) if is_outbox else None
+        warnings = exhausted_warnings(conn, adoption)
     jobs = [job for page in pages for job in page]
     _set_percentiles(counts, jobs)
     job_examples = examples(adoption, sink, jobs, payload=payload)
-    warnings = kind_warnings(adoption, sink, (count.kind for count in counts))
+    warnings += kind_warnings(adoption, sink, (count.kind for count in counts))
     warnings += [*definer_notes, *_key_warnings(jobs)] if is_custom_cutover else []
     if isinstance(library, Table) and library.order_caveat and sink and sink.ordered:
         warnings.append(library.order_caveat)
@@ -201,7 +203,7 @@ def read_overview(
         counts = _read_counts(conn, adoption)
         skipped = list_skipped(conn, adoption, sink, sampled(conn, adoption, sample))
         warnings = kind_warnings(adoption, sink, (count.kind for count in counts))
-        return counts, skipped, [*table_checks.unknown(conn, adoption), *warnings]
+        return counts, skipped, [*table_checks.unknown(conn, adoption), *exhausted_warnings(conn, adoption), *warnings]
 
 
 def read_kinds(database: Database, adoption: AdoptionSettings, sample: int) -> set[str | None]:

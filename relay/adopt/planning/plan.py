@@ -17,6 +17,7 @@ from relay.adopt.cutover.producers import MissingPrivileges
 from relay.adopt.cutover.steps import read_state
 from relay.adopt.inventory.obstacles import relation_problem
 from relay.adopt.inventory.report import read_inventory
+from relay.adopt.inventory.row_counts import passed_over_question, read_progress
 from relay.adopt.inventory.sample import Sample
 from relay.adopt.libraries import table_checks
 from relay.adopt.libraries.custom_table.catalog import read_definition
@@ -241,12 +242,19 @@ class Planner:
                 plan.unsent_columns = unsent_columns(
                     Table.of(adoption.adapter), plan_sinks.keys_in_use(self._existing, sink)
                 )
+                plan.questions += [] if plan.problem else self._progress_questions(adoption)
         plan.guesses = {key: draft.guesses[key] for key in keys if key in draft.guesses}
         plan.questions += [*plan_sinks.questions(self._existing, sink, keys), *draft.notes]
         plan.warning = plan.warning or first_warning(draft)
         plan.left_behind = keys.get("left_behind", [])
         self._configure(plan, sink, escaped(location), escaped(keys), cutover)
         return plan
+
+    def _progress_questions(self, adoption: AdoptionSettings) -> list[str]:
+        with self._database.transaction() as conn:
+            conn.execute(statement("adopt/inventory/report/begin"))
+            rows = read_progress(conn, adoption).passed_over
+        return [passed_over_question(rows)] if rows else []
 
     def free_name(self, text: str, also_taken: Collection[str] = ()) -> str:
         """Return a valid name like `text` that no configured sink or adoption has."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from relay.adopt.inventory.report import Inventory
@@ -130,21 +130,25 @@ def refusal(inventory: Inventory, sink: SinkSettings | None) -> str | None:
     return f"a sink of type {sink.type} refuses these jobs: {reason}; change the draft, or choose another --sink-type"
 
 
-def questions(existing: Sources, suggested_sink: Mapping[str, Any], keys: Mapping[str, Any]) -> list[str]:
-    """Return the questions about a custom table that depend on its sink. `keys` are those of the draft."""
+def questions(existing: Sources, suggested_sink: Mapping[str, Any], keys: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the questions about a custom table that depend on its sink. `keys` are those of the draft."""
+    sink = keys_in_use(existing, suggested_sink)
+    if "key" in keys and sink.get("order") != "key":
+        yield f'Must rows with the same {keys["key"]} arrive in order? Then the sink needs order = "key".'
+    if sink["type"] == "sidekiq" and "active_job" not in sink and isinstance(keys.get("kind"), str):
+        yield f"Does {keys['kind']} name Active Job classes? Then the sink needs active_job = true."
     # Consumers of events have no attempt limit, so ask only if the table counts attempts or the sink is for jobs.
     if "max_attempts" in keys or ("attempts" not in keys and suggested_sink["type"] not in DEFAULT_RETRY_TEXTS):
-        return []
-    sink = keys_in_use(existing, suggested_sink)
+        return
     retry = SIDEKIQ_RETRIES if sink.get("retry", True) is True else sink["retry"] or 0
     max_attempts = sink.get("max_attempts", SinkKeys.model_fields["max_attempts"].default)
     default_behaviour = DEFAULT_RETRY_TEXTS.get(sink["type"], "the consumers decide alone").format(
         retry=retry, max_attempts=max_attempts
     )
-    return [
+    yield (
         "After how many attempts do your workers, or their clean-up, give up on a job? The table shows no limit. "
         f'Set max_attempts = {{ sql = "N" }}. Otherwise {default_behaviour}.'
-    ]
+    )
 
 
 def topic_template(sink: Mapping[str, Any]) -> str | None:

@@ -34,9 +34,14 @@ class LenientText(Loader):
         return bytes(data).decode("utf-8", "surrogateescape")
 
 
-def with_byte_limit(jobs: Composable, metadata_names: Composable | None = None) -> Composed:
-    """Wrap the statement `jobs`, which returns the columns of `TAKEN`, so that it reads a limited number of bytes."""
-    ends = SQL(statement("adopt/cutover/head_start/ends"))
+def with_byte_limit(
+    jobs: Composable, metadata_names: Composable | None = None, *, has_head_starts: bool = True
+) -> Composed:
+    """Wrap the statement `jobs`, which returns the columns of `TAKEN`, so that it reads a limited number of bytes.
+
+    Without `has_head_starts`, the statement does not need the relay's schema.
+    """
+    ends = SQL(statement("adopt/cutover/head_start/ends") if has_head_starts else "null::timestamptz[]")
     wrapper = SQL(statement("adopt/polling/transfer/take"))
     return wrapper.format(take=jobs, ends=ends, metadata_names=metadata_names or SQL(""))
 

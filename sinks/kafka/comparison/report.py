@@ -283,6 +283,7 @@ def _describe_difference(code: str, unequal_pairs: Sequence[Pair]) -> Difference
         difference.what = "the header has another value"
         if not any(their_parts):
             difference.what, difference.is_accepted = "only the relay sends this header", name in OUR_HEADERS
+            difference.cause = "extra"
             difference.advice = (
                 None if difference.is_accepted else f"leave it out if you can, or pass --accept {shlex.quote(code)}"
             )

@@ -70,6 +70,15 @@ num_nulls({column}) = 1
 -- name: is_ahead
 {column} > now() + interval '1 s'
 
+-- name: is_near
+{column} between {other} - interval '10 min' and {other} + interval '10 min'
+
+-- name: is_long_before
+{column} < {other} - interval '10 min'
+
+-- name: is_set
+num_nonnulls({column}) = 1
+
 -- name: is_first_run
 coalesce({column}, 0) <= 1
 

@@ -123,6 +123,12 @@ class Checks:
             )
         if definition.rules:
             yield f"expected no rules on {table}, got {definition.rules[0]}: a rollback cannot write through a rule"
+        params = {"schema": self.table[0], "table": self.table[1], "deletes": not options.changes}
+        for name, publication in self.conn.execute(_sql("lacks_identity"), params):
+            yield (
+                f"expected a replica identity for {name}, got none: while it is in the publication {publication}, "
+                "PostgreSQL refuses to change its rows. Give the table a primary key, or set its REPLICA IDENTITY"
+            )
         yield from self._impossible_states(definition)
         yield from self._refused_changes(definition)
 
@@ -144,16 +150,21 @@ class Checks:
             if definition.columns[name].is_generated or (value == NULL and definition.columns[name].not_null):
                 yield f"done: expected a value that the column {name} can be set to, got one that it refuses"
         # An expression's type may differ from its column's, so only the real UPDATE can test the assignment.
-        if not changes or any(isinstance(value, Expression) for value in changes.values()):
-            return
-        new_values = {name: literal(str(value)) if isinstance(value, int) else self.sql.new_value(name)
-               for name, value in changes.items()}  # fmt: skip
+        computed_columns = {name for name, value in changes.items() if isinstance(value, Expression)}
+        new_values = {
+            name: literal(str(value)) if isinstance(value, int) else self.sql.new_value(name)
+            for name, value in changes.items()
+            if name not in computed_columns
+        }
         for check in filter(_is_plain, definition.checks):
-            if changes.keys() & check.columns and self._always_evaluates_to(
-                "false", definition, new_values, _constraint_sql(check.sql)
-            ):
+            is_testable = changes.keys() & check.columns and computed_columns.isdisjoint(check.columns)
+            if is_testable and self._always_evaluates_to("false", definition, new_values, _constraint_sql(check.sql)):
                 yield f"done: expected values that the constraint {check.name} allows, got ones that it refuses"
-        if self._always_evaluates_to("true", definition, new_values, self.sql.waiting()):
+        if (
+            changes
+            and not computed_columns
+            and self._always_evaluates_to("true", definition, new_values, self.sql.waiting())
+        ):
             yield "done: expected values after which a job no longer waits, got ones after which it still does"
 
     def _always_evaluates_to(

@@ -6,11 +6,12 @@ import zlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from psycopg.sql import Identifier, Literal
+from psycopg.sql import Identifier
 
 from relay.adopt.libraries.custom_table.catalog import Definition, Index
 from relay.adopt.libraries.custom_table.options import Expression, Scalar, Source, TableOptions, can_change, columns_of
-from relay.adopt.libraries.sql_text import names_in
+from relay.adopt.libraries.custom_table.readable import source_sql, state_condition
+from relay.adopt.libraries.sql_text import names_in, terms_of
 from relay.adopt.libraries.table import Table
 from relay.basics.statements import statement
 
@@ -44,7 +45,7 @@ def needed_indexes(table: Table) -> Iterator[NeededIndex]:
             how="" if table.is_partitioned else "concurrently ",
             table=Identifier(*table.table).as_string(),
             columns=", ".join(
-                _source_sql(definition, source) + " desc" * is_descending for source, is_descending in order.items()
+                source_sql(definition, source) + " desc" * is_descending for source, is_descending in order.items()
             ),
             where=f" where {' and '.join(conditions)}" if conditions else "",
         )  # fmt: skip
@@ -64,17 +65,19 @@ def needed_indexes(table: Table) -> Iterator[NeededIndex]:
     leading_columns = {index.columns[0] for index in definition.indexes}
     if options.key and isinstance(state, str) and isinstance(running, tuple) and running:
         if not any(_finds_states(index, state, running) for index in definition.indexes):
-            yield index_of("running rows", order, [_state_condition(definition, state, running)])
+            yield index_of("running rows", order, [state_condition(definition, state, running)])
     elif options.key and not running and isinstance(lease, str) and lease not in leading_columns:
-        yield index_of("leased rows", {lease: False}, [f"{_source_sql(definition, lease)} is not null"])
+        yield index_of("leased rows", {lease: False}, [f"{source_sql(definition, lease)} is not null"])
 
 
 def _waiting_conditions(definition: Definition, options: TableOptions) -> dict[Source, str]:
     """Return the conditions that a waiting row meets and a finished one does not, by their column or expression."""
-    conditions: dict[Source, str] = {source: f"{_source_sql(definition, source)} is null" for source in options.empty}
-    conditions |= {source: _source_sql(definition, source) for source in options.conditions}
+    conditions: dict[Source, str] = {source: f"{source_sql(definition, source)} is null" for source in options.empty}
+    for condition in options.conditions:
+        terms = [Expression(sql=term) for term in terms_of(condition.sql)] if can_change(condition) else [condition]
+        conditions |= {term: source_sql(definition, term) for term in terms}
     if options.state and isinstance(options.waiting, tuple):
-        conditions[options.state] = _state_condition(definition, options.state, options.waiting)
+        conditions[options.state] = state_condition(definition, options.state, options.waiting)
     # An index predicate can neither depend on the current time nor use the row alias `t`.
     return {
         source: condition
@@ -110,11 +113,3 @@ def _finds_states(index: Index, column: str, states: Sequence[Scalar]) -> bool:
         return index.columns[0] == column
     has_states = all(isinstance(value, bool) or str(value).replace("'", "''") in index.predicate for value in states)
     return column in names_in(index.predicate) and (has_states or "<" in index.predicate)
-
-
-def _state_condition(definition: Definition, state: Source, states: Sequence[Scalar]) -> str:
-    return f"{_source_sql(definition, state)} in ({', '.join(Literal(value).as_string() for value in states)})"
-
-
-def _source_sql(definition: Definition, source: Source) -> str:
-    return definition.columns[source].quoted if isinstance(source, str) else f"({source.sql})"

@@ -40,7 +40,7 @@ def find_write_order(definition: Definition, options: TableOptions) -> WriteOrde
         return WriteOrder(
             order, f"later rows of a key overtake a row that waits for {retry_times[0]}. To prevent that, remove run_at"
         )
-    if options.key is None or _text(first_sort_key) in counter_columns:
+    if options.key in (None, options.id) or _text(first_sort_key) in counter_columns:
         return WriteOrder(order, None)
     remedy = "Use the trigger relay.capture() instead of polling, or add a sequence column"
     if counter_columns:
@@ -59,6 +59,16 @@ def find_write_order(definition: Definition, options: TableOptions) -> WriteOrde
         order,
         f"a key's rows move by {', '.join(map(_text, order))}, which can differ from the order of writing: "
         f"{'; '.join(reasons)}. {remedy}: see relay docs guides/existing-outbox.md",
+    )
+
+
+def unordered_key_warning(options: TableOptions, sink: str) -> str | None:
+    """Return the warning for a table whose sink does not keep the order of keys; None if no two rows share a key."""
+    if options.key is None or options.key == options.id:
+        return None
+    return (
+        f'sink "{sink}" can reorder rows with the same {_text(options.key)}. If their order matters, give the sink '
+        'order = "key": see relay docs guides/ordering.md'
     )
 
 

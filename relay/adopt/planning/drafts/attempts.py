@@ -59,7 +59,7 @@ def _counts_retries(column: Column) -> bool:
 def _draft_up_counter(draft: Draft, attempts: Column, *, is_clear: bool) -> None:
     limit_column = draft.take(words.MAX_ATTEMPTS, NUMBERS)
     question = f"Does {attempts.name} count up from 0? If it counts down, give it as max_attempts instead."
-    draft.set("attempts", attempts.name, None if is_clear or limit_column else question)
+    draft.propose("attempts", attempts.name, None if is_clear or limit_column else question)
     attempts_sql = attempts.quoted if attempts.not_null else f"coalesce({attempts.quoted}, 0)"
     index_predicates = [
         index.predicate
@@ -70,7 +70,7 @@ def _draft_up_counter(draft: Draft, attempts: Column, *, is_clear: bool) -> None
         draft.add_condition(index_predicates[0], "Does this index predicate select the waiting jobs?")
     if limit_column is None:
         _draft_implicit_limit(draft, attempts, index_predicates)
-        if not index_predicates and "failed" not in draft.keys:
+        if not (index_predicates or "failed" in draft.keys or draft.is_bridge):
             draft.notes.append(
                 f"Do permanently failed jobs stay in the table? Then add {attempts_sql} < N to where, or they run "
                 "again."
@@ -79,17 +79,16 @@ def _draft_up_counter(draft: Draft, attempts: Column, *, is_clear: bool) -> None
     draft.set("max_attempts", limit_column.name)
     if _counts_retries(limit_column):
         question = f"Does a job get a first attempt, and then {limit_column.name} more?"
-        draft.set("max_attempts", sql(f"{limit_column.quoted} + 1"), question)
+        draft.propose("max_attempts", sql(f"{limit_column.quoted} + 1"), question)
     if not index_predicates:
         # A job whose count equals a retry limit may still be waiting for its last retry. Include it only if a failed
         # state distinguishes it from an exhausted job.
-        test = (
-            f"{attempts_sql} {'<=' if _counts_retries(limit_column) and 'failed' in draft.keys else '<'} "
-            f"{limit_column.quoted}"
-        )
+        operator = "<=" if _counts_retries(limit_column) and "failed" in draft.keys else "<"
+        # Every job gets a first attempt. A limit of 0 or -1 means either no retries or no limit.
+        test = f"{attempts_sql} = 0 or {attempts_sql} {operator} {limit_column.quoted}"
         draft.add_condition(test if limit_column.not_null else f"({test}) is not false")
     if not {"failed", "state", "empty"} & draft.keys.keys():
-        draft.set("failed", sql(f"{attempts_sql} >= {limit_column.quoted}"))
+        draft.set("failed", sql(f"{attempts_sql} > 0 and {attempts_sql} >= {limit_column.quoted}"))
 
 
 def _draft_implicit_limit(draft: Draft, attempts: Column, index_predicates: list[str]) -> None:
@@ -105,7 +104,7 @@ def _draft_implicit_limit(draft: Draft, attempts: Column, index_predicates: list
     else:
         return
     if limit > 0:
-        draft.set("max_attempts", sql(str(limit)), f"Is every job limited to {limit} attempts, {evidence}?")
+        draft.propose("max_attempts", sql(str(limit)), f"Is every job limited to {limit} attempts, {evidence}?")
 
 
 def _draft_down_counter(draft: Draft, remaining_column: Column) -> None:
@@ -117,7 +116,7 @@ def _draft_down_counter(draft: Draft, remaining_column: Column) -> None:
         if is_clear
         else f"Does {remaining_column.name} count the {unit} that a job has left? It does not start at 0."
     )
-    draft.set(
+    draft.propose(
         "max_attempts",
         sql(f"{remaining_column.quoted} + 1") if _counts_retries(remaining_column) else remaining_column.name,
         question,

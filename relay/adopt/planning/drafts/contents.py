@@ -11,9 +11,9 @@ from relay.adopt.libraries.custom_table import vocabulary as words
 from relay.adopt.libraries.custom_table.catalog import Column
 from relay.adopt.libraries.custom_table.checks import BODIES, NUMBERS
 from relay.adopt.libraries.custom_table.unsent_columns import KAFKA_HEADERS
-from relay.adopt.libraries.sql_text import code_tokens, name_of
-from relay.adopt.planning.drafts.draft import JSONS, TEXTS, Draft, quoted, sql
-from relay.adopt.planning.drafts.order import draft_order
+from relay.adopt.libraries.sql_text import code_tokens, name_of, quoted
+from relay.adopt.planning.drafts.draft import JSONS, TEXTS, Draft, sql
+from relay.adopt.planning.drafts.order import draft_order, prevent_overtaking
 
 
 def draft_id(draft: Draft) -> None:
@@ -51,7 +51,7 @@ def draft_contents(draft: Draft) -> None:
     if column := next(draft.mark_used([*draft.matching(words.QUEUE, TEXTS), *topics]), None):
         draft.set("queue", column.name)
         if not {"state", "failed", "where"} & draft.keys.keys():
-            draft.ask("queue", "Does one of the queues keep failed jobs? Then leave it out with where.")
+            draft.hint("queue", "Does one of the queues keep failed jobs? Then leave it out with where.")
     _draft_key(draft)
     draft.set_column("priority", words.PRIORITY, NUMBERS)
     body = draft.payload = _draft_body(draft)
@@ -67,6 +67,8 @@ def draft_contents(draft: Draft) -> None:
     useful_columns = [
         name for name, column in draft.unused_columns.items() if _is_useful(column) and name not in draft.id_columns
     ]
+    if draft.is_outbox and "key" in draft.keys:
+        prevent_overtaking(draft)
     draft_order(draft)
     if not draft.is_bridge:
         _draft_notify(draft)
@@ -136,16 +138,16 @@ def _draft_key(draft: Draft) -> None:
     is_clear = words.plain(name) != "key" or bool(words.OUTBOX.search(words.plain(draft.table)))
     question = f"Must jobs with the same {name} run in order? If not, remove this line."
     if is_clear or spread.is_varied:
-        is_skewed = spread.is_skewed and not draft.is_bridge
+        is_skewed = spread.is_skewed
         if is_skewed:
             question += (
                 f" One value has {spread.top_count:,} of {spread.rows:,} rows, so the real share can be far off."
             )
-        draft.set("key", draft.unused_columns.pop(name).name, None if is_clear and not is_skewed else question)
+        draft.propose("key", draft.unused_columns.pop(name).name, None if is_clear and not is_skewed else question)
         return
     remedy = f'If jobs with the same {name} must run in order, set key = "{name}".'
     if "queue" not in draft.keys and column.type in TEXTS and not draft.definition.is_unique([name]):
-        draft.set("queue", draft.unused_columns.pop(name).name, f"Is {name} the name of a queue? {remedy}")
+        draft.propose("queue", draft.unused_columns.pop(name).name, f"Is {name} the name of a queue? {remedy}")
     else:
         draft.notes.append(f"What does {name} mean? The sample shows few values, or none. {remedy}")
 
@@ -213,11 +215,19 @@ def _draft_body(draft: Draft) -> Column | None:
         draft.ask("body", f"Is the whole payload in {column.name}, and none of it in {candidates[1].name}?")
     if not is_json:
         draft.set("otherwise", "raw")
-    elif column.type not in JSONS and not draft.sample.contents(column):
-        draft.ask("body", f'Does {column.name} hold JSON? If not, set otherwise = "raw".')
-        if column.type in TEXTS:
-            draft.ask("body", f"If it is mapped with JPA's @Lob, see {large_objects.GUIDE}")
     return column
+
+
+def draft_format(draft: Draft, *, sends_bytes: bool) -> None:
+    """Handle a payload column whose format is unknown, because it has neither a JSON type nor values."""
+    if (column := draft.payload) is None or column.type in JSONS or draft.sample.contents(column):
+        return
+    if sends_bytes:
+        draft.set("otherwise", "raw")
+    else:
+        draft.ask("body", f'Does {column.name} hold JSON? If not, set otherwise = "raw".')
+    if column.type in TEXTS:
+        draft.hint("body", f"Is {column.name} mapped with JPA's @Lob? Then see {large_objects.GUIDE}")
 
 
 def _draft_kind_from_body(draft: Draft, body: Column) -> bool:

@@ -16,9 +16,9 @@ from typing import Any, Final
 from relay.adopt.inventory.sample import Sample
 from relay.adopt.libraries.custom_table.catalog import Column, Definition
 from relay.adopt.libraries.custom_table.checks import NUMBERS, TIMES
-from relay.adopt.libraries.custom_table.fragments import LOCAL
-from relay.adopt.libraries.custom_table.vocabulary import CREATED_AT, looks_like_outbox, plain
-from relay.adopt.libraries.sql_text import names_in
+from relay.adopt.libraries.custom_table.vocabulary import looks_like_outbox, plain
+from relay.adopt.libraries.sql_text import conjunction, names_in
+from relay.config.interpolation import strings_of
 
 TEXTS: Final = ("text", "character varying", "character")
 JSONS: Final = ("json", "jsonb")
@@ -38,6 +38,8 @@ class Draft:
         """True if the relay will be the only reader, so that questions about a rollout do not apply."""
         self.payload: Column | None = None
         """The column with the whole payload, if there is one."""
+        self.has_whole_jobs = False
+        """True if each payload is a whole Sidekiq or Active Job job, with its class and options."""
         self.table = table
         self.definition = definition
         self.sample = sample
@@ -49,6 +51,8 @@ class Draft:
         """Questions and remarks for the user that belong to no single setting."""
         self.unused_columns = dict(definition.columns)
         """The columns that no setting uses yet."""
+        self.unclear_states: list[Any] = []
+        """The known values of the state column whose meaning could not be inferred."""
 
     def set(self, key: str, value: Any, question: str | None = None) -> None:
         self.keys[key] = value
@@ -63,6 +67,21 @@ class Draft:
         """Mark a setting as a guess, and append `question` to its questions."""
         self.guesses[key] = f"{self.guesses.get(key, '')} {question}".lstrip()
 
+    def hint(self, key: str, question: str | None) -> None:
+        """Ask about a setting that no row contradicts. Only a plan does so, because `relay init` shows the result."""
+        if question and not self.is_bridge:
+            self.ask(key, question)
+
+    def propose(self, key: str, value: Any, question: str | None) -> None:
+        """Like `set`, but the question is only a `hint`."""
+        self.set(key, value)
+        self.hint(key, question)
+
+    def columns_in(self, value: Any) -> list[Column]:
+        """Return the columns that the value of a setting names, or that its SQL reads."""
+        names = {name for text in strings_of(value) for name in (text, *names_in(text))}
+        return [column for column in self.definition.columns.values() if column.name in names]
+
     def column_of(self, key: str) -> Column | None:
         """Return the column that a setting names or that its SQL reads; None unless there is exactly one."""
         value, columns = self.keys.get(key), self.definition.columns
@@ -71,11 +90,7 @@ class Draft:
 
     def add_condition(self, condition: str, question: str | None = None) -> None:
         """Add a condition to the setting `where`."""
-        conditions = list(filter(None, [self.keys.get("where"), condition]))
-        text = " and ".join(
-            f"({term})" if len(conditions) > 1 and "or" in names_in(term) else term for term in conditions
-        )
-        self.set("where", text, question)
+        self.set("where", conjunction([*filter(None, [self.keys.get("where"), condition])]), question)
 
     def matching(self, names: Sequence[str] | Pattern[str], types: Collection[str] = ()) -> list[Column]:
         """Return the unused columns with one of these names, the likeliest first. An enum counts as text."""
@@ -110,7 +125,7 @@ class Draft:
 
     @property
     def id_columns(self) -> list[str]:
-        id_setting = self.keys["id"]
+        id_setting = self.keys.get("id", "id")
         return [id_setting] if isinstance(id_setting, str) else list(id_setting)
 
     def times(self, names: Sequence[str] | Pattern[str]) -> list[Column]:
@@ -129,7 +144,6 @@ class Draft:
         """Set the setting `key` to a time column, converting a Unix timestamp if necessary."""
         if column.type in TIMES:
             self.set(key, column.name)
-            self.need_time_zone(column)
             return
         max_value, default = self.sample.largest(column), (column.default or "").lower()
         if not max_value and (plain(column.name).endswith(("ms", "millis")) or "1000" in default):
@@ -139,37 +153,7 @@ class Draft:
         question = None if is_clear else f"Does {column.name} count {unit} since 1970?"
         self.set(key, sql(f"to_timestamp({column.quoted}{division})"), question)
 
-    def need_time_zone(self, column: Column) -> None:
-        """Draft `time_zone` if the column is a timestamp without a time zone."""
-        if column.type != LOCAL or "time_zone" in self.keys:
-            return
-        defaults = [
-            candidate.default.lower()
-            for candidate in self.definition.columns.values()
-            if candidate.type == LOCAL and candidate.default
-        ]
-        creation_columns = [
-            candidate
-            for candidate in self.definition.columns.values()
-            if candidate.type == LOCAL and plain(candidate.name) in CREATED_AT
-        ]
-        zones = dict.fromkeys(("UTC", self.sample.time_zone))
-        matching_zones = [
-            zone for zone in zones for candidate in creation_columns[:1] if self.sample.is_recent(candidate, zone)
-        ]
-        # A local-time default is only weak evidence, because an ORM may bypass it: Prisma's client writes UTC itself.
-        is_local = any("now()" in default and "utc" not in default for default in defaults)
-        zone = next(iter(matching_zones), self.sample.time_zone if is_local else "UTC")
-        is_clear = matching_zones or any("utc" in default for default in defaults)
-        question = f"Does your application write {column.name} in this zone? If not, jobs move hours early or late."
-        self.set("time_zone", zone, None if is_clear else question)
-
 
 def sql(text: str) -> dict[str, str]:
     """Wrap an SQL expression in the configuration's `{ sql = "..." }` form."""
     return {"sql": text}
-
-
-def quoted(text: str) -> str:
-    """Return `text` as an SQL string literal."""
-    return "'" + text.replace("'", "''") + "'"

@@ -7,9 +7,10 @@ from typing import Any, Final
 
 from relay.adopt.libraries.custom_table.unsent_columns import wire_format
 from relay.adopt.planning import plan_sinks
-from relay.adopt.planning.drafts.contents import add_header, draft_contents, draft_id, draft_topic
+from relay.adopt.planning.drafts.contents import add_header, draft_contents, draft_format, draft_id, draft_topic
 from relay.adopt.planning.drafts.draft import Draft
 from relay.adopt.planning.drafts.job_format import draft_job
+from relay.adopt.planning.drafts.time_zone import draft_time_zone
 from relay.adopt.planning.drafts.waiting_rows import draft_waiting
 
 KEY_ORDER: Final[tuple[str, ...]] = (
@@ -23,13 +24,19 @@ KEY_ORDER: Final[tuple[str, ...]] = (
 
 def draft_columns(draft: Draft) -> None:
     """Draft the settings that do not depend on the sink."""
-    for step in (draft_id, draft_waiting, draft_contents):
+    for step in (draft_id, draft_waiting, draft_contents, draft_time_zone):
         step(draft)
+
+
+def sends_bytes(sink: Mapping[str, Any]) -> bool:
+    """Return whether consumers get the same record for a payload, whether or not the relay reads it as JSON."""
+    return wire_format(sink) == "kafka" and not sink.get("schema_registry")
 
 
 def fit_to_sink(draft: Draft, sink: Mapping[str, Any]) -> None:
     """Adapt the draft to a sink with these settings, and sort it. Call this last."""
     format_name = wire_format(sink)
+    draft_format(draft, sends_bytes=sends_bytes(sink))
     if format_name in ("sidekiq", "celery"):
         draft_job(draft, format_name)
     elif template := plan_sinks.topic_template(sink):

@@ -8,9 +8,9 @@ from relay.adopt.jobs import Parsed
 from relay.adopt.libraries.custom_table.catalog import Column
 from relay.adopt.libraries.custom_table.options import columns_of
 from relay.adopt.libraries.custom_table.vocabulary import HEADERS, plain
-from relay.adopt.libraries.sql_text import names_in
+from relay.adopt.libraries.sql_text import names_in, quoted
 from relay.adopt.planning.drafts.contents import as_json
-from relay.adopt.planning.drafts.draft import Draft, quoted, sql
+from relay.adopt.planning.drafts.draft import Draft, sql
 
 _WRAPPERS: Final = ("ActiveJob::QueueAdapters::SidekiqAdapter::JobWrapper", "Sidekiq::ActiveJob::Wrapper")
 _ARGUMENTS: Final = frozenset({"args", "arguments", "kwargs"})
@@ -58,29 +58,48 @@ def _unpack_payload(draft: Draft, format_name: str) -> list[str]:
         return []
     values = [content.value for content in draft.sample.contents(column) if isinstance(content, Parsed)]
     objects = [value for value in values if isinstance(value, dict)]
-    job = as_json(column, "jsonb")
-    if format_name == "sidekiq" and _are_jobs(values, "class", "args"):
-        kind = f"{job} ->> 'class'"
-        wrappers = ", ".join(map(quoted, _WRAPPERS))
-        _set_kind(draft, f"case when {kind} in ({wrappers}) then {job} ->> 'wrapped' else {kind} end")
-        draft.set("body", sql(f"{as_json(column, 'json')} -> 'args'"))
-        draft.notes.append("Does anything look jobs up by the jid in their payload? The relay assigns a new jid.")
-        if "run_at" not in draft.keys:
-            # The default order would use the `run_at` expression below, which no index supports. Sort by id instead.
-            draft.keys.setdefault("order", draft.id_columns)
-            draft.set("run_at", sql(f"to_timestamp(({job} ->> 'at')::float8)"))
-        return [f"({job} - 'args')"]
-    if (
-        format_name == "sidekiq"
-        and _are_jobs(values, "job_class", "arguments")
-        and all("job_id" in job for job in objects)
-    ):
-        _set_kind(draft, f"{job} ->> 'job_class'")
-        return [f"jsonb_build_object('class', {quoted(_WRAPPERS[0])}, 'queue', {job} -> 'queue_name')"]
-    is_unknown = draft.is_bridge and not values and plain(column.name) not in _ARGUMENTS
+    has_arguments = plain(column.name) in _ARGUMENTS
+    if format_name == "sidekiq":
+        if _are_jobs(values, "class", "args"):
+            return [unpack_sidekiq_job(draft, column)]
+        if _are_jobs(values, "job_class", "arguments") and all("job_id" in job for job in objects):
+            return [unpack_active_job(draft, column)]
+        if has_arguments or any(isinstance(value, list) for value in values):
+            draft.set("body", arguments_in(column))
+    is_unknown = (draft.is_bridge or "kind_is" in draft.keys) and not (values or has_arguments)
     if is_unknown or any(_ARGUMENTS & value.keys() for value in objects):
         draft.ask("body", f"Does {column.name} hold only a job's arguments? If it holds more, extract them with SQL.")
     return []
+
+
+def arguments_in(column: Column) -> str | dict[str, str]:
+    """Return the setting `body` for a column of Sidekiq arguments, in which null stands for no arguments."""
+    return column.name if column.not_null else sql(f"coalesce({column.quoted}, '[]')")
+
+
+def unpack_sidekiq_job(draft: Draft, column: Column) -> str:
+    """Draft the settings for a column of whole Sidekiq jobs. Returns the SQL of their attributes."""
+    job, wrappers = as_json(column, "jsonb"), ", ".join(map(quoted, _WRAPPERS))
+    _set_kind(draft, f"case when {job} ->> 'class' in ({wrappers}) then {job} ->> 'wrapped' else {job} ->> 'class' end")
+    draft.set("body", sql(f"{as_json(column, 'json')} -> 'args'"))
+    draft.hint("body", "Does anything look jobs up by the jid in their payload? The relay assigns a new jid.")
+    if "run_at" not in draft.keys:
+        # The default order would use the `run_at` expression below, which no index supports. Sort by id instead.
+        draft.keys.setdefault("order", draft.id_columns)
+        draft.set("run_at", sidekiq_due_time(column))
+    return f"({job} - 'args')"
+
+
+def sidekiq_due_time(column: Column) -> dict[str, str]:
+    return sql(f"to_timestamp(({as_json(column, 'jsonb')} ->> 'at')::float8)")
+
+
+def unpack_active_job(draft: Draft, column: Column) -> str:
+    """Draft the settings for a column of jobs as Active Job serializes them. Returns the SQL of their attributes."""
+    job = as_json(column, "jsonb")
+    _set_kind(draft, f"{job} ->> 'job_class'")
+    draft.set("body", column.name)
+    return f"jsonb_build_object('class', {quoted(_WRAPPERS[0])}, 'queue', {job} -> 'queue_name')"
 
 
 def _are_jobs(values: list[Any], name: str, arguments: str) -> bool:
@@ -91,6 +110,7 @@ def _are_jobs(values: list[Any], name: str, arguments: str) -> bool:
 
 
 def _set_kind(draft: Draft, expression: str) -> None:
+    draft.has_whole_jobs = True
     draft.remove("kind")
     draft.remove("kind_is")
     draft.set("kind", sql(expression))

@@ -23,8 +23,6 @@ def draft_order(draft: Draft) -> None:
     """Add `order` to `draft`. The setting is always explicit, so that a later schema change cannot alter the order."""
     keys = draft.keys
     is_ordered_outbox = draft.is_outbox and "key" in keys
-    if is_ordered_outbox:
-        _prevent_overtaking(draft)
     order = _write_order(draft) if draft.is_outbox or "key" in keys else _due_order(draft)
     if not is_ordered_outbox and (priority := draft.column_of("priority")):
         counts = draft.sample.numbers(priority)
@@ -34,7 +32,7 @@ def draft_order(draft: Draft) -> None:
     draft.set("order", order)
 
 
-def _prevent_overtaking(draft: Draft) -> None:
+def prevent_overtaking(draft: Draft) -> None:
     """Ignore the former poller's retry time, because later rows of a key would overtake a row that waits for it."""
     due_column = draft.column_of("run_at")
     if due_column and words.RETRY_TIME.search(words.plain(due_column.name)):
@@ -102,13 +100,13 @@ def _by_priority(draft: Draft, priority: Column, numbers: Collection[int]) -> li
     if high_first is not None:
         return ["-" * high_first + name]
     if any(directions[:2] == [False, False] for directions in index_directions):
-        draft.ask("order", f'Do low numbers run first, as an index suggests? If high ones do, write "-{name}".')
+        draft.hint("order", f'Do low numbers run first, as an index suggests? If high ones do, write "-{name}".')
         return [name]
     # A default such as 100 leaves room for urgent jobs below it.
     if numbers and 0 <= min(numbers) < (priority.default_number or 0) >= max(numbers):
-        draft.ask("order", f'Do low numbers run first, as the default suggests? If high ones do, write "-{name}".')
+        draft.hint("order", f'Do low numbers run first, as the default suggests? If high ones do, write "-{name}".')
         return [name]
-    draft.ask(
+    draft.hint(
         "priority",
         f'Do high or low numbers run first? Begin order with "-{name}" or with "{name}". Until then, jobs move '
         "without regard to it.",

@@ -17,10 +17,10 @@ from relay.adopt.libraries.custom_table.checks import NUMBERS, TIMES
 from relay.adopt.libraries.custom_table.fragments import ZONED
 from relay.adopt.libraries.custom_table.options import NOW
 from relay.adopt.libraries.custom_table.versions import next_version, version_columns
-from relay.adopt.libraries.sql_text import names_in, strings_in
+from relay.adopt.libraries.sql_text import names_in, quoted, strings_in
 from relay.adopt.planning.discovery import result_only_column
 from relay.adopt.planning.drafts.attempts import draft_attempts
-from relay.adopt.planning.drafts.draft import EPOCH_S, TEXTS, TIME_LIKE_TYPES, Draft, quoted, sql
+from relay.adopt.planning.drafts.draft import EPOCH_S, TEXTS, TIME_LIKE_TYPES, Draft, sql
 
 _FILTER_SETTINGS: Final = frozenset(("state", "empty", "where", "locked_until"))
 """The settings that select the waiting rows."""
@@ -38,6 +38,8 @@ def draft_waiting(draft: Draft) -> None:
     _exclude_special_queues(draft)
     draft.set("done", {**done_changes, **_draft_version_changes(draft)} if done_changes else "delete")
     if not done_changes and "state" in draft.keys:
+        for marker in [name for name in draft.unused_columns if words.meaning_of_mark(name) == "done"][:1]:
+            draft.ask("done", f"The column {marker} suggests that finished rows stay, but their state is unknown.")
         draft.ask("done", "Do your workers delete a finished job? If they keep it, give the values that they write.")
     elif not done_changes:
         draft.ask(
@@ -53,7 +55,7 @@ def _draft_version_changes(draft: Draft) -> dict[str, Any]:
     versions = list(draft.mark_used(version_columns(draft.table, draft.definition)))
     for column in versions:
         if words.plain(column.name) in words.VERSION:
-            draft.ask(
+            draft.hint(
                 "done",
                 f"Is {column.name} the version of the row? If it is that of the payload, add it to headers, and set "
                 "it to itself here.",
@@ -164,6 +166,7 @@ def _draft_state(draft: Draft) -> dict[str, Any]:
     # If no state is recognized as waiting, assume that an unrecognized default is the waiting state.
     if default is not None and meanings.get(default) is None and "waiting" not in meanings.values():
         meanings[default] = "waiting"
+    initial_states = sorted((state for state in states if meanings[state] == "waiting"), key=lambda s: s != default)
     # With `run_at`, the relay respects due times, so scheduled and retrying jobs can count as waiting.
     if "run_at" in draft.keys:
         meanings = {state: "waiting" if meaning == "later" else meaning for state, meaning in meanings.items()}
@@ -184,45 +187,57 @@ def _draft_state(draft: Draft) -> dict[str, Any]:
         or sum(any(map(words.meaning_of_state, values)) for values in states_by_column.values()) == 1
     )
     draft.set("state", column.name, None if is_clear else f"Is a job's state in {column.name}?")
-    draft.set(
-        "waiting",
-        states_meaning("waiting"),
-        _waiting_question(states_meaning("waiting"), states_meaning(None, "later"), is_complete),
-    )
+    draft.set("waiting", states_meaning("waiting"))
+    draft.unclear_states = states_meaning(None, "later")
+    _ask_about_waiting(draft, column, initial_states, states_meaning("later"), is_complete=is_complete)
     if states_meaning("running"):
         draft.set("running", states_meaning("running"))
     if failed_states := states_meaning("failed"):
-        draft.set("failed", failed_states, _failed_question(draft, column, failed_states))
+        draft.set("failed", failed_states)
+        _ask_about_failed(draft, column, failed_states)
     if not (done_states := states_meaning("done")):
         return {}
     if len(done_states) > 1:
-        draft.ask("done", f"Which of {', '.join(done_states)} do your workers write after a success?")
+        draft.hint("done", f"Which of {', '.join(done_states)} do your workers write after a success?")
     return {column.name: done_states[0]}
 
 
-def _waiting_question(waiting_states: list[Any], unclear_states: list[Any], is_complete: bool) -> str | None:
-    skipped_note = (
-        f" Rows in these states are skipped: {', '.join(map(str, unclear_states))}." if unclear_states else ""
-    )
-    if not waiting_states:
-        return f"In which states does a job wait? List them.{skipped_note}"
-    return None if is_complete and not unclear_states else f"Do jobs wait in any other state?{skipped_note}"
+def _ask_about_waiting(
+    draft: Draft, state: Column, initial_states: list[str], retry_states: list[Any], *, is_complete: bool
+) -> None:
+    """Ask about the setting `waiting`. `initial_states` look like those of a new row, the likeliest first."""
+
+    def ask_if_present(states: list[Any], question: str) -> None:
+        has_rows = states and draft.sample.has_rows(condition("is_among", state, values=states))
+        (draft.ask if has_rows else draft.hint)("waiting", question)
+
+    unclear_text = ", ".join(map(str, draft.unclear_states))
+    skipped_note = f" Rows in these states are skipped: {unclear_text}." if unclear_text else ""
+    if not draft.keys["waiting"]:
+        draft.ask("waiting", f"In which states does a job wait? List them.{skipped_note}")
+    elif unclear_text or not is_complete:
+        ask_if_present(retry_states, f"Do jobs wait in any other state?{skipped_note}")
+    if len(initial_states) > 1:
+        ask_if_present(
+            initial_states[1:],
+            f"One of the states {' and '.join(initial_states)} may mean that a job is already in the broker. Are the "
+            "rows in all of them still unsent?",
+        )
 
 
-def _failed_question(draft: Draft, state: Column, failed_states: list[Any]) -> str | None:
+def _ask_about_failed(draft: Draft, state: Column, failed_states: list[Any]) -> None:
     """Ask whether states such as `failed` are final, unless all sampled rows in them have exhausted their attempts."""
     if not (unclear_states := [value for value in failed_states if words.plain(value) in words.MAY_BE_RETRIED]):
-        return None
-    attempt_columns, limit_columns = (
-        draft.matching(names, NUMBERS)[:1] for names in (words.ATTEMPTS, words.MAX_ATTEMPTS)
-    )
+        return
+    counters = [
+        column for names in (words.ATTEMPTS, words.MAX_ATTEMPTS) for column in draft.matching(names, NUMBERS)[:1]
+    ]
     in_failed_state = condition("is_among", state, values=unclear_states)
-    can_compare_attempts = attempt_columns and limit_columns and draft.sample.has_rows(in_failed_state)
-    if can_compare_attempts and not draft.sample.has_rows(
-        in_failed_state, condition("is_below", *attempt_columns, *limit_columns)
-    ):
-        return None
-    return "Have these jobs failed permanently? If your workers retry them, move the state to waiting."
+    question = "Have these jobs failed permanently? If your workers retry them, move the state to waiting."
+    if len(counters) < 2 or not draft.sample.has_rows(in_failed_state):
+        draft.hint("failed", question)
+    elif draft.sample.has_rows(in_failed_state, condition("is_below", counters[0], counters[1])):
+        draft.ask("failed", f"Some rows in the state {' or '.join(unclear_states)} have attempts left. {question}")
 
 
 def _known_states(draft: Draft, column: Column) -> list[str]:
@@ -299,7 +314,7 @@ def _draft_markers(draft: Draft, done_changes: dict[str, Any]) -> dict[str, Any]
         if meaning == "done" and (done_changes or not has_state) and (value := _done_value(draft, column)) is not None:
             done_changes = {**done_changes, column.name: value}
             if not has_state and not _is_in_use(draft, column):
-                draft.ask("done", f"Do your workers set {column.name} after a success, and only then?")
+                draft.hint("done", f"Do your workers set {column.name} after a success, and only then?")
             del draft.unused_columns[column.name]
         # A retried job may keep the markers of its earlier attempt. So a marker need not be unset in a waiting row if a
         # state column or a lease gives the same information. Markers such as `cancelled_at` must always be unset.
@@ -313,8 +328,18 @@ def _draft_markers(draft: Draft, done_changes: dict[str, Any]) -> dict[str, Any]
         if column.name not in null_columns:
             draft.add_condition(_is_unset_sql(column))
     if attempt_markers := [*markers_by_meaning.get("running", ()), *markers_by_meaning.get("failed", ())]:
-        draft.ask(
-            "empty" if any(column.name in null_columns for column in attempt_markers) else "where",
+        setting = "empty" if any(column.name in null_columns for column in attempt_markers) else "where"
+        # Unlike a time of failure, an error's text does not say that the poller has given up.
+        unfinished = [
+            condition("is_null", column) for column in columns if column.name in done_changes.keys() & null_columns
+        ]
+        has_errors = any(
+            words.ERROR.search(words.plain(column.name))
+            and draft.sample.has_rows(condition("is_set", column), *unfinished)
+            for column in attempt_markers
+        )
+        (draft.ask if has_errors or setting == "where" else draft.hint)(
+            setting,
             f"Do all waiting jobs have {' or '.join(column.name for column in attempt_markers)} unset, even retried "
             "jobs? Otherwise they are skipped.",
         )
@@ -344,7 +369,6 @@ def _is_in_use(draft: Draft, marker: Column) -> bool:
 def _done_value(draft: Draft, column: Column) -> Any:
     """Return the value with which `done` sets this column; None if its type has no obvious value."""
     if column.type in TIMES:
-        draft.need_time_zone(column)
         return NOW
     if column.type in NUMBERS and words.meaning_of_state(words.plain(column.name).removeprefix("is")):
         max_value = draft.sample.largest(column)

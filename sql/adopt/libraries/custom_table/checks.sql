@@ -52,3 +52,17 @@ select bool_and(({value}) is false) from {changed} t
 
 -- name: always_true
 select bool_and(({value}) is true) from {changed} t
+
+-- name: lacks_identity
+-- The table or one of its partitions, if a publication keeps the relay from updating or deleting its rows.
+select c.oid::regclass::text, p.pubname::text
+  from pg_class r
+  join pg_namespace n on n.oid = r.relnamespace
+  join pg_class c on c.oid = any (r.oid || array(select relid::oid from pg_partition_tree(r.oid)))
+ cross join lateral (select p.pubname from pg_publication p
+                      where c.relkind = 'r' and c.relreplident <> 'f' and pg_get_replica_identity_index(c.oid) is null
+                        and case when %(deletes)s then p.pubdelete else p.pubupdate end
+                        and exists (select from pg_get_publication_tables(p.pubname::text) t where t.relid in (c.oid, r.oid))
+                      limit 1) p
+ where n.nspname = %(schema)s and r.relname = %(table)s
+ limit 1

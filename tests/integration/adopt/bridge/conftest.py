@@ -7,11 +7,12 @@ from contextlib import ExitStack, contextmanager
 from uuid import uuid4
 
 import pytest
+import redis
 from psycopg.conninfo import make_conninfo
 
 from tests.harness.command import Command
 from tests.harness.examples import BLOCK, ROOT
-from tests.servers.base import autocommit
+from tests.servers.base import autocommit, wait_until
 from tests.servers.redis import run_redis
 from tests.servers.sidekiq import sidekiq_at
 
@@ -49,6 +50,10 @@ class Team:
         done = self.relay.run("init", "--table", table, "--yes", "--json", *arguments)
         print(done.stdout, done.stderr)
         return done.returncode, json.loads(done.stdout)
+
+    def dialogue(self, *arguments, table="jobs"):
+        """The setup at a terminal, waiting for its first answer."""
+        return self.stack.enter_context(self.relay.terminal("init", "--table", table, *arguments))
 
     def settings(self, name="jobs"):
         return tomllib.loads(self.file.read_text())["adopt"][name]
@@ -99,3 +104,17 @@ def real_sidekiq():
                 workers.write(HEARTBEAT)
             with sidekiq.running(["default", "critical"]):
                 yield url
+
+
+@pytest.fixture
+def notes(real_sidekiq):
+    """Returns the arguments of the jobs that Sidekiq has run."""
+    with redis.Redis.from_url(real_sidekiq) as client:
+        client.delete("notes")
+        wait_until(lambda: client.scard("processes"), timeout=60)
+        yield lambda: sorted(json.loads(note)["args"] for note in client.lrange("notes", 0, -1))
+
+
+@pytest.fixture
+def sidekiq(redis_url, redis_client):
+    return "--sidekiq", redis_url

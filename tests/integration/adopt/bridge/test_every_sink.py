@@ -9,7 +9,8 @@ from itertools import count
 
 import pytest
 
-from relay.adopt.bridge.draft import draft_bridge
+from relay.adopt.bridge.config_file import ConfigFile
+from relay.adopt.bridge.draft import BridgeDraft
 from relay.adopt.bridge.review import review_bridge
 from relay.adopt.planning.toml_text import section
 from relay.config.load import load
@@ -111,7 +112,7 @@ SINKS.remove("memory")  # It has no consumer.
 @pytest.mark.parametrize("name", [*SINKS, "kafka debezium", "kafka cloudevents", "rabbitmq celery"])
 def test_each_value_arrives_or_its_column_is_listed(team, request, name):
     sink, read = sink_and_reader(name, request.getfixturevalue)
-    team.relay.configure(section("sinks.main", sink))
+    team.relay.configure(section("database", {"url": team.url}) + section("sinks.main", sink))
     marks, numbers, promised = {}, count(1_234_567_001), {}
     with closing(Database(team.url, brief=True)) as database:
         for adoption, (table, create) in TABLES.items():
@@ -120,8 +121,9 @@ def test_each_value_arrives_or_its_column_is_listed(team, request, name):
             (relation,) = team.sql(
                 f"select relnamespace::regnamespace::text, relname from pg_class where oid = '{table}'::regclass"
             )
-            draft = draft_bridge(database, relation, sink, {}, is_new_sink=False)
-            team.relay.configure(team.file.read_text() + draft.toml(adoption, relation, "main"))
+            draft = BridgeDraft(database, relation, sink, owns_sink=False)
+            draft.infer()
+            team.relay.configure(ConfigFile(team.file, None, overwrite=False).with_bridge(draft, adoption, "main"))
         settings = load(team.file, {**os.environ, "RELAY_DATABASE_URL": team.url})
         for adoption, columns in marks.items():
             review = review_bridge(database, settings.adopt[adoption], settings.sinks["main"], payload=True)

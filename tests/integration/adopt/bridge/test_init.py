@@ -1,14 +1,9 @@
 """`relay init --table` asks before it could lose data, and its setup harms neither the application nor other relays."""
 
 import json
-import os
-import pty
-import subprocess
-import sys
 from contextlib import ExitStack
 
 import psycopg
-import pytest
 
 from relay.basics.statements import statement
 from tests.harness.command import SINKS
@@ -22,11 +17,6 @@ TENANTS = """
     create table jobs (id serial primary key, tenant_id int not null, job_class text not null, args jsonb not null);
     insert into jobs values (1, 77, 'Mail', '[1]')
 """
-
-
-@pytest.fixture
-def sidekiq(redis_url, redis_client):
-    return "--sidekiq", redis_url
 
 
 def test_the_example_is_the_job_that_arrives(team, sidekiq, redis_client):
@@ -52,7 +42,7 @@ def test_a_guess_that_could_lose_the_tenant_or_the_row_needs_an_answer(team, sid
     team.sql(TENANTS)
     code, document = team.init(*sidekiq)
     assert (code, document["error"]["message"], team.file.exists()) == (2, Facts("--accept done,headers"), False)
-    assert team.init(*sidekiq, "--accept", "done", "--set", PAGE["Columns"]["toml"].splitlines()[1])[0] == 0
+    assert team.init(*sidekiq, "--accept", "done", "--send", PAGE["Columns"]["sql"])[0] == 0
     team.relay("run", "--drain")
     assert [(job["args"], job["tenant_id"]) for job in jobs(redis_client)] == [([77, 1], 77)]
 
@@ -65,19 +55,6 @@ def test_an_answer_cannot_drop_a_column_unnoticed(team, sidekiq):
         *sidekiq, "--accept=done", """--set=headers={sql="jsonb_build_object('t', tenant_id)"}"""
     )
     assert (code, document["dropped_headers"]) == (3, ["tenant_id"])
-
-
-def test_a_terminal_gets_the_questions(team, sidekiq):
-    team.sql("create table jobs (id serial primary key, job_class text, args json not null, status text default 'new')")
-    keyboard, terminal = pty.openpty()
-    os.write(keyboard, b'n\n{ status = "over" }\ny\n')
-    argv = [sys.executable, "-m", "relay", "init", "--url", team.url, "--table", "jobs", *sidekiq]
-    try:
-        subprocess.run(argv, stdin=terminal, cwd=team.file.parent, check=True, timeout=100)
-    finally:
-        os.close(keyboard)
-        os.close(terminal)
-    assert team.settings()["done"] == {"status": "over"}
 
 
 def test_mistakes_are_named_and_change_nothing(team, sidekiq):
@@ -102,7 +79,7 @@ def test_a_repetition_repairs_the_index_and_infers_nothing_again(team, sidekiq):
     written = team.file.read_text()
     team.sql("alter table jobs add tenant_id int")
     team.sql("update pg_index set indisvalid = false where indexrelid::regclass::text ~ 'relay_poll'")
-    assert (team.init(*sidekiq)[0], team.init(*sidekiq, "--set=done=delete")[0]) == (0, 2)
+    assert team.init(*sidekiq)[0] == 0
     assert (team.file.read_text(), team.installed()) == (written, (["relay_wake"], [True]))
     assert "tenant_id" in team.relay("init", "--table", "jobs")
     team.relay("run", "--drain")

@@ -19,15 +19,6 @@ pytestmark = pytest.mark.system
 either_role = pytest.mark.parametrize("role", ["owner", "restricted"])
 
 
-@pytest.fixture
-def notes(real_sidekiq):
-    """Returns the arguments of the jobs that Sidekiq has run."""
-    with redis.Redis.from_url(real_sidekiq) as client:
-        client.delete("notes")
-        wait_until(lambda: client.scard("processes"), timeout=60)
-        yield lambda: sorted(json.loads(note)["args"] for note in client.lrange("notes", 0, -1))
-
-
 def follow(team, heading, role, rows, addresses):
     """Set a bridge up as a section says. Returns the relay's command, the output, and the arguments that run it."""
     name, owner = team.new_role("createrole")

@@ -137,14 +137,16 @@ def test_times_are_checked_and_one_for_retries_is_asked_about(shop):
         "duration": ("retry_after int, visibility_timeout int default 30", rows("retry_after", "60")),
         "lease": ("lock timestamptz", rows("lock", "now() + n * interval '1 h'")),
         "taken": ("lock timestamptz", rows("lock", "case when n < 3 then now() end")),
-        "zone": ("created_at timestamp", rows("created_at", "now() at time zone 'utc'")),
-        "no_zone": ("created_at timestamp", ""),
+        "zone": ("created_at timestamp, run_at timestamp", rows("created_at", "now() at time zone 'utc'")),
+        "no_zone": ("created_at timestamp, run_at timestamp", ""),
     })  # fmt: skip
     assert {name: one for name, one in outcomes(found, "run_at").items() if one[0]} == {
         "retry": ("next_retry_at", True),
         "attempt": ("next_attempt_at", True),
         "epoch": ({"sql": "to_timestamp(scheduled / 1000.0)"}, False),
         "no_unit": ({"sql": "to_timestamp(scheduled)"}, True),
+        "zone": ("run_at", False),
+        "no_zone": ("run_at", False),
     }
     assert found["retry"][0]["guesses"]["run_at"] == Facts("next_retry_at ... retries ... head_start_by")
     assert {name: one for name, one in outcomes(found, "locked_until").items() if one[0]} == {"lease": ("lock", False)}

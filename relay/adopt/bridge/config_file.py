@@ -1,0 +1,129 @@
+"""Adds a bridge to the text of `relay.toml`, or changes one, and keeps the rest of the file as it is."""
+
+from __future__ import annotations
+
+import codecs
+import fcntl
+import os
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from tempfile import NamedTemporaryFile
+from typing import Any, TypeVar
+
+import tomlkit
+
+from relay.adopt.bridge.draft import BridgeDraft
+from relay.adopt.planning.drafts.drafting import KEY_ORDER
+from relay.adopt.planning.toml_text import escaped, section, toml_value
+from relay.config.load import load_base
+from relay.config.settings import BaseSettings
+from relay.config.sources import MAX_FILE_MIB, Sources
+from relay.config.text import BadText, encoding_of, parse_toml, read_text
+from relay.errors import ConfigError, UsageError
+
+T = TypeVar("T", bound=BaseSettings)
+
+
+class ConfigFile:
+    """The configuration file as the command found it. With `overwrite`, its contents are disregarded."""
+
+    def __init__(self, path: Path, database_url: str | None, *, overwrite: bool) -> None:
+        self.path, self.exists = path, path.exists() and not overwrite
+        if self.exists:
+            load_base(path, os.environ)  # This raises a helpful error if the file is unreadable.
+            self.text = read_text(path, MAX_FILE_MIB)
+        elif database_url or os.environ.get("RELAY_DATABASE_URL"):
+            self.text = section("database", {"url": database_url}) if database_url else ""
+        else:
+            raise UsageError("expected the database's URL in --url or RELAY_DATABASE_URL")
+
+    def former_name(self, table: tuple[str, str]) -> str | None:
+        """Return the name of the table's adoption in a file that is being overwritten, and that may be invalid."""
+        with suppress(OSError, BadText, AttributeError):
+            for name, keys in parse_toml(read_text(self.path, MAX_FILE_MIB)).get("adopt", {}).items():
+                if (keys.get("schema", "public"), keys.get("table")) == table:
+                    return str(name)
+        return None
+
+    def with_bridge(self, draft: BridgeDraft, name: str, sink: str) -> str:
+        """Return the file's text with a new bridge."""
+        schema, table = draft.relation
+        location = {**({} if schema == "public" else {"schema": schema}), "table": table}
+        keys: dict[str, Any] = {"library": "table", **location, "sink": sink, "native_workers": "none"}
+        keys |= {key: draft.keys[key] for key in KEY_ORDER if key in draft.keys} | draft.keys
+        if keys.get("waiting") == []:
+            keys["waiting"] = {"sql": "false"}  # The other facts can be shown while this one is unknown.
+        adoption = section(
+            f"adopt.{name}", escaped(keys), {"native_workers": "The relay is the only reader of this table."}
+        )
+        return "\n".join(filter(None, [self.text, section(f"sinks.{sink}", draft.sink) * draft.owns_sink, adoption]))
+
+    def with_changes(self, sources: Sources, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
+        """Return the file's text with the settings that differ between two trees of settings."""
+        if not (differences := list(_differences(before, after))):
+            return self.text
+        document = tomlkit.parse(self.text)
+        for path, value in differences:
+            if variable := sources.variable(path):
+                raise UsageError(f"{variable} overrides {'.'.join(path)} in the file, so change that variable")
+            table: Any = document
+            for key in path[:-1]:
+                table = table.setdefault(key, {})
+            if value is None:
+                table.pop(path[-1], None)
+            else:
+                table[path[-1]] = tomlkit.value(toml_value(value))
+        return document.as_string()
+
+    def load(self, text: str, loader: Callable[[Path, Any], T]) -> T:
+        """Load the configuration as it would be with this text, without changing the file."""
+        if self.exists and text == self.text:
+            return loader(self.path, os.environ)
+        try:
+            # The file's own folder may be the only one that a container can write to.
+            with NamedTemporaryFile(dir=self.path.parent, prefix=".relay-draft-") as draft:
+                draft.write(text.encode(errors="surrogateescape"))
+                draft.flush()
+                try:
+                    settings = loader(Path(draft.name), os.environ)
+                except ConfigError as error:
+                    raise ConfigError([line.replace(draft.name, "the draft") for line in error.problems]) from error
+        except OSError as error:
+            raise UsageError(f"{self.path}: cannot write to its folder: {error.strerror}") from error
+        settings.sources.file = str(self.path)
+        return settings
+
+    def write(self, text: str) -> None:
+        """Replace the file's text, and keep its encoding and line endings."""
+        try:
+            data = self.path.read_bytes() if self.exists else b""
+            encoding = encoding_of(data).removesuffix("" if data.startswith(codecs.BOM_UTF8) else "-sig")
+            self.path.write_text(text, encoding, newline="\r\n" if "\r\n" in data.decode(encoding) else "\n")
+        except OSError as error:
+            raise UsageError(f"{self.path}: cannot write the file: {error.strerror}") from error
+
+
+def _differences(before: Any, after: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
+    """Yield the path and the new value of each setting that differs. The value of a removed setting is None."""
+    # A sink's client options are separate settings, whereas a table such as `done` is one value.
+    if isinstance(before, dict) and isinstance(after, dict) and (len(path) < 3 or path[0] == "sinks"):
+        for key in before | after:
+            yield from _differences(before.get(key), after.get(key), (*path, key))
+    elif before != after or isinstance(before, bool) != isinstance(after, bool):
+        yield path, after
+
+
+@contextmanager
+def locked(file: Path) -> Iterator[None]:
+    """Lock the file's folder, so that only one of the containers that share a volume drafts the bridge."""
+    try:
+        folder = os.open(file.parent, os.O_RDONLY)
+    except OSError as error:
+        raise UsageError(f"{file}: cannot open its folder: {error.strerror}") from error
+    try:
+        with suppress(OSError):  # Some network file systems cannot lock a folder.
+            fcntl.flock(folder, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(folder)

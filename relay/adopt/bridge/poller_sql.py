@@ -1,0 +1,56 @@
+"""Reads the SQL that a user has copied from their poller: a whole statement, or only the clause that matters."""
+
+from __future__ import annotations
+
+import re
+
+from relay.adopt.libraries.sql_text import (
+    code_tokens,
+    is_one_expression,
+    name_of,
+    names_in,
+    on_one_line,
+    split_at,
+    without_qualifier,
+)
+from relay.errors import UsageError
+
+
+def clauses(source: str, table: str, default_keyword: str, *keywords: str) -> dict[str, str]:
+    """Return the clauses by keyword, without the table's alias. Text before any keyword counts as `default_keyword`."""
+    source = on_one_line(source).removesuffix(";")
+    if not is_one_expression(source):
+        raise UsageError("expected SQL on one line, with matching quotes and parentheses")
+    parts: dict[str, str] = {}
+    for keyword, text in split_at(source, default_keyword, *keywords):
+        if (keyword or default_keyword) in parts:
+            raise UsageError(f"expected a single query without CTEs, or only its {default_keyword.upper()} clause")
+        if keyword or text:
+            parts[keyword or default_keyword] = text
+    alias = table
+    if target := parts.get("update") or split_at(parts.get("select", ""), "from")[-1][1]:
+        if len(split_at(target, ",", "join")) > 1:
+            raise UsageError("expected one table, got a join: write it as a condition with EXISTS")
+        alias = name_of(code_tokens(target)[-1]) or table
+    if "select" not in names_in(parts.get(default_keyword, "")):
+        return {keyword: without_qualifier(text, alias) for keyword, text in parts.items()}
+    # In a subquery, a bare name could mean a column of another table.
+    return {keyword: without_qualifier(text, alias, "t.") for keyword, text in parts.items()}
+
+
+def assignments(source: str, example: str) -> list[tuple[str, str]]:
+    """Return the names and expressions of a list such as `a = 1, b = now()`."""
+    pairs = []
+    for _, text in split_at(on_one_line(source).rstrip(",;"), ","):
+        name, _, value = map(str.strip, text.partition("="))
+        if not (name_of(name) and is_one_expression(value)):
+            raise UsageError(f"expected NAME = SQL with matching quotes and parentheses, as in: {example}")
+        pairs.append((str(name_of(name)), value))
+    return pairs
+
+
+def constant(source: str) -> bool | int | str | None:
+    """Return the value of a plain SQL literal; None for any other expression."""
+    if re.fullmatch(r"'([^']|'')*'", source):
+        return source[1:-1].replace("''", "'")
+    return int(source) if re.fullmatch(r"-?\d{1,18}", source) else {"true": True, "false": False}.get(source.lower())

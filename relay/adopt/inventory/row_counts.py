@@ -1,0 +1,128 @@
+"""Accounts for the rows of a custom table, so that a wrong condition cannot hide or repeat rows unnoticed.
+
+Call `table_checks.check` first. These functions may read the whole table.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+import psycopg
+from psycopg.sql import SQL, Composable, Composed
+
+from relay.adopt.libraries.custom_table.fragments import AND, TRUE, literal, part, raw
+from relay.adopt.libraries.custom_table.options import NOW, NULL, Expression
+from relay.adopt.libraries.custom_table.readable import waiting_terms
+from relay.adopt.libraries.sql_text import names_in
+from relay.adopt.libraries.table import Table
+from relay.basics.statements import statement
+from relay.config.adoptions import AdoptionSettings
+from relay.database.failures import is_row_error
+from relay.runtime.terminal import counted
+
+MAX_REASONS: Final = 8
+
+
+class Progress(NamedTuple):
+    """What the rows show about the work of the table's present reader."""
+
+    done_rows: int | None = None
+    passed_over: int = 0
+    """The number of due rows that the reader seems to have given up on."""
+    most_attempts: int = 0
+    """The highest attempt count of a due row."""
+    oldest_seconds: float | None = None
+    """The seconds for which the oldest row has been due; None if that is unknown."""
+
+
+def passed_over_question(rows: int) -> str:
+    return (
+        f"Your poller seems to have skipped or given up on {counted(rows, 'row')} that the relay would send. Should "
+        "they be sent? If not, exclude them with where."
+    )
+
+
+def read_progress(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> Progress:
+    options = Table.of(adoption.adapter).options
+    rows = _query(conn, adoption, "progress", has_limit=literal(bool(options.max_attempts or options.failed)))
+    return Progress(*rows[0]) if rows else Progress()
+
+
+def count_excluded(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> dict[str, int] | None:
+    """Count the rows that are neither done nor waiting, by reason. Returns None if the condition fails for a row."""
+    table = Table.of(adoption.adapter)
+    terms = _terms(table)
+    if not (terms or adoption.kinds or adoption.queues):
+        return {}
+    reasons = [_sql("reason", term=_all_of([term]), reason=_reason(table, term)) for term in terms or ["true"]]
+    if (rows := _query(conn, adoption, "excluded", reasons=SQL(" ").join(reasons), terms=_all_of(terms))) is None:
+        return None
+    other_count = sum(count for _, count in rows[MAX_REASONS:])
+    return dict(rows[:MAX_REASONS]) | ({"other reasons": other_count} if other_count else {})
+
+
+def exhausted_warnings(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[str]:
+    """Return a warning if waiting jobs of a custom table have used all of their attempts."""
+    table = adoption.adapter
+    if not (isinstance(table, Table) and table.options.attempts and table.options.max_attempts):
+        return []
+    return [
+        f"{counted(count, 'job')} would run again after reaching max_attempts. If your workers have given up on such "
+        "jobs, exclude them with where"
+        for (count,) in _query(conn, adoption, "exhausted") or ()
+        if count
+    ]
+
+
+def _terms(table: Table) -> list[str]:
+    return waiting_terms(table.definition, table.sql) if table.definition else []
+
+
+def _all_of(terms: list[str]) -> Composable:
+    return AND.join([raw(Expression(sql=term)) for term in terms] or [TRUE])
+
+
+def _reason(table: Table, term: str) -> Composable:
+    """Return the SQL that says why a row fails `term`. Only states are quoted, because other values may be private."""
+    options, columns = table.options, names_in(term) & table.sql.types.keys()
+    marks = [
+        name for name, value in options.changes.items() if isinstance(value, str | int) and value not in (NOW, NULL)
+    ]
+    for name in (options.state, *marks):
+        if isinstance(name, str) and columns == {name}:
+            return _sql("state", name=literal(name), column=raw(name))
+    return literal(f"not ({term})")
+
+
+def _not_done(table: Table) -> Composable:
+    """Return the condition that a row lacks the marks of `done`, in the columns that decide whether it waits."""
+    changes = table.options.changes
+    terms = [term for term in _terms(table) if names_in(term) & changes.keys()]
+    conditions = [_all_of(terms)]
+    for name, value in changes.items():
+        if value == NULL or not any(name in names_in(term) for term in terms):
+            continue
+        if value == NOW or isinstance(value, Expression):
+            conditions.append(part("empty", raw(name)))
+        else:
+            conditions.append(_sql("differs", column=raw(name), value=literal(str(value))))
+    return SQL(" or ").join(conditions)
+
+
+def _query(
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, name: str, **parts: Composable
+) -> list[Any] | None:
+    """Return a statement's rows; None if the configured SQL fails for a row, which the relay may never read."""
+    table = Table.of(adoption.adapter)
+    query = _sql(name, **table.names(), not_done=_not_done(table), **parts)
+    try:
+        with conn.transaction():
+            return conn.execute(query, {**table.values(), **adoption.filters}, prepare=False).fetchall()
+    except psycopg.Error as error:
+        if not is_row_error(error):
+            raise
+        return None
+
+
+def _sql(name: str, /, **parts: Composable) -> Composed:
+    return SQL(statement(f"adopt/inventory/row_counts/{name}")).format(**parts)

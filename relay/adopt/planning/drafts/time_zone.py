@@ -1,0 +1,49 @@
+"""Drafts the time zone of a table's `timestamp without time zone` columns."""
+
+from __future__ import annotations
+
+from relay.adopt.inventory.sample import condition
+from relay.adopt.libraries.custom_table.catalog import Column
+from relay.adopt.libraries.custom_table.fragments import LOCAL
+from relay.adopt.libraries.custom_table.vocabulary import CREATED_AT, plain
+from relay.adopt.planning.drafts.draft import Draft
+
+
+def draft_time_zone(draft: Draft) -> None:
+    """Draft `time_zone` if a setting needs it. It gets a question only if it decides when a row is due."""
+    keys, sample = draft.keys, draft.sample
+    local_columns = [column for column in draft.definition.columns.values() if column.type == LOCAL]
+    due_columns = draft.columns_in([keys.get("run_at"), keys.get("locked_until")])
+    changed_names = list(keys["done"]) if isinstance(keys.get("done"), dict) else []
+    used_columns = [*due_columns, *draft.columns_in([keys.get("created_at"), changed_names])]
+    draft.guesses.pop("time_zone", None)
+    if not any(column.type == LOCAL for column in used_columns):
+        return
+    created = next((column for column in local_columns if plain(column.name) in CREATED_AT), None)
+    recent_zones = [zone for zone in ("UTC", sample.time_zone) if created and sample.is_recent(created, zone)]
+    # A local-time default is only weak evidence, because an ORM may bypass it: Prisma's client writes UTC itself.
+    is_local = any("now()" in (column.default or "") and not _defaults_to_utc(column) for column in local_columns)
+    keys.setdefault("time_zone", next(iter(recent_zones), sample.time_zone if is_local else "UTC"))
+    reference = created if created and (keys["time_zone"] in recent_zones or _defaults_to_utc(created)) else None
+    for column in due_columns:
+        if column.type == LOCAL and not (_defaults_to_utc(column) or _has_same_zone(draft, column, reference)):
+            draft.ask(
+                "time_zone",
+                f"Does your application write {column.name} in the time zone {keys['time_zone']}? If not, jobs move "
+                "hours early or late.",
+            )
+
+
+def _defaults_to_utc(column: Column) -> bool:
+    return "utc" in (column.default or "").lower()
+
+
+def _has_same_zone(draft: Draft, column: Column, created: Column | None) -> bool:
+    """Return whether a column is evidently written in the same time zone as the creation time `created`."""
+    if created is None:
+        return False
+    # If PostgreSQL fills the creation time, that time says nothing about the application's zone unless the rows agree.
+    return created.default is None or (
+        draft.sample.has_rows(condition("is_near", column, created))
+        and not draft.sample.has_rows(condition("is_long_before", column, created))
+    )

@@ -1,0 +1,156 @@
+"""For the tables of public projects, a user who only answers the prompts gets what the table's own poller does."""
+
+import json
+import re
+from contextlib import closing, suppress
+from pathlib import Path
+
+import pytest
+
+from relay.adopt.comparison import samples
+from relay.adopt.testing.mover import SteppedMover
+from relay.config.load import load
+from relay.database.connection import Database
+from tests.integration.adopt.own_table.conftest import drain
+from tests.servers.base import wait_until
+
+POLLERS = {
+    table["number"]: table for table in json.loads(Path(__file__).with_name("pollers.json").read_text())["tables"]
+}
+
+
+class Project:
+    """A poller's table. A temporary copy has rows in every state, and stands for what the user knows."""
+
+    def __init__(self, team, poller):
+        self.team, self.poller, self.table = team, poller, f'"{poller["table"]}"'
+        team.sql(f"{poller['ddl']}; create temp table known (like {self.table} including defaults, known_state text)")
+        for index, (state, values) in enumerate({**poller["states"], "new": {}}.items()):
+            row = poller["row"] | values | {"known_state": f"'{state}'"}
+            team.sql(f"""insert into known ("{'", "'.join(row)}") select {", ".join(row.values())}
+                           from generate_series({index * 4}, {index * 4 + 3}) n""")
+        self.columns = [f'"{column.name}"' for column in team.conn.execute(f"table {self.table}").description]
+        self.due = "known_state in ('new', 'retry')"
+
+    def fill(self):
+        self.team.sql(f"insert into {self.table} select {', '.join(self.columns)} from known")
+
+    def answer_prompts(self, *arguments):
+        terminal = self.team.dialogue(*arguments, table=self.poller["table"])
+        for _ in range(12):
+            if terminal.process.returncode is None:
+                terminal.answer(self._reply(terminal.screen))
+        assert terminal.process.returncode == 0
+
+    def _reply(self, screen):
+        """Confirm a fact if its SQL does what the poller does, and otherwise enter the poller's."""
+        poller, sends = self.poller["poller"], self.poller["sends"]
+        fact, shown = next(iter(re.findall(r"(?m)^([123])\. .*\n +(.*)", screen)), (None, None))
+        if fact == "1":
+            # A poller of whole jobs takes the scheduled ones too, and leaves the delay to Sidekiq.
+            right = [self._states(f"where {condition}") for condition in (self.due, poller["where"])]
+            return "y" if shown.startswith("where") and self._states(shown) in right else poller["where"]
+        if fact == "2":
+            return "y" if self._marks_rows(shown) else poller["after"]
+        if fact == "3" and sends.get("class") == "payload ->> 'class'":
+            return "y" if "'wrapped'" in shown else "job = payload"
+        if fact == "3":
+            parts = dict(re.findall(r"(?m)^  (\w+) = (.*?)(?:  →.*)?$", screen))
+            return ", ".join(f"{name} = {sql}" for name, sql in sends.items() if parts.get(name) != sql) or "y"
+        return "n" if "Active Job" in screen else "y"
+
+    def _states(self, clauses):
+        return set(self.team.sql(f"select known_state from known {clauses}"))
+
+    def _marks_rows(self, change):
+        if self.poller["marked"] == "deleted" or not change.startswith("set "):
+            return (change, self.poller["marked"]) == ("delete", "deleted")
+        with self.team.conn.transaction(force_rollback=True):
+            return set(self.team.sql(f"update known {change} returning {self.poller['marked']}")) == {(True,)}
+
+    def check(self, received):
+        """Assert that consumers got the poller's messages, that their rows are marked, and that no others changed."""
+        sends, marked, first = self.poller["sends"], self.poller["marked"], self.columns[0]
+        expected = []
+        for row in self.team.sql(f"select {', '.join(sends.values())} from known where {self.due}"):
+            parts = dict(zip(sends, row, strict=True))
+            headers = {f"header {name}": value for name, value in parts.pop("headers", {}).items()}
+            expected.append(parts | headers)
+        actual, wanted = (
+            sorted([normalized(one[name]) for name in expected[0]] for one in side) for side in (received, expected)
+        )
+        assert actual == wanted
+        marks = self.team.sql(f"""select distinct {marked.replace("deleted", "false")} from {self.table}
+                                   where {first} in (select {first} from known where {self.due})""")
+        assert marks == ([] if marked == "deleted" else [(True,)])
+        row = f"row({', '.join(self.columns)})::text"
+        assert (
+            self.team.sql(f"select {row} from known where not {self.due} except select {row} from {self.table}") == []
+        )
+
+    def taken_messages(self):
+        """Move the rows into the outbox, and return what the sink would write to its broker."""
+        settings = load(self.team.file, {"RELAY_DATABASE_URL": self.team.url})
+        (adoption,), (sink,) = settings.adopt.values(), settings.sinks.values()
+        with closing(Database(self.team.url, brief=True)) as database, closing(sink.new_sink()) as instance:
+            drain(SteppedMover(adoption, database, wait=bool))
+            messages = [row.message for row in samples.pending(database, sink.name, 100).by_sink[sink.name]]
+            assert not any("relay.refused" in message.headers for message in messages)
+            return [json.loads(parts["job"]) if "job" in parts else parts for parts in map(instance.render, messages)]
+
+
+def normalized(value):
+    if isinstance(value, bytes):
+        value = value.decode(errors="backslashreplace")
+    with suppress(TypeError, ValueError):
+        value = json.loads(value)
+    return json.dumps(value, sort_keys=True, default=str)
+
+
+@pytest.fixture
+def brokers(kafka, sidekiq):
+    return {"kafka": ("--kafka", kafka.bootstrap), "sidekiq": sidekiq}
+
+
+@pytest.mark.parametrize("has_rows", [True, False], ids=["rows", "empty"])
+@pytest.mark.parametrize("number", POLLERS)
+def test_the_prompts_lead_to_the_pollers_result(team, brokers, number, has_rows):
+    project = Project(team, POLLERS[number])
+    if has_rows:
+        project.fill()
+    project.answer_prompts(*brokers[project.poller["broker"]])
+    if not has_rows:
+        project.fill()
+    project.check(project.taken_messages())
+
+
+@pytest.mark.parametrize("number", POLLERS)
+@pytest.mark.one_case
+def test_a_script_with_settings_gets_the_pollers_result_and_can_be_repeated(team, brokers, number):
+    project = Project(team, poller := POLLERS[number])
+    project.fill()
+    project.due = f"(known_state = any (array{['new', 'retry', *poller.get('may_send', ())]}))"
+    options = [*brokers[poller["broker"]], *(f"--set={name}={value}" for name, value in poller["settings"].items())]
+    options.append("--accept=kafka_topic_missing,done,kind,kind_is,sink.topic,headers,left_behind,time_zone")
+    assert team.init(*options, table=poller["table"])[0] == 0
+    written = team.file.read_text()
+    assert (team.init(*options, table=poller["table"])[0], team.file.read_text()) == (0, written)
+    project.check(project.taken_messages())
+
+
+def test_an_envelope_reaches_real_kafka(team, kafka):
+    topic = kafka.new_topic()
+    project = Project(team, json.loads(json.dumps(POLLERS[10]).replace("tickets", topic)))
+    project.fill()
+    project.answer_prompts("--kafka", kafka.bootstrap)
+    team.relay("run", "--drain")
+    project.check([{"topic": topic, "key": record.key, "value": record.value} for record in kafka.read(topic)])
+
+
+def test_staged_jobs_run_in_real_sidekiq_after_a_setup_on_an_empty_table(team, real_sidekiq, notes):
+    project = Project(team, json.loads(re.sub("SendReceiptJob|Billing::ChargeJob", "Note", json.dumps(POLLERS[17]))))
+    project.answer_prompts("--sidekiq", real_sidekiq)
+    project.fill()
+    team.relay("run", "--drain")
+    wait_until(lambda: len(notes()) >= 4, timeout=60)
+    project.check([{"class": "Note", "args": args} for args in notes()])
