@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import click
 
+from relay.admin.apply_plan import difference
 from relay.adopt.bridge.answers import confirm_rows
 from relay.adopt.bridge.config_file import ConfigFile, locked
 from relay.adopt.bridge.draft import SINK_PREFIX, STATE_LISTS, BridgeDraft
@@ -23,7 +24,7 @@ from relay.adopt.planning.plan import Planner, Relation, is_bridge
 from relay.adopt.planning.toml_text import escaped, toml_value
 from relay.basics.statements import statement
 from relay.commands import Globals
-from relay.commands.bridge_facts import FACTS, ROWS, Fact, Preview, fact_of
+from relay.commands.bridge_facts import FACTS, HIDDEN_SETTINGS, ROWS, Fact, Preview, fact_of
 from relay.commands.bridge_prompts import Dialogue
 from relay.commands.output import confirm, print_json, print_notice
 from relay.commands.setup import print_remaining, setup_database
@@ -83,8 +84,11 @@ class BridgeSetup:
                     name = self._choose_name(database, planner, table)
                     text = self._create(database, settings, table, name)
                 self._install(database, name, text)
+                is_revised = adoption is not None and text != file.text
+                needs_apply = is_revised and any(map(all, difference(database.query, load(path, os.environ)).sinks))
         run = shlex.join(["relay", "run", *(["--config", str(path)] if self.options.config else [])])
-        restart = ", or restart the relays that are running" if adoption and text != file.text else ""
+        restart = ", or restart the relays that are running" if is_revised else ""
+        run = "relay apply, because a sink's stored settings have changed. Then " * needs_apply + run
         self._print(*NEXT_STEPS.format(file=path, run=run + restart).splitlines())
 
     def _create(self, database: Database, existing: Settings, table: Relation, name: str) -> str:
@@ -131,7 +135,11 @@ class BridgeSetup:
 
         address = {f"sink.client.{option}": value for option, value in self.new_sink.get("client", {}).items()}
         address |= {"sink.url": self.new_sink["url"]} if "url" in self.new_sink else {}
-        draft = self._with_options(before, address | self.answers)
+        # An option that repeats the file's text stands for the same value, even if that text refers to a variable.
+        repeated = {
+            key: before.keys[key] for key, value in self.answers.items() if value == sources.at("adopt", name, key)
+        }
+        draft = self._with_options(before, address | self.answers | repeated)
         # A container that restarts must not wait for a count of the table, or for its broker.
         if self.has_consent and text_of(draft) == self._file.text:
             return self._file.text
@@ -169,15 +177,19 @@ class BridgeSetup:
             preview = check(draft)
         except (ConfigError, ActionRequired) as error:
             # An unanswered question is the likely cause of the error, so report the questions if there are any.
-            if not draft.guesses:
+            if self.facts or not draft.guesses:
                 raise
             print_notice(f"Warning: {error}")
             raise self._unanswered_error(draft, draft.guesses) from error
         questions = self._unanswered(preview.questions)
+        if preview.may_be_active_job:
+            draft.notes.append("Active Job classes fail in Sidekiq unless you pass --send 'active_job = true'.")
         self._report_preview(preview, questions)
         for fact in FACTS:
             self._print_section(fact.title, preview.lines(fact))
         self._print_section("Check", draft.notes)
+        if draft.lacks_done:
+            raise UsageError("nothing was changed, because a sent row would still meet this condition: pass --done too")
         if questions:
             raise self._unanswered_error(draft, questions)
         if preview.is_unknown(ROWS):
@@ -197,10 +209,15 @@ class BridgeSetup:
         self._report(questions=questions)
         values = {name: f" = {toml_value(value)}" for name in questions if (value := draft.value_of(name))}
         self._print_section("Questions", [f"{name}{values.get(name, '')}: {text}" for name, text in questions.items()])
-        options = " ".join(dict.fromkeys(f"{fact_of(name).option} SQL" for name in questions))
+        options = " ".join(
+            dict.fromkeys(
+                f"--set {name}=VALUE" if name in HIDDEN_SETTINGS else f"{fact_of(name).option} SQL"
+                for name in questions
+            )
+        )
         return UsageError(
             f"nothing was changed, because the table leaves these questions open. Answer them in a terminal, or with "
-            f"{options} or --set NAME=VALUE. If the guesses are right, pass --accept {','.join(questions)}"
+            f"{options}. If the guesses are right, pass --accept {','.join(questions)}"
         )
 
     def _choose_name(self, database: Database, planner: Planner, table: Relation) -> str:

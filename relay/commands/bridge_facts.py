@@ -45,6 +45,8 @@ ROWS: Final = Fact("rows", "--where", "1. Which rows are sent", answer_rows)
 DONE: Final = Fact("done", "--done", "2. What happens to a sent row", answer_done)
 MESSAGE: Final = Fact("message", "--send", "3. What the consumer receives", answer_message)
 FACTS: Final = (ROWS, DONE, MESSAGE)
+HIDDEN_SETTINGS: Final = ("id", "message_id", "time_zone")
+"""The settings that a poller's SQL does not state, so that a question about one is answered with --set."""
 _ROW_SETTINGS: Final = ("id", "state", "waiting", "failed", "empty", "where", "run_at", "locked_until", "time_zone")
 
 
@@ -83,6 +85,7 @@ class Preview:
             lambda: open_database(self._settings, name="relay setup", timeout=TIME_LIMIT_S / 2),
             self._adoption,
             self._sink,
+            self.review.done_rows or 0,
             with_values=self._shows_payload,
         )
 
@@ -113,7 +116,7 @@ class Preview:
             return self.draft.keys.get("waiting") == []
         if fact is DONE:
             is_filtered = bool(waiting_terms(self.draft.definition, self._sql))
-            return is_filtered and "done" in self.questions and not self.draft.changes
+            return self.draft.lacks_done or (is_filtered and "done" in self.questions and not self.draft.changes)
         return "kind_is" in self.questions and self._sink.type == "sidekiq"
 
     def sql(self, fact: Fact) -> str:
@@ -178,7 +181,11 @@ class Preview:
                 yield "class: the table does not show this."
             else:
                 value = cut(values.get(name) or source, LONGEST_VALUE)
+                value = "with the relay's own: " * (name == "headers" and value != source) + value
                 yield f"{name} = {source}" + ("" if source in (value, quoted(value)) else f"  →  {value}")
+        may_be_renamed = not values or "outbox_kind" in str(values.get("attributes"))
+        if self.draft.sink.get("naming") == "PascalCase" and may_be_renamed:
+            yield "A name such as send_mail becomes the class SendMail. To keep names: --set sink.naming=unchanged"
         if self.draft.has_whole_jobs:
             yield "A job's own queue and retry attributes come first. Each job gets a new jid."
         if self._sink.type == "sidekiq":
@@ -186,13 +193,15 @@ class Preview:
         if len(review.destinations) > (self._sink.type in PARTS):
             yield f"The sampled rows go to: {', '.join(review.destinations)}"
         example = f"The example is row {review.example['id']}." if review.example else "There is no row to show."
-        yield f"{example} Columns that do not arrive as they are: {', '.join(review.unsent_columns) or 'none'}"
+        yield f"{example} Columns that consumers do not get: {', '.join(review.unsent_columns) or 'none'}"
 
     def _check_lines(self) -> Iterator[str]:
         records = self.records
-        if records.compared:
-            verdict = "differs from" if records.differences else "matches"
-            yield f"This {verdict} the old poller's {counted(records.compared, 'record')}. For more: relay compare"
+        if records.compared or records.differences:
+            yield (
+                f"Found the old poller's records for {counted(records.compared, 'row')}, and "
+                f"{counted(len(records.differences), 'difference')}. For a thorough check: relay compare"
+            )
         for difference in records.differences:
             yield f"Difference: {describe(difference)}"
             if difference.ours is not None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import select
 import sys
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -13,12 +14,15 @@ import click
 
 from relay.adopt.bridge.answers import confirm_rows, parse_setting
 from relay.adopt.bridge.draft import BridgeDraft
-from relay.commands.bridge_facts import DONE, FACTS, MESSAGE, ROWS, Fact, Preview, fact_of
+from relay.commands.bridge_facts import DONE, FACTS, HIDDEN_SETTINGS, MESSAGE, ROWS, Fact, Preview, fact_of
 from relay.commands.output import print_notice
 from relay.errors import ActionRequired, RelayError
 from relay.runtime.terminal import shown
 
-INTRODUCTION: Final = 'Compare three facts with your poller. Enter SQL on one line, "back", or --set NAME=VALUE.'
+INTRODUCTION: Final = 'Compare three facts with your poller. Each prompt takes SQL, "back", or --set NAME=VALUE.'
+YES_OR_NO: Final = ("y", "yes", "n", "no")
+PASTE_S: Final = 0.05
+"""Lines that arrive within this many seconds of each other were pasted together, and form one answer."""
 REQUESTS: Final = {
     "rows": "your poller's condition, as in: sent_at is null order by id",
     "done": "your poller's change, as in: status = 'sent', sent_at = now(); or: delete",
@@ -42,6 +46,7 @@ class Dialogue:
         self._preview = check(draft) if "done" in draft.answered else self._check_or_forget_done(draft)
         self._confirmed: dict[Fact, str] = {}
         """The SQL of each fact as the user confirmed it. A fact that a later answer changes is asked again."""
+        self._shown_advice: set[str] = set()
 
     def run(self, given_facts: Collection[Fact]) -> Preview:
         """Return the confirmed preview. `given_facts` come from options, and are asked only if something is open."""
@@ -52,7 +57,10 @@ class Dialogue:
         given_sql = {fact: self._preview.sql(fact) for fact in given_facts}
         while fact := next((fact for fact in FACTS if self._confirmed.get(fact) != self._preview.sql(fact)), None):
             questions, sql = self._questions(fact), self._preview.sql(fact)
-            print_notice("\n  ".join(["\n" + fact.title, *map(shown, [*self._preview.lines(fact), *questions])]))
+            lines = [line for line in self._preview.lines(fact) if line not in self._shown_advice]
+            self._shown_advice.update(line for line in lines if line.startswith("Advice: "))
+            notes = self._preview.draft.notes if fact is ROWS else []
+            print_notice("\n  ".join(["\n" + fact.title, *map(shown, [*lines, *notes, *questions])]))
             if given_sql.pop(fact, None) == sql and not (questions or self._problems(fact) or self._lacks_answer(fact)):
                 self._confirmed[fact] = sql
             else:
@@ -64,7 +72,9 @@ class Dialogue:
             return []
         return [
             # The advice after a question is about settings, which the user can answer without.
-            f"{text} For another zone: --set time_zone=NAME" if name == "time_zone" else text[: text.rfind("?") + 1]
+            f"{text} The proposal is: --set {name}={self._preview.draft.value_of(name)}"
+            if name in HIDDEN_SETTINGS
+            else text[: text.rfind("?") + 1]
             for name, text in self._preview.questions.items()
             if fact_of(name) is fact and name not in self._accepted
         ]
@@ -87,11 +97,12 @@ class Dialogue:
                 if answer.lower() == "back":
                     self._confirmed.pop(DONE if fact is MESSAGE else ROWS, None)
                     return
-                if answer.lower() not in ("y", "yes", "n", "no", ""):
+                if answer.lower() not in (*YES_OR_NO, ""):
                     self._apply(fact, answer)
                     return
                 if answer.lower().startswith("y") and not is_unknown and self._confirm(fact):
                     return
+                prompt = f"Enter {request}"
             except RelayError as error:
                 print_notice(f"That did not work, and changed nothing: {error}")
 
@@ -130,7 +141,7 @@ class Dialogue:
 
 
 def _agrees(question: str) -> bool:
-    while (answer := _read(f"{question} Enter y or n").lower()) not in ("y", "yes", "n", "no"):
+    while (answer := _read(f"{question} Enter y or n").lower()) not in YES_OR_NO:
         pass
     return answer.startswith("y")
 
@@ -140,6 +151,9 @@ def _read(question: str) -> str:
     # With readline, only `input` may write the prompt. It uses standard output, which may be a pipe for JSON.
     click.echo("" if sys.stdout.isatty() else "> ", nl=False, err=True)
     try:
-        return input("> " if sys.stdout.isatty() else "").strip()
+        answer = input("> " if sys.stdout.isatty() else "")
+        while answer.strip().lower() not in YES_OR_NO and select.select([sys.stdin], [], [], PASTE_S)[0]:
+            answer += "\n" + input()
+        return answer.strip()
     except EOFError:
         raise click.Abort from None

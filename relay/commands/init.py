@@ -130,7 +130,11 @@ def _bridge(
     accepted = {name for names in accept for name in names.replace(",", " ").split()}
     # A container passes several answers in one environment variable, one per line.
     settings = dict(parse_setting(line) for text in answers for line in text.splitlines() if line.strip())
-    facts = {fact: source for fact, source in zip(FACTS, (where, done, ", ".join(send)), strict=True) if source}
+    facts = {
+        fact: source
+        for fact, source in zip(FACTS, (where, done, "\n, ".join(filter(None, send))), strict=True)
+        if source
+    }
     BridgeSetup(
         options, table.strip(), url, new_sink, sink, facts, settings, accepted, yes, not no_payload, force
     ).run()

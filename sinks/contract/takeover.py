@@ -81,6 +81,8 @@ class Comparison:
     """The limits of this comparison, each as a code and a text."""
     may_change: bool = False
     """True if the result may improve when the producer catches up."""
+    has_records: bool = False
+    """True if `topics` have any records, whether or not they belong to the rows."""
 
 
 class Comparable(ABC):

@@ -9,6 +9,7 @@ from relay.adopt.bridge.draft import BridgeDraft
 from relay.adopt.bridge.poller_sql import assignments, clauses, constant
 from relay.adopt.libraries.custom_table.catalog import Column
 from relay.adopt.libraries.custom_table.checks import TIMES
+from relay.adopt.libraries.custom_table.fragments import LOCAL
 from relay.adopt.libraries.custom_table.options import NOW, NULL
 from relay.adopt.libraries.custom_table.readable import state_condition
 from relay.adopt.libraries.sql_text import (
@@ -17,17 +18,19 @@ from relay.adopt.libraries.sql_text import (
     is_one_expression,
     name_of,
     names_in,
+    quoted,
     split_at,
     strings_in,
     terms_of,
     unwrapped,
 )
-from relay.adopt.planning.drafts.draft import JSONS, sql
+from relay.adopt.planning.drafts.draft import JSONS, TEXTS, sql
 from relay.adopt.planning.drafts.drafting import sends_bytes
 from relay.adopt.planning.drafts.job_format import arguments_in, sidekiq_due_time, unpack_active_job, unpack_sidekiq_job
 from relay.adopt.planning.drafts.order import draft_order
 from relay.adopt.planning.plan_sinks import topic_template
 from relay.config.interpolation import parse_value
+from relay.config.key_paths import nearest
 from relay.config.masking import secret_name
 from relay.config.text import BadText
 from relay.errors import UsageError
@@ -50,7 +53,7 @@ def answer_rows(draft: BridgeDraft, source: str) -> None:
     parts = clauses(source, draft.table, "where", "select", "order", "limit", "fetch", "for")
     if "order" in parts:
         sort_keys = split_at(re.sub(r"(?i)^by\b", "", parts["order"]), ",")
-        draft.answer("order", [_sort_key(draft, text) for _, text in sort_keys])
+        draft.answer("order", [key for _, text in sort_keys for key in _sort_keys(draft, text)])
     if "where" in parts or "select" in parts:
         _answer_condition(draft, terms_of(parts.get("where", "true")))
     elif "order" not in parts:
@@ -68,7 +71,10 @@ def _answer_condition(draft: BridgeDraft, terms: list[str]) -> None:
     """Distribute the terms of a condition over the settings, so that polls can use indexes and count scheduled rows."""
     if not all(terms):
         raise UsageError("expected a condition after WHERE and on both sides of AND")
-    keys, state, former_run_at = draft.keys, draft.column_of("state"), draft.keys.get("run_at")
+    keys, former_run_at = draft.keys, draft.keys.get("run_at")
+    if "state" in keys and not draft.known_states:
+        draft.known_states = {name: keys.get(name) for name in ("state", "running", "failed")}
+    state = draft.known_states.get("state")
     has_run_at = any(former_run_at == sidekiq_due_time(column) for column in draft.definition.columns.values())
     # The time in a whole Sidekiq job stays, because a poller leaves that delay to Sidekiq.
     times: dict[str, Any] = {"run_at": former_run_at} if has_run_at else {}
@@ -86,7 +92,7 @@ def _answer_condition(draft: BridgeDraft, terms: list[str]) -> None:
         elif column := _column(draft, _null_operand(term)):
             null_columns.append(column)
         elif term.lower() != "true":
-            (state_terms if draft.columns_in(term) == [state] else other_terms).append(term)
+            (state_terms if isinstance(state, str) and state in names_in(term) else other_terms).append(term)
     draft.answer("run_at", times.get("run_at", ""))
     draft.answer("locked_until", times.get("locked_until", ""))
     draft.answer("empty", [column.name for column in null_columns] or "")
@@ -100,29 +106,36 @@ def _answer_condition(draft: BridgeDraft, terms: list[str]) -> None:
 
 def _answer_states(draft: BridgeDraft, condition: str) -> None:
     """Set the condition on the state column. Keep the running and failed states only if it clearly excludes them."""
-    tokens = [token.lower() for token in code_tokens(condition)[1:] if not token.startswith("'")]
-    is_list = bool(condition) and set(tokens) <= {"=", "in", "(", ",", ")"}
+    state = draft.known_states.get("state")
+    is_list = bool(condition) and _lists_states(condition, state)
     for name in ("running", "failed"):
-        states = draft.keys.get(name)
+        states = draft.known_states.get(name)
         draft.remove(name)
-        if (
-            is_list
-            and isinstance(states, list)
-            and (others := [s for s in states if str(s) not in strings_in(condition)])
-        ):
+        if is_list and isinstance(states, list) and (others := [s for s in states if s not in strings_in(condition)]):
             draft.set(name, others)
-    draft.answer("state", draft.keys["state"] if condition else "")
+    draft.answer("state", state if condition else "")
     draft.answer("waiting", sql(condition) if condition else "")
+
+
+def _lists_states(condition: str, state: object) -> bool:
+    """Return whether a condition can be true only for the states that it names."""
+    if len(terms := terms_of(condition)) > 1:
+        return any(_lists_states(term, state) for term in terms)
+    if len(branches := split_at(terms[0], "or")) > 1:
+        return all(_lists_states(branch, state) for _, branch in branches)
+    words = [name_of(token) or token for token in code_tokens(terms[0]) if not token.startswith("'")]
+    return words[:1] == [state] and bool(strings_in(condition)) and set(words[1:]) <= {"=", "in", "(", ",", ")"}
 
 
 def _passed_time(draft: BridgeDraft, term: str) -> tuple[str, str | None, bool] | None:
     """If the term says that a time has passed, return the time's SQL, its zone, and whether null passes too."""
     comparison, *null_tests = sorted((unwrapped(text) for _, text in split_at(term, "or")), key=_null_operand)
-    match = re.fullmatch(r'(\w+|"[^"]+"|\w*\((.*)\)) ?<=? ?(.+)', comparison)
+    match = re.fullmatch(r'(\w+|"[^"]+"|(?i:coalesce|greatest|least|to_timestamp|)\((.*)\)) ?<=? ?(.+)', comparison)
     if not (match and (now := _NOW.fullmatch(unwrapped(match[3])))):
         return None
     column = _column(draft, match[1])
-    is_time = column.type in TIMES if column else is_one_expression(match[2] or "") and "select" not in names_in(term)
+    types = (LOCAL,) if now[1] else TIMES
+    is_time = column.type in types if column else is_one_expression(match[2] or "") and "select" not in names_in(term)
     if is_time and all(_null_operand(test) == match[1] for test in null_tests):
         return match[1], now[1], bool(null_tests)
     return None
@@ -132,9 +145,17 @@ def _null_operand(term: str) -> str:
     return term[: -len(" is null")] if term.lower().endswith(" is null") else ""
 
 
-def _sort_key(draft: BridgeDraft, text: str) -> str | dict[str, str]:
-    column = _column(draft, re.sub(r"(?i) (asc|desc)$", "", text))
-    return "-" * text.lower().endswith(" desc") + column.name if column else sql(text)
+def _sort_keys(draft: BridgeDraft, text: str) -> list[Any]:
+    """Return the entries of the setting `order` for one item of ORDER BY."""
+    match = re.fullmatch(r"(?i)(.+?)(?: asc|( desc))?(?: nulls (?:last|(first)))?", text)
+    if match is None or match[1].isdecimal():
+        raise UsageError("expected columns or expressions after ORDER BY, and not their positions")
+    source, is_descending, has_nulls_first = match[1], bool(match[2]), bool(match[3])
+    column = _column(draft, source)
+    key = "-" * is_descending + column.name if column else sql(source + " desc" * is_descending)
+    if "nulls" not in names_in(text) or has_nulls_first == is_descending:
+        return [key]
+    return [sql(f"({source}) is {'not ' * has_nulls_first}null"), key]
 
 
 def _propose_order(draft: BridgeDraft) -> None:
@@ -150,6 +171,7 @@ def _propose_done(draft: BridgeDraft, null_columns: list[Column], other_columns:
     draft.forget_done()
     if len(null_columns) == 1 and null_columns[0].type in TIMES and not other_columns:
         draft.set("done", {null_columns[0].name: NOW})
+        draft.lacks_done = False
 
 
 def answer_done(draft: BridgeDraft, source: str) -> None:
@@ -165,14 +187,18 @@ def answer_done(draft: BridgeDraft, source: str) -> None:
 
 def _new_value(draft: BridgeDraft, name: str, source: str) -> Any:
     column, now = draft.definition.columns.get(name), _NOW.fullmatch(source)
-    if column and column.type in TIMES and now and not now[1]:
+    if column is None:
+        raise UsageError(f'expected a column ({nearest(name, draft.definition.columns)}), got "{name}"')
+    if column.type in TIMES and now and not now[1]:
         return NOW
-    value = constant(source)
+    # A literal needs no cast to a text or an enum type, and can be checked better without one.
+    value = constant(re.sub(r"""(?<=')::[\w".]+$""", "", source) if column.labels or column.type in TEXTS else source)
     return NULL if source.lower() == "null" else sql(source) if value in (None, NOW, NULL) else value
 
 
 def answer_message(draft: BridgeDraft, source: str) -> None:
     """Replace the parts of the message that a list such as `topic = 'orders', key = id` names."""
+    draft.has_given_parts = True
     is_sidekiq, parts = draft.sink["type"] == "sidekiq", PARTS.get(draft.sink["type"], {})
     for name, text in assignments(source, f"{next(iter(parts), 'kind')} = 'Orders'"):
         value, column, setting = constant(text), _column(draft, text), parts.get(name, name)
@@ -195,9 +221,13 @@ def answer_message(draft: BridgeDraft, source: str) -> None:
 
 def _answer_part(draft: BridgeDraft, name: str, setting: str, text: str) -> None:
     value, column = constant(text), _column(draft, text)
+    if setting == "kind" and (value == "" or text.lower() == "null"):
+        raise UsageError(f"expected a value for {name}, got none")
     if name == "topic" and isinstance(value, str) and draft.owns_sink:
         draft.answer("sink.topic", value)
-        # The kind is now only one of the relay's own headers.
+        # The kind is now only one of the relay's own headers, so a row without one must be sent too.
+        if isinstance(draft.keys.get("kind"), str) and (kind := draft.column_of("kind")) and not kind.not_null:
+            draft.set("kind", sql(f"coalesce({kind.quoted}::text, {quoted(draft.table)})"))
         draft.guesses.pop("kind" if "kind" in draft.keys else "kind_is", None)
     elif setting == "kind":
         draft.answer(*(("kind_is", value) if isinstance(value, str) else ("kind", _source(draft, text))))
@@ -217,7 +247,6 @@ def _answer_part(draft: BridgeDraft, name: str, setting: str, text: str) -> None
 
 def _answer_body(draft: BridgeDraft, body: Any) -> None:
     draft.answer("body", body)
-    draft.has_given_payload = True
     for setting in ("headers", "left_behind"):
         draft.guesses.pop(setting, None)
 

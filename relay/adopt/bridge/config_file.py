@@ -12,6 +12,7 @@ from tempfile import NamedTemporaryFile
 from typing import Any, TypeVar
 
 import tomlkit
+from tomlkit.items import InlineTable, Table
 
 from relay.adopt.bridge.draft import BridgeDraft
 from relay.adopt.planning.drafts.drafting import KEY_ORDER
@@ -70,10 +71,7 @@ class ConfigFile:
             table: Any = document
             for key in path[:-1]:
                 table = table.setdefault(key, {})
-            if value is None:
-                table.pop(path[-1], None)
-            else:
-                table[path[-1]] = tomlkit.value(toml_value(value))
+            _replace(table, path[-1], value)
         return document.as_string()
 
     def load(self, text: str, loader: Callable[[Path, Any], T]) -> T:
@@ -102,6 +100,20 @@ class ConfigFile:
             self.path.write_text(text, encoding, newline="\r\n" if "\r\n" in data.decode(encoding) else "\n")
         except OSError as error:
             raise UsageError(f"{self.path}: cannot write the file: {error.strerror}") from error
+
+
+def _replace(table: Any, key: str, value: Any) -> None:
+    """Set or remove a key. A subtable is changed key by key, because it holds the comments up to the next section."""
+    item = table.get(key)
+    if isinstance(item, dict) and not isinstance(item, InlineTable) and isinstance(value, dict):
+        for name in [*value, *(item.keys() - value.keys())]:
+            _replace(table[key], name, value.get(name))
+    elif isinstance(item, Table) and "#" in item.as_string():
+        raise UsageError(f"replacing {key} would remove the comments in its section, so edit the file")
+    elif value is None:
+        table.pop(key, None)
+    else:
+        table[key] = tomlkit.value(toml_value(value))
 
 
 def _differences(before: Any, after: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:

@@ -42,8 +42,12 @@ class BridgeDraft(Draft):
         """False if the sink may have other messages, so that answers must not change it."""
         self.answered: set[str] = set()
         """The settings that the user has given. Unlike guesses, they do not follow other answers."""
-        self.has_given_payload = False
-        """True if the user has stated the consumer's whole payload, so that no question about other columns remains."""
+        self.has_given_parts = False
+        """True if the user has given parts of the message, and so has chosen to drop the columns that they replace."""
+        self.known_states: dict[str, Any] = {}
+        """The settings for states before the first answer, which a corrected condition may need again."""
+        self.lacks_done = False
+        """True if `done` is only a placeholder that lets the other facts be checked. It must never be installed."""
         self.warning: str | None = None
         """A reason not to bridge this table at all."""
 
@@ -85,6 +89,7 @@ class BridgeDraft(Draft):
     def answer(self, setting: str, value: Any) -> None:
         """Give a setting the user's value. An empty text removes the setting."""
         self.answered.add(setting)
+        self.lacks_done &= setting != "done"
         self.guesses.pop(setting, None)
         if not setting.startswith(SINK_PREFIX):
             self.remove({"kind": "kind_is", "kind_is": "kind"}.get(setting, "") if value != "" else "")
@@ -104,6 +109,7 @@ class BridgeDraft(Draft):
 
     def forget_done(self) -> None:
         """Make it an open question what happens to a sent row."""
+        self.lacks_done |= bool(self.changes)
         self.remove("done")
         self.answered.discard("done")
         self.set("done", "delete", "Does your poller delete a sent row, or which values does it write?")
@@ -118,7 +124,13 @@ class BridgeDraft(Draft):
 
     def _follow_answers(self, before: Self) -> None:
         changed = {name for name in self.keys | before.keys if self.keys.get(name) != before.keys.get(name)}
-        if changed & {"state", "waiting", "done"}:
+        where_columns = self.columns_in(self.keys.get("where")) if "where" in self.answered else []
+        if self.keys.get("waiting") and (
+            "waiting" in self.answered or any(column.name == self.keys.get("state") for column in where_columns)
+        ):
+            self.guesses.pop("waiting", None)
+            self.guesses.pop("failed", None)
+        if changed & {"state", *STATE_LISTS, "done"}:
             self._drop_contradicted_states(before)
         if changed & {"run_at", "locked_until", "created_at", "done"} and "time_zone" not in self.answered:
             draft_time_zone(self)
@@ -133,7 +145,7 @@ class BridgeDraft(Draft):
     def _drop_contradicted_states(self, before: Self) -> None:
         """Keep sent and waiting rows from counting as running, because a running row blocks its key."""
         keys = self.keys
-        is_other_column = keys.get("state") != before.keys.get("state")
+        is_other_column = before.keys.get("state") not in (None, keys.get("state"))
         taken_states = [self.changes.get(str(keys.get("state")))]
         for name in STATE_LISTS:
             value = keys.get(name)
@@ -172,7 +184,8 @@ class BridgeDraft(Draft):
         candidates = dict.fromkeys([*before.keys.get("left_behind", ()), *before._used_columns()])
         names = [name for name in candidates if name not in used_names]
         _put(self.keys, "left_behind", names or "")
-        contents = [before.keys.get(name) for name in ("kind", "body", "headers", "key", "queue", "message_id")]
+        parts = () if self.has_given_parts else ("kind", "body", "headers", "key", "queue", "message_id")
+        contents = [before.keys.get(name) for name in parts]
         if self.guesses.pop("left_behind", None):
             contents.append(before.keys.get("left_behind"))
         lost_names = [
@@ -180,7 +193,7 @@ class BridgeDraft(Draft):
             for column in self.columns_in(contents)
             if column.name in names and not words.BOOKKEEPING.search(words.plain(column.name))
         ]
-        if lost_names and not self.has_given_payload:
+        if lost_names:
             self.ask("left_behind", f"Can consumers do without {', '.join(lost_names)}? If not, add it to body.")
 
 

@@ -20,28 +20,37 @@ def clauses(source: str, table: str, default_keyword: str, *keywords: str) -> di
     """Return the clauses by keyword, without the table's alias. Text before any keyword counts as `default_keyword`."""
     source = on_one_line(source).removesuffix(";")
     if not is_one_expression(source):
-        raise UsageError("expected SQL on one line, with matching quotes and parentheses")
+        raise UsageError("expected SQL with matching quotes and parentheses")
     parts: dict[str, str] = {}
     for keyword, text in split_at(source, default_keyword, *keywords):
         if (keyword or default_keyword) in parts:
             raise UsageError(f"expected a single query without CTEs, or only its {default_keyword.upper()} clause")
         if keyword or text:
             parts[keyword or default_keyword] = text
-    alias = table
-    if target := parts.get("update") or split_at(parts.get("select", ""), "from")[-1][1]:
-        if len(split_at(target, ",", "join")) > 1:
-            raise UsageError("expected one table, got a join: write it as a condition with EXISTS")
-        alias = name_of(code_tokens(target)[-1]) or table
+    alias = _alias(parts, table)
     if "select" not in names_in(parts.get(default_keyword, "")):
         return {keyword: without_qualifier(text, alias) for keyword, text in parts.items()}
-    # In a subquery, a bare name could mean a column of another table.
-    return {keyword: without_qualifier(text, alias, "t.") for keyword, text in parts.items()}
+    # In a subquery, the row is `t`. If a subquery may bind either name itself, PostgreSQL gets the SQL as it is.
+    renamed = {keyword: without_qualifier(text, alias, "t.") for keyword, text in parts.items()}
+    return parts if "t" in names_in(source) or alias in names_in(renamed[default_keyword]) else renamed
+
+
+def _alias(parts: dict[str, str], table: str) -> str:
+    """Return the name that a statement has for the table. Raises `UsageError` unless it reads only this table."""
+    if not (head := parts.get("select") or parts.get("update") or parts.get("delete")):
+        return table
+    tokens = code_tokens(split_at(head, "from")[-1][1])
+    has_schema = tokens[1:2] == ["."]
+    words = [name_of(token) for token in tokens[2 * has_schema :] if token.lower() != "as"]
+    if words[:1] != [table] or len(words) > 2 or "distinct" in names_in(head):
+        raise UsageError(f"expected a statement on {table} alone, without DISTINCT. For a join, use EXISTS")
+    return words[-1] or table
 
 
 def assignments(source: str, example: str) -> list[tuple[str, str]]:
     """Return the names and expressions of a list such as `a = 1, b = now()`."""
     pairs = []
-    for _, text in split_at(on_one_line(source).rstrip(",;"), ","):
+    for _, text in split_at(on_one_line(source).removesuffix(";"), ","):
         name, _, value = map(str.strip, text.partition("="))
         if not (name_of(name) and is_one_expression(value)):
             raise UsageError(f"expected NAME = SQL with matching quotes and parentheses, as in: {example}")

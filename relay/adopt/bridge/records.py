@@ -27,6 +27,8 @@ MAX_RECORDS: Final = 10_000
 """The number of records that are searched in each topic."""
 MARKING_S: Final = 2.0
 """Seconds that a running poller gets to mark the rows that it has just sent."""
+_TRACE_HEADERS: Final = ("header:traceparent", "header:tracestate")
+"""Instrumentation adds these headers to the poller's records, so no setting can reproduce them."""
 
 
 @dataclass
@@ -41,7 +43,12 @@ class Records:
 
 
 def compare_records(
-    open_database: Callable[[], Database], adoption: AdoptionSettings, sink: SinkSettings, *, with_values: bool
+    open_database: Callable[[], Database],
+    adoption: AdoptionSettings,
+    sink: SinkSettings,
+    done_rows: int,
+    *,
+    with_values: bool,
 ) -> Records:
     """Compare a sample of the rows. A topic or a table that cannot be read in time gives only a remark."""
     results = [Records(remarks=[f"The comparison did not finish in {TIME_LIMIT_S:g} s. Run relay compare afterwards."])]
@@ -49,7 +56,7 @@ def compare_records(
     def compare() -> None:
         try:
             with closing(open_database()) as database:
-                results.append(_summary(_compare(database, adoption, sink, with_values=with_values)))
+                results.append(_summary(_compare(database, adoption, sink, with_values=with_values), done_rows))
         except (RelayError, SinkUnavailable) as error:
             reason = explain(error, adoption.adapter) if isinstance(error, RelayError) else mask_url(error.reason)
             results.append(Records(remarks=[f"The old poller's records could not be compared: {reason}"]))
@@ -76,7 +83,7 @@ def _compare(
         return comparison
 
 
-def _summary(comparison: Comparison) -> Records:
+def _summary(comparison: Comparison, done_rows: int) -> Records:
     records = Records(comparison.compared)
     for difference in comparison.differences:
         code = difference.code.partition(":")[0]
@@ -88,7 +95,10 @@ def _summary(comparison: Comparison) -> Records:
         )
         # A poller that was interrupted leaves a few rows unmarked, and would also send them again.
         is_unmarked = code == "resend" and not difference.cause and 2 * difference.rows > comparison.compared
-        if is_changed or is_unmarked:
+        # If the topic is in use, but lacks many of the sent rows, the poller writes something else, or somewhere else.
+        missing_rows = min(difference.rows, done_rows - comparison.compared) if comparison.has_records else 0
+        is_absent = difference.cause in ("absent", "other_values") and 4 * missing_rows > min(done_rows, SAMPLE_ROWS)
+        if (is_changed and difference.code not in _TRACE_HEADERS) or is_unmarked or is_absent:
             records.differences.append(difference)
         else:
             records.remarks.append(describe(difference))

@@ -14,7 +14,7 @@ from psycopg.sql import SQL
 from relay.adopt.inventory.examples import Example, examples, sampled_job
 from relay.adopt.inventory.report import read_inventory
 from relay.adopt.inventory.row_counts import count_excluded, read_progress
-from relay.adopt.libraries.custom_table.checks import REFUSALS
+from relay.adopt.libraries.custom_table.checks import REFUSALS, Checks
 from relay.adopt.libraries.custom_table.fragments import TRUE
 from relay.adopt.libraries.custom_table.options import Expression
 from relay.adopt.libraries.custom_table.unsent_columns import (
@@ -125,7 +125,9 @@ def review_bridge(database: Database, adoption: AdoptionSettings, sink: SinkSett
 
 
 def _check_update(conn: psycopg.Connection[Any], table: Table) -> None:
-    """Raise `ActionRequired` if an expression of `done` has a type that its column does not accept."""
+    """Raise `ActionRequired` if `done` leaves a row waiting, or has an expression of the wrong type."""
+    if table.definition and Checks(conn, table.table, table.sql).leaves_some_waiting(table.definition):
+        raise ActionRequired("done: some rows would still meet the condition afterwards. Change more of its columns")
     if any(isinstance(value, Expression) for value in table.options.changes.values()):
         query = SQL(statement("adopt/bridge/plan")).format(statement=table.statement("update"))
         try:

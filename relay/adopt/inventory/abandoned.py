@@ -108,8 +108,10 @@ def _lock_columns(table: Table, source: Source) -> list[str]:
     """Return the columns of a condition if all of them are lock markers, such as `locked_by`; else an empty list."""
     options = table.options
     columns = sorted(columns_of(source) & table.installed.get(table.table, {}).keys())
+    # A condition such as `worker_pool = 'mail'` selects a value, whereas a lock must be unset.
+    is_filter = isinstance(source, Expression) and bool(re.search(r"'\w|\b[1-9]", source.sql))
     are_locks = all(
-        (words.meaning_of_mark(column) == "running" or _LOCK.search(words.plain(column)))
+        (words.meaning_of_mark(column) == "running" or (_LOCK.search(words.plain(column)) and not is_filter))
         and options.changes.get(column, NULL) in (NULL, False)
         for column in columns
     )

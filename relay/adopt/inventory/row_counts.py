@@ -5,6 +5,7 @@ Call `table_checks.check` first. These functions may read the whole table.
 
 from __future__ import annotations
 
+import re
 from typing import Any, Final, NamedTuple
 
 import psycopg
@@ -84,28 +85,24 @@ def _all_of(terms: list[str]) -> Composable:
 
 def _reason(table: Table, term: str) -> Composable:
     """Return the SQL that says why a row fails `term`. Only states are quoted, because other values may be private."""
-    options, columns = table.options, names_in(term) & table.sql.types.keys()
-    marks = [
-        name for name, value in options.changes.items() if isinstance(value, str | int) and value not in (NOW, NULL)
-    ]
-    for name in (options.state, *marks):
-        if isinstance(name, str) and columns == {name}:
-            return _sql("state", name=literal(name), column=raw(name))
-    return literal(f"not ({term})")
+    if isinstance(state := table.options.state, str) and state in names_in(term):
+        return _sql("state", name=literal(state), column=raw(state))
+    return literal(re.sub(r'^not \(([\w"]+) is null\)$', r"\1 is not null", f"not ({term})"))
 
 
 def _not_done(table: Table) -> Composable:
     """Return the condition that a row lacks the marks of `done`, in the columns that decide whether it waits."""
-    changes = table.options.changes
+    changes, state = table.options.changes, table.options.state
     terms = [term for term in _terms(table) if names_in(term) & changes.keys()]
+    names = [name for name in changes if any(name in names_in(term) for term in terms)]
+    # Beside a state or a time, other changes only reset a lock, an error or a counter.
+    marks = [name for name in names if name == state] or [name for name in names if changes[name] == NOW] or names
     conditions = [_all_of(terms)]
-    for name, value in changes.items():
-        if value == NULL or not any(name in names_in(term) for term in terms):
-            continue
-        if value == NOW or isinstance(value, Expression):
+    for name in marks:
+        if (value := changes[name]) == NOW or isinstance(value, Expression):
             conditions.append(part("empty", raw(name)))
         else:
-            conditions.append(_sql("differs", column=raw(name), value=literal(str(value))))
+            conditions.append(_sql("differs", column=raw(name), value=literal(None if value == NULL else str(value))))
     return SQL(" or ").join(conditions)
 
 

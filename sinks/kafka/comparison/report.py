@@ -133,7 +133,7 @@ def compare(
     order_checks = list(_order_checks(pairs))
     groups["order"] = [pair for pair, is_inverted in order_checks if is_inverted]
     result.differences += [_difference(code, [pair.row for pair in group]) for code, group in groups.items() if group]
-    result.compared, result.topics = len(pairs), search.topics
+    result.compared, result.topics, result.has_records = len(pairs), search.topics, search.has_records
     result.may_change |= any(pair.row.is_waiting or pair.is_similar for pair in pairs)
     if not order_checks:
         result.not_checked["order"] = "the order of any key, because no two records of a key could be placed"

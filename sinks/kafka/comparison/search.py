@@ -67,6 +67,10 @@ class Search:
             *sorted({pair.their_record.topic for pair in self.pairs}.difference(named_topics)),
         ]
 
+    @property
+    def has_records(self) -> bool:
+        return any(topic in self.topics for topic, _ in self._first_us)
+
     def missing(self) -> list[tuple[SampleRow, ConsumerRecord]]:
         paired_ids = {id(pair.row) for pair in self.pairs}
         return [(row, record) for row, record in self._samples if id(row) not in paired_ids and row.scope != "excluded"]

@@ -28,11 +28,11 @@ with done as materialized (
     from {jobs} t where ({not_done}) is not true
 )
 select (select relay_rows from done),
-       count(*) filter (where coalesce({since}, {created_at}) < (select relay_newest from done) - interval '1 day'
-                           or not {has_limit} and {attempts} > 0
-                              and coalesce(coalesce({since}, {created_at}) < now() - interval '1 day', {attempts} > 1)),
+       count(*) filter (where greatest({since}, {created_at}) < (select relay_newest from done) - interval '1 day'
+                           or not {has_limit} and {attempts} > 1
+                              and (greatest({since}, {created_at}) < now() - interval '1 day') is not false),
        coalesce(max({attempts}), 0),
-       extract(epoch from now() - min(nullif(coalesce({since}, {created_at}), '-infinity')))::float8
+       extract(epoch from now() - min(nullif(greatest({since}, {created_at}), '-infinity')))::float8
   from {jobs} t
  where ({waiting}) and ({due}) and {adopt/inventory/row_counts/selected}
 

@@ -137,8 +137,8 @@ class Checks:
         if isinstance(state, str) and isinstance(waiting, tuple):
             for check in filter(_is_plain, definition.checks):
                 if check.columns == [state] and all(
-                    self._always_evaluates_to(
-                        "false", definition, {state: literal(str(value))}, _constraint_sql(check.sql)
+                    self._evaluates_to(
+                        "always_false", definition, {state: literal(str(value))}, _constraint_sql(check.sql)
                     )
                     for value in waiting
                 ):
@@ -150,27 +150,36 @@ class Checks:
             if definition.columns[name].is_generated or (value == NULL and definition.columns[name].not_null):
                 yield f"done: expected a value that the column {name} can be set to, got one that it refuses"
         # An expression's type may differ from its column's, so only the real UPDATE can test the assignment.
-        computed_columns = {name for name, value in changes.items() if isinstance(value, Expression)}
-        new_values = {
-            name: literal(str(value)) if isinstance(value, int) else self.sql.new_value(name)
-            for name, value in changes.items()
-            if name not in computed_columns
-        }
+        new_values = self._constant_changes()
+        computed_columns = changes.keys() - new_values.keys()
         for check in filter(_is_plain, definition.checks):
             is_testable = changes.keys() & check.columns and computed_columns.isdisjoint(check.columns)
-            if is_testable and self._always_evaluates_to("false", definition, new_values, _constraint_sql(check.sql)):
+            if is_testable and self._evaluates_to("always_false", definition, new_values, _constraint_sql(check.sql)):
                 yield f"done: expected values that the constraint {check.name} allows, got ones that it refuses"
         if (
             changes
             and not computed_columns
-            and self._always_evaluates_to("true", definition, new_values, self.sql.waiting())
+            and self._evaluates_to("always_true", definition, new_values, self.sql.waiting())
         ):
             yield "done: expected values after which a job no longer waits, got ones after which it still does"
 
-    def _always_evaluates_to(
+    def leaves_some_waiting(self, definition: Definition) -> bool:
+        """Return whether a sampled waiting job would certainly still wait after `done`."""
+        new_values, waiting = self._constant_changes(), self.sql.waiting()
+        is_testable = self.sql.options.changes.keys() & names_in(waiting.as_string(self.conn)) <= new_values.keys()
+        return bool(new_values) and is_testable and self._evaluates_to("ever_true", definition, new_values, waiting)
+
+    def _constant_changes(self) -> dict[str, Composable]:
+        return {
+            name: literal(str(value)) if isinstance(value, int) else self.sql.new_value(name)
+            for name, value in self.sql.options.changes.items()
+            if not isinstance(value, Expression)
+        }
+
+    def _evaluates_to(
         self, result: str, definition: Definition, new_values: Mapping[str, Composable], test: Composable
     ) -> bool:
-        """Return whether `test` evaluates to `result` for every sampled waiting job, after applying `new_values`."""
+        """Return whether `test` is `always_true`, `ever_true` or `always_false` for sampled jobs with `new_values`."""
         columns = (
             _sql(
                 "new_column",
@@ -189,7 +198,7 @@ class Checks:
             any_row=literal(needs_no_row),
         )
         try:
-            return self._run(f"always_{result}", changed=changed_rows, value=test).fetchone() == (True,)
+            return self._run(result, changed=changed_rows, value=test).fetchone() == (True,)
         except psycopg.DataError:
             return False
 

@@ -122,7 +122,7 @@ def _draft_kind(draft: Draft) -> Column | None:
     )
     if column := next(draft.mark_used(candidates), None):
         is_clear = clear_candidates == [column] or (not clear_candidates and draft.sample.spread(column).is_skewed)
-        draft.set("kind", column.name, None if is_clear else f"Does {column.name} say which code runs a job?")
+        draft.set("kind", column.name, None if is_clear else f"Is {column.name} the job's class or the event's type?")
     return column
 
 

@@ -25,7 +25,7 @@ def test_a_typo_loses_no_answer(team, sidekiq, redis_client):
         (["finishd_at is null"], "finishd_at"),
         (["job_class = 'Note"], "quotes"),
         (["id > 1 and"], "AND"),
-        (["finished_at is null and id > 15"], "5 rows due"),
+        (["select * from jobs\nwhere finished_at is null -- pasted\n  and id > 15"], "5 rows due"),
         (["y", "finished_at = id + 1"], "finished_at ... bigint"),
         (["finished_at = run_at, account_id = 0"], "jobs_account_id_check"),
         (["run_at = now()"], "done"),
@@ -78,13 +78,19 @@ def test_the_pollers_sql_is_accepted_as_it_is_written(team, sidekiq, where, done
         "coalesce(run_at, '2999-01-01') <= now() and id between 2 and 17 and job_class like 'N%'",
         "not run_at <= now()",
         "run_at <= now() - interval '3 hours' and job_class is distinct from 'order by, limit'",
-        "exists (select from public.jobs other where other.id = jobs.id + 15)",
+        "exists (select from public.jobs other where other.id = t.id + 15)",
+        "id <= (select least(3, max(jobs.id)) from public.jobs)",
+        "exists (select from generate_series(1, 3) s (id) where s.id = jobs.id)",
+        "date(run_at) <= now() and run_at <= now() at time zone 'Asia/Tokyo'",
     ],
 )
 def test_the_relay_sends_the_rows_that_the_condition_selects(team, sidekiq, redis_client, condition):
     team.sql(f"{JOBS}{ADD_JOBS}; alter table jobs alter run_at drop not null")
-    team.sql("update jobs set run_at = now() + nullif(id % 5 - 2, 0) * interval '2 hours'")
-    selected = [args for (args,) in team.sql(f"select args from jobs where {condition} order by id")]
+    team.sql("set time zone 'UTC'; update jobs set run_at = now() + nullif(id % 5 - 2, 0) * interval '2 hours'")
+    selected = [
+        args
+        for (args,) in team.sql(f"select args from jobs t where {condition.replace('= jobs.', '= t.')} order by id")
+    ]
     assert team.init(*sidekiq, "--where", condition, "--done", "delete")[0] == 0
     team.relay("run", "--drain")
     assert sorted(job["args"] for job in jobs(redis_client)) == selected != []
@@ -190,3 +196,45 @@ def test_the_user_is_told_that_the_file_gets_a_password(team, sidekiq, password,
         is_written,
     )
     assert "hunter2" not in done.stdout + done.stderr
+
+
+def test_sql_whose_meaning_would_change_is_refused(team, sidekiq):
+    team.sql(f"{JOBS}{ADD_JOBS}; create view ready as table jobs")
+    team.init(*sidekiq)
+    written = team.file.read_text()
+    for option, fact in (
+        ("--where=select * from ready where finished_at is null", "jobs alone"),
+        ("--where=select * from (select * from jobs where id > 1) j where finished_at is null", "jobs alone"),
+        ("--where=select distinct on (job_class) * from jobs where finished_at is null", "DISTINCT"),
+        ("--where=select * from jobs j where exists (select from public.ready t where t.id < j.id)", '"j"'),
+        ("--where=finished_at is null order by 1", "ORDER BY"),
+        ("--where=finished_at is null or id = 3", "done"),
+        ("--where=job_class <> 'Old'", "--done"),
+        ("--done=delete from job_locks where id = $1", "jobs alone"),
+        ("--done=delete = true", "jobs alone"),
+        ("--done=finshed_at = now()", "finished_at ... finshed_at"),
+        ("--send=class = ''", "class"),
+    ):
+        assert team.init(option, "--accept=rows,done,message")[1]["error"]["message"] == Facts(fact), option
+    assert team.file.read_text() == written
+
+
+def test_claimed_rows_fail_the_check_after_a_corrected_condition(team, sidekiq):
+    team.sql(f"{JOBS}{ADD_JOBS}; alter table jobs add status text default 'new'")
+    team.sql("update jobs set status = 'processing' where id = 1")
+    terminal = team.dialogue(*sidekiq)
+    terminal.answer("id > 0", "status = 'new' or (status = 'failed' and id < 3) order by finished_at nulls first, id")
+    terminal.answer("y", "status = 'sent'::text", "y", "y", "n", "y")
+    team.relay("run", "--drain")
+    done = team.relay.run("status", "--check")
+    assert (done.returncode, done.stdout) == (3, Facts("1 row neither ... processing"))
+
+
+def test_a_hand_written_file_keeps_its_variables_and_the_comments_of_a_subtable(team, sidekiq):
+    team.sql(JOBS + ADD_JOBS)
+    team.init(*sidekiq)
+    subtable = 'where = "id > ${MIN}"\n[adopt.jobs.done]\nfinished_at = "now()"  # One\n\n# Two'
+    team.file.write_text(team.file.read_text().replace('done = { finished_at = "now()" }', subtable))
+    options = ("--set=where=id > ${MIN}", "--done=finished_at = run_at", "--set=sink.order=key")
+    assert team.relay("init", "--table=jobs", "--yes", *options, MIN="1") == Facts("relay apply")
+    assert subtable.replace('"now()"', '{ sql = "run_at" }') in team.file.read_text()

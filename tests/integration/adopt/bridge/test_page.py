@@ -2,7 +2,9 @@
 
 import json
 import shlex
+import subprocess
 from collections import defaultdict
+from pathlib import Path
 from uuid import uuid4
 
 import pytest
@@ -14,6 +16,7 @@ from tests.harness.redis_sinks import jobs
 from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS, MIGRATION_WORDS, PAGE, running
 from tests.servers.base import autocommit, free_port, wait_until
 from tests.servers.docker import BUILD_S
+from tests.servers.postgres import DEFAULT_VERSION, find_programs
 
 pytestmark = pytest.mark.system
 either_role = pytest.mark.parametrize("role", ["owner", "restricted"])
@@ -158,3 +161,20 @@ def test_containers_set_the_bridge_up_together(new_team, docker, relay_image, re
         print(*(docker.run("logs", container) for container in containers))
         docker.run("rm", "--force", *containers)
         docker.run("volume", "rm", volume)
+
+
+def test_backups_and_a_dropped_index_behave_as_the_page_says(team, sidekiq):
+    team.sql(JOBS)
+    team.init(*sidekiq)
+    role, backup = team.new_role()
+    argv = [Path(find_programs(DEFAULT_VERSION), "pg_dump"), backup.url]
+    team.sql(f"grant select on jobs, jobs_id_seq to {role}")
+    assert subprocess.run(argv, capture_output=True, check=False).returncode == 1
+    team.sql(f"grant pg_read_all_data to {role}")
+    assert b"relay.outbox" in subprocess.check_output(argv)
+    assert b"relay.wake_adoption" in subprocess.check_output([*argv, "--schema=public"])
+
+    ((index,),) = team.sql("select indexname from pg_indexes where indexname like 'relay_poll_%'")
+    team.sql(f"drop index {index}")
+    assert "adoption_unindexed" in team.findings()
+    assert (team.init()[0], team.installed()[1]) == (0, [True])

@@ -45,7 +45,7 @@ def test_a_difference_is_reported_until_an_answer_removes_it(team, kafka, part, 
     exit_code, document = init()
     assert (exit_code, document["records"]["differences"][0]["code"], team.file.exists()) == (3, code, False)
     assert not re.search(r"[0-9a-f]{32}", json.dumps(document["records"]) + document["received"]["value"])
-    exit_code, document = init(f"--send={part} = {sql}", "--accept=left_behind")
+    exit_code, document = init(f"--send={part} = {sql}")
     assert (exit_code, document["records"]["compared"], document["records"]["differences"]) == (0, 30, [])
 
 
@@ -69,10 +69,13 @@ def test_rows_that_the_poller_has_sent_without_marking_them_are_reported(team, k
 
 
 def test_an_added_header_and_other_white_space_stop_no_script(team, kafka):
-    poll(team, kafka, value="replace(payload::text, ' ', '')")
+    poll(team, kafka, value="replace(payload::text, ' ', '')", headers="jsonb_build_object('traceparent', 'a')")
     team.sql("alter table outbox add tenant_id int default 1")
     code, document = team.init("--kafka", kafka.bootstrap, table="outbox")
-    assert (code, document["records"]["remarks"]) == (0, [Facts("formatting"), Facts("tenant_id")])
+    assert (code, document["records"]["remarks"]) == (
+        0,
+        [Facts("formatting"), Facts("tenant_id"), Facts("traceparent")],
+    )
 
 
 def test_a_topic_that_may_only_be_written_is_no_error(team, kafka):
@@ -93,7 +96,11 @@ def test_a_comparison_that_hangs_is_given_up(team, kafka, monkeypatch):
     monkeypatch.setattr(KafkaSink, "compare", lambda *args, **kwargs: released.wait() and compare(*args, **kwargs))
     monkeypatch.setattr(records, "TIME_LIMIT_S", 0.1)
     result = records.compare_records(
-        partial(Database, team.url, brief=True), settings.adopt["outbox"], settings.sinks["outbox"], with_values=False
+        partial(Database, team.url, brief=True),
+        settings.adopt["outbox"],
+        settings.sinks["outbox"],
+        30,
+        with_values=False,
     )
     (thread,) = (thread for thread in threading.enumerate() if thread.name == "compare")
     released.set()
@@ -111,3 +118,12 @@ def test_a_key_whose_order_the_sink_does_not_keep_is_reported(team, sqs_stub):
     assert team.findings()["adoption_sink_unordered"]["what"] == warning
     team.relay.configure(team.file.read_text().replace(sink, f'{sink}order = "key"\n'))
     assert "adoption_sink_unordered" not in team.findings()
+
+
+def test_records_that_resemble_no_sent_row_are_reported_but_an_empty_topic_is_not(team, kafka):
+    poll(team, kafka, key="'order-' || id", value="jsonb_build_object('data', payload)")
+    code, document = team.init("--kafka", kafka.bootstrap, table="outbox")
+    assert (code, document["error"]["message"]) == (3, Facts("missing ... --accept records_differ"))
+    team.sql("alter table outbox alter topic drop not null; update outbox set topic = null where id = 1")
+    team.sql("update outbox set published_at = null where id = 1")
+    assert team.init("--kafka", kafka.bootstrap, f"--send=topic = '{kafka.new_topic()}'", table="outbox")[0] == 0

@@ -61,10 +61,10 @@ CONTRADICTIONS = {
         ("finished_at is null and attempts < 5", 11),
     ),
     "skipped for a reason that no name shows": (
-        "add locked_out int not null default 0; insert into jobs values (0, 'Note', '[0]', now(), now())",
-        "locked_out = 1, run_at = now() - interval '3 days'",
+        "add worker_pool int not null default 2; insert into jobs values (0, 'Note', '[0]', now(), now())",
+        "worker_pool = 1, run_at = now() - interval '3 days'",
         ("where", "10 rows"),
-        ("finished_at is null and locked_out = 0", 11),
+        ("finished_at is null and worker_pool = 2", 11),
     ),
     "waiting for a retry": ("add error text", "error = 'timeout'", ("empty", "error"), ("finished_at is null", 1)),
     "failed with attempts left": (
@@ -173,3 +173,31 @@ def test_a_published_table_needs_a_replica_identity(team, sidekiq):
     assert (code, document["error"]["message"], plan_of(team)["problem"]) == (1, remedy, remedy)
     team.sql("alter table jobs replica identity using index jobs_id_key")
     assert team.init(*sidekiq)[0] == 0
+
+
+@pytest.mark.parametrize(
+    ("case", "option"),
+    [("already in Sidekiq", "where=status <> 'queued'"), ("failed with attempts left", "waiting=new")],
+)
+def test_a_setting_that_already_answers_the_question_is_enough(team, sidekiq, case, option):
+    create(team, *CONTRADICTIONS[case][:2])
+    code, document = team.init(*sidekiq, "--set", option)
+    assert (code, document["due"]) == (0, 10)
+
+
+def test_a_reason_quotes_no_value_but_a_state(team, sidekiq):
+    create(team, "add problem text default ''", "problem = 'secret'")
+    document = team.init(
+        *sidekiq, "--where=finished_at is null and problem = ''", "--done=finished_at = now(), problem = ''"
+    )[1]
+    assert document["excluded_rows"] == {"not (problem = '')": 10}
+
+
+def test_the_doctor_says_if_it_cannot_count_the_excluded_rows(team, sidekiq):
+    create(team, "add code text default '1'", "code = 'x', finished_at = now()")
+    team.sql("create function fails(text) returns boolean language sql cost 1000 as 'select $1::int > 0'")
+    team.sql("alter table jobs add cancelled_at timestamptz")
+    team.sql("update jobs set finished_at = null, cancelled_at = now() where id = 1")
+    assert team.init(*sidekiq, "--where=public.fails(code) and finished_at is null and cancelled_at is null")[0] == 0
+    team.relay("run", "--drain")
+    assert team.relay.run("doctor").stdout == Facts("excluded rows ... public.jobs")
