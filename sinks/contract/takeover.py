@@ -82,7 +82,7 @@ class Comparison:
     may_change: bool = False
     """True if the result may improve when the producer catches up."""
     has_records: bool = False
-    """True if `topics` have any records, whether or not they belong to the rows."""
+    """True if `topics` have records, and retention cannot have deleted those of the newest sent row."""
 
 
 class Comparable(ABC):

@@ -23,6 +23,7 @@ from relay.adopt.libraries.sql_text import (
     strings_in,
     terms_of,
     unwrapped,
+    without_qualifier,
 )
 from relay.adopt.planning.drafts.draft import JSONS, TEXTS, sql
 from relay.adopt.planning.drafts.drafting import sends_bytes
@@ -50,10 +51,10 @@ _NOW: Final = re.compile(
 
 def answer_rows(draft: BridgeDraft, source: str) -> None:
     """Replace the condition for the rows to send, or their order, or both."""
-    parts = clauses(source, draft.table, "where", "select", "order", "limit", "fetch", "for")
+    parts = clauses(source, draft.relation, "where", "select", "order", "limit", "fetch", "for")
     if "order" in parts:
         sort_keys = split_at(re.sub(r"(?i)^by\b", "", parts["order"]), ",")
-        draft.answer("order", [key for _, text in sort_keys for key in _sort_keys(draft, text)])
+        draft.answer("order", [key for _, text in sort_keys for key in _sort_keys(draft, _unqualified(text))])
     if "where" in parts or "select" in parts:
         _answer_condition(draft, terms_of(parts.get("where", "true")))
     elif "order" not in parts:
@@ -63,7 +64,7 @@ def answer_rows(draft: BridgeDraft, source: str) -> None:
 def confirm_rows(draft: BridgeDraft) -> None:
     """Record that the user means to exclude the other states, which `relay status --check` would otherwise report."""
     state, waiting = draft.keys.get("state"), draft.keys.get("waiting")
-    if draft.unclear_states and isinstance(state, str) and isinstance(waiting, list) and waiting:
+    if draft.unclear_states and isinstance(state, str) and waiting and "waiting" not in draft.answered:
         draft.answer("waiting", sql(state_condition(draft.definition, state, waiting)))
 
 
@@ -81,7 +82,7 @@ def _answer_condition(draft: BridgeDraft, terms: list[str]) -> None:
     null_columns: list[Column] = []
     state_terms: list[str] = []
     other_terms: list[str] = []
-    for term in terms:
+    for term in map(_unqualified, terms):
         time, zone, allows_null = _passed_time(draft, term) or (None, None, False)
         setting = "locked_until" if time and _source(draft, time) == keys.get("locked_until") else "run_at"
         if time and times.setdefault(setting, _source(draft, time)) == _source(draft, time):
@@ -141,6 +142,11 @@ def _passed_time(draft: BridgeDraft, term: str) -> tuple[str, str | None, bool] 
     return None
 
 
+def _unqualified(text: str) -> str:
+    """Remove the row's alias unless a subquery needs it, because an index cannot use it."""
+    return text if "select" in names_in(text) else without_qualifier(text, "t")
+
+
 def _null_operand(term: str) -> str:
     return term[: -len(" is null")] if term.lower().endswith(" is null") else ""
 
@@ -169,14 +175,13 @@ def _propose_done(draft: BridgeDraft, null_columns: list[Column], other_columns:
     if is_changed or ("done" in draft.answered and not draft.changes):
         return
     draft.forget_done()
-    if len(null_columns) == 1 and null_columns[0].type in TIMES and not other_columns:
+    if len(null_columns) == 1 and null_columns[0].type in TIMES and not (other_columns or draft.lacks_done):
         draft.set("done", {null_columns[0].name: NOW})
-        draft.lacks_done = False
 
 
 def answer_done(draft: BridgeDraft, source: str) -> None:
     """Replace what happens to a sent row. A statement's own WHERE clause only finds the row, so it is ignored."""
-    parts = clauses(source, draft.table, "set", "delete", "update", "where", "returning")
+    parts = clauses(source, draft.relation, "set", "delete", "update", "where", "returning")
     pairs = (
         []
         if "delete" in parts and "set" not in parts
@@ -198,10 +203,10 @@ def _new_value(draft: BridgeDraft, name: str, source: str) -> Any:
 
 def answer_message(draft: BridgeDraft, source: str) -> None:
     """Replace the parts of the message that a list such as `topic = 'orders', key = id` names."""
-    draft.has_given_parts = True
     is_sidekiq, parts = draft.sink["type"] == "sidekiq", PARTS.get(draft.sink["type"], {})
     for name, text in assignments(source, f"{next(iter(parts), 'kind')} = 'Orders'"):
         value, column, setting = constant(text), _column(draft, text), parts.get(name, name)
+        draft.given_parts.update(COMMON_PARTS if name == "job" else [setting])
         if is_sidekiq and name in ("job", "active_job") and column:
             attributes = (unpack_sidekiq_job if name == "job" else unpack_active_job)(draft, column)
             draft.answer("headers", sql(f"{ATTRIBUTES_START}{attributes})"))

@@ -42,8 +42,8 @@ class BridgeDraft(Draft):
         """False if the sink may have other messages, so that answers must not change it."""
         self.answered: set[str] = set()
         """The settings that the user has given. Unlike guesses, they do not follow other answers."""
-        self.has_given_parts = False
-        """True if the user has given parts of the message, and so has chosen to drop the columns that they replace."""
+        self.given_parts: set[str] = set()
+        """The settings that the user has given as parts of the message. The columns that they replace may go."""
         self.known_states: dict[str, Any] = {}
         """The settings for states before the first answer, which a corrected condition may need again."""
         self.lacks_done = False
@@ -184,7 +184,7 @@ class BridgeDraft(Draft):
         candidates = dict.fromkeys([*before.keys.get("left_behind", ()), *before._used_columns()])
         names = [name for name in candidates if name not in used_names]
         _put(self.keys, "left_behind", names or "")
-        parts = () if self.has_given_parts else ("kind", "body", "headers", "key", "queue", "message_id")
+        parts = {"kind", "body", "headers", "key", "queue", "message_id"} - self.given_parts
         contents = [before.keys.get(name) for name in parts]
         if self.guesses.pop("left_behind", None):
             contents.append(before.keys.get("left_behind"))

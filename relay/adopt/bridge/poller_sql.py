@@ -16,7 +16,7 @@ from relay.adopt.libraries.sql_text import (
 from relay.errors import UsageError
 
 
-def clauses(source: str, table: str, default_keyword: str, *keywords: str) -> dict[str, str]:
+def clauses(source: str, relation: tuple[str, str], default_keyword: str, *keywords: str) -> dict[str, str]:
     """Return the clauses by keyword, without the table's alias. Text before any keyword counts as `default_keyword`."""
     source = on_one_line(source).removesuffix(";")
     if not is_one_expression(source):
@@ -27,7 +27,7 @@ def clauses(source: str, table: str, default_keyword: str, *keywords: str) -> di
             raise UsageError(f"expected a single query without CTEs, or only its {default_keyword.upper()} clause")
         if keyword or text:
             parts[keyword or default_keyword] = text
-    alias = _alias(parts, table)
+    alias = _alias(parts, *relation)
     if "select" not in names_in(parts.get(default_keyword, "")):
         return {keyword: without_qualifier(text, alias) for keyword, text in parts.items()}
     # In a subquery, the row is `t`. If a subquery may bind either name itself, PostgreSQL gets the SQL as it is.
@@ -35,12 +35,12 @@ def clauses(source: str, table: str, default_keyword: str, *keywords: str) -> di
     return parts if "t" in names_in(source) or alias in names_in(renamed[default_keyword]) else renamed
 
 
-def _alias(parts: dict[str, str], table: str) -> str:
+def _alias(parts: dict[str, str], schema: str, table: str) -> str:
     """Return the name that a statement has for the table. Raises `UsageError` unless it reads only this table."""
     if not (head := parts.get("select") or parts.get("update") or parts.get("delete")):
         return table
     tokens = code_tokens(split_at(head, "from")[-1][1])
-    has_schema = tokens[1:2] == ["."]
+    has_schema = tokens[1:2] == ["."] and name_of(tokens[0]) == schema
     words = [name_of(token) for token in tokens[2 * has_schema :] if token.lower() != "as"]
     if words[:1] != [table] or len(words) > 2 or "distinct" in names_in(head):
         raise UsageError(f"expected a statement on {table} alone, without DISTINCT. For a join, use EXISTS")

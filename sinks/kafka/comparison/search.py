@@ -69,7 +69,12 @@ class Search:
 
     @property
     def has_records(self) -> bool:
-        return any(topic in self.topics for topic, _ in self._first_us)
+        """See `Comparison.has_records`."""
+        newest_us = max((row.message.created_us for row, _ in self._samples if not row.is_waiting), default=0)
+        return any(
+            partition[0] in self.topics and (self._gap_causes[partition] != "expired" or first_us <= newest_us)
+            for partition, first_us in self._first_us.items()
+        )
 
     def missing(self) -> list[tuple[SampleRow, ConsumerRecord]]:
         paired_ids = {id(pair.row) for pair in self.pairs}

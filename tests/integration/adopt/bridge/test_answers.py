@@ -210,6 +210,8 @@ def test_sql_whose_meaning_would_change_is_refused(team, sidekiq):
         ("--where=finished_at is null order by 1", "ORDER BY"),
         ("--where=finished_at is null or id = 3", "done"),
         ("--where=job_class <> 'Old'", "--done"),
+        ("--where=run_at is null", "--done"),
+        ("--where=select * from archive.jobs where finished_at is null", "jobs alone"),
         ("--done=delete from job_locks where id = $1", "jobs alone"),
         ("--done=delete = true", "jobs alone"),
         ("--done=finshed_at = now()", "finished_at ... finshed_at"),
@@ -238,3 +240,21 @@ def test_a_hand_written_file_keeps_its_variables_and_the_comments_of_a_subtable(
     options = ("--set=where=id > ${MIN}", "--done=finished_at = run_at", "--set=sink.order=key")
     assert team.relay("init", "--table=jobs", "--yes", *options, MIN="1") == Facts("relay apply")
     assert subtable.replace('"now()"', '{ sql = "run_at" }') in team.file.read_text()
+
+
+def test_a_query_with_an_alias_and_a_subquery_keeps_its_due_time_and_index(team, sidekiq):
+    team.sql(JOBS)
+    query = (
+        "select * from jobs j where j.finished_at is null and j.run_at < now() and exists (select j.id) order by j.id"
+    )
+    assert team.init(*sidekiq, "--where", query)[0] == 0
+    assert (team.settings()["run_at"], team.settings()["order"], team.installed()[1]) == ("run_at", ["id"], [True])
+
+
+def test_confirming_states_that_a_setting_gives_can_be_repeated(team, sidekiq):
+    team.sql(f"{JOBS} alter table jobs add status text check (status in ('new', 'review', 'done'))")
+    for _ in range(2):
+        assert (team.init(*sidekiq, "--set=waiting=new", "--accept=rows")[0], team.settings()["waiting"]) == (
+            0,
+            ["new"],
+        )

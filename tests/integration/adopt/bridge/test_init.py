@@ -49,7 +49,7 @@ def test_a_guess_that_could_lose_the_tenant_or_the_row_needs_an_answer(team, sid
 
 def test_an_answer_cannot_drop_a_column_unnoticed(team, sidekiq):
     team.sql(TENANTS)
-    code, document = team.init(*sidekiq, "--accept=done", "--set=headers=")
+    code, document = team.init(*sidekiq, "--accept=done", "--set=headers=", "--send=retry = 3")
     assert (code, document["questions"]) == (2, {"left_behind": Facts("tenant_id")})
     code, document = team.init(
         *sidekiq, "--accept=done", """--set=headers={sql="jsonb_build_object('t', tenant_id)"}"""

@@ -154,9 +154,11 @@ def test_containers_set_the_bridge_up_together(new_team, docker, relay_image, re
         assert "public.jobs" in docker("exec", containers[0], "relay", "status", "--check")
         docker("stop", *containers)
         new_team.sql(ADD_JOBS)
+        answers = ("WHERE=finished_at is null and run_at <= now() and id > 30", "DONE=delete", "SEND=queue = 'mail'")
+        line = line.replace(" -v ", "".join(f' -e "OUTBOX_RELAY_{answer}"' for answer in answers) + " -v ")
         containers.append(run("--detach").stdout.strip())
-        wait_until(lambda: len(jobs(redis_client)) == 40, timeout=180)
-        assert new_team.installed() == (["relay_wake"], [True])
+        wait_until(lambda: len(jobs(redis_client, "mail")) == 10, timeout=180)
+        assert (new_team.sql("select max(id) from jobs"), new_team.installed()) == ([(30,)], (["relay_wake"], [True]))
     finally:
         print(*(docker.run("logs", container) for container in containers))
         docker.run("rm", "--force", *containers)

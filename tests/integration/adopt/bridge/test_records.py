@@ -6,7 +6,7 @@ import threading
 from functools import partial
 
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import AclOperation
 
 from relay.adopt.bridge import records
@@ -127,3 +127,11 @@ def test_records_that_resemble_no_sent_row_are_reported_but_an_empty_topic_is_no
     team.sql("alter table outbox alter topic drop not null; update outbox set topic = null where id = 1")
     team.sql("update outbox set published_at = null where id = 1")
     assert team.init("--kafka", kafka.bootstrap, f"--send=topic = '{kafka.new_topic()}'", table="outbox")[0] == 0
+
+
+def test_records_that_kafka_has_deleted_stop_no_script(team, kafka):
+    topic, admin = poll(team, kafka, key="1"), kafka.admin()
+    team.sql("delete from outbox where id = 30")
+    (deletion,) = admin.delete_records([TopicPartition(topic, kafka.read(topic)[0].partition, 29)]).values()
+    deletion.result(60)
+    assert team.init("--kafka", kafka.bootstrap, table="outbox")[0] == 0
