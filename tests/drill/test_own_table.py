@@ -111,7 +111,9 @@ def to_kafka(shop, request):
     kafka = request.getfixturevalue("kafka")
     topic = kafka.new_topic(partitions=3)
     shop.env["KAFKA_BROKERS"] = kafka.bootstrap
-    shop.configure("kafka", f'topic = "{topic}"', f'consumer_groups = ["{topic}"]')
+    # Otherwise a killed relay's batch can arrive twice, and the ramp steps back when it finds a duplicate.
+    exactly_once = f'exactly_once = true\nclaims_topic = "{topic}-claims"'
+    shop.configure("kafka", f'topic = "{topic}"', f'consumer_groups = ["{topic}"]', exactly_once)
     kafka.wait_for_coordinator(topic, topic)
     # As the manual advises for a new group whose consumers may restart.
     with closing(Consumer({**kafka.client, "group.id": topic})) as first:

@@ -45,15 +45,19 @@ NEED_BULLMQ = [
     "tests/unit/redis/test_bullmq_options.py",
     "tests/unit/config/test_registry.py::test_every_sink_of_this_package_loads",
     "tests/unit/config/test_value_sources.py::test_every_setting_through_every_source[sinks]",
+    "tests/unit/config/test_value_sources.py::test_a_redis_destination_includes_the_address_in_client",
 ]
 """Tests in the folders of other extras that run only in the environment of bullmq."""
 
+ANSWERS = "tests/integration/adopt/bridge/test_answers.py"
 CONSUMING = "tests/contract/test_consuming_contract.py::test_only_failures_reach_the_outbox_and_end_as_they_would_there"
 
 TESTS = {
     "relay": [
         "tests/unit/commands",
         "tests/unit/config",
+        f"{ANSWERS}::test_a_repetition_changes_an_answer_and_keeps_the_rest_of_the_file",
+        f"{ANSWERS}::test_a_hand_written_file_keeps_its_variables_and_the_comments_of_a_subtable",
         "tests/integration/telemetry/test_http.py",
         "tests/integration/telemetry/test_logs.py",
         "tests/integration/process/test_delivery.py",

@@ -91,7 +91,7 @@ SHAPES = {
         """insert into task_queue (type, data, run_at, attempts) values
            ('a', '[]', extract(epoch from now()) * 1000 + 3600000, 0), ('a', '[]', 1700000000000, 3)""",
         _claim("task_queue", "attempts < max_attempts and run_at <= extract(epoch from now()) * 1000", ""),
-        {"run_at": {"sql": "to_timestamp(run_at / 1000.0)"}, "where": "attempts < max_attempts"},
+        {"run_at": {"sql": "to_timestamp(run_at / 1000.0)"}, "where": "attempts = 0 or attempts < max_attempts"},
     ),
     "outbox": Shape(
         "outbox",
