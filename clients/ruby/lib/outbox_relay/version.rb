@@ -1,5 +1,5 @@
 # frozen_string_literal: true
 
 module OutboxRelay
-  VERSION = "1.15.1"
+  VERSION = "1.16.0"
 end
