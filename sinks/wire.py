@@ -20,6 +20,8 @@ _ENCODERS: Final = {
     for ascii_only in (False, True)
 }
 """The encoders by `ascii_only`. `json.dumps` would build a new encoder for each call."""
+_EXACT_TYPES: Final = frozenset({str, int, bool, type(None)})
+"""The types that neither are nor contain a `Number`."""
 
 
 def json_text(value: Any, *, ascii_only: bool = False) -> str:
@@ -37,6 +39,8 @@ def digits_kept(value: Any, *, ascii_only: bool = False) -> str:
         return value.text
     if type(value) is int:
         return str(value)
+    if isinstance(value, dict) and _EXACT_TYPES.issuperset(map(type, value.values())):
+        return json_text(value, ascii_only=ascii_only)
     write = partial(digits_kept, ascii_only=ascii_only)
     if isinstance(value, dict):
         return f"{{{','.join(f'{write(name)}:{write(content)}' for name, content in value.items())}}}"
@@ -53,7 +57,7 @@ def quoted(name: str) -> str:
     return json.dumps(name[:LONGEST_QUOTED]) + "…" * (len(name) > LONGEST_QUOTED)
 
 
-_STRING: Final = re.compile(rb'"(?:[^"\\]|\\.)*"')
+_STRING: Final = re.compile(rb'"[^"\\]*(?:\\.[^"\\]*)*"')
 _NON_BRACKET_BYTES: Final = bytes(set(range(256)) - set(b"[]{}"))
 
 

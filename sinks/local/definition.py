@@ -5,13 +5,14 @@ from __future__ import annotations
 import json
 import random
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from inspect import Parameter, iscoroutine, signature, unwrap
+from inspect import Parameter, iscoroutine, unwrap
 from traceback import walk_tb
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
 from sinks.contract.outcomes import MISFIT
 from sinks.local.arguments.codecs import PLAIN, Mismatch
+from sinks.local.arguments.names import signature_of
 from sinks.local.arguments.plan import ALL, TYPED, Plan, named_in, parse_exactly
 from sinks.local.message import JobFailure, Message, Reject
 from sinks.local.running import RUNNING, Running
@@ -70,7 +71,7 @@ class JobDefinition:
         self.function = function
         self.kind = kind
         self.limits = limits
-        self.signature = signature(function)
+        self.signature = signature_of(function)
         self.plan = Plan(function, self.signature)
         self._unwrapped_function = unwrap(function)
 

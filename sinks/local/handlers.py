@@ -5,12 +5,13 @@ from __future__ import annotations
 import pkgutil
 from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache
-from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction, signature
+from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from types import FunctionType
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from sinks.basics.patterns import matches
 from sinks.basics.start_folder import START_FOLDER
+from sinks.local.arguments.names import signature_of
 from sinks.local.definition import JobDefinition, Limits
 from sinks.local.message import Message
 from sinks.local.options import HOOKS, LocalOptions
@@ -122,7 +123,7 @@ def _validate_function(name: str, target: Any, argument_count: int) -> Callable[
         raise NotImportable(f"{name}: expected a function without yield: a generator would never run")
     try:
         # A decorator may supply arguments, so check the wrapper's signature and not the wrapped function's.
-        function_signature = signature(function, follow_wrapped=False)
+        function_signature = signature_of(function, follow_wrapped=False)
     except (TypeError, ValueError):  # Some built-in functions have no signature.
         return function
     try:

@@ -103,6 +103,27 @@ def test_large_requests_that_time_out_together_are_sent_one_by_one(outbox, recei
     assert len(arrivals) < 4 * 12
 
 
+def test_a_slow_webhook_gets_its_full_concurrency_back_after_a_hang(outbox, receiver):
+    numbers, running, concurrency = count(), set(), []
+
+    def answer(request):
+        if (number := next(numbers)) in range(16, 32):
+            time.sleep(5)
+            return 204
+        running.add(number)
+        concurrency.append(len(running))
+        time.sleep(1.8)
+        running.remove(number)
+        return 204
+
+    receiver.answer = answer
+    outbox.configure({"main": {"type": "http", "url": receiver.url}}, send_timeout="3s", lease="30s")
+    outbox.insert(200, payload=json.dumps("x" * 20_000))
+    with outbox.relay():
+        wait_until(lambda: len(concurrency) > 70 or max(concurrency[16:], default=0) > 12, timeout=100)
+    assert max(concurrency[16:]) > 12
+
+
 @pytest.fixture
 def jobs(outbox, receiver):
     """The keys of a sink with two slots, whose jobs hang from the 200th on."""

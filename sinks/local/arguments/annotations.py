@@ -27,7 +27,7 @@ from sinks.local.arguments.codecs import (
     UnionCodec,
 )
 from sinks.local.arguments.models import model_codec
-from sinks.local.arguments.names import Scope
+from sinks.local.arguments.names import Scope, annotations_of
 from sinks.local.arguments.scalars import TEXT_TYPES
 
 _COLLECTIONS: Final[dict[Any, Any]] = {
@@ -118,7 +118,7 @@ def _record_codec(cls: Any, scope: Scope) -> Codec | None:
             cls, [codec_of(*_field_hint(cls, name, scope)) for name in cls._fields], len(cls._field_defaults)
         )
     if hasattr(cls, "__required_keys__"):
-        return TypedDictCodec(cls, {name: _typed_dict_field(cls, name, scope) for name in inspect.get_annotations(cls)})
+        return TypedDictCodec(cls, {name: _typed_dict_field(cls, name, scope) for name in annotations_of(cls)})
     return None
 
 
@@ -133,7 +133,7 @@ def _typed_dict_field(cls: Any, name: str, scope: Scope) -> Field:
 def _field_hint(cls: type, name: str, scope: Scope) -> tuple[Any, Scope]:
     """Return the annotation of a field, and the scope of the class that declares it."""
     for base in cls.__mro__:
-        if name in (hints := inspect.get_annotations(base)):
+        if name in (hints := annotations_of(base)):
             # A `TypedDict` copies the annotations of its bases, which may come from other modules.
             module = getattr(hints[name], "__forward_module__", None)
             return hints[name], _scope_of(base, scope, module)

@@ -35,6 +35,9 @@ class RecentCalls:
     """The number of calls since the last accepted one that may have failed through the destination's fault."""
     byte_limit: float = math.inf
     """The limit on the total bytes of the destination's running calls. A single message may exceed it."""
+    is_limit_tentative: bool = False
+    """True if a brief hang may have caused the limit, so that the next accepted call removes it."""
+    limit_removed_at: float = -math.inf
 
 
 class _FailureTimes(NamedTuple):

@@ -105,11 +105,16 @@ class _Destination:
         recent, is_slow = self.recent, call.ended - call.started > self.capacity.timeout_s / 2
         if is_accepted:
             recent.byte_limit += call.size / (50 if is_slow else 4)
+            if recent.is_limit_tentative:
+                recent.byte_limit, recent.is_limit_tentative, recent.limit_removed_at = math.inf, False, call.ended
             return
         has_timed_out = is_slow and any(isinstance(result, AmbiguousFailure | Failed) for result in call.results)
         can_send_less = self.running_bytes > max(SMALL_SEND_BYTES, len(call.messages[0].data))
         # If a later call has succeeded, the link is not the cause.
         if has_timed_out and can_send_less and recent.accepted_start <= call.started:
+            if recent.byte_limit > 2 * self.running_bytes:
+                # A hang looks like a narrow link. But on such a link, calls time out as soon as the limit is gone.
+                recent.is_limit_tentative = recent.accepted_start >= recent.limit_removed_at + self.capacity.timeout_s
             recent.byte_limit = min(recent.byte_limit, max(SMALL_SEND_BYTES, self.running_bytes / 4))
 
 

@@ -191,6 +191,9 @@ class CallSender:
         if error.cause in (Cause.THROTTLED, Cause.QUEUE_THROTTLED):
             self.client.concurrency[self._destination_name].throttled()
         self.has_bad_credentials |= error.cause is Cause.AUTH
+        # SQS also reports a queue as missing if the keys may not see it.
+        if error.cause in (Cause.DENIED, Cause.KEY, Cause.MISSING):
+            self.has_bad_credentials |= self.client.may_have_old_keys()
         outcome = deferral(error, self._destination_name)
         if error.cause is Cause.UNAVAILABLE:  # AWS may have stored the messages before it failed.
             return self._ambiguous_failure(self._in_flight, AwsError(outcome.reason))

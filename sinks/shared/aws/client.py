@@ -36,6 +36,9 @@ LOOKUP_TTL_S: Final = 300.0
 IDLE_S: Final = 10.0
 """Seconds without a send after which the next one uses new connections: idle ones may be dead."""
 
+KEY_RELOAD_INTERVAL_S = 10.0
+"""The minimum seconds between two readings of the credentials file while AWS denies access."""
+_ROTATED_SOURCES = ("shared-credentials-file", "config-file", "custom-process")
 _CREDENTIAL_OPTIONS = ("aws_access_key_id", "aws_secret_access_key", "aws_session_token")
 
 _abandoned: ContextVar[threading.Event] = ContextVar("abandoned")
@@ -88,7 +91,7 @@ class AwsClient(ABC):
         limit_connection_age(self.boto)
         limit_connection_age(self._sender)
         self._sender.meta.events.register_last("before-send", _refuse_if_abandoned)
-        self._last_call = time.monotonic()
+        self._created_at = self._last_call = time.monotonic()
         self._size_limit = options.size_limit
         self._destinations: dict[str, Destination] = {}
         self.call_limits: dict[str, int] = {}
@@ -114,6 +117,11 @@ class AwsClient(ABC):
         with aws_errors():
             if credentials := self.session.get_credentials():
                 credentials.get_frozen_credentials()
+
+    def may_have_old_keys(self) -> bool:
+        """Return whether a new client may find other keys. botocore reads keys without an expiry only once."""
+        source = getattr(self.session.get_credentials(), "method", None)
+        return source in _ROTATED_SOURCES and time.monotonic() - self._created_at > KEY_RELOAD_INTERVAL_S
 
     def forget(self, name: str) -> None:
         """Drop a destination's cached address and size limit."""

@@ -63,6 +63,18 @@ def test_rewritten_credentials_are_used_without_a_restart(sqs_stub: SqsStub, cre
         assert key_of(sqs_stub.calls[-1]) == "NEW"
 
 
+@pytest.mark.parametrize("code", ["AccessDenied", "KmsAccessDenied", "QueueDoesNotExist"])
+def test_rewritten_credentials_replace_keys_that_have_lost_their_access(sqs_stub, credentials, monkeypatch, code):
+    monkeypatch.setattr("sinks.shared.aws.client.KEY_RELOAD_INTERVAL_S", 0, raising=False)
+    write(credentials, "OLD")
+    with opened(client(sqs_stub)) as sink:
+        assert send(sink, [message(1)]) == [DELIVERED]
+        sqs_stub.on_send = sqs_stub.on_question = lambda call: Fault(code, 400) if key_of(call) == "OLD" else None
+        write(credentials, "NEW")
+        assert isinstance(send(sink, [message(2)])[0], Defer)
+        assert send(sink, [message(2)]) == [DELIVERED]
+
+
 def test_credentials_may_come_later(sqs_stub: SqsStub, credentials: Path) -> None:
     # With a URL and a limit, nothing but the sending itself needs them.
     for options in ({}, {"queue": sqs_stub.queue_url("orders"), "size_limit": 4096}):
