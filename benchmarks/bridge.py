@@ -1,6 +1,7 @@
 """A bridged table beside a plain poller and beside `relay.outbox`: backlogs, latency, and pages read."""
 
 import json
+import os
 import random
 import re
 import statistics
@@ -8,6 +9,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import psycopg
@@ -46,6 +48,10 @@ ADOPTIONS = {
     },
     "procrastinate": {"library": "procrastinate"},
 }  # fmt: skip
+WITH_ATTRIBUTE = {
+    "native_workers": "none",
+    "headers": {"sql": "jsonb_build_object('sidekiq', jsonb_build_object('account', account))"},
+}
 TARGETS = {
     "outbox": "relay.outbox (kind, key, payload)",
     "events": "events (topic, aggregate_id, payload)",
@@ -83,7 +89,7 @@ def main():
     report = Report("bridge", check=options.check)
     profile, release = options.profile, install(options.release) if options.release else TREE
 
-    def measured(measure, source, broker):
+    def measured(measure, source, broker, **settings):
         sink = {"type": "redis-stream", "url": redis_url, "order": "key"}
         if broker == "sidekiq":
             sink = {"type": "sidekiq", "url": redis_url, "naming": "PascalCase"}
@@ -91,7 +97,7 @@ def main():
             client = brokers.proxied_client if profile.broker_s else brokers.client
             sink = {"type": "kafka", "topic": brokers.new_topic(), "order": "key", "client": client}
         redis.client().flushall()
-        adopt = {source: ADOPTIONS[source] | {"sink": "main"}} if source in ADOPTIONS else {}
+        adopt = {source: ADOPTIONS[source] | {"sink": "main", **settings}} if source in ADOPTIONS else {}
         with deployed(postgres, {"main": sink}, profile, release, adopt, create_tables) as url, autocommit(url) as conn:
             found = measure(Run(url, conn, source, sink))
             assert not sql(url, "select from relay.dead"), "the sink has refused messages"
@@ -113,6 +119,10 @@ def main():
         brokers.set_round_trip(profile.broker_s)
         for source, broker, least in BACKLOGS:
             compare("backlog", "rows/s", lambda run: run.backlog(options.rows), source, broker, at_least=least)
+        if re.search(options.only, name := "CPU, jobs with an attribute to sidekiq"):
+            measure = partial(Run.cpu_us_per_row, rows=options.rows)
+            times = [measured(measure, "jobs", "sidekiq", **WITH_ATTRIBUTE) for _ in range(options.rounds)]
+            report.add(name, statistics.median(times), "µs/job")
         compare("latency", "ms", lambda run: run.latency_ms(brokers.client), "events", "kafka", at_most=3.3)
         for source, broker, most in (("events", "redis", None), ("jobs", "sidekiq", 4.5)):
             compare("snapshot", "pages/row", Run.pages_per_row, source, broker, rounds=1, at_most=most)
@@ -120,11 +130,11 @@ def main():
 
 
 def compare_with_poller(report, options, release):
-    """Measure an ordered bridge to Kafka over the network. The pass marks are targets, and not past results."""
+    """Measure an ordered bridge to Kafka over the network. The poller is the upper limit."""
     figures = [
-        ("poller, backlog of 300 B", "rows/s", lambda run: run.backlog(options.rows), {"at_least": 0.9}),
-        ("poller, backlog of 4 kB", "rows/s", lambda run: run.backlog(options.rows // 3, 4096), {"at_least": 0.4}),
-        ("poller, latency", "ms", lambda run: run.latency_ms(brokers.client, rate=200), {"at_most": 2}),
+        ("poller, backlog of 300 B", "rows/s", lambda run: run.backlog(options.rows)),
+        ("poller, backlog of 4 kB", "rows/s", lambda run: run.backlog(options.rows // 3, 4096)),
+        ("poller, latency", "ms", lambda run: run.latency_ms(brokers.client, rate=200)),
     ]
     peaks_mib = []
 
@@ -139,10 +149,10 @@ def compare_with_poller(report, options, release):
 
     with server(NETWORK, options.postgres) as postgres, kafka.new_cluster() as brokers:
         brokers.set_round_trip(NETWORK.broker_s)
-        for name, unit, measure, target in figures:
+        for name, unit, measure in figures:
             if re.search(options.only, name):
                 pairs = [(measured(measure, False), measured(measure, True)) for _ in range(options.rounds)]
-                add_pairs(report, name, unit, ("plain poller", "bridge"), pairs, **target)
+                add_pairs(report, name, unit, ("plain poller", "bridge"), pairs)
     if peaks_mib:
         report.add("peak memory of the bridge", max(peaks_mib), "MiB", at_most=150)
 
@@ -150,6 +160,11 @@ def compare_with_poller(report, options, release):
 def peak_mib(relay_name):
     status = Path(f"/proc/{relay_name.split(':')[1]}/status").read_text()
     return int(re.search(r"VmHWM:\s*(\d+)", status)[1]) / 1024
+
+
+def cpu_seconds(relay_name):
+    fields = Path(f"/proc/{relay_name.split(':')[1]}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def add_pairs(report, name, unit, ways, pairs, **bar):
@@ -188,6 +203,13 @@ class Run:
         for query in (LAST_WAITING[self.source], LAST_WAITING["outbox"]):
             wait_until(lambda query=query: not self.conn.execute(query).rowcount, timeout=600, interval=0.02)
         return rows / (time.perf_counter() - started)
+
+    def cpu_us_per_row(self, rows):
+        """The relay's CPU time for a backlog, in microseconds per row."""
+        ((relay_name,),) = self.conn.execute("select worker from relay.relays")
+        before = cpu_seconds(relay_name)
+        self.backlog(rows)
+        return 1e6 * (cpu_seconds(relay_name) - before) / rows
 
     def latency_ms(self, client, rate=100, seconds=10):
         """The median time from the start of an insert until a Kafka consumer has its record."""

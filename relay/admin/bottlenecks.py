@@ -15,7 +15,7 @@ from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.rate_limits.state import LimitState, read_limit_states
 from relay.telemetry.load import Load
-from relay.telemetry.source_tables import MOST_COUNTED
+from relay.telemetry.source_tables import LARGE_BACKLOG
 from relay.telemetry.stats import Bottleneck, SinkStats, StoredStats
 
 BEHIND_S: Final = 15.0
@@ -55,7 +55,7 @@ def is_behind(sink: SinkStats) -> bool:
     is_late = sink.due > 0 and sink.oldest_due_seconds > BEHIND_S
     if (backlog := sink.backlog) and backlog.polling and backlog.polling.cause in ("sink", "moves"):
         # The size counts too, because the age of rows without times is only a minimum.
-        is_late = is_late or backlog.oldest_row_seconds > BEHIND_S or backlog.rows >= MOST_COUNTED
+        is_late = is_late or backlog.oldest_row_seconds > BEHIND_S or backlog.rows >= LARGE_BACKLOG
     return is_late and sink.paused is None and not is_down
 
 

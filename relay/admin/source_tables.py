@@ -6,11 +6,12 @@ from contextlib import suppress
 
 from relay.admin import audit
 from relay.basics.statements import statement
-from relay.config.adoptions import usable_adoption
+from relay.config.adoptions import AdoptionSettings, usable_adoption
 from relay.config.key_paths import nearest
 from relay.config.sources import Sources
 from relay.database.connection import Database
 from relay.errors import ActionRequired, ConfigError, UsageError
+from relay.telemetry.source_tables import read_adopted
 
 
 def note_triggers(database: Database) -> None:
@@ -20,14 +21,30 @@ def note_triggers(database: Database) -> None:
         database.query(statement("admin/source_tables/note_triggers"))
 
 
-def tables_with_copies(database: Database, sources: Sources) -> list[str]:
-    """Return the application's tables that may hold sent or unsent messages, even if no relay has read them yet."""
-    configured_tables, invalid_sections = [], []
+def _configured_adoptions(sources: Sources) -> tuple[list[AdoptionSettings], list[str]]:
+    """Return the valid adoptions, and the section names of the invalid ones."""
+    adoptions, invalid_sections = [], []
     for name in sources.at("adopt") or ():
         try:
-            configured_tables.append(".".join(usable_adoption(sources.copy(), name).adapter.table))
+            adoptions.append(usable_adoption(sources.copy(), name))
         except ConfigError:
             invalid_sections.append(f"[adopt.{name}]")
+    return adoptions, invalid_sections
+
+
+def polled_tables(database: Database, sources: Sources, sink: str | None = None) -> list[str]:
+    """Return the tables in which rows may wait for `sink`, or for any sink, even if no relay has read them yet."""
+    adoptions, invalid_sections = _configured_adoptions(sources)
+    tables = [(".".join(adoption.adapter.table), adoption.sink) for adoption in adoptions]
+    with suppress(ActionRequired):  # A role with manual grants may not be allowed to read the list.
+        tables += [(table.name, table.sink) for table in read_adopted(database)]
+    return sorted({name for name, fed_sink in tables if sink is None or fed_sink in (sink, None)}) + invalid_sections
+
+
+def tables_with_copies(database: Database, sources: Sources) -> list[str]:
+    """Return the application's tables that may hold sent or unsent messages, even if no relay has read them yet."""
+    adoptions, invalid_sections = _configured_adoptions(sources)
+    configured_tables = [".".join(adoption.adapter.table) for adoption in adoptions]
     try:
         tables = [
             name

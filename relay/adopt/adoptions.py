@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 
 from relay.adopt.cutover.rollout import CutoverRollout
 from relay.adopt.cutover.samples import SAMPLE_INTERVAL_S, add_sample
-from relay.adopt.inventory.backlog import BacklogWatch
+from relay.adopt.inventory.backlog import BacklogWatch, count_backlog
 from relay.adopt.inventory.report import read_skipped
 from relay.adopt.polling.backpressure import SinkHealth
 from relay.adopt.polling.mover import Mover
@@ -25,6 +25,8 @@ FIRST_COUNT_S: Final = 2.0
 """Seconds from the start of the process to the first counts."""
 MIN_COUNT_INTERVAL_S: Final = 60.0
 """Minimum seconds between two counts of skipped jobs."""
+BLOCKED_COUNT_INTERVAL_S: Final = 2.0
+"""Seconds between the counts with which `relay run --drain` checks a table whose sink takes no rows."""
 COUNT_TIME_FRACTION: Final = 0.01
 """The largest fraction of the time that counting skipped jobs and sampling cut-overs may take."""
 
@@ -82,6 +84,10 @@ class Adoptions:
             if not only or adoption.sink in only
         }
         self._backlogs = {name: BacklogWatch(mover) for name, mover in self._movers.items()}
+        self._blocked_count = Interval(BLOCKED_COUNT_INTERVAL_S)
+        for name, adoption in settings.adopt.items():
+            if only and adoption.sink is None:
+                log.info("a routed table needs a relay without --sink", code="adoption_not_served", adoption=name)
         for name, problems in self._config_problems.items():
             log.error("jobs are not moved", code="adoption_failed", adoption=name, reason="; ".join(problems))
 
@@ -163,12 +169,21 @@ class Adoptions:
             raise ActionRequired(f"the queue is drained, but not every adoption could move: {'; '.join(reasons)}")
 
     def is_idle(self, unserved_sinks: Collection[str]) -> bool:
-        """Return whether every mover has found no row, needs an operator, or waits for a sink that is not served."""
-        return all(
-            mover.last_round.outcome in (Outcome.IDLE, Outcome.FAILED)
-            or (mover.last_round.outcome is Outcome.BLOCKED and mover.adoption.sink in unserved_sinks)
-            for mover in self._movers.values()
-        )
+        """Return whether every mover has no row to move, needs an operator, or waits for a sink that is not served."""
+        outcomes = {mover: mover.last_round.outcome for mover in self._movers.values()}
+        if not {*outcomes.values()} <= {Outcome.IDLE, Outcome.FAILED, Outcome.BLOCKED}:
+            self._blocked_count.restart()
+            return False
+        # A blocked mover does not poll, so it cannot tell whether its table has a row.
+        blocked = [
+            mover
+            for mover, outcome in outcomes.items()
+            if outcome is Outcome.BLOCKED and mover.adoption.sink not in unserved_sinks
+        ]
+        if not (blocked and self._blocked_count.fire()):
+            return not blocked
+        with closing(self._new_database("drain count", brief=True)) as database:
+            return all(_has_no_rows(database, mover) for mover in blocked)
 
     def waits(self) -> Mapping[str, str | None]:
         """Return, by adoption name, the reason why no jobs move, or None if nothing prevents it."""
@@ -182,3 +197,14 @@ class Adoptions:
             **invalid_adoptions,
             **{name: {**mover.shown(), **self._backlogs[name].shown()} for name, mover in self._movers.items()},
         }
+
+
+def _has_no_rows(database: Database, mover: Mover) -> bool:
+    """Return whether the table is known to have no row that the mover would take or copy."""
+    if mover.mode.shadow or mover.adoption.scheduled == "now":
+        return False  # The count covers neither.
+    try:
+        backlog = count_backlog(database, mover.adoption, mover.mode.share, mover.poller.skip_list.current_ids())
+    except RelayError:
+        return False
+    return not (backlog.rows or backlog.is_capped)

@@ -15,6 +15,7 @@ from relay.commands.options import REASON
 from relay.commands.output import print_notice
 from relay.config.key_paths import nearest
 from relay.errors import UsageError
+from relay.runtime.terminal import shown
 
 if TYPE_CHECKING:
     from relay.config.settings import BaseSettings
@@ -23,6 +24,10 @@ if TYPE_CHECKING:
 
 SCAN_TIMEOUT_S = 600.0
 """The statement timeout in seconds for commands that may scan millions of pending messages."""
+
+FIND_ROWS = (
+    "Query the table for them. To find a message by its row's id, run: relay messages list --header native_id=ID"
+)
 
 UNAUDITED = ("yes", "as_json", "reason")
 """The command options that the audit log leaves out of its column `filter`, because they select nothing."""
@@ -121,3 +126,13 @@ def warn_if_paused(database: Database, sink: str) -> None:
 
     if any(applied_sink.name == sink and applied_sink.paused is not None for applied_sink in routing.sinks(database)):
         print_notice(f'Warning: sink "{sink}" is paused, so they wait: relay resume {sink}')
+
+
+def warn_of_table_rows(database: Database, sink: str | None, advice: str = FIND_ROWS) -> list[str]:
+    """Print a warning if the command misses rows that wait in adopted tables for `sink`. Return those tables."""
+    from relay.admin.source_tables import polled_tables
+
+    options: Globals = click.get_current_context().obj
+    if tables := polled_tables(database, options.base(warn=False).sources, sink):
+        print_notice(f"Warning: this does not include rows that are still in {shown(', '.join(tables))}. {advice}")
+    return tables

@@ -64,7 +64,7 @@ def hold(
     if as_json:
         print_json({"hold": hold_id, "held": parked})
     else:
-        click.echo(f"held {counted(parked, 'due message')}; new ones wait too")
+        click.echo(f"held {counted(parked, 'due message')}; new ones wait too, as do the rows of adopted tables")
 
 
 @click.command()
@@ -73,7 +73,7 @@ def hold(
 def holds(options: Globals, as_json: bool) -> None:
     """List the active holds, and how many messages each one is holding.
 
-    A message that matches several holds is counted only once.
+    A message that matches several holds is counted only once. An adopted table's row counts once a relay has taken it.
     """
     from relay.admin.holds import listed
 

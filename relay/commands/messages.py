@@ -15,7 +15,14 @@ import click
 
 from relay.admin import jids
 from relay.commands import Globals
-from relay.commands.connection import SCAN_TIMEOUT_S, check_sink, database_of, warn_if_paused, warn_if_unknown_sink
+from relay.commands.connection import (
+    SCAN_TIMEOUT_S,
+    check_sink,
+    database_of,
+    warn_if_paused,
+    warn_if_unknown_sink,
+    warn_of_table_rows,
+)
 from relay.commands.message_ids import describe_copies, parse_identifier, split
 from relay.commands.options import (
     Word,
@@ -62,6 +69,13 @@ MOVE_SKIP_REASONS: dict[ChangeResult, str] = {
     "duplicate": "a pending message of the new sink has their dedupe_key; cancel one of the two",
     "consumed": "they failed in a consumer of the new sink, whose other consumers would get them again",
 }
+
+CHANGE_ROWS = (
+    "They will still be sent. Change or delete them in the table, and then run this again. "
+    "To select a message by its row's id, use --header native_id=ID."
+)
+MOVE_ROWS = "They go to the sink in their [adopt.NAME], or else follow the routes. Change that, and restart the relays."
+HAND_OVER_ROWS = 'To include scheduled rows, set scheduled = "now" in their [adopt.NAME], and restart the relays.'
 
 STATES = ("due", "claimed", "later", "retrying", "held", "keys")
 STATE_SYNONYMS = {
@@ -144,6 +158,7 @@ def list_(
         if running:
             list_jobs(database, filters, limit=limit, after=after, as_json=as_json)
         else:
+            warn_of_table_rows(database, filters.sink)
             matches = listed(database, filters, after=after, limit=limit and limit + 1)
             print_page(matches, limit, TITLES, _row, as_json=as_json, if_empty="no messages")
 
@@ -167,6 +182,7 @@ def show(options: Globals, /, id: int | UUID | None, payload: bool, as_json: boo
         filters = _filters_from_options(database, ids=() if id is None else (id,), **params)
         matches = list(islice(find(database, filters, payload=payload), 2))
         copies = _copies(database, filters) if len(matches) > 1 else None
+        warn_of_table_rows(database, filters.sink)
     if not matches:
         raise RelayError(
             "no such pending message: it was delivered, cancelled or never written, or is dead (relay dead list)"
@@ -270,6 +286,7 @@ def move(
         check_sink(database, to_sink)
         filters = written_by_now(database, _required_filters(database, **params))
         missing_ids = _missing_ids(database, filters)
+        tables = warn_of_table_rows(database, filters.sink, MOVE_ROWS)
         mover = Move(
             database, filters, to_sink, as_routed=as_routed, copies=copies, force=force, on_notice=print_notice
         )
@@ -283,7 +300,7 @@ def move(
             results = _collect(mover.run(), "moved", total or None)
             if results["changed"]:
                 warn_if_paused(database, to_sink)
-    _report(results, total, ("move", "moved"), MOVE_SKIP_REASONS, dry_run=dry_run, as_json=as_json)
+    _report(results, total, ("move", "moved"), MOVE_SKIP_REASONS, tables, dry_run=dry_run, as_json=as_json)
     _check_named(filters, missing_ids, results, "moved", dry_run=dry_run)
 
 
@@ -303,7 +320,7 @@ def hand_over(options: Globals, /, **params: Any) -> None:
     sink_settings = options.settings(brokers=False).sinks.get(sink)
     if sink_settings is None or not sink_settings.sink_class.takes_hand_over(sink_settings.options):
         raise UsageError(f'--sink: expected a sink for Celery or Sidekiq in the configuration, got "{sink}"')
-    params |= {"states_of": ("later",), "expires_later": True}
+    params |= {"states_of": ("later",), "expires_later": True, "advice": HAND_OVER_ROWS}
     with database_of(options, "relay messages", SCAN_TIMEOUT_S) as (database, _):
         _change(database, messages_admin.Operation(messages_admin.hand_over), ("release", "released"), **params)
 
@@ -316,12 +333,13 @@ def _change(
     yes: bool,
     dry_run: bool,
     as_json: bool,
+    advice: str = CHANGE_ROWS,
     **params: Any,
 ) -> None:
     """Apply `operation` to the messages that `params` select, and print the result.
 
     Unless `yes` is true, the messages are counted first and the user must confirm. `dry_run` changes nothing. `verbs`
-    names the action in the output, such as `("cancel", "cancelled")`.
+    names the action in the output, such as `("cancel", "cancelled")`. `advice` is for the rows of adopted tables.
 
     Raises:
         RelayError: messages were named by id or dedupe_key, and not all of them were changed.
@@ -330,6 +348,7 @@ def _change(
 
     verb, past_verb = verbs
     filters = _required_filters(database, **params)
+    tables = warn_of_table_rows(database, filters.sink, advice)
     # With --yes, skip the count: relays would send more of the messages while it runs.
     total, filters = (None, written_by_now(database, filters)) if yes and not dry_run else count(database, filters)
     missing_ids = _missing_ids(database, filters)
@@ -342,7 +361,7 @@ def _change(
         del results["changed"]
     else:
         results = _collect(change(database, filters, operation), past_verb, total)
-    _report(results, total, verbs, SKIP_REASONS, dry_run=dry_run, as_json=as_json)
+    _report(results, total, verbs, SKIP_REASONS, tables, dry_run=dry_run, as_json=as_json)
     _check_named(filters, missing_ids, results, past_verb, dry_run=dry_run)
 
 
@@ -363,6 +382,7 @@ def _report(
     total: int | None,
     verbs: tuple[str, str],
     reasons: Mapping[ChangeResult, str],
+    source_tables: list[str],
     *,
     dry_run: bool,
     as_json: bool,
@@ -377,6 +397,7 @@ def _report(
                 past_verb: results["changed"],
                 **{reason: results[reason] for reason in reasons},
                 "dry_run": dry_run,
+                **({"source_tables": source_tables} if source_tables else {}),
             }
         )
         return

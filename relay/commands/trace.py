@@ -12,7 +12,7 @@ import click
 
 from relay.admin import jids
 from relay.commands import Globals
-from relay.commands.connection import database_of, warn_if_unknown_sink
+from relay.commands.connection import database_of, warn_if_unknown_sink, warn_of_table_rows
 from relay.commands.message_ids import parse_identifier, split
 from relay.commands.options import moment, single_option
 from relay.commands.output import print_json, print_notice
@@ -55,6 +55,7 @@ def trace(
         raise UsageError(f"expected either an ID, a MESSAGE_ID or --key, got {'neither' if key is None else 'both'}")
     with database_of(options, "relay trace", timeout=SCAN_TIMEOUT_S) as (database, _):
         warn_if_unknown_sink(database, sink)
+        warn_of_table_rows(database, sink)
         since_time = resolve_time(database, since)
         ids, message_ids = split([] if message is None else [message])
         find = partial(tracing.find, database, id=ids[0] if ids else None, key=key, sink=sink, since=since_time)

@@ -49,11 +49,11 @@ class AdoptKeys(Frozen):
     sink: str | None = None
     """The sink that gets the jobs. By default, the routes choose. An adoption with a cut-over requires this setting."""
     ahead: Count = 1000
-    """The maximum number of this adoption's jobs that may wait in the outbox for their sink. If you set it, the
-    relay fills the outbox up to this number, even during an outage.
+    """The number of this adoption's jobs in the outbox at which a sink's buffer is full. If you set it, the relay fills
+    the buffer up to this number, even during an outage. A table with several sinks is read until all are full.
 
-    By default, the relay takes only the rows that it can send soon: see docs/start/bridge.md. With `native_workers =
-    "none"`, it can take up to 100,000 rows to get past a slow key or a refused kind.
+    By default, the size follows the rule in docs/start/bridge.md. It is at most 100,000 with `native_workers = "none"`,
+    and otherwise at most 1,000.
 
     Scheduled jobs do not count. Jobs that wait for a retry, a key, a destination or a hold count only while existing
     workers can run the others: at a rollout percentage below 100%, or if they `"remain"`.

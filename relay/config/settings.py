@@ -207,7 +207,8 @@ class SinkKeys(Frozen):
     fair_by: str | None = None
     """A template that gives each message its group, such as `"{header.tenant}"`.
 
-    Groups take turns. It cannot use `{sink}` or `{message_id}`. See docs/guides/priority-and-fairness.md.
+    Groups take turns. It cannot use `{sink}` or `{message_id}`. See docs/guides/priority-and-fairness.md. An adopted
+    table's rows take part only once they are in the outbox, which the adoption's `ahead` limits.
     """
     large_payloads: LargePayloads | None = None
     """The storage for payloads that the broker gets by reference. Without it, a message that is too large is dead."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Collection, Iterable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from typing import Final
 
@@ -14,6 +14,8 @@ from relay.config.settings import SinkSettings
 from relay.doctor.backlog import read_backlog
 from relay.doctor.checks import Examination
 from relay.doctor.kinds import KINDS
+from relay.errors import ActionRequired
+from relay.telemetry.source_tables import read_adopted
 from sinks.base import SinkUnavailable
 from sinks.contract.sources import Subscription
 from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
@@ -70,6 +72,11 @@ class _BrokerCheck(threading.Thread):
     def prepare(self, examination: Examination) -> Iterator[Finding]:
         if isinstance(self._sink, Examined):
             self.backlog = read_backlog(examination.database, self._sink)
+            with suppress(ActionRequired):  # Another check reports a missing privilege.
+                for table in read_adopted(examination.database):
+                    if table.backlog and table.sink in (self.name, None):
+                        rows = f"the size, age and destinations of {table.backlog_text} in {table.name}"
+                        yield NOT_CHECKED.found(f"{rows}: see relay adopt inventory")._replace(sink=self.name)
         if not self._sink.sole_destination and len(self.backlog.destinations) > MAX_DESTINATIONS:
             description = f"destinations beyond the first {MAX_DESTINATIONS}"
             yield NOT_CHECKED.found(description)._replace(sink=self.name)

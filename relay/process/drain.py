@@ -70,12 +70,13 @@ class Drain:
         self.sinks = sinks
         self._logged_obstacles: set[str | tuple[str, str]] = set()
 
-    def is_done(self) -> bool:
+    def is_done(self, *, are_tables_drained: bool = True) -> bool:
         """Return whether the sinks are drained; False during a database outage. If they are not, log each paused or
         unavailable sink and each unavailable destination once. Raises `RelayError` for any other database error.
         """
         try:
-            if is_drained(self._database, self.sinks) and self._are_sources_drained() and self._are_switches_drained():
+            is_empty = are_tables_drained and is_drained(self._database, self.sinks)
+            if is_empty and self._are_sources_drained() and self._are_switches_drained():
                 route_page(self._database, 0).warn_of_unmatched()
                 return True
             self._log_obstacles()

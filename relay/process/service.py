@@ -348,16 +348,13 @@ class Service:
                 _exit_for_patches(library)
             if gc_timer.fire():
                 gc.collect()
-            is_idle = (
-                self._supervisor.began
-                and all(worker.idle for worker in self._supervisor.workers)
-                and self._adoptions.is_idle([sink.name for sink in self._supervisor.sinks if sink.unfit_reason])
-            )
+            is_idle = self._supervisor.began and all(worker.idle for worker in self._supervisor.workers)
             if self._drain and is_idle and self._parent.all_ended():
                 reasons = {sink.name: sink.unfit_reason for sink in self._supervisor.sinks}
                 self._unserved_sinks = [f'sink "{name}": {reason}' for name, reason in reasons.items() if reason]
                 drain.sinks = [name for name, reason in reasons.items() if not reason]
-                self._is_drained = drain.is_done()
+                are_tables_drained = self._adoptions.is_idle(reasons.keys() - drain.sinks)
+                self._is_drained = drain.is_done(are_tables_drained=are_tables_drained)
         database.close()
 
     def _finish(self) -> None:

@@ -64,7 +64,8 @@ class Metrics:
         self._latency = histogram(
             "relay_delivery_latency_seconds",
             "Time from the insert of a message to the broker's acknowledgement, by the database's clock. For a "
-            "scheduled message that has had no failed attempt, the time starts at `run_at`.",
+            "scheduled message that has had no failed attempt, the time starts at `run_at`. The time in an adopted "
+            "table counts only if the adoption has a `created_at` column, and not during a cut-over of jobs.",
             buckets=BOUNDS_S,
         )
         self._messages = counter(

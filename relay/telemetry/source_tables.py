@@ -13,8 +13,10 @@ from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.runtime.terminal import counted
 
-MOST_COUNTED: Final = 10_000
+MOST_COUNTED: Final = 100_000
 """The number of waiting rows at which the count of a backlog stops."""
+LARGE_BACKLOG: Final = 10_000
+"""The number of due rows from which a table is behind. Relays that report no `is_capped` stop counting there."""
 STALE_COUNT_S: Final = 30.0
 """The age in seconds from which a count is shown as out of date."""
 BUSY_FRACTION: Final = 0.7
@@ -231,7 +233,7 @@ def _table_from_reports(name: str, adoption: str, sink: str | None, is_paused: b
     best_report = min(
         reports, key=lambda report: (bool(report.get("waits")), "backlog" not in report, report["count_age_seconds"])
     )
-    best_report.setdefault("is_capped", best_report.get("backlog", 0) >= MOST_COUNTED)
+    best_report.setdefault("is_capped", best_report.get("backlog", 0) >= LARGE_BACKLOG)
     counts = {field: best_report[field] for field in _COUNT_FIELDS if field in best_report and best_report.get("share")}
     if "backlog" not in counts:
         counts["count_age_seconds"] = None

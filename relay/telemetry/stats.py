@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from pydantic import BaseModel, ValidationError
 
@@ -126,6 +126,16 @@ class SinkStats(BaseModel):
     def backlog_size(self) -> int:
         """The number of due and claimed messages, and of due rows in adopted tables."""
         return self.due + self.claimed + (self.backlog.rows if self.backlog else 0)
+
+    @property
+    def oldest_seconds(self) -> float:
+        """The age of the oldest due message, or of the oldest due row in adopted tables if that is older."""
+        return max(self.oldest_due_seconds, self.backlog.oldest_row_seconds if self.backlog else 0.0)
+
+    def plot_values(self) -> dict[str, Any]:
+        """Return the fields of a `Point` other than its time. The rows of adopted tables count as due."""
+        values = {name: getattr(self, name) for name in Point._fields[1:]}
+        return values | {"due": self.backlog_size - self.claimed, "oldest_due_seconds": self.oldest_seconds}
 
     def is_exact(self, field: str) -> bool:
         """Return whether the number in `field`, such as "dead", was counted and not estimated."""

@@ -35,7 +35,6 @@ from relay.telemetry.stats import (
     STATES,
     UNKNOWN,
     Bottleneck,
-    Point,
     ServerStats,
     SinkStats,
     Snapshot,
@@ -194,10 +193,7 @@ class StatsCollector:
             snapshot = SnapshotBuilder(self._database, read_stats(self._database), self._floors()).read(self._diagnose)
         finally:
             self._due_at = started + min((time.monotonic() - started) * INTERVAL_PER_DURATION, MAX_INTERVAL_S)
-        points = [
-            {"sink": sink.name, **{name: getattr(sink, name) for name in Point._fields[1:]}}
-            for sink in (*snapshot.sinks, snapshot.total)
-        ]
+        points = [{"sink": sink.name, **sink.plot_values()} for sink in (*snapshot.sinks, snapshot.total)]
         params = {"reading": snapshot.model_dump_json(), "points": json.dumps(points)}
         ((stored_at,),) = self._database.query(
             statement("telemetry/stats/store"), {"worker": self._worker, "exported": self._exported, **params}

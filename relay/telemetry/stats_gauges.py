@@ -20,7 +20,7 @@ METRICS: Final = {
     "relay_backlog_messages": (
         "Messages by state: `due`, `later`, `retrying`, `held`, `keys`, `claimed`, `dead` or `expired`. Messages that "
         "wait for a route have the sink and the state `unrouted`. `due` includes the sink's "
-        "`relay_source_lag_messages`.",
+        "`relay_source_lag_messages`, but not the rows of adopted tables: see `relay_sink_backlog_messages`.",
         "sink",
         "state",
     ),
@@ -34,7 +34,7 @@ METRICS: Final = {
     "relay_backlog_oldest_due_seconds": (
         "The delivery lag: the time since the oldest due message became due, or 0. Claimed messages do not count, nor "
         "do those that wait for a retry, a hold, their key or an unavailable destination. It is at least the sink's "
-        "`relay_source_oldest_seconds`.",
+        "`relay_source_oldest_seconds`. For the rows of adopted tables, see `relay_source_table_oldest_seconds`.",
         "sink",
     ),
     "relay_source_lag_messages": ("Messages in a consumed broker that the sink has not acknowledged.", "sink"),
@@ -56,7 +56,7 @@ METRICS: Final = {
         "state",
     ),
     "relay_source_table_backlog_rows": (
-        "Due rows of such a table that have not moved, up to 10,000.",
+        "Due rows of such a table that have not moved, up to 100,000.",
         "table",
         "adoption",
     ),
@@ -64,10 +64,14 @@ METRICS: Final = {
     "relay_source_table_backlog_capped": ("1 while the count of those rows stops at its limit.", "table", "adoption"),
     "relay_source_table_count_age_seconds": ("Age of that count. Above 30, it is out of date.", "table", "adoption"),
     "relay_sink_backlog_messages": (
-        "Due and claimed messages, plus the due rows of the sink's adopted tables.",
+        "Due and claimed messages, plus up to 100,000 due rows of each adopted table that feeds only this sink.",
         "sink",
     ),
-    "relay_sink_source_table_rows": ("Due rows of the adopted tables that feed the sink, up to 10,000 each.", "sink"),
+    "relay_sink_source_table_rows": (
+        "Due rows of the adopted tables that feed the sink, up to 100,000 each. For a table that is paused, stopped, "
+        "or routed to several sinks, see `relay_source_table_backlog_rows`.",
+        "sink",
+    ),
     "relay_sink_paused": ("1 while the sink is paused.", "sink"),
     "relay_sink_circuit_open": ("1 while a relay finds the sink unavailable.", "sink"),
     "relay_sink_circuit_open_seconds": ("Time for which the sink has been unavailable.", "sink"),

@@ -164,7 +164,8 @@ autoscaling:
   mode: none
   minReplicas: 2
   maxReplicas: 6
-  # Due and claimed messages for each relay.
+  # Due and claimed messages for each relay. Up to 100,000 due rows of each adopted table count too, so for a bridge
+  # to reach maxReplicas, keep this at or below 100,000 / maxReplicas.
   targetBacklog: 5000
   # As in a HorizontalPodAutoscaler.
   behavior: {}

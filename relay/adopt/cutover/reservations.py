@@ -75,6 +75,7 @@ class _ReservedRows(Table):
         self, conn: psycopg.Connection[Any], table: Table, ctids: Sequence[str], native: Composable, *, any_key: bool
     ) -> None:
         vars(self).update(vars(table))
+        self.key_columns = ()
         self._ctids = literal_array(ctids)
         self._any_key = any_key
         columns = (

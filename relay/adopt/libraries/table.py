@@ -16,7 +16,7 @@ from relay.adopt.libraries.custom_table.catalog import Definition, read_definiti
 from relay.adopt.libraries.custom_table.checks import NUMBERS, TIMES, Checks, wrong_types
 from relay.adopt.libraries.custom_table.delay_column import DelayColumn, find_deferred_check, find_delay_column
 from relay.adopt.libraries.custom_table.failing_rows import FailingRow
-from relay.adopt.libraries.custom_table.fragments import LOCAL, TRUE, Fragments, literal_array, part
+from relay.adopt.libraries.custom_table.fragments import AND, LOCAL, TRUE, Fragments, literal_array, part
 from relay.adopt.libraries.custom_table.large_objects import unread_large_objects
 from relay.adopt.libraries.custom_table.options import Expression, Source, columns_of
 from relay.adopt.libraries.custom_table.options import TableOptions as TableOptions  # noqa: PLC0414 - its released name
@@ -73,6 +73,8 @@ class Table(Library):
         self.has_side_effects = True
         """True if finishing a job can run a trigger or a rule."""
         self.is_partitioned = False
+        self.key_columns: Sequence[str] = ()
+        """The columns of the unique constraint on a job's id; empty if rows cannot be found through it."""
         self._ordered_options = options
         """The options, with the default `order` that suits the table."""
 
@@ -140,6 +142,8 @@ class Table(Library):
             params = {"schema": self.table[0], "table": self.table[1]}
             cursor = conn.execute(statement("adopt/libraries/table/has_side_effects"), params)
             self.has_side_effects, self.is_partitioned = cursor.fetchone() or (True, False)
+            keys = conn.execute(statement("adopt/libraries/table/key_columns"), params)
+            self.key_columns = next((key for (key,) in keys if set(key) == set(self.options.id_parts)), ())
         return problems
 
     def _choose_order(self) -> None:
@@ -169,6 +173,21 @@ class Table(Library):
             return TRUE
         above = SQL(statement("adopt/polling/scan_floor/above"))
         return above.format(column=identifier("t", column), type=SQL(self.sql.id_type(column)))
+
+    def among_locked_ids(self, ids: Composable) -> Composable:
+        """Like `Fragments.among_ids`, for a mover's locked jobs. See `sql/adopt/libraries/lookups.sql`."""
+        if not self.key_columns:
+            return self.sql.among_ids(ids)
+        sql, (*leading_columns, column) = self.sql, self.key_columns
+        prefix = [part("equals", sql.id_element(name), column=identifier("t", name)) for name in leading_columns]
+        return SQL(statement("adopt/libraries/lookups/among_table_ids")).format(
+            jobs=identifier(*self.table),
+            ids=ids,
+            prefix=AND.join([TRUE, *prefix]),
+            column=identifier("t", column),
+            value=sql.id_element(column) if prefix else SQL("given.key"),
+            type=SQL("json" if prefix else sql.id_type(column)),
+        )
 
     def hazards(self, conn: psycopg.Connection[Any], filters: Mapping[str, Any]) -> list[str]:
         if self._expression_types:
@@ -321,14 +340,6 @@ class Table(Library):
         )
         return [name for name in self._column_types if name not in used_columns]
 
-    @property
-    def has_stored_payload(self) -> bool:
-        """True if a message's payload is a JSON column as it stands, and an index finds its row."""
-        options = self.options
-        is_unchanged = self._has_json_body and isinstance(options.body, str) and type(self).translate is Table.translate
-        is_indexed = isinstance(options.id, str) and self.definition and self.definition.is_unique([options.id])
-        return bool(is_unchanged and is_indexed)
-
     def translate(self, job: Job) -> Content | Untranslatable:
         content = raw(job, is_json=self._has_json_body)
         if isinstance(content, Untranslatable):
@@ -345,6 +356,7 @@ class Table(Library):
         return {
             **dict.fromkeys(("jobs", "stored"), identifier(*self.table)),
             **names,
+            **({"id_parts": SQL("t.ctid"), "same_id": SQL("t.ctid = f.ctid")} if self.key_columns else {}),
             **dict.fromkeys(("metadata", "metadata_names"), SQL("")),
             "above_floor": TRUE,
             "due_soon": self._due_soon(),

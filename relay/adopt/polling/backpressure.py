@@ -1,11 +1,11 @@
 """Decides how many rows a mover may add to the outbox.
 
 A row that stays in its table can still be cancelled or rescheduled, so a sink's *buffer* in the outbox is kept small.
-But rows move in the table's order, and a full buffer would then stop rows that could be sent. Two rules prevent that:
+But rows move in the table's order, so a sink that must choose among them needs a large buffer. docs/start/bridge.md
+states the rule.
 
-- Messages that wait for a key, a destination, a hold or a retry do not count, unless native workers can run the rows
-  that stay behind.
-- If the table has a row that does not depend on the full buffer, the rows before it move too.
+Messages that wait for a key, a destination, a hold or a retry do not count, unless native workers can run the rows that
+stay behind.
 """
 
 from __future__ import annotations
@@ -17,27 +17,23 @@ from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 
 import psycopg
-from psycopg.sql import SQL
 
 from relay.adopt.polling.conversion import MoveMode
 from relay.adopt.polling.poller import Poller
 from relay.adopt.polling.transfer import Batch
 from relay.basics.statements import statement
 from relay.config.settings import SinkSettings
-from relay.runtime.timers import Interval, period_s
+from relay.runtime.timers import Interval
 from sinks.contract.concurrency import Concurrent
 
 BUFFER_MESSAGES: Final = 1000
-"""The default size of a buffer while its sink has no claims."""
+"""The size of a small buffer while its sink has no claims."""
 CLAIMS_BUFFERED: Final = 3
-"""A default buffer also holds the current claims and the next two of the same size, so that no worker waits."""
+"""A small buffer also holds the current claims and the next two of the same size, so that no worker waits."""
 BATCHES_BUFFERED: Final = 4
-"""The unclaimed messages of a default buffer have at most about this many times `batch_bytes`."""
-FEW: Final = 32
-"""The number of keys or kinds in a buffer up to which they, and not the sink, may be the reason why it is full."""
-MAX_SEARCHED: Final = 1_000_000
-"""The maximum number of rows that a search for sendable rows reads."""
-SEARCH_TIME_FRACTION: Final = 0.05
+"""The unclaimed messages of a small buffer have at most about this many times `batch_bytes`."""
+GROWTH_INTERVAL_S: Final = 30.0
+"""Seconds after which a small buffer grows by its original size, again and again, while its sink refuses everything."""
 MAX_OTHERS: Final = 10_000
 """The maximum number of other writers' messages that a count reads in one shard. In one sink it is ten times that."""
 COUNT_INTERVAL_S: Final = 1.0
@@ -96,35 +92,29 @@ class Backpressure:
         self._poller = poller
         self._health = health
         self._floors = floors
-        self._fair_sinks = {sink.name for sink in sinks if sink.fair_by}
-        self._key_bound_sinks = {
-            sink.name for sink in sinks if sink.ordered and issubclass(sink.sink_class, Concurrent)
-        }
-        """The sinks that make one call at a time for each key, so that a few slow keys leave them mostly idle."""
+        self._large_buffer_sinks = {sink.name for sink in sinks if _needs_large_buffer(sink)}
+        self._refusing_since: float | None = None
         self._buffers: list[Buffer] = []
         self._claimed = defaultdict[str, RecentPeak](RecentPeak)
         self._added = 0
-        self._overflow = 0
-        """The number of rows that may move although a buffer is full."""
-        self._recount, self._count_pause, self._search = Interval(COUNT_INTERVAL_S), Interval(0.0), Interval(0.0)
+        self._recount, self._count_pause = Interval(COUNT_INTERVAL_S), Interval(0.0)
 
     def add(self, batch: Batch) -> None:
         self._added += batch.moved + batch.copied
-        self._overflow = max(0, self._overflow - batch.moved) if batch.moved else 0
 
     def remaining_capacity(self, conn: psycopg.Connection[Any], mode: MoveMode) -> int:
         """Return the number of rows that may move now."""
         has_workers = self._adoption.has_native_workers(mode.share)
         if self._is_count_due():
             self._count(conn, with_parked=has_workers)
+        is_refusing = any(self._health(buffer.sink) is SinkHealth.REFUSING for buffer in self._buffers)
+        self._refusing_since = (self._refusing_since or time.monotonic()) if is_refusing else None
         limits = {buffer: 0 if self._is_down(buffer, mode) else self._limit(buffer) for buffer in self._buffers}
         if has_workers:
             return max(0, max(limits.values(), default=BUFFER_MESSAGES) - self._added - self._buffered)
-        if full := [buffer for buffer, limit in limits.items() if buffer.messages >= limit]:
-            return self._overflow_capacity(conn, full)
-        free = min((limit - buffer.messages for buffer, limit in limits.items()), default=BUFFER_MESSAGES)
-        self._overflow = 0
-        return max(0, free - self._added)
+        # With several sinks, the next row may be for the one that has room, and the added rows may be for another.
+        free = max((limit - buffer.messages for buffer, limit in limits.items()), default=BUFFER_MESSAGES)
+        return max(0, free if len(limits) > 1 else free - self._added)
 
     @property
     def _buffered(self) -> int:
@@ -137,12 +127,15 @@ class Backpressure:
 
     def _limit(self, buffer: Buffer) -> int:
         adoption = self._adoption
-        if not adoption.has_default_ahead:
+        if not adoption.has_default_ahead or len(self._buffers) > 1 or buffer.sink in self._large_buffer_sinks:
             return adoption.ahead
-        limit = min(adoption.ahead, buffer.claimed + BATCHES_BUFFERED * self._poller.size.rows_per_batch_bytes)
-        # A sink can be fair only to the groups that it sees.
-        is_fair = buffer.sink in self._fair_sinks
-        return limit if is_fair else min(limit, BUFFER_MESSAGES + CLAIMS_BUFFERED * self._claimed[buffer.sink].value)
+        limit = min(
+            BUFFER_MESSAGES + CLAIMS_BUFFERED * self._claimed[buffer.sink].value,
+            buffer.claimed + BATCHES_BUFFERED * self._poller.size.rows_per_batch_bytes,
+        )
+        if self._refusing_since is not None:
+            limit *= 1 + int((time.monotonic() - self._refusing_since) / GROWTH_INTERVAL_S)
+        return min(limit, adoption.ahead)
 
     def _is_count_due(self) -> bool:
         limit = min(map(self._limit, self._buffers), default=0)
@@ -160,48 +153,13 @@ class Backpressure:
         self._recount.restart()
         self._count_pause.restart(PAUSE_PER_ROW_S * (rows_read - MAX_OTHERS))
 
-    def _overflow_capacity(self, conn: psycopg.Connection[Any], full: list[Buffer]) -> int:
-        """Return the number of rows that must move to reach those for another sink, key or kind."""
-        open_sinks = [buffer.sink for buffer in self._buffers if buffer not in full]
-        refusing = [buffer.sink for buffer in full if self._health(buffer.sink) is SinkHealth.REFUSING]
-        working = [buffer.sink for buffer in full if self._health(buffer.sink) is SinkHealth.WORKING]
-        stalled = [*refusing, *self._key_bound_sinks.intersection(working)]
-        below_ahead = self._adoption.ahead - max(buffer.messages for buffer in full) - self._added
-        if below_ahead <= 0:
-            stalled = []
-        if not (open_sinks or stalled):
-            self._overflow = 0
-        elif not self._overflow and self._search.is_due():
-            started = time.monotonic()
-            try:
-                ((keys, kinds),) = self._query(conn, "keys_and_kinds", sinks=stalled, few=FEW)
-                searched = MAX_SEARCHED if open_sinks else below_ahead
-                self._overflow = self._rows_to_reach(conn, searched, open_sinks, keys, kinds if refusing else None)
-            finally:
-                self._search.restart(
-                    0 if self._overflow else period_s(time.monotonic() - started, SEARCH_TIME_FRACTION)
-                )
-        return self._overflow
-
-    def _rows_to_reach(
-        self,
-        conn: psycopg.Connection[Any],
-        searched: int,
-        open_sinks: list[str],
-        keys: list[str] | None,
-        kinds: list[str] | None,
-    ) -> int:
-        if not (open_sinks or keys or kinds):
-            return 0
-        adapter = self._adoption.adapter
-        query = SQL(statement("adopt/polling/backpressure/rows_to_reach")).format(sample=adapter.statement("sample"))
-        sample = {**adapter.values(), **self._adoption.filters, "limit": searched, "copying": False}
-        sendable = {"open": open_sinks, "buffered_keys": keys, "buffered_kinds": kinds, "wanted": BUFFER_MESSAGES}
-        ((rows,),) = conn.execute(query, {**sample, **sendable, "skipped": self._poller.skip_list.ids()})
-        return int(rows)
-
-    def _query(self, conn: psycopg.Connection[Any], name: str, **params: Any) -> list[tuple[Any, ...]]:
+    def _query(self, conn: psycopg.Connection[Any], name: str) -> list[tuple[Any, ...]]:
         adoption = self._adoption
-        params |= {"sink": adoption.sink, "adoption": adoption.name, **self._floors()}
+        params = {"sink": adoption.sink, "adoption": adoption.name, **self._floors()}
         params |= {"most": adoption.ahead, "others": min(10 * adoption.ahead, MAX_OTHERS)}
         return conn.execute(statement(f"adopt/polling/backpressure/{name}"), params).fetchall()
+
+
+def _needs_large_buffer(sink: SinkSettings) -> bool:
+    """Return whether the sink takes turns among groups, or makes one call at a time for each key."""
+    return bool(sink.fair_by) or (sink.ordered and issubclass(sink.sink_class, Concurrent))

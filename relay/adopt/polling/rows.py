@@ -171,7 +171,7 @@ class Column(NamedTuple):
         )
 
 
-def save_statement(library: Library, columns: Sequence[Column]) -> Composed:
+def save_statement(library: Library, columns: Sequence[Column], **overrides: Composable) -> Composed:
     """Return the statement that selects the id of each job in `ids`, and its `columns` as JSON for a rollback.
 
     Without columns, the statement selects null in place of the row.
@@ -183,16 +183,16 @@ def save_statement(library: Library, columns: Sequence[Column]) -> Composed:
         saved_row = SQL(statement("adopt/polling/rows/row")).format(
             names=names, texts=texts, finished_by=library.finishing_transaction(), layout=Literal(layout)
         )
-    return read_statement(library, saved_row)
+    return read_statement(library, saved_row, **overrides)
 
 
-def read_statement(library: Library, value: Composable) -> Composed:
+def read_statement(library: Library, value: Composable, **overrides: Composable) -> Composed:
     """Return a statement that selects the id and the SQL expression `value` for each job in the parameter `ids`.
 
     `value` refers to the job's row as `j`. The statement selects no rows unless its parameter `save` is true.
     """
     if library.has("save"):
-        return library.statement("save", saved=value)
+        return library.statement("save", saved=value, **overrides)
     return SQL(statement("adopt/polling/rows/save")).format(**library.names(), saved=value)
 
 

@@ -11,6 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any, Final
 
 import psycopg
@@ -26,6 +27,7 @@ from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.runtime.log import log
+from relay.runtime.timers import Interval
 
 SAMPLE: Final = 10_000
 """The default number of jobs, the oldest first, that are read to find skipped jobs and to measure sizes and ages."""
@@ -42,6 +44,10 @@ OUTBOX_RETRY_AFTER_S: Final = 30.0
 
 The row may block its key, which should resume soon after an operator has fixed the row.
 """
+FIRST_RETRIES: Final = 50
+"""The number of skipped jobs that are tried again at once. It doubles for as long as none of them fails again."""
+RETRY_PAUSE_S: Final = 1.0
+"""Seconds without further retries after one has failed. Skipped jobs come first, and would keep all others waiting."""
 MAX_REPORTED: Final = 20
 
 
@@ -141,6 +147,9 @@ class SkipList:
         self._adoption = adoption
         self._jobs: dict[str, tuple[SkippedJob, float]] = {}
         """Maps each job's id to the job and the monotonic time of its next attempt. The oldest entry comes first."""
+        self._retried_ids: set[str] = set()
+        """The ids of the jobs in the current series of retries."""
+        self._retry_pause = Interval(RETRY_PAUSE_S)
         self._logged: set[tuple[str, str]] = set()
         self.counted: Sequence[Skipped] = ()
         """The latest result of `list_skipped`. It lacks jobs that only fail when they are actually moved."""
@@ -154,10 +163,13 @@ class SkipList:
         )
 
     def ids(self) -> list[str]:
-        """Return the ids of the jobs to leave out now, and forget those that are due for another try."""
-        now = time.monotonic()
-        while self._jobs and next(iter(self._jobs.values()))[1] <= now:
-            del self._jobs[next(iter(self._jobs))]
+        """Return the ids of the jobs to leave out now, after releasing some of those that are due for another try."""
+        if self._retry_pause.is_due():
+            oldest_jobs = islice(self._jobs.items(), max(FIRST_RETRIES, len(self._retried_ids)))
+            due_ids = {job_id for job_id, (_, retry_at) in oldest_jobs if retry_at <= time.monotonic()}
+            self._retried_ids = self._retried_ids | due_ids if len(due_ids) >= FIRST_RETRIES else due_ids
+            for job_id in due_ids:
+                del self._jobs[job_id]
         return list(self._jobs)
 
     def current_ids(self) -> list[str]:
@@ -171,6 +183,9 @@ class SkipList:
     def add(self, jobs: Sequence[SkippedJob], *, is_outbox: bool = False) -> int:
         """Add and report skipped jobs until the list is full. Return the number of added jobs."""
         previous_size, retry_after_s = len(self._jobs), OUTBOX_RETRY_AFTER_S if is_outbox else RETRY_AFTER_S
+        if any(job.id in self._retried_ids for job in jobs):
+            self._retried_ids.clear()
+            self._retry_pause.restart()
         for job in jobs:
             if job.id in self._jobs or len(self._jobs) >= MAX_SKIPPED:
                 continue

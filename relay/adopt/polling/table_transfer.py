@@ -9,10 +9,9 @@ import psycopg
 from psycopg.sql import SQL, Composable, Composed
 
 from relay.adopt.jobs import Job
-from relay.adopt.libraries.custom_table.fragments import TRUE, raw
+from relay.adopt.libraries.custom_table.fragments import TRUE, part
 from relay.adopt.libraries.custom_table.unsent_columns import dropped_headers_warning
 from relay.adopt.libraries.table import Table
-from relay.adopt.library import identifier
 from relay.adopt.polling.conversion import MOVE_ALL, Move, MoveMode
 from relay.adopt.polling.limits import SinkLimits
 from relay.adopt.polling.reading import SkippedJob, jobs_of, read_rows, with_byte_limit
@@ -97,9 +96,8 @@ class TableTransfer(Transfer):
         if self._table.has_side_effects or not (self._may_combine and self._stepwise.is_due()):
             return super()._write_and_finish(conn, moves, mode)
         final_clause = self._cached(conn, "ending", self._finish_clause)
-        payload = self._cached(conn, "payload", self._stored_payload) if self._table.has_stored_payload else None
         try:
-            ((finished, still_waiting),) = self._insert(conn, moves, mode, final_clause, payload)
+            ((finished, still_waiting),) = self._insert(conn, moves, mode, final_clause)
         except (*JOB_ERRORS, psycopg.ProgrammingError, psycopg.NotSupportedError):
             finished = still_waiting = 0
         if still_waiting or not finished == len(moves) == len({move.job.id for move in moves}):
@@ -110,14 +108,12 @@ class TableTransfer(Transfer):
     def _finish_clause(self) -> Composed:
         """Return the last part of the insert, which finishes the jobs."""
         table = self._table
-        finish = table.statement(table.finishing()[0], among_ids=table.sql.among_ids(transfer_sql("ids_if_routed")))
+        finish = table.statement(table.finishing()[0], among_ids=table.among_locked_ids(transfer_sql("ids_if_routed")))
         waits = table.sql.waiting() if table.options.changes else SQL("false")
         return transfer_sql("and_finish", finish=finish, waits=waits)
 
-    def _stored_payload(self) -> Composed:
-        table, (id_column,) = self._table, self._table.options.id_parts
-        row = {"jobs": identifier(*table.table), "id": raw(id_column), "id_type": SQL(table.sql.id_type(id_column))}
-        return transfer_sql("stored_payload", column=raw(table.options.body), **row)
+    def _overrides(self) -> Mapping[str, Composable]:
+        return {"among_ids": self._table.among_locked_ids(part("ids"))}
 
     def _cached(self, conn: psycopg.Connection[Any], key: Hashable, compose: Callable[[], Composable]) -> SQL:
         # The thread that counts skipped jobs shares the adapter. It can change the adapter's list of failing rows,

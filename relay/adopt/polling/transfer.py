@@ -197,18 +197,9 @@ class Transfer:
         return refused
 
     def _insert(
-        self,
-        conn: psycopg.Connection[Any],
-        moves: Sequence[Move],
-        mode: MoveMode,
-        final_clause: SQL,
-        stored_payload: Composable | None = None,
+        self, conn: psycopg.Connection[Any], moves: Sequence[Move], mode: MoveMode, final_clause: SQL
     ) -> psycopg.Cursor[Any]:
-        """Insert the messages with a statement whose last part is `ending`.
-
-        Args:
-            stored_payload: SQL that reads a message's payload from its row, so that it need not be sent back.
-        """
+        """Insert the messages with a statement whose last part is `final_clause`."""
         adoption, adapter = self.adoption, self.adoption.adapter
         # One JSON text is several times as quick to build as an array for each column.
         rows = [
@@ -222,7 +213,7 @@ class Transfer:
         params = {
             "sink": adoption.sink,
             "rows": json.dumps(rows, ensure_ascii=False, check_circular=False),
-            "payload": None if stored_payload else [move.content.payload for move in moves],
+            "payload": [move.content.payload for move in moves],
             "body": None if bodies.count(None) == len(bodies) else bodies,
             "ids": [move.job.id for move in moves] if saves_rows else [],
             "adoption": adoption.name,
@@ -232,12 +223,9 @@ class Transfer:
         columns = saved_columns(conn, adapter) if saves_rows else []
         query = self._cached(
             conn,
-            (final_clause.as_string(conn), stored_payload is None, *columns),
+            (final_clause.as_string(conn), *columns),
             lambda: transfer_sql(
-                "insert",
-                save=save_statement(adapter, columns),
-                result=final_clause,
-                payload=stored_payload or transfer_sql("sent_payload"),
+                "insert", save=save_statement(adapter, columns, **self._overrides()), result=final_clause
             ),
         )
         return conn.execute(query, {**adapter.values(), **params})
@@ -255,7 +243,7 @@ class Transfer:
         ids, delayed_ids = [job.id for job in jobs], [job.id for job in jobs if job.reserved]
 
         def run(name: str, job_ids: list[str]) -> psycopg.Cursor[Any]:
-            query = self._cached(conn, ("adapter", name), lambda: adapter.statement(name))
+            query = self._cached(conn, ("adapter", name), lambda: adapter.statement(name, **self._overrides()))
             return conn.execute(query, {**adapter.values(), "ids": job_ids})
 
         conn.execute(statement("adopt/polling/transfer/enter_schema"), {"schema": adapter.table[0]})
@@ -281,6 +269,10 @@ class Transfer:
                 raise ActionRequired(
                     f"expected done to end the wait of jobs in {table}, got jobs that still wait; nothing was moved"
                 )
+
+    def _overrides(self) -> Mapping[str, Composable]:
+        """Return the placeholders that differ in the adapter's statements once the jobs are locked."""
+        return {}
 
     def _cached(self, conn: psycopg.Connection[Any], key: Hashable, compose: Callable[[], Composable]) -> SQL:
         """Return a statement that is composed only once, because composing it takes longer than running it."""

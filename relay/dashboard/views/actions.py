@@ -21,6 +21,7 @@ from relay.dashboard.actions.runner import CONFIRMATION_TIMEOUT_S, ActionRunner,
 from relay.dashboard.causes import blocking_dead
 from relay.dashboard.queries import BoundedDatabase, Panel, Row
 from relay.dashboard.site import Visit
+from relay.dashboard.views.overview import tables_panel
 from relay.errors import UsageError
 from relay.runtime.terminal import cut, one_line
 
@@ -40,6 +41,7 @@ def show(visit: Visit, problem: str | None = None) -> Response:
     action = panel.value[0] if panel.value else None
     discarded_ids = action["filter"].get("id") if action and action["name"] == "discard" else None
     blocks = blocking_dead(visit, list(map(lists.number, discarded_ids.split(",")))) if discarded_ids else {}
+    is_on_messages = action and action["kind"].page == "/messages"
     requeued: Panel[dict[str, Any]] = Panel()
     if action and action["followed"] and action["state"] != "running":
         requeued = visit.site.operator_reader().panel(partial(_requeued, visit, action))
@@ -55,6 +57,7 @@ def show(visit: Visit, problem: str | None = None) -> Response:
         most=MAX_COUNT,
         requeued=requeued,
         blocks=blocks,
+        tables=tables_panel(visit, action["filter"].get("sink")) if action and is_on_messages else Panel(),
     )
 
 

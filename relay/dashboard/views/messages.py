@@ -16,7 +16,7 @@ from relay.dashboard.groups import dead_groups
 from relay.dashboard.jobs import JobSummary, read_jobs
 from relay.dashboard.queries import Panel
 from relay.dashboard.site import Visit
-from relay.dashboard.views.overview import MAX_HOLDS, hold_values, sinks_panel, stats_panel
+from relay.dashboard.views.overview import MAX_HOLDS, hold_values, sinks_panel, stats_panel, tables_panel
 from relay.runtime.log import log
 
 GROUPS = 20
@@ -32,6 +32,7 @@ def waiting(visit: Visit) -> Response:
         **_with_jobs(visit, _page(visit, "messages", params)),
         **cause_values(visit),
         stats=stats,
+        tables=tables_panel(visit, query["sink"]),
         names=names,
         chosen=_select_params(query, "sink", "state", "kind", "key", "error"),
         states=lists.INDEXES,

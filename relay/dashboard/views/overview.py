@@ -12,6 +12,7 @@ from starlette.responses import Response
 
 from relay.admin.drift import describe_reports, read_reports
 from relay.admin.schedules import read_schedules
+from relay.admin.source_tables import polled_tables
 from relay.adopt.cutover.ramp.state import read_ramps
 from relay.basics.statements import statement
 from relay.dashboard import lists
@@ -102,7 +103,7 @@ def plot_values(visit: Visit, sink: str, stats: StoredStats | None) -> dict[str,
     if points and stats and not stats.is_stale:
         for sink_stats in (stats.snapshot.total, *stats.snapshot.sinks):
             if sink_stats.name == sink:
-                newest = Point(stats.at, *(getattr(sink_stats, name) for name in Point._fields[1:]))
+                newest = Point(stats.at, **sink_stats.plot_values())
                 points = [*(point for point in points if point.at < stats.at), newest]
     start = end - hours * 3600 if requested_hours or not points else min(points[0].at, end - MIN_RANGE_S)
     step = minutes_per_point(hours)
@@ -111,6 +112,10 @@ def plot_values(visit: Visit, sink: str, stats: StoredStats | None) -> dict[str,
 
 def stats_panel(visit: Visit) -> Panel[StoredStats | None]:
     return visit.panel(read_stats, name="stats")
+
+
+def tables_panel(visit: Visit, sink: str | None = None) -> Panel[list[str]]:
+    return visit.panel(lambda database: polled_tables(database, visit.site.settings.sources, sink))
 
 
 def sinks_panel(visit: Visit) -> Panel[list[Row]]:

@@ -11,7 +11,7 @@ from relay.dashboard import lists, search
 from relay.dashboard.causes import message_values
 from relay.dashboard.queries import Panel
 from relay.dashboard.site import Visit
-from relay.dashboard.views.overview import sinks_panel
+from relay.dashboard.views.overview import sinks_panel, tables_panel
 
 ROWS = 20
 """The number of messages after which a search waits for the user to ask for more."""
@@ -37,6 +37,8 @@ def results(visit: Visit) -> Response:
         matched_by=partial(search.matched_by, terms),
         header_refusal=refusal,
         sinks=sinks_panel(visit),
+        tables=tables_panel(visit),
+        searched_id=terms.id,
         **message_values(visit, step.value.rows if step.value else []),
     )
 

@@ -67,7 +67,7 @@ select j.id::text as id, j.queue, j.worker as kind, j.args::text as body, null::
        j.scheduled_at at time zone 'UTC' as run_at, j.attempt as attempts, j.max_attempts, j.priority::integer as priority,
        {headers} as headers
   from candidates f
- cross join lateral (select j.* from {jobs} j where j.id = f.id offset 0 for update skip locked) j
+ cross join lateral (select j.* from {jobs} j where {adopt/libraries/lookups/same_id} offset 0 for update skip locked) j
  where j.state in ('available', 'scheduled', 'retryable')
    and {reason} is null
    and (j.state = 'available' or {is_due})
@@ -84,7 +84,7 @@ new.scheduled_at := v_end at time zone 'UTC';
 -- name: undelay
 -- Reinserts delayed jobs as available, so that `finish` completes them. It would delete scheduled jobs, and Oban would then
 -- accept a duplicate of a unique job. A concurrent stager cannot see the new row, so it cannot revive the completed job.
-with deleted as (delete from {jobs} j where j.id = any (%(ids)s::text[]::bigint[]) returning j as job)
+with deleted as (delete from {jobs} j where {adopt/libraries/lookups/among_ids} returning j as job)
 insert into {jobs} ({written}) overriding system value
 select {written} from deleted cross join pg_catalog.jsonb_populate_record(deleted.job, '{{"state": "available"}}')
 
@@ -93,7 +93,7 @@ select {written} from deleted cross join pg_catalog.jsonb_populate_record(delete
 update {jobs} j
    set state = 'completed', attempt = j.attempt + 1, attempted_at = now() at time zone 'UTC',
        attempted_by = array['outbox-relay'], completed_at = now() at time zone 'UTC'
- where j.id = any (%(ids)s::text[]::bigint[])
+ where {adopt/libraries/lookups/among_ids}
 
 -- name: finish
 -- Marks available jobs as completed, as Oban does after a success. Other jobs are deleted, because Oban's stager could revive
@@ -103,11 +103,11 @@ with completed as (
   update {jobs} j
      set state = 'completed', attempt = j.attempt + 1, attempted_at = now() at time zone 'UTC',
          attempted_by = array['outbox-relay'], completed_at = now() at time zone 'UTC'
-   where j.id = any (%(ids)s::text[]::bigint[]) and (j.state operator(pg_catalog.=) 'available') is true
+   where {adopt/libraries/lookups/among_ids} and (j.state operator(pg_catalog.=) 'available') is true
   returning j.id
 ), deleted as (
   delete from {jobs} j
-   where j.id = any (%(ids)s::text[]::bigint[]) and (j.state operator(pg_catalog.=) 'available') is false
+   where {adopt/libraries/lookups/among_ids} and (j.state operator(pg_catalog.=) 'available') is false
   returning j.id
 )
 select id from completed union all select id from deleted

@@ -82,7 +82,8 @@ select j.id || '/' || j.name as id, j.name as queue, j.name as kind, coalesce(j.
        case when j.{started_on} is null then 0 else least(j.{retry_count}, 2147483646) + 1 end as attempts,
        least(j.{retry_limit}, 2147483646) + 1 as max_attempts, j.priority, {trace_context}::text as headers
   from candidates f
- cross join lateral (select j.* from {jobs} j where j.name = f.name and j.id = f.id offset 0 for update skip locked) j
+ cross join lateral (select j.* from {jobs} j where j.name = f.name and {adopt/libraries/lookups/same_id}
+                     offset 0 for update skip locked) j
  where j.state < 'active'
    and {reason} is null
    and {is_due}
@@ -97,8 +98,8 @@ update {jobs} t set {column} = t.{column} operator(pg_catalog.-) pg_catalog.make
 -- name: save
 -- Like `save` in rows.sql: an id is unique in its queue only.
 select j.id || '/' || j.name as id, {saved} as job
-  from {jobs} j
-  join unnest(%(ids)s::text[]) as job_ref (id) on j.name = substr(job_ref.id, 38) and j.id = left(job_ref.id, 36)::uuid
+  from (select substr(id, 38) as name, left(id, 36)::uuid as id from unnest(%(ids)s::text[]) as job_ref (id)) f
+ cross join lateral (select j.* from {jobs} j where j.name = f.name and {adopt/libraries/lookups/same_id}) j
  where %(save)s
 
 -- name: finish

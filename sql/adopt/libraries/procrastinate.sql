@@ -21,28 +21,29 @@ end
      and (%(kinds)s::text[] is null or j.task_name like any (%(kinds)s::text[]))
      and j.id <> all (%(staying)s::text[]::bigint[])
      and (%(share)s = 100 or relay.bucket_of(j.lock, j.id::text, null) < %(share)s)
-     and not exists (
+     and (j.lock is null or not exists (
            select from {stored} o
             where o.lock = j.lock
               and (o.status = 'doing'
                    or o.status = 'todo'
-                      and (o.priority > j.priority or o.priority = j.priority and o.id < j.id)))
+                      and (o.priority > j.priority or o.priority = j.priority and o.id < j.id))))
    order by j.priority desc, j.id
    limit %(limit)s
      for update of j skip locked
 
 -- name: start
 -- Procrastinate's triggers derive a job's history from its status changes. A job that was never "doing" would count as cancelled.
-update {jobs} set status = 'doing' where id = any (%(ids)s::text[]::bigint[]) and status operator(pg_catalog.=) 'todo'
+-- Here and below, "is true" rules out the partial indexes on the status, which stale statistics can make look empty.
+update {jobs} set status = 'doing' where id = any (%(ids)s::text[]::bigint[]) and (status operator(pg_catalog.=) 'todo') is true
 
 -- name: finish
 -- Does what procrastinate_finish_job_v1 does.
 update {jobs} set status = 'succeeded', abort_requested = false, attempts = attempts + 1
- where id = any (%(ids)s::text[]::bigint[]) and status operator(pg_catalog.=) 'doing'
+ where id = any (%(ids)s::text[]::bigint[]) and (status operator(pg_catalog.=) 'doing') is true
 
 -- name: delete
 -- Does what procrastinate_finish_job_v1 does for a worker whose delete_jobs is "successful" or "always".
-delete from {jobs} where id = any (%(ids)s::text[]::bigint[]) and status operator(pg_catalog.=) 'doing'
+delete from {jobs} where id = any (%(ids)s::text[]::bigint[]) and (status operator(pg_catalog.=) 'doing') is true
 
 -- name: lock
 -- Blocks remove_old_jobs, which deletes the jobs that it read as succeeded, even if they have been restored since. It reads and

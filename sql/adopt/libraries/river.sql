@@ -68,7 +68,7 @@ select j.id::text as id, j.queue, j.kind, coalesce(j.args, '{{}}')::text as body
        j.scheduled_at as run_at, j.attempt::integer as attempts, j.max_attempts::integer as max_attempts,
        j.priority::integer as priority, {headers} as headers
   from candidates f
- cross join lateral (select j.* from {jobs} j where j.id = f.id offset 0 for update skip locked) j
+ cross join lateral (select j.* from {jobs} j where {adopt/libraries/lookups/same_id} offset 0 for update skip locked) j
  where j.state in ('available', 'scheduled', 'retryable')
    and {reason} is null
    and {is_due}
@@ -79,7 +79,7 @@ select j.id::text as id, j.queue, j.kind, coalesce(j.args, '{{}}')::text as body
 update {jobs} j
    set state = 'completed', attempt = j.attempt + 1, attempted_at = now(),
        attempted_by = pg_catalog.array_append(j.attempted_by, 'outbox-relay'), finalized_at = now()
- where j.id = any (%(ids)s::text[]::bigint[])
+ where {adopt/libraries/lookups/among_ids}
 
 -- name: restored
 -- Reinserts the restored jobs, to protect them from River's cleaner. The cleaner reads the ids of completed jobs without a lock,

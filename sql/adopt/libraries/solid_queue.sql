@@ -8,10 +8,11 @@ select {version}::text
 -- Takes the jobs that Solid Queue's workers would claim, or its dispatcher would make ready. Both lock the execution's row with
 -- "skip locked". See app/models/solid_queue/ in solid_queue 1.5: `select_candidates` in ready_execution.rb, `paused_queues` in
 -- queue_selector.rb, and `dispatch_next_batch` in scheduled_execution.rb.
+-- With a plain join, a table that was analyzed while empty would be read in full for each job.
 with ready as materialized (
   select r.job_id
     from {ready} r
-    join {jobs} j on j.id = r.job_id
+   cross join lateral (select * from {jobs} where id = r.job_id offset 0) j
    where {ordinary}
      and not exists (select from {pauses} p where p.queue_name = r.queue_name)
      and (%(queues)s::text[] is null or r.queue_name = any (%(queues)s::text[]))
@@ -22,9 +23,9 @@ with ready as materialized (
    limit %(limit)s
      for update of r skip locked
 ), due as materialized (
-  select s.job_id
+  select s.job_id, s.scheduled_at
     from {scheduled} s
-    join {jobs} j on j.id = s.job_id
+   cross join lateral (select * from {jobs} where id = s.job_id offset 0) j
    where {is_due}
      and {ordinary}
      and not exists (select from {pauses} p where p.queue_name = s.queue_name)
@@ -42,8 +43,8 @@ select j.id::text as id, j.queue_name::text as queue, j.class_name::text as kind
        null::integer as max_attempts, j.priority, null::text as headers
   from (select r.job_id, null::timestamptz as run_at from ready r
         union all
-        select d.job_id, s.scheduled_at {zone_scheduled_scheduled_at} from due d join {scheduled} s on s.job_id = d.job_id) e
-  join {jobs} j on j.id = e.job_id
+        select d.job_id, d.scheduled_at {zone_scheduled_scheduled_at} from due d) e
+ cross join lateral (select * from {jobs} where id = e.job_id offset 0) j
  where j.finished_at is null
  order by j.priority, j.id
 
@@ -67,13 +68,16 @@ end if;
 
 -- name: finish
 -- Finishes like a job that succeeded, with `preserve_finished_jobs`: app/models/solid_queue/job/executable.rb, `finished!`.
+-- lookups.sql explains the ctids. "is true" rules out the index on finished_at.
 with ready as (
-  delete from {ready} where job_id = any (%(ids)s::text[]::bigint[])
+  delete from {ready}
+   where (tableoid, ctid) in (select tableoid, ctid from {ready} where job_id = any (%(ids)s::text[]::bigint[]) order by job_id)
 ), scheduled as (
-  delete from {scheduled} where job_id = any (%(ids)s::text[]::bigint[])
+  delete from {scheduled}
+   where (tableoid, ctid) in (select tableoid, ctid from {scheduled} where job_id = any (%(ids)s::text[]::bigint[]) order by job_id)
 )
 update {jobs} set finished_at = now() {zone_finished_at}, updated_at = now() {zone_updated_at}
- where id = any (%(ids)s::text[]::bigint[]) and finished_at is null
+ where id = any (%(ids)s::text[]::bigint[]) and (finished_at is null) is true
 
 -- name: delete
 -- Finishes like a job that succeeded without `preserve_finished_jobs`. The foreign keys of its executions cascade.

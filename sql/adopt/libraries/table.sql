@@ -126,9 +126,22 @@ select c.relhasrules or c.relkind not in ('r', 'p') or c.relkind = 'r' and c.rel
   from pg_class c join pg_namespace n on n.oid = c.relnamespace
  where n.nspname = %(schema)s and c.relname = %(table)s
 
+-- name: key_columns
+-- The columns of each unique constraint, in their order. There is no result unless a ctid identifies a row, and this role may
+-- read it.
+select array_agg(a.attname::text order by array_position(k.conkey, a.attnum))
+  from pg_class c
+  join pg_namespace n on n.oid = c.relnamespace
+  join pg_constraint k on k.conrelid = c.oid and k.contype in ('p', 'u')
+  join pg_attribute a on a.attrelid = c.oid and a.attnum = any (k.conkey)
+ where n.nspname = %(schema)s and c.relname = %(table)s
+   and c.relkind = 'r' and not c.relhassubclass and not c.relhasrules and has_table_privilege(c.oid, 'select')
+ group by k.oid
+having bool_and(a.attnotnull)
+
 -- name: unfinished
 -- A job that still waits after `update` would be sent again and again.
-select count(*) from {jobs} t where {among_ids} and {waiting}
+select count(*) filter (where {waiting}) from {jobs} t where {among_ids}
 
 -- name: wake
 select count(({notify}) is null) from {jobs} t where {among_ids}

@@ -5,7 +5,7 @@
 -- each shard, which include the mover's latest batches.
 select newest.*
   from ({maintenance/floors/shards}) slice
- cross join lateral (select w.headers ->> 'adopted_from' = %(adoption)s as is_ours, w.kind, w.key from relay.outbox w
+ cross join lateral (select w.headers ->> 'adopted_from' = %(adoption)s as is_ours from relay.outbox w
                       where w.sink = s.name and w.shard = slice.shard and w.run_at is null and w.id > slice.after
                       order by w.id desc limit %(most)s::bigint + %(others)s) newest
  limit %(most)s::bigint + 10 * %(others)s::bigint
@@ -28,29 +28,3 @@ select count(*) filter (where o.headers ->> 'adopted_from' = %(adoption)s), coun
         (select case when w.last_error is not null then w.headers end from relay.outbox w
           where w.run_at >= {maintenance/floors/due_from} and w.run_at < 'infinity'
           order by w.run_at limit 10 * %(most)s::bigint)) o
-
--- name: keys_and_kinds
--- The distinct keys and kinds of the adoption's messages in `sinks`. Each is null if there are more than `few`.
-select case when count(distinct o.key) <= %(few)s then array_agg(distinct coalesce(o.key, '')) end,
-       case when count(distinct o.kind) <= %(few)s then array_agg(distinct o.kind) end
-  from relay.sinks s
- cross join lateral ({adopt/polling/backpressure/newest}) o
- where s.name = any (%(sinks)s::text[]) and o.is_ours
-
--- name: rows_to_reach
--- Returns how many rows must move, in the table's order, to reach up to `wanted` rows that could be sent now. A row could be sent
--- if its key or kind is not buffered, or if it goes to one of the `open` sinks. A row whose kind matches no route counts too,
--- because its translated kind may match one.
-select coalesce(max(sendable.ordinal), 0)
-  from (select due.ordinal
-          from (select s.kind, s.key, row_number() over () as ordinal
-                  from (
-{sample}
-) s
-                 where (s.run_at is null or s.run_at <= now()) and s.id <> all (%(skipped)s::text[])) due
-         where coalesce(due.key, '') <> all (%(buffered_keys)s::text[])
-            or due.kind <> all (%(buffered_kinds)s::text[])
-            or cardinality(%(open)s::text[]) > 0
-               and (due.kind collate "C" like any (array(select r.kind_like from relay.routes r where r.sink = any (%(open)s::text[])))
-                    or due.kind collate "C" not like all (array(select r.kind_like from relay.routes r)))
-         limit %(wanted)s) sendable

@@ -43,3 +43,4 @@ pg_current_xact_id()::xid::text
 select j.{id}::text as id, {saved} as job
   from {jobs} j
  where %(save)s and j.{id} = any (%(ids)s::text[]::{id_type}[])
+ order by j.{id}  -- see sql/adopt/libraries/lookups.sql

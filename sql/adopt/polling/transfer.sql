@@ -69,7 +69,7 @@ with saved as materialized (
 ), inserted as (
   insert into relay.outbox (sink, kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts, priority,
                             created_at, native)
-  select %(sink)s::text, m.kind, m.key, {payload}, given.body, m.headers, m.message_id, m.run_at::timestamptz,
+  select %(sink)s::text, m.kind, m.key, given.payload::json, given.body, m.headers, m.message_id, m.run_at::timestamptz,
          m.attempts,
          case when m.max_attempts > m.attempts then m.max_attempts
               when m.attempts > 0
@@ -92,13 +92,6 @@ with saved as materialized (
 -- name: prefer_lz4
 -- The default compression would take most of the time of a batch with large payloads. Not every server has lz4.
 select set_config(s.name, 'lz4', true) from pg_settings s where s.name = 'default_toast_compression' and 'lz4' = any (s.enumvals)
-
--- name: sent_payload
-given.payload::json
-
--- name: stored_payload
--- Reads the payload from the custom table's row. The row is still locked, so the text is the same as `take` returned.
-case when given.body is null then (select to_json({column}) from {jobs} t where {id} = m.native_id::{id_type}) end
 
 -- name: unrouted
 select i.message_id from inserted i where i.sink = 'unrouted'

@@ -72,3 +72,48 @@ def test_a_message_for_an_unknown_sink_does_not_hide_the_rows_of_a_routed_table(
         assert relay.metric("relay_backlog_messages", sink="(unknown)") == 1
         assert relay.metric("relay_sink_source_table_rows", sink="main") == 30
         assert relay.metric("relay_sink_source_table_rows") == 30
+
+
+def test_commands_reach_the_whole_backlog_or_name_the_table_that_they_miss(entry, many):
+    outbox, is_polled = entry.outbox, entry.way == "adoption"
+    entry.configure({"main": {"rate": "1/h"}, "other": {}})
+    entry.write(many, "wrong")
+    with outbox.relay():
+        wait_until(lambda: outbox.count() >= 1000 and entry.arrived())
+    for command in (
+        "messages list",
+        "messages show 1",
+        "messages now --all --dry-run",
+        "messages delay --all --until 1h --dry-run",
+        "messages move --sink main --to-sink other --dry-run",
+        "trace --key wrong1",
+    ):
+        assert ("public.events" in outbox.run_relay(*command.split()).stderr) == is_polled, command
+    assert "public.events" not in outbox.run_relay("messages", "list", "--sink", "other").stderr
+    # An operator's configuration need not have the adoption.
+    result = outbox.run_relay("messages", "cancel", "--kind", "wrong", "--yes", "--json", RELAY_ADOPT="{}")
+    assert (result.returncode, outbox.count(), "public.events" in result.stderr) == (0, 0, is_polled)
+    if is_polled:
+        assert json.loads(result.stdout)["source_tables"] == ["public.events"]
+        assert outbox.sql("select count(*) from events") == [(many,)]
+
+
+def test_the_autoscalers_metrics_cover_a_backlog_that_needs_all_pods(entry):
+    def backlog():
+        due = relay.metric("relay_backlog_messages", sink="main", state="due")
+        return due + relay.metric("relay_sink_source_table_rows", sink="main")
+
+    entry.configure(rate="1/h")
+    entry.outbox.patch_relays(QUICK_COUNTS)
+    entry.write(40_000)
+    with entry.outbox.relay() as relay:
+        wait_until(lambda: backlog() > 35_000, timeout=60, interval=0.3)
+
+
+def test_the_doctor_says_that_its_broker_checks_miss_the_rows_of_a_table(outbox, redis_url):
+    entry = Entry(outbox, "adoption")
+    entry.configure({"main": {"type": "redis-stream", "url": redis_url}}, rate="1/h")
+    outbox.patch_relays(QUICK_COUNTS)
+    entry.write(1500)
+    with outbox.relay():
+        wait_until(lambda: "rows in public.events" in outbox.run_relay("doctor", "--json").stdout, timeout=60)

@@ -17,6 +17,11 @@ scan_floor.CHEAP_S, scan_floor.RAISE_INTERVAL_S = 0.0, 0.0
 scan_floor.period_s = lambda *_, **limits: 3600.0 if "longest_s" in limits else 0.0
 """
 """A relay behaves as behind a very old snapshot, and no full scan makes up for a floor that is too high."""
+SLOW_SCANS = """
+from relay.runtime import timers
+timers.period_s = lambda *_, longest_s=3600.0, **limits: longest_s
+"""
+"""Work that paces itself by its duration is done rarely, as if the table had very many scheduled rows."""
 
 
 def test_two_relays_keep_the_order_of_each_key(entry, many):
@@ -80,24 +85,42 @@ def test_a_stopped_sink_stops_no_other_sink(entry, many):
         entry.expect("good", "bad")
 
 
-def test_refusals_that_look_like_an_outage_stop_no_others(entry):
+@pytest.mark.parametrize("kinds", [1, 40])
+def test_refusals_that_look_like_an_outage_stop_no_others(entry, kinds):
+    refused_kinds = [f"bad{number}-" for number in range(kinds)]
     entry.configure()
-    entry.outbox.broker.script(kinds={"bad": "unavailable"})
-    entry.write(1200, "bad", keys=1)
-    entry.write(1)
-    with entry.outbox.relay():
-        entry.expect("good")
-
-
-def test_a_larger_buffer_reaches_the_events_behind_many_refused_keys_and_kinds(entry):
-    refused_kinds = [f"bad{number}-" for number in range(40)]
-    entry.configure(ahead=2000)
+    entry.outbox.patch_relays("from relay.adopt.polling import backpressure; backpressure.GROWTH_INTERVAL_S = 1")
     entry.outbox.broker.script(kinds=dict.fromkeys(refused_kinds, "unavailable"))
     for kind in refused_kinds:
-        entry.write(30, kind, keys=1)
+        entry.write(1200 // kinds, kind, keys=1)
     entry.write(1)
     with entry.outbox.relay():
         entry.expect("good")
+
+
+def test_a_sink_that_is_down_does_not_delay_the_events_of_another(entry, many, redis_url):
+    with FaultProxy.before(redis_url) as proxy:
+        proxy.refuse()
+        sinks = {"main": {}, "other": {"type": "redis-stream", "url": proxy.url(redis_url)}}
+        entry.configure(sinks, [{"kind": "good", "sink": "main"}, {"kind": "bad", "sink": "other"}])
+        entry.outbox.patch_relays(SLOW_SCANS)
+        with entry.outbox.relay() as relay:
+            wait_until(lambda: relay.events("sink_unavailable"))
+            for bad_events in (0, 0, many):
+                entry.write(bad_events, "bad")
+                entry.write(1)
+                entry.expect("good")
+
+
+def test_a_fair_sink_serves_a_tenant_behind_a_backlog_of_large_events(entry):
+    entry.configure(order="none", fair_by="{kind}", rate="10/s")
+    entry.outbox.sql(
+        "insert into events (kind, payload) select 'bulk', to_jsonb(repeat('x', 4000)) from generate_series(1, 8000)"
+    )
+    entry.write(1)
+    with entry.outbox.relay():
+        deliveries = entry.outbox.broker.deliveries
+        wait_until(lambda: any(event.key == "good1" for event in deliveries()), timeout=60, interval=0.3)
 
 
 def test_an_outage_loses_nothing_and_uses_no_attempts(entry, many):
@@ -135,6 +158,24 @@ def test_a_drain_fails_instead_of_waiting_for_a_sink_that_cannot_be_served(entry
     entry.write(1500)
     result = entry.outbox.run_relay("run", "--drain")
     assert (result.returncode, 'sink "main"' in result.stderr, entry.arrived()) == (1, True, [])
+
+
+@pytest.mark.parametrize("obstacle", ["down", "paused"])
+def test_a_drain_waits_for_a_stopped_sink_only_if_events_are_due(entry, many, obstacle):
+    outbox = entry.outbox
+    entry.configure()
+    if obstacle == "down":
+        outbox.broker.script(open="unavailable")
+    else:
+        outbox.run_relay("pause", "main", "--reason", "a test")
+    assert outbox.run_relay("run", "--drain").returncode == 0
+    entry.write(many)
+    with outbox.relay("--drain") as relay:
+        wait_until(lambda: relay.events("drain_waits_for_sink"))
+        outbox.broker.script()
+        outbox.run_relay("resume", "main")
+        assert relay.exit_code() == 0
+    entry.expect("good")
 
 
 def stream_events(client):

@@ -14,6 +14,7 @@ JOB = Job("7", None, "Send", b"{}", None, None, 0, None, None, {})
 
 def test_a_job_that_is_tried_again_is_counted_once(monkeypatch):
     monkeypatch.setattr(skipped, "RETRY_AFTER_S", 0)
+    monkeypatch.setattr(skipped, "RETRY_PAUSE_S", 0)
     skip_list = SkipList("jobs")
     for _ in range(6):
         assert skip_list.ids() == [], "it is due for another try"

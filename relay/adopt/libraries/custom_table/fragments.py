@@ -164,11 +164,12 @@ class Fragments:
         parts = self.options.id_parts
         if len(parts) == 1:
             return part(f"{name}_ids", self._value(parts[0]), ids=ids, type=SQL(self.id_type(parts[0])))
-        elements = (
-            part("id_element", nth=Value(position), type=SQL(self.id_type(source)))
-            for position, source in enumerate(parts)
-        )
-        return part(f"{name}_keys", COMMA.join(map(raw, parts)), ids=ids, elements=COMMA.join(elements))
+        elements = COMMA.join(map(self.id_element, parts))
+        return part(f"{name}_keys", COMMA.join(map(raw, parts)), ids=ids, elements=elements)
+
+    def id_element(self, column: Source) -> Composable:
+        """Return the value of a column in `given.key`, which is a composite id as a JSON array."""
+        return part("id_element", nth=Value(self.options.id_parts.index(column)), type=SQL(self.id_type(column)))
 
     def _id(self) -> Composable:
         return _as_one_text([self._value(source) for source in self.options.id_parts])

@@ -75,7 +75,7 @@ class TableOptions(LibraryOptions):
     key: Source | None = None
     """The column with a job's key."""
     priority: Source | None = None
-    """The column with a job's priority."""
+    """The column with a job's priority. A job overtakes the backlog in the table only if `order` names this column."""
     default_priority: int | None = None
     """The priority of an ordinary job. Jobs that `order` puts before it get the priority `high`, and those after it
     `low`. The default is that of the `priority` column, or else 0.

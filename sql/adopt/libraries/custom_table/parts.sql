@@ -25,6 +25,9 @@ hashtextextended({value}, 0)::text
 -- name: empty
 {value} is null
 
+-- name: equals
+{column} operator(pg_catalog.=) {value}
+
 -- name: falling
 {value} desc
 

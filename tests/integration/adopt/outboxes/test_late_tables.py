@@ -9,6 +9,7 @@ import pytest
 from relay.admin.bottlenecks import diagnose
 from relay.database.connection import Database
 from relay.telemetry.source_tables import MOST_COUNTED, read_adopted
+from relay.telemetry.stats import read_points
 from relay.telemetry.stats_collector import StatsCollector
 from tests.harness.backlogs import QUICK_COUNTS, doctor_codes, stored_stats
 from tests.harness.dashboard import words
@@ -86,7 +87,7 @@ def test_a_capped_count_is_a_minimum_without_a_trend(outbox):
         assert (sink.bottleneck.trend, sink.backlog.is_minimum) == ("unknown", True)
         assert relay.metric("relay_source_table_backlog_capped") == 1
         for command in ("status", "doctor"):
-            assert "at least 10,000" in " ".join(outbox.run_relay(command).stdout.split())
+            assert "at least 100,000" in " ".join(outbox.run_relay(command).stdout.split())
 
 
 def test_scheduled_rows_do_not_hide_due_ones(outbox):
@@ -103,7 +104,7 @@ def test_a_stale_count_is_marked_until_any_relay_has_a_newer_one(stage):
         insert = "insert into relay.relays (worker, adoptions, seen_at) values (%s, %s, now() + interval '1 hour')"
         stage.sql(insert, worker, json.dumps(report))
 
-    register("slow", backlog=MOST_COUNTED, oldest_seconds=700, count_age_seconds=321)
+    register("slow", backlog=10_000, oldest_seconds=700, count_age_seconds=321)
     stage.sql("insert into relay.outbox (sink, kind, payload) select 'orders', 'a', '1' from generate_series(1, 7)")
     with closing(Database(stage.url)) as database, stage.serve() as served:
         backlog = StatsCollector(database, "slow", diagnose=diagnose).collect().total.backlog
@@ -113,3 +114,22 @@ def test_a_stale_count_is_marked_until_any_relay_has_a_newer_one(stage):
         register("quick", backlog=0, oldest_seconds=0, count_age_seconds=1)
         (table,) = read_adopted(database)
     assert (table.backlog, table.is_stale, table.fault(60)) == (0, False, None)
+
+
+def test_the_dashboard_includes_the_rows_of_a_table_or_says_that_it_does_not(stage):
+    report = {"jobs": {"table": "public.jobs", "sink": "orders", "share": 100, "backlog": 4321, "oldest_seconds": 700}}
+    insert = "insert into relay.relays (worker, adoptions, seen_at) values ('a', %s, now() + interval '1 hour')"
+    stage.sql(insert, json.dumps(report))
+    with closing(Database(stage.url)) as database, stage.serve() as served:
+        StatsCollector(database, "a").collect()
+        assert [(point.due, point.oldest_due_seconds) for point in read_points(database, "orders")] == [(4321, 700)]
+        user = served.user()
+        assert "4,321 in tables" in words(user.page("/"))
+        for path in (
+            "/sinks/orders",
+            "/messages?sink=orders",
+            "/search?q=700",
+            user.count("cancel", sink="orders", state="due"),
+        ):
+            assert "public.jobs" in words(user.page(path)), path
+        assert "native_id%3D700" in user.page("/search?q=700")

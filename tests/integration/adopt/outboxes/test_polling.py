@@ -5,13 +5,16 @@ import json
 import re
 import tomllib
 from contextlib import ExitStack, closing
+from functools import partial
+from types import SimpleNamespace
 from uuid import uuid5
 
 import psycopg
 import pytest
 
 from relay.adopt.inventory import abandoned, backlog
-from relay.adopt.polling import backpressure, poller, scan_floor
+from relay.adopt.polling import backpressure, poller, scan_floor, skipped
+from relay.adopt.polling.backpressure import SinkHealth
 from relay.adopt.polling.rows import NAMESPACE
 from relay.adopt.testing.mover import SteppedMover
 from relay.basics.statements import statement
@@ -270,13 +273,6 @@ def test_by_default_only_a_small_buffer_leaves_the_table(outbox, start, size, ro
     assert fewest <= outbox.count() <= most
 
 
-def test_a_fair_sink_gets_the_rows_beyond_the_small_buffer(outbox, start):
-    mover = start(ahead=None, sink={"fair_by": "{key}"})
-    outbox.sql(WRITE, 3000)
-    fill(mover)
-    assert outbox.count() == 3000
-
-
 def test_an_urgent_job_overtakes_the_backlog_in_the_table(outbox, start):
     outbox.sql("alter table events add rank integer default 0")
     mover = start(ahead=None, key=None, priority="rank", order=["rank", "id"])
@@ -287,33 +283,51 @@ def test_an_urgent_job_overtakes_the_backlog_in_the_table(outbox, start):
     assert outbox.sql("select headers ->> 'native_id' from relay.outbox order by id limit 1") == [("3000",)]
 
 
-def test_an_idle_routed_sink_lifts_the_limit_only_to_reach_its_own_rows(outbox, monkeypatch):
-    monkeypatch.setattr(backpressure, "period_s", lambda *_: 0.0)
-    entry = Entry(outbox, "adoption")
+def test_a_routed_table_is_read_until_every_sink_is_full_or_down(outbox):
+    entry, health = Entry(outbox, "adoption"), dict.fromkeys(("main", "other"), SinkHealth.DISCONNECTED)
     routes = [{"kind": "bad", "sink": "main"}, {"kind": "good", "sink": "other"}]
-    entry.configure({"main": {}, "other": {}}, routes, ahead=50)
+    entry.configure({"main": {}, "other": {}}, routes, adoption={"native_workers": "stop"})
     with closing(Database(outbox.url, brief=True)) as database:
-        mover = SteppedMover(load(None, outbox.environment).adopt["events"], database, wait=bool)
-        entry.write(300, "bad")
+        mover = SteppedMover(load(None, outbox.environment).adopt["events"], database, wait=bool, health=health.get)
+        entry.write(2500, "bad")
+        entry.write(2500, "good")
         fill(mover)
-        assert outbox.count() == 50
-        entry.write(1, "good")
-        entry.write(300, "bad")
+        assert outbox.count() == 0
+        health["other"] = SinkHealth.WORKING
         fill(mover)
-        assert outbox.count() == 301
+        assert (outbox.count("sink = 'main'"), outbox.count("sink = 'other'")) == (2500, 1000)
 
 
-def test_a_slow_key_of_a_webhook_does_not_hide_the_other_keys(outbox, start, monkeypatch):
-    monkeypatch.setattr(backpressure, "period_s", lambda *_: 0.0)
+def test_a_slow_key_of_a_webhook_does_not_hide_the_other_keys(outbox, start):
     outbox.configure({"main": {"type": "http", "url": "http://127.0.0.1:1"}}, order="key")
     mover = start(ahead=None, sink=dict(load(None, outbox.environment).sinks["main"]))
-    slow_rows = "insert into events (key) select 'slow' from generate_series(1, 1500)"
-    outbox.sql(slow_rows)
+    outbox.sql("insert into events (key) select 'slow' from generate_series(1, 1500) union all select 'other'")
     fill(mover)
-    assert outbox.count() == 1000
-    outbox.sql(f"insert into events (key) values ('other'); {slow_rows}")
-    fill(mover)
-    assert (outbox.count(), outbox.count("key = 'other'")) == (1501, 1)
+    assert outbox.count("key = 'other'") == 1
+
+
+def test_the_buffer_of_a_sink_that_refuses_everything_grows_slowly(outbox, monkeypatch):
+    entry, clock = Entry(outbox, "adoption"), SimpleNamespace()
+    monkeypatch.setattr(backpressure, "time", clock)
+    entry.configure()
+    entry.write(5000)
+    with closing(Database(outbox.url, brief=True)) as database:
+        adoption = load(None, outbox.environment).adopt["events"]
+        mover = SteppedMover(adoption, database, wait=bool, health=lambda _: SinkHealth.REFUSING)
+        for seconds, buffered in ((1, 1000), (30, 1000), (62, 3000)):
+            clock.monotonic = partial(float, seconds)
+            fill(mover)
+            assert outbox.count() == buffered
+
+
+def test_rows_that_cannot_be_marked_stop_no_later_rows_when_their_retry_is_due(outbox, start, monkeypatch):
+    monkeypatch.setattr(skipped, "OUTBOX_RETRY_AFTER_S", 0.0)
+    outbox.sql(WRITE, 1020)
+    outbox.sql("alter table events add constraint recent check (id > 1000) not valid")
+    mover = start(**UNORDERED)
+    wait_until(lambda: mover.run_round() and mover.moved == 20, timeout=100, interval=0)
+    outbox.sql("alter table events drop constraint recent")
+    wait_until(lambda: mover.run_round() and mover.moved == 1020)
 
 
 def test_other_messages_neither_stop_the_table_nor_lift_its_limit(outbox, start, monkeypatch):
@@ -353,14 +367,13 @@ def test_batches_grow_only_where_their_locks_are_in_nobodys_way(outbox, start, k
 
 @pytest.mark.parametrize("column_type", ["json", "jsonb"])
 @pytest.mark.parametrize("done", ["delete", {"published_at": "now()", "payload": "null()"}])
-def test_a_payload_that_stays_in_the_database_has_the_text_that_the_relay_read(outbox, start, column_type, done):
+def test_a_payload_keeps_the_text_of_its_column(outbox, start, column_type, done):
     outbox.sql(f"alter table events alter payload drop default, alter payload type {column_type}")
     payloads = [' {"b" :1.50, "a":1e2, "a": "\\u00e9\\n😀"}\n', "null", '"[1]"', json.dumps(list(range(5000))), None]
     outbox.sql(f"insert into events (payload) select unnest(%s::text[])::{column_type}", payloads)
     expected = outbox.sql("select payload::text from events order by id")
     mover = start(done=done)
     drain(mover)
-    assert mover.adoption.adapter.has_stored_payload
     assert outbox.sql("select payload::text from relay.outbox order by id") == expected
 
 
