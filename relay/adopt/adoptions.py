@@ -201,8 +201,9 @@ class Adoptions:
 
 def _has_no_rows(database: Database, mover: Mover) -> bool:
     """Return whether the table is known to have no row that the mover would take or copy."""
-    if mover.mode.shadow or mover.adoption.scheduled == "now":
-        return False  # The count covers neither.
+    # The count covers neither shadow copies nor scheduled rows.
+    if not mover.knows_mode or mover.mode.shadow or mover.adoption.scheduled == "now":
+        return False
     try:
         backlog = count_backlog(database, mover.adoption, mover.mode.share, mover.poller.skip_list.current_ids())
     except RelayError:

@@ -64,7 +64,7 @@ def hold(
     if as_json:
         print_json({"hold": hold_id, "held": parked})
     else:
-        click.echo(f"held {counted(parked, 'due message')}; new ones wait too, as do the rows of adopted tables")
+        click.echo(f"held {counted(parked, 'due message')}; new ones wait too")
 
 
 @click.command()

@@ -24,12 +24,12 @@ class Certificates(NamedTuple):
     key_file: str
 
 
-def new_certificates(folder: Path) -> Certificates:
+def new_certificates(folder: Path, host: str = f"IP:{LOCALHOST}") -> Certificates:
     """A certificate authority, and a certificate of it that serves both a server and its client."""
     ca, ca_key, cert, key = (str(folder / f"{name}.pem") for name in ("ca", "ca-key", "cert", "key"))
     make = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2"]
     run_quietly(*make, "-subj", "/CN=tests", "-addext", "keyUsage=keyCertSign", "-out", ca, "-keyout", ca_key)
-    leaf = ["-addext", f"subjectAltName=IP:{LOCALHOST}", "-addext", "basicConstraints=CA:false"]
+    leaf = ["-addext", f"subjectAltName={host}", "-addext", "basicConstraints=CA:false"]
     run_quietly(*make, "-subj", "/CN=relay", *leaf, "-CA", ca, "-CAkey", ca_key, "-out", cert, "-keyout", key)
     return Certificates(ca, cert, key)
 

@@ -58,6 +58,7 @@ class Buffer(NamedTuple):
     rows_read: int
     claimed: int
     """The number of messages that any relay is sending."""
+    is_paused: bool
 
 
 class RecentPeak:
@@ -121,6 +122,8 @@ class Backpressure:
         return sum(buffer.messages for buffer in self._buffers)
 
     def _is_down(self, buffer: Buffer, mode: MoveMode) -> bool:
+        if buffer.is_paused:
+            return True
         # During a migration, the gates and the ramp watch the buffer, and a rollback returns its jobs.
         is_bridge = not mode.may_return or self._adoption.native_workers == "none"
         return is_bridge and self._adoption.has_default_ahead and self._health(buffer.sink) is SinkHealth.DISCONNECTED

@@ -66,6 +66,8 @@ class Mover:
         sinks = [sink] if sink else routed_to
         self.adoption = adoption
         self.mode = MoveMode(share)
+        self.knows_mode = False
+        """False until `mode` has been read from the database, and while an operator changes it."""
         self.last_round = Round(Outcome.BLOCKED)
         self.moved = 0
         """The number of rows that this mover has moved."""
@@ -126,8 +128,9 @@ class Mover:
         """Move one batch in one transaction. Return None if no row may move now."""
         with self._database.transaction() as conn:
             if (state := self._begin(conn)) is None:
+                self.knows_mode = False
                 return None
-            self.mode = state.mode
+            self.mode, self.knows_mode = state.mode, True
             capacity = 0 if state.is_paused else self._backpressure.remaining_capacity(conn, state.mode)
             return self.rollout.run_batch(conn, state, capacity)
 

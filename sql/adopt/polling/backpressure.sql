@@ -12,7 +12,8 @@ select newest.*
 
 -- name: buffers
 -- The fields of `Buffer`, for each sink that the adoption can feed.
-select s.name, buffer_counts.*, (select coalesce(sum(cardinality(c.ids)), 0) from ({maintenance/floors/claims}) c where c.sink = s.name)
+select s.name, buffer_counts.*, (select coalesce(sum(cardinality(c.ids)), 0) from ({maintenance/floors/claims}) c where c.sink = s.name),
+       s.paused_at is not null
   from relay.sinks s
  cross join lateral (select count(*) filter (where o.is_ours), count(*) from ({adopt/polling/backpressure/newest}) o) buffer_counts
  where s.name = %(sink)s or %(sink)s::text is null and s.name in (select r.sink from relay.routes r)

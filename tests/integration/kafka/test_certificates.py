@@ -1,6 +1,8 @@
 """A client certificate that is renewed while the relay runs."""
 
+import re
 import shutil
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -15,7 +17,10 @@ pytestmark = [pytest.mark.system, pytest.mark.timeout(300)]
 
 def test_a_consumer_reads_the_new_files_as_the_sending_sink_does(outbox, tmp_path):
     (tmp_path / "other").mkdir()
-    valid, refused = new_certificates(tmp_path), new_certificates(tmp_path / "other")
+    # As on Heroku, the certificate does not name the broker's host. The manual has the setting for that.
+    page = (Path(__file__).parents[3] / "docs/sinks/kafka.md").read_text()
+    for_heroku = tomllib.loads(re.search("Heroku.*?`(.+?)`", page)[1])
+    valid, refused = new_certificates(tmp_path, "DNS:other.invalid"), new_certificates(tmp_path / "other")
     (tmp_path / "broker.pem").write_text(Path(valid.key_file).read_text() + Path(valid.cert_file).read_text())
     settings = {
         "listener.security.protocol.map": "PROXIED:SSL,CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,"
@@ -35,7 +40,7 @@ def test_a_consumer_reads_the_new_files_as_the_sending_sink_does(outbox, tmp_pat
     with new_cluster(**settings) as kafka:
         # The scheme alone turns on TLS, for the producer and for the consumer.
         address = {"bootstrap.servers": f"kafka+ssl://{kafka.proxied_client['bootstrap.servers']}"}
-        sink = {"type": "kafka", "topic": kafka.new_topic(), "client": address | tls}
+        sink = {"type": "kafka", "topic": kafka.new_topic(), "client": address | tls | for_heroku}
         shop = Shop(outbox, Broker("kafka", sink, None), short_lease=True)
         shop.write(*numbered(3))
         with outbox.relay() as relay:

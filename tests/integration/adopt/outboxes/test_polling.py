@@ -6,6 +6,7 @@ import re
 import tomllib
 from contextlib import ExitStack, closing
 from functools import partial
+from subprocess import TimeoutExpired
 from types import SimpleNamespace
 from uuid import uuid5
 
@@ -283,7 +284,8 @@ def test_an_urgent_job_overtakes_the_backlog_in_the_table(outbox, start):
     assert outbox.sql("select headers ->> 'native_id' from relay.outbox order by id limit 1") == [("3000",)]
 
 
-def test_a_routed_table_is_read_until_every_sink_is_full_or_down(outbox):
+def test_a_routed_table_is_read_until_every_sink_is_full_or_down(outbox, monkeypatch):
+    monkeypatch.setattr(backpressure, "COUNT_INTERVAL_S", 0.0)
     entry, health = Entry(outbox, "adoption"), dict.fromkeys(("main", "other"), SinkHealth.DISCONNECTED)
     routes = [{"kind": "bad", "sink": "main"}, {"kind": "good", "sink": "other"}]
     entry.configure({"main": {}, "other": {}}, routes, adoption={"native_workers": "stop"})
@@ -294,8 +296,26 @@ def test_a_routed_table_is_read_until_every_sink_is_full_or_down(outbox):
         fill(mover)
         assert outbox.count() == 0
         health["other"] = SinkHealth.WORKING
+        outbox.run_relay("pause", "other", "--reason", "a test")
+        fill(mover)
+        assert outbox.count() == 0
+        outbox.run_relay("resume", "other")
         fill(mover)
         assert (outbox.count("sink = 'main'"), outbox.count("sink = 'other'")) == (2500, 1000)
+
+
+def test_a_drain_waits_until_it_knows_the_percentage_of_a_cutover(outbox):
+    outbox.sql(TABLE)
+    outbox.configure(adopt={"events": ADOPTION}, cutover={"events": {}})
+    outbox.sql("insert into relay.cutovers (adoption, share, ledger) values ('events', 100, gen_random_uuid())")
+    outbox.sql(WRITE, 50)
+    with psycopg.connect(outbox.url) as operator:
+        operator.execute("select pg_advisory_xact_lock(hashtext('relay cutover of events'), 0)")
+        with outbox.relay("--drain") as relay:
+            with pytest.raises(TimeoutExpired):
+                relay.exit_code(timeout=3)
+            operator.commit()
+            assert (relay.exit_code(), len(outbox.broker.deliveries())) == (0, 50)
 
 
 def test_a_slow_key_of_a_webhook_does_not_hide_the_other_keys(outbox, start):
