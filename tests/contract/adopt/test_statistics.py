@@ -18,7 +18,7 @@ pytestmark = every_postgres
 USER_TABLES = "pg_class where relnamespace::regnamespace::text in ('public', 'pgboss')"
 TABLE = """
 create table jobs (id bigserial, tenant varchar not null default 'a', payload jsonb not null default '[1]',
-                   status text not null default 'new', run_at timestamptz not null default now())
+                   status text not null default 'new', run_at timestamptz not null default clock_timestamp())
   with (autovacuum_enabled = off);
 """
 KEY = "alter table jobs add primary key (id);"
