@@ -182,11 +182,11 @@ class Work:
     database: Database
 
     def command(self, line, *, exits=(0,)):
-        """What `relay LINE` prints."""
-        printed = io.StringIO()
-        with redirect_stdout(printed), redirect_stderr(printed), pytest.raises(SystemExit) as ended:
+        """What `relay LINE` prints on standard output."""
+        printed, notices = io.StringIO(), io.StringIO()
+        with redirect_stdout(printed), redirect_stderr(notices), pytest.raises(SystemExit) as ended:
             main(shlex.split(line))
-        assert ended.value.code in exits, f"relay {line}: {printed.getvalue()}"
+        assert ended.value.code in exits, f"relay {line}: {printed.getvalue()}{notices.getvalue()}"
         return printed.getvalue()
 
     def poll(self):
@@ -283,8 +283,6 @@ class Work:
             SteppedMover(
                 adoption.model_copy(update={"native_workers": workers}), self.database, wait=lambda _: False
             ).round()
-        stalled = {"sinks": [adoption.sink], "adoption": "jobs", "most": adoption.ahead, "others": 10 * adoption.ahead}
-        self.database.run(statement("adopt/polling/backpressure/keys_and_kinds"), {**NO_FLOORS, **stalled, "few": 32})
         add_sample(self.database, adoption)
         self.command("cutover status jobs")
         self.command("verify jobs", exits=(0, 3))

@@ -58,13 +58,13 @@ def test_a_probe_is_small_and_alone(outbox: Outbox) -> None:
     outbox.broker.script(batch={"do": "unavailable"})
     with outbox.relay():
         ids = outbox.insert(500)
-        wait_until(lambda: len(outbox.broker.calls()) >= 9)
+        wait_until(lambda: sum(call.ids == ids[:10] for call in outbox.broker.calls()) >= 4)
     calls = outbox.broker.calls()
     small = [call for call in calls if len(call.ids) <= 10]
     assert len(calls) - len(small) <= 3, "each worker may have claimed once before the circuit opened"
-    # A probe takes the oldest free messages. Those need not be the first ones, which another worker may still have.
-    probes = [call for call in small if call.ids == ids[ids.index(call.ids[0]) :][:10] and len(call.ids) == 10]
-    assert len(small) <= 2 * len(probes), "one search follows each"
+    # A probe takes the oldest free messages. Until the workers' first claims have ended, those can be any.
+    probes = [call for call in small if call.ids == ids[:10]]
+    assert len(small[small.index(probes[0]) :]) <= 2 * len(probes), "one search follows each"
     gaps = [later.at - earlier.at for earlier, later in pairwise(probes)]
     assert min(gaps) > 0.1, "one probe at a time"
 
