@@ -47,7 +47,7 @@ RUN groupadd --gid 10001 relay \
  && install -d -o relay -g relay -m 1777 /home/relay \
  && install -d -m 1777 /app
 COPY --from=build /opt/relay /opt/relay
-COPY docker/bridge docker/entrypoint docker/healthcheck /usr/local/bin/
+COPY docker/entrypoint docker/healthcheck /usr/local/bin/
 
 # If no HTTP address is configured, the relay listens on this loopback address, so that the health check still works.
 ENV PATH=/opt/relay/bin:$PATH \

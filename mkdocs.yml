@@ -107,7 +107,7 @@ nav:
       - Backup and restore: operations/backup-restore.md
   - Migrating:
       - Overview: migrating/overview.md
-      - Tutorial: migrating/tutorial.md
+      - Migrate off a table queue: migrating/tutorial.md
       - Cut-over and rollback: migrating/cutover.md
       - Ramp: migrating/ramp.md
       - Libraries:

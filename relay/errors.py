@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+RUN_SETUP = "as the owner, run: relay apply --setup"
+"""The advice in every error about a missing step of the setup of an adopted table."""
+
 
 class RelayError(Exception):
     """The base class. The message names the expected value, the actual one, and the remedy."""

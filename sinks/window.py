@@ -8,7 +8,7 @@ finished` also calls `load`, and reads the failed jobs of a `KeepsFailures` sink
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import ClassVar, NamedTuple
 
 
@@ -72,6 +72,23 @@ class FailedJob(NamedTuple):
 
     kind: str
     error: str
+
+
+class UnreadQueue(NamedTuple):
+    """A queue to which no running worker listens."""
+
+    name: str
+    jobs: int
+    may_be_scaled_down: bool
+    """True if workers have used the broker, and none runs now."""
+
+
+class KnowsWorkers(ABC):
+    """A mixin for a sink whose workers register their queues in the broker."""
+
+    @abstractmethod
+    def unread_queues(self, destinations: Collection[str]) -> list[UnreadQueue]:
+        """Return those of the destinations that no worker reads. Raises `SinkUnavailable`."""
 
 
 class KeepsFailures(ABC):

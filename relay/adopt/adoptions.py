@@ -27,6 +27,8 @@ MIN_COUNT_INTERVAL_S: Final = 60.0
 """Minimum seconds between two counts of skipped jobs."""
 BLOCKED_COUNT_INTERVAL_S: Final = 2.0
 """Seconds between the counts with which `relay run --drain` checks a table whose sink takes no rows."""
+TRIAL_ROUNDS: Final = 8
+"""The number of rounds after which a bridge counts as ready, although its sink has not let it poll yet."""
 COUNT_TIME_FRACTION: Final = 0.01
 """The largest fraction of the time that counting skipped jobs and sampling cut-overs may take."""
 
@@ -62,6 +64,9 @@ class Adoptions:
         health: Callable[[str], SinkHealth] = lambda _: SinkHealth.WORKING,
     ) -> None:
         self._config_problems = settings.broken_adoptions
+        self._has_invalid_bridge = not only and any(
+            settings.sources.at("adopt", name, "native_workers") == "none" for name in settings.broken_adoptions
+        )
         self._new_database = database
         self._wait = wait
         self._sinks = settings.sinks
@@ -184,6 +189,14 @@ class Adoptions:
             return not blocked
         with closing(self._new_database("drain count", brief=True)) as database:
             return all(_has_no_rows(database, mover) for mover in blocked)
+
+    def can_poll(self) -> bool | None:
+        """Return False if every bridge has needed an operator since the start, and None while that is unknown."""
+        bridges = [mover for mover in self._movers.values() if mover.adoption.native_workers == "none"]
+        candidates = [mover for mover in bridges if mover.has_polled or mover.last_round.outcome is not Outcome.FAILED]
+        if not candidates:
+            return not (bridges or self._has_invalid_bridge)
+        return any(mover.has_polled or mover.blocked_rounds > TRIAL_ROUNDS for mover in candidates) or None
 
     def waits(self) -> Mapping[str, str | None]:
         """Return, by adoption name, the reason why no jobs move, or None if nothing prevents it."""

@@ -50,6 +50,13 @@ if TYPE_CHECKING:
     "scripts, so that restarting a host does not undo a deployment. A file that was modified after the newer "
     "configuration was applied is not skipped.",
 )
+@click.option(
+    "--setup",
+    is_flag=True,
+    envvar="OUTBOX_RELAY_APPLY_SETUP",
+    cls=VariableOption,
+    help="First install or upgrade the schema, and give adopted tables their grants, indexes and triggers.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def apply(
@@ -60,6 +67,7 @@ def apply(
     keep_history: bool,
     drain: float | None,
     unless_replaced: bool,
+    setup: bool,
     as_json: bool,
 ) -> None:
     """Write the configured sinks, routes and schedules into the database, then route the messages that had no route.
@@ -72,13 +80,13 @@ def apply(
     from relay.admin import restore, source_tables
     from relay.admin.apply_plan import difference
     from relay.admin.connections import crowding
-    from relay.admin.job_checks import describe, examine_jobs
+    from relay.commands.setup import set_up_for_apply, warn_of_missing_steps
 
     # Django's checks and test databases run this command on machines that lack the variables of production.
     settings = options.settings(brokers=False, stored="OUTBOX_RELAY_DJANGO_TRIAL" not in os.environ)
-    for finding in examine_jobs(settings):
-        print_notice(f"Warning: {describe(finding)}")
-    _warn_of_adoptions(settings)
+    _warn_of_jobs(settings)
+    if setup and not dry_run:
+        set_up_for_apply(options, settings)
     with database_of(options, "relay apply") as (database, _), _skipping_replaced(as_json, dry_run):
         changes = difference(database.query, settings)
         try:
@@ -88,6 +96,8 @@ def apply(
                 raise
             print_notice(f"Warning: {error}, so this is a rollback. In startup scripts, use --unless-replaced")
         _check_expressions(database, settings)
+        if settings.adopt and (dry_run or not setup):
+            warn_of_missing_steps(options, database)
         if (connection_warning := crowding(database, settings)) is not None:
             print_notice(f"Warning: {connection_warning}: lower database.pool_size, or run fewer relays")
         _warn_of_missing_units(changes, settings)
@@ -134,7 +144,11 @@ def apply(
         _show(changes, as_json, losses, left_behind, repaired=repaired, rerouted=rerouted, unrouted=unrouted)
 
 
-def _warn_of_adoptions(settings: Settings) -> None:
+def _warn_of_jobs(settings: Settings) -> None:
+    from relay.admin.job_checks import describe, examine_jobs
+
+    for finding in examine_jobs(settings):
+        print_notice(f"Warning: {describe(finding)}")
     for name, adoption in settings.adopt.items():
         if adoption.cutover is None and adoption.native_workers == "none":
             print_notice(f'Warning: relay run will send all waiting rows of "{name}", so no other producer must run')

@@ -18,16 +18,18 @@ from relay.admin.apply_plan import difference
 from relay.adopt.bridge.answers import confirm_rows
 from relay.adopt.bridge.config_file import ConfigFile, locked
 from relay.adopt.bridge.draft import SINK_PREFIX, STATE_LISTS, BridgeDraft
-from relay.adopt.bridge.install import OwnerNeeded, install, needs_migration, owner_script, pending_steps, table_steps
+from relay.adopt.bridge.install import OwnerNeeded, Setup, needs_migration, pending_steps, table_steps
+from relay.adopt.cutover.steps import rehearse
+from relay.adopt.inventory.report import read_inventory
 from relay.adopt.libraries.table import Table
 from relay.adopt.planning.plan import Planner, Relation, is_bridge
 from relay.adopt.planning.toml_text import escaped, toml_value
 from relay.basics.statements import statement
-from relay.commands import Globals
-from relay.commands.bridge_facts import FACTS, HIDDEN_SETTINGS, ROWS, Fact, Preview, fact_of
+from relay.commands import Globals, migration
+from relay.commands.bridge_facts import BROKER_TIMEOUT_S, FACTS, HIDDEN_SETTINGS, ROWS, Fact, Preview, fact_of
 from relay.commands.bridge_prompts import Dialogue
 from relay.commands.output import confirm, print_json, print_notice
-from relay.commands.setup import print_remaining, setup_database
+from relay.commands.setup import connector, report_remaining, setup_database
 from relay.config.adoptions import AdoptionSettings
 from relay.config.interpolation import strings_of
 from relay.config.key_paths import nearest
@@ -37,8 +39,10 @@ from relay.config.settings import Settings
 from relay.config.sources import config_file
 from relay.config.text import parse_toml
 from relay.database.connection import Database
+from relay.doctor.brokers import examine_broker
 from relay.errors import ActionRequired, CheckFailed, ConfigError, UsageError
 from relay.runtime.terminal import one_line, shown
+from sinks.doctor import Backlog
 
 NEXT_STEPS: Final = """
 The bridge is set up in {file}. This command has sent nothing. Next:
@@ -65,6 +69,10 @@ class BridgeSetup:
     has_consent: bool
     shows_payload: bool
     force: bool
+    migrates: bool = False
+    dry_run: bool = False
+    installs: bool = True
+    """False if the caller prepares the database, so that only the file is written."""
 
     def run(self) -> None:
         # Silence the logs of the broker's client library, because the findings report the same problems.
@@ -79,46 +87,55 @@ class BridgeSetup:
                 planner = Planner(database, base.sources)
                 table, settings = planner.table_named(self.table_name), file.load(file.text, load)
                 if adoption := next((other for other in settings.adopt.values() if other.adapter.table == table), None):
-                    name, text = adoption.name, self._revise(database, settings, adoption)
+                    revise = self._revise if isinstance(adoption.adapter, Table) else self._revise_library
+                    name, text = adoption.name, revise(database, settings, adoption)
                 else:
-                    name = self._choose_name(database, planner, table)
-                    text = self._create(database, settings, table, name)
+                    keys, name = planner.library_keys(table), self._choose_name(database, planner, table)
+                    text = self._create(database, settings, table, name, keys)
                 self._install(database, name, text)
+                if self.dry_run or not self.installs:
+                    return
                 is_revised = adoption is not None and text != file.text
                 needs_apply = is_revised and any(map(all, difference(database.query, load(path, os.environ)).sinks))
         run = shlex.join(["relay", "run", *(["--config", str(path)] if self.options.config else [])])
         restart = ", or restart the relays that are running" if is_revised else ""
         run = "relay apply, because a sink's stored settings have changed. Then " * needs_apply + run
-        self._print(*NEXT_STEPS.format(file=path, run=run + restart).splitlines())
+        next_steps = migration.NEXT_STEPS if self.migrates else NEXT_STEPS
+        self._print(*next_steps.format(file=path, run=run + restart, name=name).splitlines())
 
-    def _create(self, database: Database, existing: Settings, table: Relation, name: str) -> str:
-        """Return the file's text with a new, confirmed bridge."""
+    def _create(
+        self, database: Database, existing: Settings, table: Relation, name: str, library_keys: Mapping[str, Any] | None
+    ) -> str:
+        """Return the file's text with a new, confirmed bridge or migration."""
         sink = self._sink_keys(existing)
         # The draft infers states and formats from the rows, so the role must be able to read them.
         if database.query(statement("adopt/bridge/may_read"), {"schema": table[0], "table": table[1]}) != [(True,)]:
             raise OwnerNeeded(table_steps(database, table))
+        if library_keys:
+            own_sink = {} if self.sink_name else migration.sink_for(library_keys["library"], sink)
+            keys, own_sink = migration.with_answers(
+                {**library_keys, "sink": self.sink_name or name}, own_sink, self.answers
+            )
+            return self._checked_library(database, name, self._file.with_migration(name, keys, own_sink))
         draft = BridgeDraft(database, table, sink, owns_sink=not self.sink_name)
         # The inference depends on the sink's format.
         for setting, value in self.answers.items():
             if setting.startswith(SINK_PREFIX):
                 draft.answer(setting, value)
         draft.infer(self.answers.get("key"))
-        text_of = partial(self._file.with_bridge, name=name, sink=self.sink_name or name)
+        text_of = partial(self._file.with_bridge, name=name, sink=self.sink_name or name, migrates=self.migrates)
         return self._confirmed_text(self._with_options(draft, self.answers), name, text_of, is_new=True)
 
     def _revise(self, database: Database, settings: Settings, adoption: AdoptionSettings) -> str:
         """Return the file's text with any new answers. Nothing is inferred again, because the rows have changed."""
         name, sink, sources = adoption.name, adoption.sink, settings.sources.copy()
-        if not (isinstance(adoption.adapter, Table) and sink and is_bridge(database, adoption)):
+        if not (sink and (adoption.cutover if self.migrates else is_bridge(database, adoption))):
             raise UsageError(
-                f"[adopt.{name}] already reads this table, but not as a bridge to one sink: "
+                f"[adopt.{name}] already reads this table, but not as a "
+                f"{'migration' if self.migrates else 'bridge'} to one sink: "
                 "see relay docs start/bridge.md#turn-a-migration-into-a-bridge"
             )
-        sink_type = settings.sinks[sink].type
-        if self.sink_name not in (None, sink) or self.new_sink.get("type") not in (None, sink_type):
-            raise UsageError(
-                f'{self._file.path} already bridges this table to the {sink_type} sink "{sink}": edit the file'
-            )
+        sink_type, address = settings.sinks[sink].type, self._new_address(settings, sink)
         owns_sink = [other.name for other in settings.adopt.values() if other.sink == sink] == [sink]
         before = BridgeDraft(
             database, adoption.adapter.table, sources.at("sinks", sink) | {"type": sink_type}, owns_sink=owns_sink
@@ -133,8 +150,6 @@ class BridgeSetup:
             )
             return self._file.with_changes(sources, *trees)
 
-        address = {f"sink.client.{option}": value for option, value in self.new_sink.get("client", {}).items()}
-        address |= {"sink.url": self.new_sink["url"]} if "url" in self.new_sink else {}
         # An option that repeats the file's text stands for the same value, even if that text refers to a variable.
         repeated = {
             key: before.keys[key] for key, value in self.answers.items() if value == sources.at("adopt", name, key)
@@ -144,6 +159,47 @@ class BridgeSetup:
         if self.has_consent and text_of(draft) == self._file.text:
             return self._file.text
         return self._confirmed_text(draft, name, text_of, is_new=False)
+
+    def _new_address(self, settings: Settings, sink: str) -> dict[str, Any]:
+        """Return the broker's address as answers. Raises `UsageError` if the options name another sink or type."""
+        sink_type = settings.sinks[sink].type
+        if self.sink_name not in (None, sink) or self.new_sink.get("type") not in (None, sink_type):
+            raise UsageError(
+                f'{self._file.path} already bridges this table to the {sink_type} sink "{sink}": edit the file'
+            )
+        address = {f"sink.client.{option}": value for option, value in self.new_sink.get("client", {}).items()}
+        return address | ({"sink.url": self.new_sink["url"]} if "url" in self.new_sink else {})
+
+    def _revise_library(self, database: Database, settings: Settings, adoption: AdoptionSettings) -> str:
+        name, sink, sources = adoption.name, adoption.sink, settings.sources.copy()
+        if not (sink and adoption.cutover):
+            raise UsageError(f"[adopt.{name}] already reads this table, but has no cut-over: see relay adopt plan")
+        before = sources.at("adopt", name), sources.at("sinks", sink) if sink == name else {}
+        after = migration.with_answers(*before, self._new_address(settings, sink) | self.answers)
+        trees = ({"adopt": {name: keys}, "sinks": {sink: sink_keys}} for keys, sink_keys in (before, after))
+        return self._checked_library(database, name, self._file.with_changes(sources, *trees))
+
+    def _checked_library(self, database: Database, name: str, text: str) -> str:
+        """Preview the migration off a job library, and return `text` unless the broker has a problem."""
+        if self.facts:
+            raise UsageError("expected no --where, --done or --send for a job library, whose adapter knows its table")
+        self.migrates, settings = True, self._file.load(text, load)
+        adoption = settings.adopt[name]
+        sink = settings.sinks[str(adoption.sink)]
+        inventory = read_inventory(database, adoption, sink, payload=self.shows_payload)
+        destinations = {example.destination for example in inventory.examples if example.destination}
+        findings = examine_broker(sink, Backlog(messages=1, destinations=(*destinations,)), BROKER_TIMEOUT_S)
+        self._report(**inventory.document())
+        for title, lines in migration.sections(adoption, inventory, findings):
+            self._print_section(title, lines)
+        self._refuse({finding.kind.code: finding.what for finding in findings if finding.kind.level == "problem"})
+        return text
+
+    def _refuse(self, problems: Mapping[str, str]) -> None:
+        if lines := [
+            f"{text} (to go on: --accept {code})" for code, text in problems.items() if code not in self.accepted
+        ]:
+            raise CheckFailed("\n".join(map(one_line, ["nothing was changed", *lines])))
 
     def _with_options(self, before: BridgeDraft, answers: Mapping[str, Any]) -> BridgeDraft:
         with before.revised() as draft:
@@ -168,7 +224,7 @@ class BridgeSetup:
             settings = self._file.load(text_of(draft), load)
             return Preview(draft, settings, name, shows_payload=self.shows_payload, is_new=is_new)
 
-        if sys.stdin.isatty() and not self.has_consent:
+        if sys.stdin.isatty() and not (self.has_consent or self.dry_run):
             given_facts = [fact for fact in FACTS if fact in self.facts or fact.name in self.accepted]
             preview = Dialogue(draft, check, self.accepted).run(given_facts)
             self._report_preview(preview, {})
@@ -194,12 +250,7 @@ class BridgeSetup:
             raise self._unanswered_error(draft, questions)
         if preview.is_unknown(ROWS):
             raise UsageError("expected the states of a waiting row: pass your poller's condition with --where")
-        if lines := [
-            f"{text} (to go on: --accept {code})"
-            for code, text in preview.problems.items()
-            if code not in self.accepted
-        ]:
-            raise CheckFailed("\n".join(map(one_line, ["nothing was changed", *lines])))
+        self._refuse(preview.problems)
         return text_of(draft)
 
     def _unanswered(self, questions: Mapping[str, str]) -> dict[str, str]:
@@ -223,10 +274,6 @@ class BridgeSetup:
     def _choose_name(self, database: Database, planner: Planner, table: Relation) -> str:
         """Return a name for the adoption and its sink. Raises `UsageError` if the table must not get a new bridge."""
         qualified_name = ".".join(table)
-        if library := planner.library_of(table):
-            raise UsageError(
-                f"{qualified_name} belongs to a job library, which has its own adapter: relay adopt plan {library}"
-            )
         used_names, previous_name = [], None
         with suppress(ActionRequired):  # The schema need not exist yet.
             ((used_names, previous_name),) = database.query(statement("adopt/bridge/known"), {"table": qualified_name})
@@ -267,21 +314,33 @@ class BridgeSetup:
         schema = ['the schema "relay" of this release, as relay migrate installs it'] * needs_migration(database)
         steps = pending_steps(database, adoption) if is_changed or not self.has_consent else []
         if is_changed or (not self.has_consent and (schema or any(step.is_automatic for step in steps))):
+            trigger = [
+                "a trigger, where the table allows one, that keeps selected jobs from your workers"
+            ] * self.migrates
             title = f'To install in the database "{database.connection().info.dbname}"'
             self._print_section(
-                title, [*schema, f'the sink "{adoption.sink}", if it is new', *(step.sql for step in steps)]
+                title, [*schema, f'the sink "{adoption.sink}", if it is new', *(step.sql for step in steps), *trigger]
             )
             if _secrets(text) - _secrets(file.text if file.exists else ""):
                 print_notice(
                     f"Warning: {file.path} will contain a password. To keep it out, pass a variable: '${{NAME}}'"
                 )
-            if not self.has_consent:
+            if not (self.has_consent or self.dry_run):
                 confirm(f"Write {file.path}, and install this?" if is_changed else "Install this?")
-        if is_changed:
+        if is_changed and not self.dry_run:
             file.write(text)
-        remaining_steps = install(database, settings, [adoption], print_notice)
-        print_remaining(remaining_steps)
-        self._report(file=file.path, adoption=name, owner_sql=owner_script(remaining_steps))
+        if self.dry_run or not self.installs:
+            return
+        setup = Setup(database, settings, [adoption], print_notice)
+        setup.install_schema()
+        setup.grant()
+        if any(step.is_required for step in pending_steps(database, adoption)):
+            raise OwnerNeeded(setup.remaining_steps())
+        setup.add_sinks()
+        if setup.unstarted_cutovers():
+            rehearse(database, adoption, lambda warning: print_notice(one_line(f"Warning: {warning}")))
+        setup.finish(connector(settings), is_patient=True)
+        self._report(file=file.path, adoption=name, owner_sql=report_remaining(setup))
 
     def _report_preview(self, preview: Preview, questions: Mapping[str, str]) -> None:
         self._report(**asdict(preview.review))

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from relay.commands import Globals
-from relay.commands.adoptions import adoption_of, skipped_line, utc
+from relay.commands.adoptions import adoption_of, sink_settings, skipped_line, utc
 from relay.commands.connection import database_of
 from relay.commands.options import Percent, reason
 from relay.commands.output import age, confirm, print_json, print_notice, print_result
@@ -18,8 +20,10 @@ from relay.errors import CheckFailed, RelayError, UsageError
 from relay.runtime.terminal import counted, one_line, print_table, progress
 
 if TYPE_CHECKING:
+    from relay.adopt.cutover.new_workers import Concern
     from relay.adopt.cutover.status import CutoverStatus, Leaks
     from relay.config.adoptions import AdoptionSettings
+    from relay.database.connection import Database
 
 
 @click.group()
@@ -165,7 +169,7 @@ def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool)
             }
         )
         return
-    click.echo(f'existing workers run every job of "{name}"; {counted(result.back, "job")} went back')
+    click.echo(f'relays take no more jobs of "{name}"; {counted(result.back, "job")} went back')
     for rejection, jobs in result.refused.items():
         click.echo(
             f"{counted(jobs, 'job')} did not go back, because the jobs table rejects them ({one_line(rejection)})"
@@ -179,24 +183,35 @@ def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool)
         click.echo(f"{counted(counts_after.waiting, 'message')} stay, and are sent" + hint)
     if counts_after.dead:
         click.echo(f"{counted(counts_after.dead, 'dead message')} stay: relay dead list --sink {sink}")
+    click.echo(
+        "next: start your existing workers if you had stopped them. Keep the new ones until their queues are empty"
+    )
 
 
 @cutover.command()
 @click.argument("name")
+@click.option("--ignore-workers", is_flag=True, help="Finish even if moved jobs are unread or failing in the broker.")
 @reason()
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
-def finish(options: Globals, name: str, as_json: bool) -> None:
+def finish(options: Globals, name: str, ignore_workers: bool, as_json: bool) -> None:
     """Finish the cut-over if all gates pass.
 
+    Once the waiting period at 100% is over, the command verifies that the broker has received the moved jobs.
     Afterwards, relays keep taking every job, and you can no longer roll back.
     """
     from relay.adopt.cutover import head_start, steps, stranded
     from relay.adopt.cutover.status import log_details, read_status
 
     with adoption_of(options, name) as (database, adoption, sink):
+        _verify_waiting_period(options, database, adoption)
         cutover_status = read_status(database, adoption, options.usable().sinks.get(sink), sample=None)
         failed_gates = [f"{gate.name}: {gate.found}" for gate in cutover_status.gates if not gate.holds]
+        for concern in _check_new_workers(options, database, adoption, thorough=True):
+            if concern.blocks and not ignore_workers:
+                failed_gates.append(one_line(f"workers: {concern.text}; correct that, or pass --ignore-workers"))
+            else:
+                print_notice(one_line(f"warning: {concern.text}"))
         if not failed_gates and (jobs := stranded.count_still_reserved(database, name)):
             failed_gates = [f"reserved: {stranded.still_reserved_message(name, jobs)}"]
         if failed_gates:
@@ -205,7 +220,7 @@ def finish(options: Globals, name: str, as_json: bool) -> None:
         head_start.turn_off(database, adoption, print_notice)
         if jobs := stranded.count_still_reserved(database, name):
             raise CheckFailed(f"the cut-over is finished, but there are {stranded.still_reserved_message(name, jobs)}")
-    text = f'the cut-over "{name}" is finished. Keep [adopt.{name}] as long as its table has jobs, or gets new ones'
+    text = f'the cut-over "{name}" is finished. Keep the relay and [adopt.{name}] while its table has or gets jobs'
     print_result(text, {"adoption": name, "finished": True}, as_json=as_json)
 
 
@@ -262,6 +277,8 @@ def _status(options: Globals, name: str, as_json: bool) -> dict[str, Any]:
 
     with adoption_of(options, name) as (database, adoption, sink):
         cutover_status = read_status(database, adoption, options.usable().sinks.get(sink))
+        if cutover_status.state.finished_at is None:
+            cutover_status = replace(cutover_status, new_workers=_check_new_workers(options, database, adoption))
     if not as_json:
         _print(name, sink, adoption, cutover_status)
     return {"adoption": name, "sink": sink, "next": cutover_status.next_step(name), **cutover_status.document()}
@@ -308,6 +325,60 @@ def _change_share(options: Globals, name: str, share: int, step: str, result_tex
         if adoption.native_workers == "none" and 0 < share < 100:
             print_notice(f"warning: {partial_share_warning(name, share)}")
         after_share_change(database, adoption, log_entry, print_notice, with_head_start=share > 0, keep_reserving=False)
+        # Stopping a cut-over must not wait for the broker.
+        concerns = _check_new_workers(options, database, adoption) if share else []
+    for concern in concerns:
+        print_notice(one_line(f"warning: {concern.text}"))
+    if adoption.native_workers != "none" and not as_json:
+        click.echo(f"next: {'check the new workers. Then ' * bool(concerns)}{_next_step(adoption, share)}")
+
+
+def _next_step(adoption: AdoptionSettings, share: int) -> str:
+    from sinks.quantities import format_duration
+
+    if share < 100:
+        step = f"relay cutover set {adoption.name} {100 if share else 10}"
+        return f"keep or start your existing workers, watch relay cutover status, and continue with: {step}"
+    period_s = adoption.gates.verified
+    when = f"After {format_duration(period_s)}" if period_s else "Then"
+    return f"stop your existing workers, unless jobs stay in the table. {when}: relay cutover finish {adoption.name}"
+
+
+def _check_new_workers(
+    options: Globals, database: Database, adoption: AdoptionSettings, *, thorough: bool = False
+) -> list[Concern]:
+    from relay.adopt.cutover.new_workers import Concern, check_new_workers
+
+    try:
+        sink = sink_settings(options, str(adoption.sink))
+        return list(check_new_workers(database, adoption, sink, thorough=thorough))
+    except RelayError as error:
+        return [Concern(f"the new workers were not checked: {error}", blocks=False)]
+
+
+def _verify_waiting_period(options: Globals, database: Database, adoption: AdoptionSettings) -> None:
+    """Verify the last deliveries, if the waiting period is over and earlier runs of `relay verify` do not cover it."""
+    from relay.admin.dead import resolve_time
+    from relay.adopt.cutover.gates import recorded_gates
+    from relay.adopt.cutover.steps import running_state
+    from relay.adopt.cutover.verify import verify
+
+    state, period = running_state(database, adoption.name), timedelta(seconds=adoption.gates.verified)
+    if state.share < 100 or all(gate.holds for gate in recorded_gates(database, adoption) if gate.name == "verified"):
+        return
+    if datetime.now(UTC) < state.changed_at + period:
+        print_notice(f"The waiting period ends at {utc(state.changed_at + period)}. Repeat this command then.")
+        return
+    since = resolve_time(database, max(period, timedelta(days=1)))
+    # The broker may have deleted old messages. A failure must therefore not discard the runs that saw them.
+    report = verify(
+        database, adoption.name, sink_settings(options, str(adoption.sink)), since=since, logs_failure=False
+    )
+    print_notice(report.summary())
+    if not report.clean:
+        raise CheckFailed(
+            f"the cut-over is not finished, because it was not verified: see relay verify {adoption.name}"
+        )
 
 
 def _print_leaks(leak_report: Leaks) -> None:
@@ -355,6 +426,8 @@ def _print(name: str, sink: str, adoption: AdoptionSettings, cutover_status: Cut
     problems = [problem.text() for problem in cutover_status.problems]
     for warning in cutover_status.warnings:
         click.echo(one_line(f"{'problem' if warning in problems else 'warning'}: {warning}"))
+    for concern in cutover_status.new_workers:
+        click.echo(one_line(f"{'problem' if concern.blocks else 'warning'}: {concern.text}"))
     if cutover_status.share_gap:
         click.echo(one_line(f"warning: {cutover_status.share_gap.text(state.share)}"))
     if cutover_status.ramp:

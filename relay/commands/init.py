@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from relay.commands import Globals
+from relay.commands import Globals, container
 from relay.commands.options import single_option
 from relay.commands.output import print_result
 from relay.errors import UsageError
@@ -23,9 +23,13 @@ Wrote {file}. Next:
 
 
 @click.command()
-@click.option("--table", metavar="TABLE", help="Bridge this existing table to a broker.")
+@click.option("--table", metavar="TABLE", help="Bridge this table to a broker, or migrate off a job library's table.")
+@click.option(
+    "--migrate", "migrates", is_flag=True, help="Migrate gradually off a custom table instead of bridging it."
+)
 @click.option("--sidekiq", metavar="URL", help="Send the table's rows to Sidekiq, through this Redis server.")
 @click.option("--kafka", metavar="HOST:PORT", help="Send the table's rows to Kafka, through these bootstrap servers.")
+@click.option("--celery", metavar="URL", help="Send the table's rows to Celery, through this Redis server.")
 @single_option("--sink", metavar="NAME", help="Send the table's rows to a configured sink of any type.")
 @single_option("--where", metavar="SQL", help="Which rows are sent, as in: sent_at is null order by id")
 @single_option("--done", metavar="SQL", help="What happens to a sent row: delete, or as in: sent_at = now()")
@@ -43,6 +47,7 @@ Wrote {file}. Next:
     "--accept", multiple=True, metavar="NAMES", help="Confirm these facts, guesses or findings, separated by commas."
 )
 @click.option("--yes", is_flag=True, help="Install the bridge without asking. Open questions still need answers.")
+@click.option("--dry-run", is_flag=True, help="Only show what --table would do.")
 @click.option("--no-payload", is_flag=True, help="Mask the values of the example row.")
 @click.option("--jobs", multiple=True, metavar="MODULE", help="Run the Python jobs of this module; may be repeated.")
 @click.option("--url", metavar="URL", help="Write this database URL into the file.")
@@ -67,12 +72,21 @@ def init(
     You confirm each fact, or replace it with your poller's SQL. It then adds the bridge to relay.toml, and prepares the
     database. It sends nothing. Repeat it to change an answer. See: relay docs bridge
 
+    For the table of a job library, or with --migrate, it prepares a gradual migration that starts at 0%. See:
+    relay docs migrating/tutorial
+
     Without --table or --jobs, the command writes a configuration that delivers relay.outbox to Redis Streams.
     """
+    if table is None and container.variable("TABLE") and not jobs:
+        bridge_options = {
+            **container.init_options(),
+            **{name: value for name, value in bridge_options.items() if value},
+        }
+        table = bridge_options.pop("table")
     if table is not None:
         if jobs or applies:
             raise UsageError("expected --table without --jobs and --apply; to install without asking, pass --yes")
-        _bridge(context.obj, table, url, force, **bridge_options)
+        set_up_table(context.obj, table, url, force, **bridge_options)
         return
     if any(bridge_options.values()):
         raise UsageError("expected --table with the options of a bridge")
@@ -96,33 +110,39 @@ def init(
     print_result(text, {"file": file}, as_json=as_json)
 
 
-def _bridge(
+def set_up_table(
     options: Globals,
     table: str,
-    url: str | None,
-    force: bool,
+    url: str | None = None,
+    force: bool = False,
     *,
     sidekiq: str | None,
     kafka: str | None,
-    sink: str | None,
     where: str | None,
     done: str | None,
     send: tuple[str, ...],
     answers: tuple[str, ...],
     accept: tuple[str, ...],
-    yes: bool,
     no_payload: bool,
+    celery: str | None = None,
+    sink: str | None = None,
+    yes: bool = False,
+    migrates: bool = False,
+    dry_run: bool = False,
+    installs: bool = True,
 ) -> None:
     from relay.adopt.bridge.answers import parse_setting
     from relay.adopt.planning.plan_sinks import CUSTOM_TABLE_SINKS
     from relay.commands.bridge import BridgeSetup
     from relay.commands.bridge_facts import FACTS
 
-    if len([*filter(None, (sidekiq, kafka, sink))]) > 1:
-        raise UsageError("expected one of --sidekiq, --kafka and --sink, got several")
+    if len([*filter(None, (sidekiq, kafka, celery, sink))]) > 1:
+        raise UsageError("expected one of --sidekiq, --kafka, --celery and --sink, got several")
     new_sink: dict[str, Any] = {}
     if sidekiq:
         new_sink = {"type": "sidekiq", "url": sidekiq.strip(), **CUSTOM_TABLE_SINKS["sidekiq"]}
+    elif celery:
+        new_sink = {"type": "celery", "url": celery.strip()}
     elif kafka and kafka.startswith(("redis://", "rediss://")):
         raise UsageError("--kafka: expected HOST:PORT, got the URL of Redis; for Sidekiq, use --sidekiq")
     elif kafka:
@@ -136,7 +156,20 @@ def _bridge(
         if source
     }
     BridgeSetup(
-        options, table.strip(), url, new_sink, sink, facts, settings, accepted, yes, not no_payload, force
+        options,
+        table.strip(),
+        url,
+        new_sink,
+        sink,
+        facts,
+        settings,
+        accepted,
+        yes,
+        not no_payload,
+        force,
+        migrates=migrates,
+        dry_run=dry_run,
+        installs=installs,
     ).run()
 
 

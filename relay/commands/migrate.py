@@ -49,7 +49,8 @@ def migrate(options: Globals, sql: bool, after: int | None, check: bool, beside_
             print_notice(f"Warning: {migrations.BLOCKING_WARNING}")
         print_text("sql", migrations.script(selected_migrations), as_json=as_json)
         return
-    database = open_database(options.base(), name="relay migrate", timeout=MIGRATION_TIMEOUT_S, needs="owner")
+    settings = options.base()
+    database = open_database(settings, name="relay migrate", timeout=MIGRATION_TIMEOUT_S, needs="owner")
     applied: list[str] = []
     with closing(database):
         # Warn first, because Citus can make the migration fail with an error that does not mention Citus.
@@ -63,6 +64,10 @@ def migrate(options: Globals, sql: bool, after: int | None, check: bool, beside_
             if not as_json:
                 _print_applied(applied_migrations)
         version = max(migrations.applied_versions(database.query))
+        if settings.sources.at("adopt"):
+            from relay.commands.setup import warn_of_missing_steps
+
+            warn_of_missing_steps(options, database)
     state = "up to date" if version == newest else f"newer than this release, which knows {newest} and works with it"
     document = {"version": version, "applied": applied, "newer": version > newest}
     print_result(f'schema "relay" is {state}: version {version}', document, as_json=as_json)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import ExitStack
+from threading import Thread
 
 import click
 
@@ -34,7 +35,7 @@ from relay.errors import UsageError
     is_flag=True,
     envvar="OUTBOX_RELAY_SETUP",
     cls=VariableOption,
-    help="First install the schema and the configured bridges, if they are missing. This removes nothing.",
+    help="Install the schema, and prepare the adopted tables, if that is needed. This removes nothing.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Log in JSON, overriding log.format.")
 @click.pass_obj
@@ -54,12 +55,14 @@ def run(
     After a first SIGTERM or Ctrl-C, the relay finishes its claims. After a second one, it releases them and exits at
     once. With --drain, the exit code is 1 after a failure or a signal.
     """
+    from relay.commands.container import apply_variables
     from relay.config import dashboard, watchdog
     from relay.config.settings import MAX_PROCESSES
     from relay.process.first_process import leave_first_process
     from relay.process.processes import Parent, forked
     from relay.process.service import Service
 
+    setup = apply_variables(options, has_consent=setup)
     base = options.base(warn=False)  # The service logs the warnings.
     for sink in sinks:
         if sink not in base.shards:
@@ -69,10 +72,13 @@ def run(
     if not 1 <= processes <= MAX_PROCESSES:
         raise UsageError(f"--processes: expected a number from 1 to {MAX_PROCESSES}, got {processes}")
     leave_first_process()
-    if setup:
-        from relay.commands.setup import set_up_all
+    setup_threads: list[Thread] = []
 
-        set_up_all(options)
+    def set_up() -> None:
+        from relay.commands.setup import set_up_for_run
+
+        setup_threads.append(set_up_for_run(options, retries=not drain))
+
     with forked(processes, base) as role, ExitStack() as side_services:
         settings = options.usable()
         options.start_logging(settings.log, with_pid=processes > 1)
@@ -84,7 +90,9 @@ def run(
             side_services.enter_context(watching(settings))
         Service(
             settings, options.usable, sinks, drain=drain, http=http, grace=grace_s, stop_timeout=timeout_s, role=role
-        ).run()
+        ).run(set_up if setup and isinstance(role, Parent) else None)
+    for thread in setup_threads if drain else ():
+        thread.join()
     if as_json:
         print_json({"stopped": True})
 

@@ -1,34 +1,97 @@
-"""The setup of the database that `relay init --table` and `relay run --setup` share."""
+"""The setup of the database, as `relay init --table`, `relay apply --setup` and `relay run --setup` run it."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from functools import partial
+from typing import Final
 
 import click
 
 from relay.admin.audit import acting
-from relay.adopt.bridge.install import OwnerNeeded, Step, configured_bridges, install, needs_migration, owner_script
+from relay.adopt.bridge.install import OwnerNeeded, Setup, needs_migration, owner_script
 from relay.commands import Globals
 from relay.commands.connection import open_database
 from relay.commands.migrate import MIGRATION_TIMEOUT_S
 from relay.commands.output import print_notice
-from relay.config.settings import BaseSettings
+from relay.config.settings import BaseSettings, Settings
 from relay.database.connection import Database
+from relay.errors import RUN_SETUP, RelayError
+from relay.runtime.log import log
+
+RETRY_INTERVAL_S: Final = 30.0
+"""Seconds between a running relay's attempts to prepare a table that is missing, or does not fit its settings."""
 
 
-def set_up_all(options: Globals) -> None:
-    """Install what the configuration needs, with all of its bridges."""
+def connector(settings: BaseSettings) -> Callable[[], Database]:
+    return partial(open_database, settings, name="relay setup", timeout=MIGRATION_TIMEOUT_S)
+
+
+def set_up_for_apply(options: Globals, settings: Settings) -> None:
+    """Prepare everything but the sinks. A table that cannot be prepared does not fail the deployment."""
+    with setup_database(options, settings) as database:
+        setup = Setup(database, settings, [*settings.adopt.values()], print_notice)
+        setup.install_schema()
+        setup.grant()
+        setup.finish(connector(settings), is_patient=False)
+        report_remaining(setup)
+
+
+def set_up_for_run(options: Globals, *, retries: bool) -> threading.Thread:
+    """Take the steps that delivery needs, and return the thread that takes the others.
+
+    Args:
+        retries: that thread waits for long transactions and for missing tables.
+    """
     settings = options.settings(brokers=False, stored=True)
     with setup_database(options, settings) as database:
-        print_remaining(install(database, settings, configured_bridges(settings), print_notice))
+        setup = Setup(database, settings, [*settings.adopt.values()], _log_notice)
+        setup.install_schema()
+        setup.grant()
+        setup.add_sinks()
+    thread = threading.Thread(target=_finish, args=(setup, retries), name="setup", daemon=True)
+    thread.start()
+    return thread
+
+
+def _finish(setup: Setup, retries: bool) -> None:
+    while setup.adoptions:
+        try:
+            with closing(setup.database), acting("relay run", {}):
+                setup.grant()
+                setup.finish(connector(setup.settings), is_patient=retries)
+                report_remaining(setup)
+            setup.adoptions = [adoption for adoption in setup.adoptions if adoption.name in setup.problems]
+        except RelayError as error:
+            _log_notice(str(error))
+        if not retries:
+            return
+        time.sleep(RETRY_INTERVAL_S)
+
+
+def _log_notice(text: str) -> None:
+    log.warning("the setup has not finished", code="setup_pending", reason=text.strip().removeprefix("Warning: "))
+
+
+def warn_of_missing_steps(options: Globals, database: Database) -> None:
+    """Name what the adopted tables lack, for a command that does not change them."""
+    with suppress(RelayError):  # Other checks report an invalid configuration.
+        settings = options.settings(brokers=False)
+        setup = Setup(database, settings, [*settings.adopt.values()], print_notice)
+        missing_steps = [step.sql for step in setup.remaining_steps()]
+        missing_steps += [f'the start of "{adoption.name}" at 0%' for adoption in setup.unstarted_cutovers()]
+        if missing_steps:
+            print_notice("\n  ".join([f"Warning: these steps are missing; {RUN_SETUP}", *missing_steps]))
 
 
 @contextmanager
 def setup_database(options: Globals, settings: BaseSettings) -> Iterator[Database]:
     """Open the database, whose schema need not exist. If privileges are missing, print the SQL for the owner."""
     command = click.get_current_context().command_path
-    database = open_database(settings, name="relay setup", timeout=MIGRATION_TIMEOUT_S)
+    database = connector(settings)()
     # The options stay out of the audit log, because a broker's URL may contain a password.
     with closing(database), acting(command, {}):
         try:
@@ -45,6 +108,13 @@ def setup_database(options: Globals, settings: BaseSettings) -> Iterator[Databas
             raise
 
 
-def print_remaining(steps: Sequence[Step]) -> None:
-    if steps:
-        print_notice(f"\nThe bridge works, but it is slower until the table's owner runs:\n\n{owner_script(steps)}\n")
+def report_remaining(setup: Setup) -> str:
+    """Report the tables that were not prepared, and the steps that are left. Return those steps as a script."""
+    script = owner_script(steps := setup.remaining_steps())
+    for problem in setup.problems.values():
+        setup.on_notice(f"Warning: {problem}. Correct that, and then, {RUN_SETUP}")
+    if any(step.is_grant for step in steps):
+        setup.on_notice(f"\nWarning: rows may not move until the table's owner runs:\n\n{script}\n")
+    elif steps:
+        setup.on_notice(f"\nThe bridge works, but it is slower until the table's owner runs:\n\n{script}\n")
+    return script

@@ -277,6 +277,8 @@ def _table_lines(tables: Sequence[SourceTable], backlogs: Mapping[str, TotalBack
 def _table_line(table: SourceTable) -> str:
     backlog = "" if table.backlog is None else f", {table.backlog_text} due"
     oldest = f", the oldest for {age(table.oldest_seconds)}" if table.oldest_seconds else ""
+    if table.returned_rows:
+        oldest += f", {table.returned_rows:,} due for your existing workers (oldest: {age(table.returned_seconds)})"
     excluded = f", {table.excluded_text}" if table.excluded_rows else ""
     return f"{table.title}: {table.state}{backlog}{oldest}{excluded}" + (f": {table.reasons}" if table.reasons else "")
 

@@ -101,7 +101,8 @@ class Gates(Frozen):
     verified: Seconds = 86_400.0
     """The period that clean runs of `relay verify` must cover without a gap, at a 100% rollout.
 
-    The period must reach into the last hour. 0 turns this gate off.
+    `relay cutover finish` runs it once this time has passed. The period must reach into the last hour.
+    0 turns this gate off.
     """
     quiet: Seconds = 86_400.0
     """How long the jobs table must have been used only by relays, with no change to the rollout percentage. 0 turns
@@ -165,6 +166,10 @@ class AdoptionSettings(AdoptKeys):
         """The cut-over's `head_start` in seconds; 0 without a cut-over."""
         return 0.0 if self.cutover is None else self.cutover.head_start
 
+    @property
+    def gates(self) -> Gates:
+        return (self.cutover or CutoverSettings()).gates
+
     def has_native_workers(self, share: int) -> bool:
         """Return whether, at this share, native workers are meant to run the jobs that relays leave in the table."""
         return share < 100 or self.native_workers == "remain"
@@ -208,6 +213,9 @@ def read_adoption(sources: Sources, name: str) -> AdoptionSettings | None:
     except BadOption as error:
         sources.problem((*path, error.name), error.expected)
         return None
+    given_options = options.model_fields_set
+    if keys.library == "table" and "done" not in given_options and given_options & {"empty", "state"}:
+        sources.warn(path, 'sent rows are deleted, because done is not set. If that is intended, set done = "delete"')
     values = keys.model_dump(by_alias=True, exclude_unset=True)
     values["has_default_ahead"] = "ahead" not in values
     if keys.native_workers == "none":

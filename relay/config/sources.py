@@ -34,6 +34,8 @@ from sinks.basics.start_folder import START_FOLDER
 
 T = TypeVar("T")
 
+TEXT_VARIABLE: Final = "OUTBOX_RELAY_TOML"
+"""The variable that holds the contents of the file, for platforms without volumes."""
 MAX_FILE_MIB: Final = 4
 """The largest configuration file, in MiB."""
 
@@ -315,6 +317,15 @@ def read_sources(config: Path | None, env: Mapping[str, str], valid_keys: Mappin
     path = config_file(config, env)
     is_explicit = config is not None or bool(variable_text(env, "RELAY_CONFIG"))
     tree = _read(path) if is_explicit or Path(START_FOLDER.locate_config(path)).exists() else None
+    file = None if tree is None else str(path)
+    if text := env.get(TEXT_VARIABLE, "").strip():
+        if file:
+            raise ConfigError([f"expected either {file} or {TEXT_VARIABLE}, got both"])
+        file = f"${TEXT_VARIABLE}"
+        try:
+            check_limits(tree := parse_toml(text.removeprefix("\N{BYTE ORDER MARK}")))
+        except BadText as error:
+            raise ConfigError([f"{file}: {error}"]) from error
     problems: list[str] = []
     merged_tree: dict[str, Any] = tree or {}
     warnings: list[str] = []
@@ -326,7 +337,7 @@ def read_sources(config: Path | None, env: Mapping[str, str], valid_keys: Mappin
         remedy = _USE_DATABASE_URL if env.get("DATABASE_URL") else "`relay init` writes the file"
         problems.append(f"{path}: expected this file or RELAY_DATABASE_URL, got neither: {remedy}")
         raise ConfigError(problems)
-    sources = Sources(None if tree is None else str(path), merged_tree, origins, env)
+    sources = Sources(file, merged_tree, origins, env)
     sources.problems[:0] = problems
     sources.warnings[:0] = warnings
     return sources

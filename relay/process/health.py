@@ -40,6 +40,8 @@ class Health:
         """The threads that belong to no sink."""
         self.outage: Callable[[], str | None] = lambda: None
         """Returns why the database is unreachable, for sinks that have no worker to notice that."""
+        self.can_poll: Callable[[], bool | None] = lambda: True
+        """Returns False if no bridge has worked since the start, and None until that is known."""
         context.metrics.stuck.set_function(lambda: len(self.live().detail["stuck"]))
         context.metrics.ready.set_function(lambda: self.ready().good)
 
@@ -88,8 +90,10 @@ class Health:
         elif False in import_results:
             # A failed import is also fixed by replacing the relay, and must halt a rolling update.
             state = "jobs cannot be imported"
+        elif (can_poll := self.can_poll()) is False:
+            state = "no bridged table can be read"
         else:
-            state = "starting" if None in import_results else "ready"
+            state = "starting" if None in (*import_results, can_poll) else "ready"
         return HealthResult(
             state == "ready", {"state": state, "sinks": {name: health._asdict() for name, health in sinks.items()}}
         )

@@ -36,7 +36,7 @@ from relay.database.schema import check_version
 from relay.delivery.call_engine import CallEngine
 from relay.delivery.leases import Heartbeat
 from relay.delivery.running import RunningJobs
-from relay.errors import ActionRequired, DatabaseUnavailable, RelayError, UsageError
+from relay.errors import RUN_SETUP, ActionRequired, DatabaseUnavailable, RelayError, SchemaMismatch, UsageError
 from relay.process.context import Context
 from relay.process.drain import Drain
 from relay.process.drift_watch import DriftWatch
@@ -158,14 +158,18 @@ class Service:
         self._unserved_sinks: list[str] = []
         """The sinks that the last check of `drain` left out, each with the reason why it cannot be served."""
         self._health = health = Health(self._context, self._supervisor, self._parent.children)
+        health.can_poll = self._adoptions.can_poll
         address, origin = settings.http.chosen_address(http, os.environ)
         serves_http = address and not self._parent_link
         self._http = (
             HttpServer(str(address), self._registry(), health.live, health.ready, origin) if serves_http else None
         )
 
-    def run(self) -> None:
+    def run(self, set_up: Callable[[], None] | None = None) -> None:
         """Deliver messages until a signal comes, or with `drain` until none is left.
+
+        Args:
+            set_up: prepares the database. It runs once the database answers, while the health checks are served.
 
         Raises:
             RelayError: the relay could not start; or, with `drain`, a sink or an adoption could not be served, or a
@@ -180,7 +184,7 @@ class Service:
         if self._parent_link:
             self._parent_link.start(self._report)
         try:
-            self._wait_for_database()
+            self._wait_for_database(set_up)
         except Stopped:
             log.info("relay stopped", code="relay_stopped")
         else:
@@ -255,7 +259,7 @@ class Service:
             self._is_waiting_for_database = MAIN_THREAD.is_lent = False
             raise Stopped
 
-    def _wait_for_database(self) -> None:
+    def _wait_for_database(self, set_up: Callable[[], None] | None) -> None:
         """Wait until the database answers. Raises `RelayError` if the schema does not fit, `Stopped` on a signal."""
         self._is_waiting_for_database = True
         database = self._context.database("start")
@@ -264,9 +268,15 @@ class Service:
             if attempt == 1:
                 log.warning("waiting for the database", code="database_unavailable", reason=str(error))
 
-        retrying(DatabaseUnavailable, base=0.2, cap=5.0, wait=self._shutdown.wait, failed=log_first_failure)(
-            check_version, database
-        )
+        retry = retrying(DatabaseUnavailable, base=0.2, cap=5.0, wait=self._shutdown.wait, failed=log_first_failure)
+        if set_up:
+            retry(set_up)
+        try:
+            retry(check_version, database)
+        except SchemaMismatch as error:
+            if not self._context.settings.adopt:
+                raise
+            raise SchemaMismatch(str(error).replace("run: relay migrate", RUN_SETUP)) from error
         database.close()
         self._is_waiting_for_database = False
 

@@ -97,6 +97,10 @@ class SourceTable(BaseModel):
     """The number of abandoned rows, which `backlog` includes."""
     excluded_rows: dict[str, int] | None = None
     """The number of a bridge's rows that are neither done nor waiting, by reason. None if they were not counted."""
+    returned_rows: int = 0
+    """The number of due rows, if a cut-over has gone back from 100%, so that the existing workers must run again."""
+    returned_seconds: float | None = None
+    """The seconds for which the oldest of those rows has been due."""
     notice: str | None = None
     """The next step for a table whose cut-over is configured, but was never started. This is not an error."""
 
@@ -143,6 +147,9 @@ class SourceTable(BaseModel):
         rows = f"; due: {self.backlog_text}" if self.backlog else ""
         if self.problem:
             return f"{self.title} does not feed the relay{rows}: {self.reasons}"
+        if (self.returned_seconds or 0.0) > max_age:
+            late_rows = f"{counted(self.returned_rows, 'row')} due, the oldest for {self.returned_seconds:,.0f} seconds"
+            return f"{self.title} has {late_rows}. The cut-over is no longer at 100%, so start your existing workers"
         if self.abandoned:
             return f"{self.title}: {self.abandoned}"
         if not self.is_paused and (self.oldest_seconds or 0.0) > max_age:

@@ -103,6 +103,13 @@ NO_WORKERS: Final = _kind(
     when="A queue has jobs, or is about to get some, and no running Sidekiq process lists it. This is expected "
     "while your workers are scaled to zero.",
 )
+UNKNOWN_CLASS: Final = _kind(
+    "sidekiq_unknown_class",
+    "problem",
+    "The relay delivers these jobs, but none of them runs.",
+    "Deploy the class to Sidekiq, or correct the sink's naming. Then retry or delete the failed jobs in Sidekiq.",
+    when="A job that a relay has sent awaits a retry, or has died within a day, because Sidekiq lacks its class.",
+)
 
 Write = tuple[str, tuple[str, ...]]
 """An example of a sink's write: the Redis type of its key, and the command, whose first argument is that key."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import re
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
@@ -16,17 +17,17 @@ from sinks.base import SHADOW, Batch, Message, SinkConfig, read_headers
 from sinks.doctor import NOT_A_CLASS, Backlog, Finding
 from sinks.receipts import Tracked, Tracker
 from sinks.redis.connection import bulk
-from sinks.redis.doctor import Write
+from sinks.redis.doctor import UNKNOWN_CLASS, Write
 from sinks.redis.fence import SAMPLE_JOBS, JobSink, extrapolate
 from sinks.redis.plan import Command, Push, check_size
 from sinks.redis.results import SidekiqTracker
 from sinks.redis.sidekiq_job import EXPECTED_QUEUE, KIND, RESERVED_ATTRIBUTES, JobWriter, attributes, is_queue_name
-from sinks.redis.sidekiq_workers import examine_workers
+from sinks.redis.sidekiq_workers import examine_workers, unread_queues
 from sinks.redis.url import RedisOptions, RedisUrl, no_cluster
 from sinks.shared.names import NamingOptions, is_ruby_class, listed
 from sinks.shared.preview import Preview, Previewed, Rendered
 from sinks.template import Template
-from sinks.window import FailedJob, KeepsFailures, Load, Wanted
+from sinks.window import FailedJob, KeepsFailures, KnowsWorkers, Load, UnreadQueue, Wanted
 from sinks.wire import DUE_AT, destination_of, digits_kept, due_at, replay_of
 
 FAILED_PAGE_SIZE = 500
@@ -74,7 +75,7 @@ class SidekiqOptions(NamingOptions, RedisOptions):
     """The namespace separator for `naming`. It replaces the dots, slashes, backslashes and colons in a kind."""
 
 
-class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed, Rendered):
+class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, KnowsWorkers, Tracked, Previewed, Rendered):
     """A sink that pushes each message as a Sidekiq job to Redis. The kind gives the job's class."""
 
     Options = SidekiqOptions
@@ -165,6 +166,12 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed, Re
                         kind = _field(job, KIND) or _field(job, "wrapped") or _field(job, "class")
                         yield FailedJob(str(kind), str(_field(job, "error_class"))[:100])
 
+    def unread_queues(self, destinations: Collection[str]) -> list[UnreadQueue]:
+        if not self._is_open:
+            self.open()
+        (connection,) = self.fence.primaries(None)
+        return unread_queues(connection, self._key(""), destinations)
+
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
         yield from super().examine(backlog, seconds)
         (connection,) = self.fence.primaries(None)
@@ -175,6 +182,10 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed, Re
         classes = {str(_field(job, "wrapped") or _field(job, "class")) for job in jobs if _is_name_error(job)}
         if names := sorted(name for name in classes if not is_ruby_class(name)):
             yield NOT_A_CLASS.found(f"Sidekiq has jobs that failed because they name no Ruby class: {listed(names)}")
+        day_ago = time.time() - 86_400
+        dead_jobs = [job for job in pages[1] or () if (_time_field(job, "failed_at") or 0) > day_ago]
+        if errors := sorted({*filter(None, map(_unknown_class, [*(pages[0] or ()), *dead_jobs]))}):
+            yield UNKNOWN_CLASS.found(f"jobs fail because Sidekiq lacks their class: {listed(errors)}")
 
     def _example_writes(self, destinations: Sequence[str]) -> list[Write]:
         queues = [key for key in destinations if key.startswith(self._key("queue:"))]
@@ -239,6 +250,18 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed, Re
 
 def _is_name_error(job: bytes) -> bool:
     return _field(job, "error_class") in ("NameError", "ActiveJob::UnknownJobClassError")
+
+
+def _unknown_class(job: bytes) -> str | None:
+    """Return the class and the error's type of a relay's job that has failed because that class does not exist."""
+    if not _is_name_error(job):
+        return None
+    name, fields = str(_field(job, "wrapped") or _field(job, "class")), list(json.loads(job))
+    # Sidekiq's own client adds the jid after the arguments, and a retry keeps the order of the fields.
+    is_ours = [field for field in fields if field in ("jid", "args")] == ["jid", "args"]
+    constant = re.search(r"(?:uninitialized constant |class `)([\w:]+)", str(_field(job, "error_message")))
+    is_missing = constant and f"{name}::".startswith(f"{constant[1]}::")
+    return f"{name} ({_field(job, 'error_class')})" if is_ours and is_missing else None
 
 
 def _field(job: bytes | None, name: str) -> Any:

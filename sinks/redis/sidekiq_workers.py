@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+from functools import partial
 from importlib.resources import files
 from typing import Any, Final
 
@@ -13,6 +14,7 @@ from sinks.redis.connection import RedisConnection, request
 from sinks.redis.doctor import NO_WORKERS, WRONG_DATABASE
 from sinks.redis.server import read_info
 from sinks.shared.names import listed
+from sinks.window import UnreadQueue
 
 MAX_QUEUES: Final = 100
 """The maximum number of unserved queues whose length is checked."""
@@ -24,10 +26,7 @@ def examine_workers(connection: RedisConnection, prefix: str, backlog: Backlog) 
     def read(*command: Any) -> Any:
         return connection.call(request(*command))[0]
 
-    def processes(*database: str) -> list[dict[str, Any]]:
-        script = files("sinks.redis").joinpath("sidekiq_processes.lua").read_bytes()
-        return [json.loads(info) for info in read("EVAL", script, 0, prefix, *database)]
-
+    processes = partial(_processes, connection, prefix)
     queue_prefix = f"{prefix}queue:"
     try:
         live_processes = processes()
@@ -52,6 +51,22 @@ def examine_workers(connection: RedisConnection, prefix: str, backlog: Backlog) 
         name for name in (nonempty_queues | backlog_queues) - served_queues if not name.endswith("-shadow")
     ):
         yield NO_WORKERS.found(f"no running Sidekiq process listens to these queues: {listed(unserved_queues)}")
+
+
+def unread_queues(connection: RedisConnection, prefix: str, destinations: Collection[str]) -> list[UnreadQueue]:
+    processes, queue_prefix = _processes(connection, prefix), f"{prefix}queue:"
+    served_keys = {queue_prefix + queue for process in processes for queue in _queues_of(process)}
+    is_scaled_down = not processes and bool(connection.call(request("GET", f"{prefix}stat:processed"))[0])
+    return [
+        UnreadQueue(key.removeprefix(queue_prefix), connection.call(request("LLEN", key))[0], is_scaled_down)
+        for key in sorted({*destinations} - served_keys)
+        if key.startswith(queue_prefix) and not key.endswith("-shadow")
+    ]
+
+
+def _processes(connection: RedisConnection, prefix: str, *database: str) -> list[dict[str, Any]]:
+    script = files("sinks.redis").joinpath("sidekiq_processes.lua").read_bytes()
+    return [json.loads(info) for info in connection.call(request("EVAL", script, 0, prefix, *database))[0]]
 
 
 def _queues_of(process: dict[str, Any]) -> Iterator[str]:

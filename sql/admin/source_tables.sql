@@ -50,12 +50,14 @@ select k.name, k.adoption, k.sink,
 
 -- name: share
 -- The share of an adoption's cut-over, which is null without one; whether its sink is paused; whether any relay runs;
--- and whether its table exists.
+-- whether its table exists; and whether the cut-over has been at 100 percent.
 select (select c.share from relay.cutovers c where c.adoption = %(adoption)s),
        exists (select from relay.sinks s where s.name = %(sink)s and s.paused_at is not null),
        exists (select from relay.live_relays),
        exists (select from pg_class k join pg_namespace n on n.oid = k.relnamespace
-                where n.nspname = %(schema)s::name and k.relname = %(table)s::name)
+                where n.nspname = %(schema)s::name and k.relname = %(table)s::name),
+       exists (select from relay.cutover_log l join relay.cutovers c using (adoption)
+                where l.adoption = %(adoption)s and l.at >= c.started_at and l.share = 100)
 
 -- name: names
 select distinct name from relay.source_tables order by name

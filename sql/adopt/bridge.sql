@@ -52,14 +52,29 @@ with t as ({adopt/bridge/table}), worker_access as (
             false)
          ) s (ordinal, sql, is_allowed, is_useful, is_required)
 )
-select sql, is_required, is_allowed from steps where is_useful or is_required order by ordinal
+select sql, is_required, is_allowed, ordinal < 5 as is_grant from steps where is_useful or is_required order by ordinal
 
 -- name: index
--- Returns whether this role owns the table, and whether the index is valid (null if the index does not exist).
-select t.is_owner,
+-- Returns whether this role may build the index now, and whether the index is valid (null if the index does not exist). A build
+-- continues after its relay has exited, and its index is invalid until it ends.
+select t.is_owner and not exists (select from pg_stat_progress_create_index p where p.relid = t.oid and p.datname = current_database()),
        (select i.indisvalid from pg_index i join pg_class c on c.oid = i.indexrelid
          where i.indrelid = t.oid and c.relname = %(index)s::name)
   from ({adopt/bridge/table}) t
+
+-- name: roles
+select t.is_owner, to_regrole('relay_worker') is not null from ({adopt/bridge/table}) t
+
+-- name: try_lock
+select pg_try_advisory_xact_lock(hashtext('relay setup'), 0), set_config('idle_in_transaction_session_timeout', '0', true)
+
+-- name: limit_waits
+select set_config('lock_timeout', %(timeout)s, false), set_config('statement_timeout', '0', false)
+
+-- name: interrupt_autovacuum
+-- Autovacuum yields only to a session that has waited for deadlock_timeout. Waiting for this lock blocks no reader or writer.
+select set_config('lock_timeout', (setting::integer + 2000)::text, true) from pg_settings where name = 'deadlock_timeout';
+lock table {table} in share update exclusive mode
 
 -- name: drop_index
 drop index concurrently if exists {index}

@@ -1,4 +1,4 @@
-"""The example of a migration, with real Sidekiq: every command prints what the tutorial shows."""
+"""The example of a migration, with real Sidekiq."""
 
 from __future__ import annotations
 
@@ -10,24 +10,19 @@ from typing import Any
 import psycopg
 import pytest
 
-from tests.harness.examples import BLOCK, Example
+from tests.harness.examples import Example, commands
 from tests.harness.installations import Installation, copy_checkout
 from tests.servers.base import wait_until
 from tests.servers.postgres import DEFAULT_VERSION, find_programs
 from tests.servers.redis import run_redis
 from tests.servers.sidekiq import sidekiq_at
 
-PAGE = Path(__file__).parents[2] / "docs" / "migrating" / "tutorial.md"
-
-
-def timeless(text: str) -> list[str]:
-    return re.sub(r"\d{4}-\d\d-\d\d[ T]\S+|\b[\d.]+ ?(ms|s|min|m|h|d)\b", "", text).split()
+PAGE = Path(__file__).parents[2] / "examples" / "leave-a-table-queue" / "README.md"
 
 
 @pytest.mark.timeout(600)
 @pytest.mark.long
 def test_page_can_be_followed(database_url: str, tmp_path: Path) -> None:
-    blocks = BLOCK.findall(PAGE.read_text())
     # Only the extras that the page names.
     installation = Installation(tmp_path / "venv", pip=False)
     (install,) = re.findall(r"(?m)^pip install .*", PAGE.read_text())
@@ -42,11 +37,9 @@ def test_page_can_be_followed(database_url: str, tmp_path: Path) -> None:
         with (sidekiq.root / sidekiq.files.lstrip("/") / "workers.rb").open("a") as workers:
             workers.write((example.folder / "workers.rb").read_text())
         with sidekiq.running():
-            for step in "".join(text for language, text in blocks if language == "console").split("$ ")[1:]:
-                command, _, shown = step.partition("\n")
+            for command in commands(PAGE.read_text()):
                 done = example.attempt(command)
-                assert done.returncode == (3 if "Error:" in shown else 0), done.stderr
-                assert timeless(done.stderr if done.returncode else done.stdout) == timeless(shown), command
+                assert done.returncode == 0, done.stderr
             wait_until(lambda: client.llen("receipts") == 800)
         receipts: Any = client.lrange("receipts", 0, -1)
     assert sorted(map(int, receipts)) == [number for number in range(1, 1001) if number % 5]

@@ -83,20 +83,6 @@ def test_the_entrypoint_of_a_windows_clone_starts(tools, tmp_path):
     assert tools.run(["CMD", f"{tmp_path}/clone/docker/entrypoint", "run"], {}) == 0
 
 
-@pytest.mark.parametrize("form", ["{}", '"{}"', "'{}'"])
-def test_the_bridge_script_reads_quoted_variables(tools, tmp_path, form):
-    tools.add("relay", "echo")
-    (file := tmp_path / "relay.toml").touch()
-    environment = {"PATH": f"{tools.folder}:/usr/bin:/bin", "RELAY_CONFIG": form.format(file)}
-
-    def printed(setup):
-        env = environment | {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SETUP": form.format(setup)}
-        return subprocess.check_output([ROOT / "docker" / "bridge", "relay", "run"], env=env, text=True).split()
-
-    assert printed("false") == ["run"]
-    assert {"init", "--yes", "run"} <= set(printed("true"))
-
-
 def test_the_commands_with_which_a_release_tries_its_image(database_url, tmp_path):
     workflow = (ROOT / ".github" / "workflows" / "release.yml").read_text().replace("\\\n", "")
     words = shlex.split(re.findall(r"docker run .*", workflow)[0])
@@ -109,7 +95,7 @@ def test_what_is_mounted_exists(compose: dict[str, Any]) -> None:
     mounts = [mount for service in compose["services"].values() for mount in service.get("volumes", ())]
     files = {Path(mount["source"]) for mount in mounts if mount["type"] == "bind"}
     shipped = {*(ROOT / "docker").iterdir(), *(ROOT / "relay" / "telemetry" / "monitoring").iterdir()}
-    assert files == shipped - {ROOT / "docker" / name for name in ("bridge", "entrypoint", "healthcheck")}
+    assert files == shipped - {ROOT / "docker" / name for name in ("entrypoint", "healthcheck")}
 
 
 def test_prometheus_takes_what_is_mounted(compose: dict[str, Any], tmp_path: Path) -> None:

@@ -8,28 +8,21 @@ objects, which must stay.
 from __future__ import annotations
 
 import json
-import os
 import re
-import subprocess
-import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
-import psycopg
 import pytest
 import redis
 
-from tests.harness.examples import commands
 from tests.harness.facts import Facts
 from tests.harness.outbox import Outbox
-from tests.servers.base import run_server, wait_until
+from tests.servers.base import wait_until
 from tests.servers.delayed_job import Shop, every_delayed_job, shop_at
-from tests.servers.postgres import DEFAULT_VERSION, find_programs
 from tests.servers.redis import RedisServer
 
 pytestmark = [every_delayed_job, pytest.mark.timeout(240)]
@@ -102,34 +95,6 @@ def hurry(client: redis.Redis) -> None:
     waiting: Any = client.zrange("retry", 0, -1)
     for job in waiting:
         client.zadd("retry", {job: time.time()}, xx=True)
-
-
-def test_the_page_can_be_followed_as_typed(suite, database_url, redis_server, client, tmp_path):
-    url = redis_server("redis:7.0").url
-    path = os.pathsep.join([str(Path(sys.executable).parent), str(find_programs(DEFAULT_VERSION)), os.defpath])
-    env = {"PATH": path, "RELAY_DATABASE_URL": database_url, "REDIS_URL": url}
-    typed = iter(commands(PAGE))
-
-    def follow(until):
-        for command in takewhile(lambda one: one != until, typed):
-            argv = ["bash", "-eo", "pipefail", "-c", command]
-            done = subprocess.run(argv, cwd=tmp_path, env=os.environ | env, capture_output=True, text=True, check=False)
-            assert done.returncode == 0, done.stdout + done.stderr
-
-    with shop_at(suite, database_url, url) as shop, psycopg.connect(database_url, autocommit=True) as conn:
-        follow(until="relay run")
-        assert (tmp_path / "relay.toml").read_text() == BLOCKS["toml"]
-        with run_server(["relay", "run"], ready=lambda: True, env=env, cwd=tmp_path), shop.running(QUEUES):
-            follow(until="relay verify delayed_job")
-            shop.enqueue(numbered(1, 20, **{"class": "Note"}))
-            ran = "select count(*) from runs where ran_by = 'sidekiq' and ended_at is not null"
-            wait_until(lambda: conn.execute(ran).fetchone() == (20,), timeout=120)
-            # The test cannot wait for a day.
-            env["RELAY_CUTOVER__DELAYED_JOB__GATES__VERIFIED"] = "1ms"
-            typed = iter(commands(PAGE)[-2:])
-            follow(until=None)
-        assert conn.execute("select finished_at is not null from relay.cutovers").fetchall() == [(True,)]
-    assert "[redis,delayed-job]" in BLOCKS["sh"]
 
 
 @pytest.mark.long

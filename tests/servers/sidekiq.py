@@ -24,6 +24,8 @@ PACKAGES = ("ruby-delayed-job-active-record", "ruby-activejob", "ruby-sidekiq", 
 """With Delayed Job, whose tests share the download."""
 RUBY = Path(__file__).with_name("sidekiq")
 
+# Without /proc, Sidekiq's heartbeat fails before it registers the process.
+HEARTBEAT = "\nSidekiq::Launcher.prepend(Module.new { def memory_usage(*) = 0 }) if defined?(Sidekiq::Launcher)\n"
 SETTINGS = """
 :concurrency: 5
 :poll_interval_average: 0.2
@@ -55,6 +57,8 @@ class Sidekiq:
         """Workers for these queues, with the jobs of `workers.rb`."""
         settings = self.root / self.files.lstrip("/") / "settings.yml"
         settings.write_text(SETTINGS.format(", ".join(queues)))
+        with settings.with_name("workers.rb").open("a") as workers:
+            workers.write(HEARTBEAT)
         argv = ["sidekiq", "-C", f"{self.files}/settings.yml", "-r", f"{self.files}/workers.rb"]
         with redis.Redis.from_url(self.url) as client:
             client.delete("started")
@@ -62,7 +66,6 @@ class Sidekiq:
             def ready() -> object:
                 return client.exists("started")
 
-            # Its heartbeat wants /proc, which the root does not have; what it registers is not looked at.
             with run_server(chrooted(self.root, *argv), ready=ready, name="sidekiq", env=self._env) as server:
                 yield server
 

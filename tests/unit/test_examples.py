@@ -34,7 +34,6 @@ TUTORIALS = {
     "start/events-to-kafka.md": "events-to-kafka",
     "start/table-to-kafka.md": "table-to-kafka",
     "start/tasks-to-celery.md": "fastapi-and-flask",
-    "migrating/tutorial.md": "leave-a-table-queue",
 }
 
 

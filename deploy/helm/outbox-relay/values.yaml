@@ -95,6 +95,8 @@ hooks:
   check: true
   migrate: true
   apply: true
+  # With both of those: whether the apply Job gives adopted tables their grants, indexes and triggers (`relay apply --setup`).
+  setup: true
   # Whether an upgrade may remove sinks and routes that config does not have (`relay apply --yes`). With gitops it always may.
   allowRemovals: false
   # With allowRemovals or gitops: whether it may also shorten or end a history, which deletes delivered messages.

@@ -110,6 +110,9 @@ def _answer_states(draft: BridgeDraft, condition: str) -> None:
     state = draft.known_states.get("state")
     is_list = bool(condition) and _lists_states(condition, state)
     for name in ("running", "failed"):
+        # A condition on other columns, such as a lock, holds whichever states wait.
+        if isinstance(current := draft.keys.get(name), dict) and state not in names_in(current["sql"]):
+            continue
         states = draft.known_states.get(name)
         draft.remove(name)
         if is_list and isinstance(states, list) and (others := [s for s in states if s not in strings_in(condition)]):

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import NamedTemporaryFile
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 import tomlkit
 from tomlkit.items import InlineTable, Table
@@ -24,6 +24,8 @@ from relay.config.text import BadText, encoding_of, parse_toml, read_text
 from relay.errors import ConfigError, UsageError
 
 T = TypeVar("T", bound=BaseSettings)
+
+GATES: Final = {"quiet": "0s", "lag": "1m", "deployed": False}
 
 
 class ConfigFile:
@@ -47,18 +49,31 @@ class ConfigFile:
                     return str(name)
         return None
 
-    def with_bridge(self, draft: BridgeDraft, name: str, sink: str) -> str:
-        """Return the file's text with a new bridge."""
+    def with_bridge(self, draft: BridgeDraft, name: str, sink: str, *, migrates: bool = False) -> str:
+        """Return the file's text with a new bridge, or a new migration of a custom table."""
         schema, table = draft.relation
         location = {**({} if schema == "public" else {"schema": schema}), "table": table}
         keys: dict[str, Any] = {"library": "table", **location, "sink": sink, "native_workers": "none"}
         keys |= {key: draft.keys[key] for key in KEY_ORDER if key in draft.keys} | draft.keys
         if keys.get("waiting") == []:
             keys["waiting"] = {"sql": "false"}  # The other facts can be shown while this one is unknown.
+        if migrates:
+            if "native_workers" not in draft.answered:
+                del keys["native_workers"]
+            return self.with_migration(name, keys, draft.sink if draft.owns_sink else {})
         adoption = section(
             f"adopt.{name}", escaped(keys), {"native_workers": "The relay is the only reader of this table."}
         )
         return "\n".join(filter(None, [self.text, section(f"sinks.{sink}", draft.sink) * draft.owns_sink, adoption]))
+
+    def with_migration(self, name: str, keys: Mapping[str, Any], new_sink: Mapping[str, Any]) -> str:
+        """Return the file's text with a new adoption, its cut-over, and its sink unless `new_sink` is empty."""
+        sections = [
+            section(f"sinks.{name}", new_sink) if new_sink else "",
+            section(f"adopt.{name}", escaped(keys)),
+            section(f"cutover.{name}", {"gates": GATES}, {"gates": "The application may keep enqueuing."}),
+        ]
+        return "\n".join(filter(None, [self.text, *sections]))
 
     def with_changes(self, sources: Sources, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
         """Return the file's text with the settings that differ between two trees of settings."""

@@ -1,19 +1,24 @@
-"""Installs the database objects that bridges need.
+"""Prepares a database for a configuration: the schema, the sinks, and the tables of bridges and migrations.
 
 The setup only adds objects, is idempotent, and may run in several processes at once.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, field
 from functools import partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import psycopg
-from psycopg.sql import Identifier
+from psycopg.sql import SQL, Identifier
 
 from relay.admin import apply
 from relay.admin.apply_plan import difference
+from relay.adopt.cutover import faults, head_start
+from relay.adopt.cutover.steps import read_state, start_by_setup
 from relay.adopt.libraries import table_checks
 from relay.adopt.libraries.custom_table.indexes import needed_indexes
 from relay.adopt.libraries.table import Table
@@ -21,11 +26,14 @@ from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import Settings
 from relay.database import schema
-from relay.database.concurrent import only_builder
+from relay.database.concurrent import POLL_S, only_builder
 from relay.database.connection import Database
 from relay.database.failures import translated
-from relay.database.locks import NoticeCallback, retry_for_locks
+from relay.database.locks import LOCK_TIME_LIMIT_S, NoticeCallback, retry_for_locks
 from relay.errors import ActionRequired, RelayError, SchemaMismatch
+
+LOCK_WAIT_S: Final = 10.0
+"""Seconds for which a step waits for the application's transactions, unless the setup is patient."""
 
 
 class Step(NamedTuple):
@@ -36,6 +44,7 @@ class Step(NamedTuple):
     """False if the bridge also works without this step, although more slowly."""
     is_automatic: bool
     """False if this role may not run the statement, or if the statement would block the application."""
+    is_grant: bool = False
     is_concurrent: bool = False
 
 
@@ -90,15 +99,17 @@ def table_steps(database: Database, table: tuple[str, str], *, deletes: bool = T
 
 def pending_steps(database: Database, adoption: AdoptionSettings) -> list[Step]:
     """Return a table's remaining setup steps. Raises `ActionRequired` if the adoption does not fit the table."""
-    table = Table.of(adoption.adapter)
+    table = adoption.adapter
     with database.transaction() as conn:
         conn.execute(statement("adopt/inventory/report/begin"))
         if problems := table_checks.problems(conn, table, may_be_hidden=True):
             raise ActionRequired(f'adoption "{adoption.name}": {"; ".join(problems)}')
+    if not (isinstance(table, Table) and adoption.native_workers == "none" and adoption.cutover is None):
+        return _migration_grants(database, adoption)
     steps = table_steps(database, table.table, deletes=not table.options.changes)
     for index in needed_indexes(table):
         parameters = {"schema": table.table[0], "table": table.table[1], "index": index.name}
-        ((is_owner, is_valid),) = database.query(statement("adopt/bridge/index"), parameters)
+        ((may_build, is_valid),) = database.query(statement("adopt/bridge/index"), parameters)
         drop = (
             statement("adopt/bridge/drop_index")
             .strip()
@@ -106,74 +117,150 @@ def pending_steps(database: Database, adoption: AdoptionSettings) -> list[Step]:
         )
         # An interrupted build leaves an invalid index behind.
         statements = [] if is_valid else [index.named_sql] if is_valid is None else [f"{drop};", index.named_sql]
-        steps += [Step(sql, False, is_owner and not table.is_partitioned, is_concurrent=True) for sql in statements]
+        steps += [Step(sql, False, may_build and not table.is_partitioned, is_concurrent=True) for sql in statements]
     return steps
 
 
-def install(
-    database: Database, settings: Settings, bridges: Sequence[AdoptionSettings], on_notice: NoticeCallback
-) -> list[Step]:
-    """Install the schema and the sinks, and prepare the tables of `bridges`. Returns the optional steps that remain.
-
-    Raises:
-        OwnerNeeded: this role may not take a required step.
-    """
-
-    def all_pending_steps() -> list[Step]:
-        return list(dict.fromkeys(step for adoption in bridges for step in pending_steps(database, adoption)))
-
-    try:
-        if needs_migration(database):
-            # If several relays start together, only the first migrates. A second migration would renew the grants while
-            # the first relay is already running.
-            with only_builder(database.connection(), database.query_on_new_connection, on_notice):
-                if needs_migration(database):
-                    schema.migrate(database, on_notice=on_notice)
-    except ActionRequired as error:
-        if _is_denied(error):
-            raise OwnerNeeded(all_pending_steps()) from error
-        raise
-    if any(step.is_automatic for step in all_pending_steps()):
-        with only_builder(database.connection(), database.query_on_new_connection, on_notice):
-            for adoption in bridges:
-                _run_steps(database, adoption, on_notice)
-    remaining_steps = all_pending_steps()
-    if any(step.is_required for step in remaining_steps):
-        raise OwnerNeeded(remaining_steps)
-    apply.add_missing(database, settings, {adoption.sink for adoption in bridges if adoption.sink}, on_notice)
-    if difference(database.query, settings):
-        on_notice(
-            "Warning: the database has other sinks, routes or schedules than this configuration, and they were left as "
-            "they are. Keep all of them in one file, because relay apply removes the rest: see relay apply --dry-run"
-        )
-    return remaining_steps
+def _migration_grants(database: Database, adoption: AdoptionSettings) -> list[Step]:
+    """Return the missing grants that let relays move and return jobs, and that give new jobs their head start."""
+    adapter = adoption.adapter
+    parameters = dict(zip(("schema", "table"), adapter.table, strict=True))
+    ((is_owner, has_worker_role),) = database.query(statement("adopt/bridge/roles"), parameters)
+    with database.transaction() as conn:
+        is_lacking = dict(table_checks.grants(conn, adapter))
+        worker_lacks = dict(table_checks.grants(conn, adapter, "relay_worker")) if has_worker_role else {}
+        gaps = head_start.missing_grants(conn, adoption) if head_start.is_possible(adoption) else []
+    # Without a cut-over, a role that lacks only the privileges for a rollback still works.
+    return [
+        Step(sql, is_missing and adoption.cutover is not None, is_owner, is_grant=True)
+        for sql, is_missing in is_lacking.items()
+        if is_missing or (is_owner and worker_lacks.get(sql))
+    ] + [Step(sql, False, is_owner, is_grant=True) for gap in gaps for sql in gap.grants]
 
 
-def _run_steps(database: Database, adoption: AdoptionSettings, on_notice: NoticeCallback) -> None:
-    for step in pending_steps(database, adoption):
-        if not step.is_automatic:
-            continue
-        if step.is_concurrent:
-            on_notice(f"This waits for older transactions, but does not block writers: {step.sql}")
+@dataclass
+class Setup:
+    """The setup of one database. A table that is missing or does not fit stops no other."""
+
+    database: Database
+    settings: Settings
+    adoptions: Sequence[AdoptionSettings]
+    on_notice: NoticeCallback
+    problems: dict[str, str] = field(default_factory=dict)
+    """The reason why a table could not be prepared, by its adoption's name."""
+
+    def install_schema(self) -> None:
+        """Create or upgrade the relay's schema. Raises `OwnerNeeded` if this role may not."""
+        database = self.database
         try:
-            retry_for_locks(partial(_execute, database, step), database, on_notice, schema=adoption.adapter.table[0])
-        except RelayError as error:
-            # The step stays pending, so the caller reports it.
-            on_notice(f"Warning: {error}")
+            if needs_migration(database):
+                # If several relays start together, only the first migrates. A second migration would renew the grants
+                # while the first relay is already running.
+                with only_builder(database.connection(), database.query_on_new_connection, self.on_notice):
+                    if needs_migration(database):
+                        schema.migrate(database, on_notice=self.on_notice)
+        except ActionRequired as error:
+            if _is_denied(error):
+                raise OwnerNeeded(self.remaining_steps()) from error
+            raise
+
+    def grant(self) -> None:
+        for adoption in self.adoptions:
+            self._run(adoption, [step for step in self._steps_of(adoption) if step.is_grant], is_patient=False)
+
+    def add_sinks(self) -> None:
+        sinks = {adoption.sink for adoption in self.adoptions if adoption.sink}
+        apply.add_missing(self.database, self.settings, sinks, self.on_notice)
+        if difference(self.database.query, self.settings):
+            self.on_notice(
+                "Warning: the database has other sinks, routes or schedules than this configuration, and they were "
+                "left as they are. Keep all of them in one file, because relay apply removes the rest: see relay apply "
+                "--dry-run"
+            )
+
+    def finish(self, new_database: Callable[[], Database], *, is_patient: bool) -> None:
+        """Take the steps that delivery does not wait for: triggers, indexes, and the start of cut-overs at 0%.
+
+        Args:
+            is_patient: an index waits for older transactions, however long they last.
+        """
+        for adoption in self.unstarted_cutovers():
+            if start_by_setup(self.database, adoption.name):
+                head_start.turn_on(self.database, adoption, self.on_notice, keep_reserving=True)
+                faults.note_table(self.database, adoption)
+        if any(step.is_automatic and not step.is_grant for step in self.remaining_steps()):
+            with closing(new_database()) as guard, _only_setup(guard, waits=is_patient) as has_turn:
+                for adoption in self.adoptions if has_turn else ():
+                    steps = [step for step in self._steps_of(adoption) if not step.is_grant]
+                    self._run(adoption, steps, is_patient=is_patient)
+
+    def unstarted_cutovers(self) -> list[AdoptionSettings]:
+        return [
+            adoption
+            for adoption in self.adoptions
+            if adoption.cutover and adoption.name not in self.problems and not read_state(self.database, adoption.name)
+        ]
+
+    def remaining_steps(self) -> list[Step]:
+        return list(dict.fromkeys(step for adoption in self.adoptions for step in self._steps_of(adoption)))
+
+    def _steps_of(self, adoption: AdoptionSettings) -> list[Step]:
+        self.problems.pop(adoption.name, None)
+        try:
+            return pending_steps(self.database, adoption)
+        except ActionRequired as error:
+            self.problems[adoption.name] = str(error)
+            return []
+
+    def _run(self, adoption: AdoptionSettings, steps: Sequence[Step], *, is_patient: bool) -> None:
+        table, time_limit_s = adoption.adapter.table, LOCK_TIME_LIMIT_S if is_patient else LOCK_WAIT_S
+        for step in (step for step in steps if step.is_automatic):
+            try:
+                if step.is_concurrent:
+                    self.on_notice(f"This waits for older transactions, but does not block writers: {step.sql}")
+                    _build(self.database, step, 0 if is_patient else LOCK_WAIT_S)
+                else:
+                    work = partial(_execute, self.database, table, step)
+                    retry_for_locks(work, self.database, self.on_notice, time_limit_s, schema=table[0])
+            except RelayError as error:
+                # The step stays pending, so the caller reports it.
+                self.on_notice(f"Warning: {error}")
 
 
-def _execute(database: Database, step: Step) -> None:
+@contextmanager
+def _only_setup(guard: Database, *, waits: bool) -> Iterator[bool]:
+    """Yield whether no other setup changes the tables. The lock is a transaction's, so it works behind a pooler too."""
+    while True:
+        with guard.transaction() as conn:
+            # A prepared statement, or waiting for the lock, would hold a snapshot, for which an index build waits.
+            ((has_lock, _),) = conn.execute(statement("adopt/bridge/try_lock"), prepare=False)
+            if has_lock or not waits:
+                yield has_lock
+                return
+        time.sleep(POLL_S)
+
+
+def _build(database: Database, step: Step, lock_timeout_s: float) -> None:
     conn = database.connection()
-    sql = step.sql.encode(conn.info.encoding)
-    if step.is_concurrent:
-        try:
-            conn.execute(sql, prepare=False)
-        except psycopg.Error as error:
-            raise translated(error, "owner") from error
-        return
-    with database.transaction():
+    try:
+        if not database.pooled:  # The setting would leak to the pooler's other clients.
+            conn.execute(statement("adopt/bridge/limit_waits"), {"timeout": f"{lock_timeout_s:g}s"})
+        conn.execute(step.sql.encode(conn.info.encoding), prepare=False)
+    except psycopg.Error as error:
+        raise translated(error, "owner") from error
+    finally:
+        database.close()
+
+
+def _execute(database: Database, table: tuple[str, str], step: Step) -> None:
+    with database.transaction() as conn:
+        if step.is_grant:  # Concurrent grants on one table fail.
+            conn.execute(statement("database/migrate/lock_migrations"))
+        else:
+            lock = SQL(statement("adopt/bridge/interrupt_autovacuum")).format(table=Identifier(*table))
+            conn.execute(lock, prepare=False)
         conn.execute(statement("admin/apply/begin"))
-        conn.execute(sql, prepare=False)
+        conn.execute(step.sql.encode(conn.info.encoding), prepare=False)
 
 
 def _is_denied(error: RelayError) -> bool:

@@ -14,7 +14,7 @@ from relay.adopt.cutover.throttle import record_native_use
 from relay.adopt.inventory.report import KindCount
 from relay.adopt.polling.skipped import Skipped
 from relay.basics.statements import statement
-from relay.config.adoptions import AdoptionSettings, CutoverSettings
+from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
 from relay.runtime.terminal import counted
 from sinks.quantities import format_duration
@@ -61,7 +61,7 @@ def share_gate(share: int) -> Gate:
 
 def native_gates(adoption: AdoptionSettings, native: list[KindCount], skipped: list[Skipped]) -> Iterator[Gate]:
     """Yield the gate `native`, and `skipped` if it fails. The arguments are as for `check_gates`."""
-    workers_remain, lag = adoption.native_workers == "remain", (adoption.cutover or CutoverSettings()).gates.lag
+    workers_remain, lag = adoption.native_workers == "remain", adoption.gates.lag
     if adoption.native_workers == "none":
         lag = lag or OUTBOX_LAG_S
     yield _native_gate(native, lag, sum(group.due for group in skipped), workers_remain=workers_remain)
@@ -94,7 +94,7 @@ def shadow_gates(database: Database, adoption: AdoptionSettings) -> Iterator[Gat
 
 def horizon_gates(database: Database, adoption: AdoptionSettings) -> Iterator[Gate]:
     """Yield the gate `horizon` if the configuration turns it on."""
-    if horizon := (adoption.cutover or CutoverSettings()).gates.horizon:
+    if horizon := adoption.gates.horizon:
         job_count = _count_due_within(database, adoption, horizon)
         yield Gate(
             "horizon", not job_count, f"jobs in the table that are due within {format_duration(horizon)}: {job_count:,}"
@@ -104,7 +104,7 @@ def horizon_gates(database: Database, adoption: AdoptionSettings) -> Iterator[Ga
 def recorded_gates(database: Database, adoption: AdoptionSettings) -> Iterator[Gate]:
     """Yield the gates `verified`, `quiet` and `deployed` if they are enabled. They read only recorded data."""
     params, stays_in_use = {"adoption": adoption.name}, adoption.native_workers != "stop"
-    gates = (adoption.cutover or CutoverSettings()).gates
+    gates = adoption.gates
     for name, required_s, label in (
         ("verified", gates.verified, "clean runs of relay verify at this percentage cover"),
         ("quiet", 0.0 if stays_in_use else gates.quiet, "only relays have been seen using the jobs table for"),

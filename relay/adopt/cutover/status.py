@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from relay.adopt.cutover import faults, head_start, stranded
 from relay.adopt.cutover.gates import Gate, check_gates
+from relay.adopt.cutover.new_workers import Concern
 from relay.adopt.cutover.ramp.state import Ramp, read_ramp
 from relay.adopt.cutover.real_share import (
     GapEvidence,
@@ -122,6 +123,7 @@ class CutoverStatus:
     problems: list[Fault] = field(default_factory=list)
     """The faults that make `relay status --check` fail. `warnings` contains their texts too."""
     share_gap: ShareGap | None = None
+    new_workers: list[Concern] = field(default_factory=list)
 
     def next_step(self, name: str) -> str | None:
         """Return the usual next command for the cut-over `name`, or None if it is finished or a ramp is running."""
@@ -129,6 +131,8 @@ class CutoverStatus:
             return None
         if self.problems:
             return self.problems[0].command
+        if any(concern.blocks for concern in self.new_workers):
+            return f"relay cutover status {name}, after you have started or corrected the new workers"
         if self.ramp and self.ramp.is_active:
             return f"relay cutover ramp {name}" if self.ramp.state != "running" else None
         if self.state.shadow:
@@ -136,7 +140,7 @@ class CutoverStatus:
         if self.state.share < 100:
             return f"relay cutover set {name} {min(share for share in SUGGESTED_SHARES if share > self.state.share)}"
         return f"relay cutover finish {name}" + (
-            "" if all(gate.holds for gate in self.gates) else ", when all gates hold"
+            "" if all(gate.holds for gate in self.gates) else ", after the waiting period, when the other gates hold"
         )
 
     def document(self) -> dict[str, Any]:
@@ -150,6 +154,7 @@ class CutoverStatus:
             "measured_share": self.measured_share,
             "share_gap": self.share_gap and self.share_gap._asdict(),
             "problems": [fault._asdict() for fault in self.problems],
+            "new_workers": [concern._asdict() for concern in self.new_workers],
             "ramp": self.ramp and self.ramp.document(),
             "log": [step._asdict() for step in self.log],
         }

@@ -91,6 +91,7 @@ def verify(
     max_age: float = 60.0,
     limit: int = 20,
     moves_in_order: bool = True,
+    logs_failure: bool = True,
 ) -> VerifyReport:
     """Compare the moved jobs with the ledger and the broker, and write the result to the cut-over's log.
 
@@ -100,6 +101,7 @@ def verify(
         limit: the maximum number of messages to list for each problem.
         moves_in_order: False if jobs may leave their table out of insert order. The ledger only knows the order after
             the move, so `out_of_order` is then reported as not checked, unless a violation is found.
+        logs_failure: False to write only a clean result to the log.
 
     Raises:
         RelayError: no cut-over runs, the broker cannot be read, or the temporary file cannot be written.
@@ -135,8 +137,9 @@ def verify(
     report = VerifyReport(
         time_of(start_us), time_of(end_us), method, counts, findings, stranded.count_still_reserved(database, adoption)
     )
-    with database.transaction() as conn:
-        steps.log(conn, adoption, "verify", report.document())
+    if report.clean or logs_failure:
+        with database.transaction() as conn:
+            steps.log(conn, adoption, "verify", report.document())
     return report
 
 

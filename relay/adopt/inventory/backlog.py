@@ -250,16 +250,24 @@ def _count_table(
     """Return the adoption's table with a count of its backlog; None if relays are not meant to take its rows."""
     schema, name = adoption.adapter.table
     params = {"adoption": adoption.name, "sink": adoption.sink, "schema": schema, "table": name}
-    ((share, is_paused, has_relays, exists),) = database.query(statement("admin/source_tables/share"), params)
+    ((share, is_paused, has_relays, exists, was_complete),) = database.query(
+        statement("admin/source_tables/share"), params
+    )
     if share is None and adoption.cutover is not None:
         table = reported_table or SourceTable(
             name=f"{schema}.{name}", adoption=adoption.name, sink=adoption.sink, is_paused=True
         )
         return table.model_copy(update={"notice": not_started_notice(adoption.name)})
     share = 100 if share is None else share
+    table = reported_table or SourceTable.without_relay(
+        f"{schema}.{name}", adoption.name, adoption.sink, is_paused or not share
+    )
+    # At 100%, the user was told to stop the existing workers.
+    if was_complete and share < 100:
+        with suppress(RelayError):
+            table.returned_rows, table.returned_seconds, *_ = count_backlog(database, adoption, 100)
     if not share:
-        return None
-    table = reported_table or SourceTable.without_relay(f"{schema}.{name}", adoption.name, adoption.sink, is_paused)
+        return table if table.returned_rows else None
     if adoption.native_workers == "none" and share < 100:
         with suppress(RelayError):
             if (full_backlog := count_backlog(database, adoption, 100)).rows:

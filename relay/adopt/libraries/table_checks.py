@@ -16,7 +16,7 @@ from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
 from relay.database.failures import is_row_error
-from relay.errors import ActionRequired, RelayError
+from relay.errors import RUN_SETUP, ActionRequired, RelayError
 
 
 def problems(
@@ -185,12 +185,13 @@ def unknown(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[s
     ]
 
 
-def grants(conn: psycopg.Connection[Any], library: Library) -> list[tuple[str, bool]]:
-    """Return the GRANT statements that a cut-over needs, each with True if the connected role lacks that grant."""
+def grants(conn: psycopg.Connection[Any], library: Library, role: str | None = None) -> list[tuple[str, bool]]:
+    """Return the GRANT statements that a cut-over needs, each with True if `role` or the connected role lacks it."""
     privileges = library.privileges()
     params = {
         "schemas": [schema for schema, _ in privileges],
         "tables": [table for _, table in privileges],
+        "role": role,
         "privileges": list(privileges.values()),
         **dict(zip(("schema", "table"), library.table, strict=True)),
     }
@@ -211,7 +212,7 @@ def explain(error: RelayError, library: Library) -> str:
     if isinstance(cause, pg.InsufficientPrivilege) and cause.diag.source_function == "inv_open":
         return f"{text}: grants on the table do not cover its large objects; see {large_objects.GUIDE}"
     if isinstance(cause, pg.InsufficientPrivilege):
-        return f"{text}: the relay's role needs privileges on the tables of {library.title}; see: relay adopt plan"
+        return f"{text}: the relay's role needs privileges on the tables of {library.title}; {RUN_SETUP}"
     if isinstance(cause, pg.UndefinedTable | pg.UndefinedColumn | pg.UndefinedFunction):
         return f"{text}: the tables are not those of {library.title}"
     return str(error)

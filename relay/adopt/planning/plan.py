@@ -160,12 +160,32 @@ class Planner:
             f'expected {"a library or " if libraries else ""}a table ({nearest(target, known_names)}), got "{target}"'
         )
 
-    def library_of(self, table: Relation) -> str | None:
-        """Return the name of the job library that the table belongs to; None for a custom table."""
+    def library_keys(self, table: Relation) -> dict[str, Any] | None:
+        """Return the settings that select the job library to which a table belongs; None for a custom table.
+
+        Raises:
+            ActionRequired: the library's adapter cannot be loaded.
+            UsageError: the table is not the library's main one.
+        """
+        matches: dict[Relation, dict[str, Any]] = {}
         for name in sorted(installed(LIBRARIES).keys() - {Table.name}):
-            if self._plans_if_installed(name) and table in self._library_tables:
-                return name
-        return None
+            try:
+                library = load_library(name)
+            except PlugInError as error:
+                if table[1].startswith(name):
+                    raise ActionRequired(str(error)) from error
+                continue
+            for keys in library.discover(self._tables.keys()):
+                adoption = _build_adoption(name, name, library, keys, library.suggested_sink["type"])
+                with self._database.transaction() as conn:
+                    problems = adoption.adapter.check(table_checks.adapt(conn, adoption.adapter))
+                if not problems and _belongs_to_library(table, adoption.adapter):
+                    stay_if = {"stay_if": columns} if (columns := table_checks.unknown_columns(adoption)) else {}
+                    matches[adoption.adapter.table] = {"library": name, **keys, **stay_if}
+        if matches and table not in matches:
+            names = " or ".join(map(".".join, matches))
+            raise UsageError(f"{'.'.join(table)} belongs to a job library: pass its jobs table, {names}")
+        return matches.get(table)
 
     def _plans_if_installed(self, name: str) -> list[Plan]:
         """Return the plans for a library. If its adapter cannot be loaded, report that only if its tables seem to

@@ -31,7 +31,7 @@ from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.database.failures import is_row_error
 from relay.database.scans import NO_FLOORS
-from relay.errors import ActionRequired, DatabaseTooSlow, RelayError
+from relay.errors import RUN_SETUP, ActionRequired, DatabaseTooSlow, RelayError
 
 
 class Mover:
@@ -69,6 +69,9 @@ class Mover:
         self.knows_mode = False
         """False until `mode` has been read from the database, and while an operator changes it."""
         self.last_round = Round(Outcome.BLOCKED)
+        self.has_polled = False
+        """True once a poll has succeeded."""
+        self.blocked_rounds = 0
         self.moved = 0
         """The number of rows that this mover has moved."""
         self.round_seconds = dict.fromkeys(Outcome, 0.0)
@@ -107,6 +110,8 @@ class Mover:
             result = self._after_error(error)
         self._reporter.log_problem(result.problem)
         self.round_seconds[result.outcome] += time.monotonic() - started
+        self.has_polled |= result.outcome in (Outcome.MOVED, Outcome.IDLE)
+        self.blocked_rounds += result.outcome is not Outcome.FAILED and not self.has_polled
         self.last_round = result
         return result
 
@@ -148,7 +153,7 @@ class Mover:
         # A statement with outdated column types would fail for some rows, which would then be skipped and overtaken.
         self.poller.check_tables(conn, (self._database.connections, row.columns))
         if not row.has_sink:
-            raise ActionRequired(f'sink "{self.adoption.sink}" is not in the database; run: relay apply')
+            raise ActionRequired(f'sink "{self.adoption.sink}" is not in the database; {RUN_SETUP}')
         share = self._default_share if row.share is None else row.share
         if row.share is None and not share:
             self._reporter.log_not_started()

@@ -113,3 +113,12 @@ select s.role, s.application, s.address, s.writes, s.first_seen, s.last_seen
 
 -- name: inserted
 select c.inserted_at from relay.cutovers c where c.adoption = %(adoption)s and c.inserted_at > c.changed_at
+
+-- name: delivered
+-- The cut-over's newest `limit` deliveries by kind and destination: their number, and the time of the first in seconds since 1970.
+select l.kind, l.destination, count(*), extract(epoch from min(l.at))::float8
+  from (select l.kind, l.destination, l.at from relay.ledger l
+         where l.adoption = %(adoption)s and l.sink = %(sink)s
+           and l.at >= (select c.started_at from relay.cutovers c where c.adoption = %(adoption)s)
+         order by l.at desc limit %(limit)s::bigint) l
+ group by 1, 2

@@ -49,8 +49,8 @@ select format('%%I.%%I', w.schema, w.name), restrictive.name
  order by 1
 
 -- name: grants
--- The statements that let relay_worker adopt a library's jobs, each with whether the connected role lacks that grant. The main
--- table's sequence needs no grant, as a rollback restores a job with its id.
+-- The statements that let relay_worker adopt a library's jobs, each with whether `role` or the connected role lacks that grant.
+-- The main table's sequence needs no grant, as a rollback restores a job with its id.
 with native_tables as (
   select c.oid, c.relnamespace, c.relrowsecurity, format('%%I.%%I', w.schema, w.name) as name, w.schema, w.ordinal,
          string_to_array(replace(w.privileges, ' ', ''), ',') as privileges,
@@ -60,15 +60,15 @@ with native_tables as (
     join pg_class c on c.relnamespace = n.oid and c.relname = w.name
 ), statements (part, ordinal, statement, is_missing) as (
   select distinct 1, 0, format('grant usage on schema %%I to relay_worker;', w.schema),
-         not has_schema_privilege(w.relnamespace, 'usage')
+         not has_schema_privilege(coalesce(%(role)s::name, current_user), w.relnamespace, 'usage')
     from native_tables w
    union all
   select 2, w.ordinal, format('grant %%s on %%s to relay_worker;', array_to_string(w.privileges, ', '), w.name),
-         exists (select from unnest(w.privileges) p where not has_table_privilege(w.oid, p))
+         exists (select from unnest(w.privileges) p where not has_table_privilege(coalesce(%(role)s::name, current_user), w.oid, p))
     from native_tables w
    union all
   select distinct 3, 0, format('grant usage on sequence %%I.%%I to relay_worker;', n.nspname, s.relname),
-         not has_sequence_privilege(s.oid, 'usage')
+         not has_sequence_privilege(coalesce(%(role)s::name, current_user), s.oid, 'usage')
     from native_tables w
     join pg_attrdef a on a.adrelid = w.oid
     join pg_depend d on d.classid = 'pg_attrdef'::regclass and d.objid = a.oid and d.refclassid = 'pg_class'::regclass
@@ -76,7 +76,7 @@ with native_tables as (
     join pg_namespace n on n.oid = s.relnamespace
    where 'insert' = any (w.privileges) and not w.is_main
    union all
-  select 4, w.ordinal, format('create policy relay_worker on %%s to relay_worker using (true);', w.name), false
+  select 4, w.ordinal, format('create policy relay_worker on %%s to relay_worker using (true);', w.name), %(role)s::name is not null
     from native_tables w
    where w.relrowsecurity and not exists (select from pg_policy p where p.polrelid = w.oid and p.polname = 'relay_worker')
 )

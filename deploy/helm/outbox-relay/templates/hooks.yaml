@@ -5,7 +5,7 @@ By their steps, every database is checked before the first is migrated.
 {{- $hooks := .Values.hooks }}
 {{- $gitops := .Values.gitops | default "none" }}
 {{- $first := include "relay.hookAnnotations" (dict "root" $ "name" "" "step" 0) | fromYaml }}
-{{- /* A variable, not an option: the image of version 1.0.0 would refuse the option. */}}
+{{- /* Older images ignore an unknown variable, but refuse an unknown option. */}}
 {{- $drain := dict "OUTBOX_RELAY_APPLY_DRAIN" (printf "%ds" (dig "drainSeconds" 30 $hooks | int)) }}
 
 {{- $jobs := list }}
@@ -22,7 +22,9 @@ By their steps, every database is checked before the first is migrated.
   {{- if or $hooks.allowRemovals (ne $gitops "none") }}
     {{- $args = concat $args (ternary (list "--yes") (list "--keep-history" "--yes") (default false $hooks.allowHistoryLoss)) }}
   {{- end }}
-  {{- $jobs = append $jobs (dict "name" "apply" "step" 3 "role" "owner" "args" $args "env" (ternary dict $drain (eq $gitops "none"))) }}
+  {{- $env := ternary dict (deepCopy $drain) (eq $gitops "none") }}
+  {{- if and $hooks.migrate (dig "setup" true $hooks) }}{{ $_ := set $env "OUTBOX_RELAY_APPLY_SETUP" "true" }}{{ end }}
+  {{- $jobs = append $jobs (dict "name" "apply" "step" 3 "role" "owner" "args" $args "env" $env) }}
 {{- end }}
 {{- if and $hooks.apply (ne $gitops "argocd") }}
   {{- /* A rollback takes no values, and must remove what the upgrade added. It leaves the schema and histories as they are. */}}

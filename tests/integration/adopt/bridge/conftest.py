@@ -22,8 +22,6 @@ PAGE = {text.partition("\n")[0]: dict(BLOCK.findall(text)) for text in SECTIONS}
 JOBS = PAGE["Jobs to Sidekiq"]["sql"]
 ADD_JOBS = "insert into jobs (job_class, args) select 'Note', jsonb_build_array(n) from generate_series(1, 20) n"
 MIGRATION_WORDS = re.compile(r"(?i)cut-?over|percent|head.start|rollout|rollback|\bshare\b")
-# Without /proc, Sidekiq's heartbeat fails before it registers the process.
-HEARTBEAT = "\nSidekiq::Launcher.prepend(Module.new { def memory_usage(*) = 0 }) if defined?(Sidekiq::Launcher)\n"
 
 
 class Team:
@@ -99,11 +97,8 @@ def real_sidekiq():
     """The URL of a running Sidekiq, which uses Redis database 1."""
     with run_redis("redis:7.0") as server:
         url = re.sub(r"(/0)?$", "/1", server.url, count=1)
-        with sidekiq_at("8.1", url) as sidekiq:
-            with (sidekiq.root / sidekiq.files.lstrip("/") / "workers.rb").open("a") as workers:
-                workers.write(HEARTBEAT)
-            with sidekiq.running(["default", "critical"]):
-                yield url
+        with sidekiq_at("8.1", url) as sidekiq, sidekiq.running(["default", "critical"]):
+            yield url
 
 
 @pytest.fixture

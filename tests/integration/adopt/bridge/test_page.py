@@ -158,6 +158,7 @@ def test_containers_set_the_bridge_up_together(new_team, docker, relay_image, re
         line = line.replace(" -v ", "".join(f' -e "OUTBOX_RELAY_{answer}"' for answer in answers) + " -v ")
         containers.append(run("--detach").stdout.strip())
         wait_until(lambda: len(jobs(redis_client, "mail")) == 10, timeout=180)
+        wait_until(lambda: new_team.installed()[1] == [True], timeout=60)
         assert (new_team.sql("select max(id) from jobs"), new_team.installed()) == ([(30,)], (["relay_wake"], [True]))
     finally:
         print(*(docker.run("logs", container) for container in containers))

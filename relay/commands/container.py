@@ -1,0 +1,92 @@
+"""The variables with which a container runs `relay init --table` before `relay run`."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from relay.commands import Globals
+from relay.commands.output import print_notice
+from relay.errors import DatabaseUnavailable, RelayError, UsageError
+
+PREFIX: Final = "OUTBOX_RELAY_"
+ANSWERS: Final = ("WHERE", "DONE", "SEND", "SET")
+BROKERS: Final = ("SIDEKIQ", "KAFKA")
+RECONNECT_INTERVAL_S: Final = 2.0
+HINT: Final = (
+    "In a container, use OUTBOX_RELAY_WHERE, OUTBOX_RELAY_DONE, OUTBOX_RELAY_SEND, OUTBOX_RELAY_SET and "
+    "OUTBOX_RELAY_ACCEPT for these options. --yes is OUTBOX_RELAY_SETUP=true."
+)
+
+
+def variable(name: str) -> str:
+    # The file refers to a broker's variable, so that it holds no password.
+    value = os.environ.get(PREFIX + name, "")
+    return f"${{{PREFIX}{name}}}" if value and name in BROKERS else value
+
+
+def init_options() -> dict[str, Any]:
+    """Return the variables as options of `relay init`. The example is masked, because the output becomes a log."""
+    texts = {name.lower(): variable(name) for name in ("TABLE", "WHERE", "DONE", *BROKERS)}
+    lists = {"send": (variable("SEND"),), "answers": (variable("SET"),), "accept": (variable("ACCEPT"),)}
+    return {**texts, **lists, "no_payload": True}
+
+
+def apply_variables(options: Globals, *, has_consent: bool) -> bool:
+    """Write the variables to the configuration file, or refuse them. Return whether the setup may run.
+
+    A file beside the configuration records what was applied, so that a restart needs neither the table nor consent.
+    """
+    from relay.config.sources import config_file
+
+    answers = ", ".join(PREFIX + name for name in ANSWERS if variable(name))
+    if not variable("TABLE"):
+        if answers:
+            print_notice(f"Error: not applied, because {PREFIX}TABLE is not set: {answers}")
+        return has_consent
+    file = config_file(options.config, os.environ).absolute()
+    record = file.with_name(f".{file.name}.applied")
+    applied = record.read_text().split() if record.exists() else []
+    new_names = [name for name, digest in _digests(file).items() if digest not in applied]
+    if not file.exists() or (has_consent and new_names):
+        _init(options, file, has_consent=has_consent)
+        with suppress(OSError):  # The folder may be read-only.
+            record.write_text("\n".join(_digests(file).values()))
+        return True
+    advice = f"Set {PREFIX}SETUP=true to apply them. To preview them, give the container the command: init --dry-run"
+    if applied and (names := [name for name in new_names if name.startswith(PREFIX)]):
+        raise UsageError(f"{file} was written without these values: {', '.join(names)}. {advice}")
+    if answers and not applied:  # Earlier releases kept no record, and their containers must keep delivering.
+        print_notice(f"Error: the relay uses {file} as it is, and not these variables: {answers}. {advice}")
+    return has_consent
+
+
+def _digests(file: Path) -> dict[str, str]:
+    values = {PREFIX + name: os.fsencode(variable(name)) for name in ("TABLE", *ANSWERS, *BROKERS) if variable(name)}
+    values["file"] = file.read_bytes() if file.exists() else b""
+    return {name: hashlib.sha256(name.encode() + value).hexdigest() for name, value in values.items()}
+
+
+def _init(options: Globals, file: Path, *, has_consent: bool) -> None:
+    from relay.commands.init import set_up_table
+
+    # The draft depends on the rows that the table has now, so the next container must not draft it again.
+    is_kept = file.exists() or any(map(os.path.ismount, file.resolve().parents[:-1]))
+    if not is_kept and (has_consent or sys.stdin.isatty()):
+        raise UsageError(f"{file} would be lost with this container. Keep it in a volume: -v bridge:{file.parent}")
+    while True:
+        try:
+            return set_up_table(options, **init_options(), yes=has_consent, installs=False)
+        except DatabaseUnavailable as error:
+            if not has_consent:
+                raise
+            print_notice(f"waiting for the database: {error}")
+            time.sleep(RECONNECT_INTERVAL_S)
+        except RelayError:
+            print_notice(HINT)
+            raise

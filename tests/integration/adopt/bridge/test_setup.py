@@ -1,0 +1,176 @@
+"""One setup prepares a database for a configuration, whichever command, container or chart runs it."""
+
+import tempfile
+from contextlib import ExitStack, suppress
+
+import psycopg
+import pytest
+import requests
+
+from tests.harness.facts import Facts
+from tests.harness.redis_sinks import jobs
+from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS, running
+from tests.kubernetes.helm import Helm
+from tests.servers.base import free_port, wait_until
+from tests.servers.pgbouncer import run_pgbouncer
+from tests.servers.proxy import FaultProxy
+
+ADOPTION = """
+[adopt.{0}]
+library = "table"
+table = "{0}"
+sink = "jobs"
+kind = "job_class"
+body = "args"
+run_at = "run_at"
+empty = ["finished_at"]
+done = {{ finished_at = "now()" }}
+native_workers = "none"
+"""
+INSTALLED = (["relay_wake"], [True])
+
+
+@pytest.fixture
+def config(redis_url, redis_client):
+    return f'[sinks.jobs]\ntype = "sidekiq"\nurl = "{redis_url}"\n{ADOPTION.format("jobs")}'
+
+
+def health(port, path="readyz"):
+    with suppress(requests.ConnectionError):
+        response = requests.get(f"http://127.0.0.1:{port}/{path}", timeout=20)
+        return None if "starting" in response.text else response.status_code
+
+
+def test_the_charts_commands_deliver_a_bridged_table_on_a_new_database(new_team, config, redis_client):
+    new_team.sql(JOBS + ADD_JOBS)
+    connections = {role: {"secret": role, "urlKey": "url"} for role in ("relay", "owner")}
+    objects = Helm().render(
+        {
+            "image": {"repository": "relay"},
+            "databases": [{"name": "shop", "config": config, "connections": connections}],
+        }
+    )
+    new_team.relay.configure(objects["ConfigMap", "relay-shop"]["data"]["relay.toml"])
+    for name in ("check", "migrate", "apply"):
+        (container,) = objects["Job", f"relay-shop-{name}"]["spec"]["template"]["spec"]["containers"]
+        env = {entry["name"]: entry["value"] for entry in container["env"] if entry["name"].startswith("OUTBOX_")}
+        new_team.relay(*container["args"], **env)
+    new_team.new_role("in role relay_worker")[1]("run", "--drain")
+    assert (len(jobs(redis_client)), new_team.installed()) == (20, INSTALLED)
+
+
+def test_every_missing_step_names_the_same_command_and_changes_no_table(new_team, config):
+    new_team.sql(JOBS + ADD_JOBS)
+    new_team.relay.configure(config)
+    for command in ("run --drain", "migrate", "run --drain", "apply"):
+        assert "relay apply --setup" in new_team.relay.run(*command.split()).stderr, command
+    assert "relay apply --setup" in new_team.new_role("in role relay_worker")[1].run("run", "--drain").stderr
+    assert new_team.installed() == ([], [])
+
+
+def test_the_file_of_a_migration_works_on_a_new_database_from_a_variable(new_team, config, redis_client):
+    new_team.sql(JOBS + ADD_JOBS)
+    env = {"OUTBOX_RELAY_TOML": config.replace('native_workers = "none"', "[cutover.jobs]").replace("\n", "\r\n")}
+    new_team.relay("apply", "--setup", **env)
+    _, worker = new_team.new_role("in role relay_worker")
+    assert worker("cutover", "status", "jobs", **env) == Facts("0 %")
+    for command in ("cutover start jobs", "cutover set jobs 100", "run --drain"):
+        worker(*command.split(), **env)
+    new_team.relay("apply", "--setup", **env)
+    assert (len(jobs(redis_client)), new_team.sql("select share from relay.cutovers")) == (20, [(100,)])
+    new_team.relay.configure(config)
+    assert worker.run("status", **env).stderr == Facts("relay.toml ... OUTBOX_RELAY_TOML")
+
+
+def test_a_forgotten_done_gets_a_warning(team, config):
+    team.relay.configure(config.replace("done =", "# done ="))
+    assert team.relay.run("config", "check").stderr == Facts("deleted ... done")
+
+
+@pytest.mark.parametrize("repair", ["alter table jobs rename args to arguments", "grant all on jobs to relay_worker"])
+def test_a_relay_is_not_ready_until_its_only_bridge_works(team, config, repair):
+    team.sql(JOBS)
+    team.relay.configure(config if "grant" in repair else config.replace('"args"', '"arguments"'))
+    team.relay("apply")
+    relay, port = team.new_role("in role relay_worker")[1] if "grant" in repair else team.relay, free_port()
+    with running(relay, "run", "--http", f"127.0.0.1:{port}"):
+        wait_until(lambda: health(port), timeout=60)
+        assert health(port) == 503
+        team.sql(repair)
+        wait_until(lambda: health(port) == 200, timeout=60)
+
+
+def test_the_setup_waits_for_the_database_but_not_for_a_missing_table_or_an_index(team, config, redis_client):
+    team.sql(JOBS + ADD_JOBS)
+    team.relay.configure(ADOPTION.format("missing") + config)
+    port = free_port()
+    with FaultProxy.before(team.url) as proxy, psycopg.connect(team.url) as report:
+        report.execute("set transaction isolation level repeatable read; select from pg_class")
+        proxy.refuse()
+        with running(
+            team.relay, "run", "--setup", "--http", f"127.0.0.1:{port}", RELAY_DATABASE_URL=proxy.url(team.url)
+        ):
+            wait_until(lambda: health(port, "livez") == 200, timeout=60)
+            proxy.resume()
+            wait_until(
+                lambda: (len(jobs(redis_client)), health(port), team.installed()[1]) == (20, 200, [False]), timeout=60
+            )
+            report.rollback()
+            wait_until(lambda: team.installed() == INSTALLED, timeout=60)
+
+
+@pytest.mark.long
+def test_autovacuum_yields_to_the_trigger(team, config):
+    team.sql(JOBS + ADD_JOBS.replace("20", "100000"))
+    team.sql("alter table jobs set (autovacuum_vacuum_cost_delay = 100, autovacuum_vacuum_cost_limit = 1)")
+    team.sql("select pg_stat_force_next_flush()")
+    team.relay.configure(config)
+    vacuum = "select from pg_stat_progress_vacuum where relid = 'jobs'::regclass and datname = current_database()"
+    wait_until(lambda: team.sql(vacuum.replace("select", "select 1")), timeout=200, interval=0.5)
+    team.relay("apply", "--setup")
+    assert team.installed() == INSTALLED
+
+
+def test_replicas_behind_a_pooler_build_the_index_once(team, config):
+    team.sql(JOBS + ADD_JOBS.replace("20", "100000") + "; update jobs set finished_at = now()")
+    team.relay.configure(config)
+    with run_pgbouncer("1.18", team.url, pool_size=10) as (url, _), ExitStack() as stack:
+        relays = [
+            stack.enter_context(team.relay.start("run", "--setup", "--drain", RELAY_DATABASE_URL=url)) for _ in "abc"
+        ]
+        logs = "".join(relay.communicate(timeout=100)[1] for relay in relays)
+    assert ([relay.returncode for relay in relays], team.installed()) == ([0, 0, 0], INSTALLED)
+    assert (logs.count("older transactions"), "deadlock" in logs) == (1, False)
+
+
+@pytest.fixture
+def container(team, redis_url, redis_client):
+    """Runs a command with a container's variables. Its volume is a folder on a mounted file system."""
+    team.sql(JOBS + ADD_JOBS)
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as volume:
+
+        def run(command, **variables):
+            variables = {"TABLE": "jobs", "SIDEKIQ": redis_url, **variables}
+            env = {f"OUTBOX_RELAY_{name}": value for name, value in variables.items()}
+            return team.relay.run(*command.split(), RELAY_CONFIG=f'"{volume}/relay.toml"', **env)
+
+        yield run
+
+
+def test_a_containers_variable_is_applied_or_refused_and_its_preview_sends_nothing(team, container, redis_client):
+    assert container("run --drain", SETUP="false").returncode == 1
+    assert container("init --dry-run", SETUP="true").stdout == Facts("20 rows")
+    assert (team.installed(), jobs(redis_client)) == (([], []), [])
+    assert (container("run --drain", SETUP='"true"').returncode, team.installed()) == (0, INSTALLED)
+    team.sql(ADD_JOBS)
+    refused, preview = (container(command, SET="sink.queue=mail") for command in ("run --drain", "init --dry-run"))
+    assert (refused.returncode, refused.stderr, preview.stdout) == (2, Facts("OUTBOX_RELAY_SET"), Facts("mail"))
+    for consent in ("true", ""):
+        assert container("run --drain", SET="sink.queue=mail", SETUP=consent).returncode == 0
+    assert (len(jobs(redis_client)), len(jobs(redis_client, "mail"))) == (20, 20)
+
+
+def test_a_container_with_the_file_of_an_earlier_release_keeps_delivering(container, redis_client):
+    assert container("init --yes").returncode == 0
+    result = container("run --drain", SET="sink.queue=mail")
+    assert (result.returncode, result.stderr, len(jobs(redis_client))) == (0, Facts("OUTBOX_RELAY_SET"), 20)
