@@ -79,14 +79,13 @@ def apply(
     from relay.admin import apply as apply_admin
     from relay.admin import restore, source_tables
     from relay.admin.apply_plan import difference
-    from relay.admin.connections import crowding
-    from relay.commands.setup import set_up_for_apply, warn_of_missing_steps
+    from relay.commands.setup import migrate_for_apply, set_up_tables, warn_of_missing_steps
 
     # Django's checks and test databases run this command on machines that lack the variables of production.
     settings = options.settings(brokers=False, stored="OUTBOX_RELAY_DJANGO_TRIAL" not in os.environ)
     _warn_of_jobs(settings)
     if setup and not dry_run:
-        set_up_for_apply(options, settings)
+        migrate_for_apply(settings)
     with database_of(options, "relay apply") as (database, _), _skipping_replaced(as_json, dry_run):
         changes = difference(database.query, settings)
         try:
@@ -98,8 +97,7 @@ def apply(
         _check_expressions(database, settings)
         if settings.adopt and (dry_run or not setup):
             warn_of_missing_steps(options, database)
-        if (connection_warning := crowding(database, settings)) is not None:
-            print_notice(f"Warning: {connection_warning}: lower database.pool_size, or run fewer relays")
+        _warn_of_connections(database, settings)
         _warn_of_missing_units(changes, settings)
         losses = apply_admin.history_losses(database, changes)
         kept_sinks = [loss.sink for loss in losses if keep_history and loss.kept != 0]
@@ -134,6 +132,8 @@ def apply(
         )
         rerouted = sum(apply_admin.reroute(database))
         source_tables.note_triggers(database)
+        if setup:
+            set_up_tables(options, settings)
         if draining_sinks:
             drain_changes = apply_admin.remove_drained(
                 database, settings, drain or 0, keep_history=keep_history, on_notice=print_notice
@@ -142,6 +142,13 @@ def apply(
         unrouted = apply_admin.unrouted(database)
         left_behind = list(apply_admin.left_behind(database, changes))
         _show(changes, as_json, losses, left_behind, repaired=repaired, rerouted=rerouted, unrouted=unrouted)
+
+
+def _warn_of_connections(database: Database, settings: Settings) -> None:
+    from relay.admin.connections import crowding
+
+    if (warning := crowding(database, settings)) is not None:
+        print_notice(f"Warning: {warning}: lower database.pool_size, or run fewer relays")
 
 
 def _warn_of_jobs(settings: Settings) -> None:

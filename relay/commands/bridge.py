@@ -19,7 +19,8 @@ from relay.adopt.bridge.answers import confirm_rows
 from relay.adopt.bridge.config_file import ConfigFile, locked
 from relay.adopt.bridge.draft import SINK_PREFIX, STATE_LISTS, BridgeDraft
 from relay.adopt.bridge.install import OwnerNeeded, Setup, needs_migration, pending_steps, table_steps
-from relay.adopt.cutover.steps import rehearse
+from relay.adopt.cutover import faults, head_start
+from relay.adopt.cutover.steps import start
 from relay.adopt.inventory.report import read_inventory
 from relay.adopt.libraries.table import Table
 from relay.adopt.planning.plan import Planner, Relation, is_bridge
@@ -36,7 +37,7 @@ from relay.config.key_paths import nearest
 from relay.config.load import load, load_base
 from relay.config.masking import mask_value
 from relay.config.settings import Settings
-from relay.config.sources import config_file
+from relay.config.sources import TEXT_VARIABLE, config_file
 from relay.config.text import parse_toml
 from relay.database.connection import Database
 from relay.doctor.brokers import examine_broker
@@ -77,6 +78,8 @@ class BridgeSetup:
     def run(self) -> None:
         # Silence the logs of the broker's client library, because the findings report the same problems.
         logging.basicConfig(handlers=None if self.options.debug else [logging.NullHandler()])
+        if os.environ.get(TEXT_VARIABLE):
+            raise UsageError(f"relay init writes a file, so unset {TEXT_VARIABLE}")
         path = config_file(self.options.config, os.environ)
         with locked(path):
             file = self._file = ConfigFile(path, self.database_url, overwrite=self.force)
@@ -321,6 +324,10 @@ class BridgeSetup:
             self._print_section(
                 title, [*schema, f'the sink "{adoption.sink}", if it is new', *(step.sql for step in steps), *trigger]
             )
+            if self.migrates:
+                self._print_section(
+                    "Before you move jobs", [*adoption.adapter.cautions(), *head_start.questions(adoption)]
+                )
             if _secrets(text) - _secrets(file.text if file.exists else ""):
                 print_notice(
                     f"Warning: {file.path} will contain a password. To keep it out, pass a variable: '${{NAME}}'"
@@ -331,15 +338,16 @@ class BridgeSetup:
             file.write(text)
         if self.dry_run or not self.installs:
             return
-        setup = Setup(database, settings, [adoption], print_notice)
+        setup = Setup(database, settings, [adoption], print_notice, adds_policies=True)
         setup.install_schema()
         setup.grant()
         if any(step.is_required for step in pending_steps(database, adoption)):
             raise OwnerNeeded(setup.remaining_steps())
         setup.add_sinks()
-        if setup.unstarted_cutovers():
-            rehearse(database, adoption, lambda warning: print_notice(one_line(f"Warning: {warning}")))
         setup.finish(connector(settings), is_patient=True)
+        if setup.unstarted_cutovers():
+            start(database, adoption, print_notice)
+            faults.note_table(database, adoption)
         self._report(file=file.path, adoption=name, owner_sql=report_remaining(setup))
 
     def _report_preview(self, preview: Preview, questions: Mapping[str, str]) -> None:

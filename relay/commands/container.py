@@ -6,7 +6,9 @@ import hashlib
 import os
 import sys
 import time
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -37,7 +39,7 @@ def init_options() -> dict[str, Any]:
     return {**texts, **lists, "no_payload": True}
 
 
-def apply_variables(options: Globals, *, has_consent: bool) -> bool:
+def apply_variables(options: Globals, init: Callable[..., None], *, has_consent: bool) -> bool:
     """Write the variables to the configuration file, or refuse them. Return whether the setup may run.
 
     A file beside the configuration records what was applied, so that a restart needs neither the table nor consent.
@@ -54,15 +56,16 @@ def apply_variables(options: Globals, *, has_consent: bool) -> bool:
     applied = record.read_text().split() if record.exists() else []
     new_names = [name for name, digest in _digests(file).items() if digest not in applied]
     if not file.exists() or (has_consent and new_names):
-        _init(options, file, has_consent=has_consent)
+        _init(partial(init, options), file, has_consent=has_consent)
         with suppress(OSError):  # The folder may be read-only.
             record.write_text("\n".join(_digests(file).values()))
         return True
     advice = f"Set {PREFIX}SETUP=true to apply them. To preview them, give the container the command: init --dry-run"
-    if applied and (names := [name for name in new_names if name.startswith(PREFIX)]):
-        raise UsageError(f"{file} was written without these values: {', '.join(names)}. {advice}")
-    if answers and not applied:  # Earlier releases kept no record, and their containers must keep delivering.
-        print_notice(f"Error: the relay uses {file} as it is, and not these variables: {answers}. {advice}")
+    if names := ", ".join(name for name in new_names if name.startswith(PREFIX)):
+        if applied:
+            raise UsageError(f"{file} was written without these values: {names}. {advice}")
+        # Earlier releases kept no record, and their containers must keep delivering.
+        print_notice(f"Warning: the relay uses {file} as it is, without writing these into it: {names}. {advice}")
     return has_consent
 
 
@@ -72,16 +75,14 @@ def _digests(file: Path) -> dict[str, str]:
     return {name: hashlib.sha256(name.encode() + value).hexdigest() for name, value in values.items()}
 
 
-def _init(options: Globals, file: Path, *, has_consent: bool) -> None:
-    from relay.commands.init import set_up_table
-
+def _init(init: Callable[..., None], file: Path, *, has_consent: bool) -> None:
     # The draft depends on the rows that the table has now, so the next container must not draft it again.
     is_kept = file.exists() or any(map(os.path.ismount, file.resolve().parents[:-1]))
     if not is_kept and (has_consent or sys.stdin.isatty()):
         raise UsageError(f"{file} would be lost with this container. Keep it in a volume: -v bridge:{file.parent}")
     while True:
         try:
-            return set_up_table(options, **init_options(), yes=has_consent, installs=False)
+            return init(**init_options(), yes=has_consent, installs=False)
         except DatabaseUnavailable as error:
             if not has_consent:
                 raise

@@ -108,7 +108,7 @@ def set_share(options: Globals, name: str, share: int, as_json: bool) -> None:
     """Set the percentage of jobs that relays take.
 
     SHARE is the rollout percentage, from 0 to 100. A percentage above 0 creates a trigger on the jobs table, which
-    gives relays a head start on new jobs.
+    gives relays a head start on new jobs. It also starts a configured cut-over that was never started.
     """
     _change_share(options, name, share, "set", f'relays take {share} % of the jobs of "{name}"', as_json)
 
@@ -320,6 +320,8 @@ def _change_share(options: Globals, name: str, share: int, step: str, result_tex
     from relay.adopt.inventory.backlog import partial_share_warning
 
     with adoption_of(options, name) as (database, adoption, _):
+        if share and adoption.cutover and steps.read_state(database, name) is None:
+            steps.start(database, adoption, print_notice)
         log_entry = steps.set_share(database, name, share, step=step)
         print_result(result_text, {"adoption": name, "share": share}, as_json=as_json)
         if adoption.native_workers == "none" and 0 < share < 100:

@@ -70,5 +70,5 @@ def sections(
     yield "Jobs that stay in the table", staying or [f"None among the {inventory.sampled:,} that were examined."]
     assumed = [f"{name} = {value}" for name, value in adoption.options.model_dump(mode="json").items()]
     yield f"Settings that must match your application (--set NAME=VALUE; see relay docs {adoption.library})", assumed
-    yield "What changes", [*adapter.changes, *adapter.cautions()]
+    yield "What changes", [*adapter.changes]
     yield "Check", [*inventory.unknown, *inventory.warnings, *(finding.what for finding in findings)]

@@ -56,13 +56,14 @@ def run(
     once. With --drain, the exit code is 1 after a failure or a signal.
     """
     from relay.commands.container import apply_variables
+    from relay.commands.init import set_up_table
     from relay.config import dashboard, watchdog
     from relay.config.settings import MAX_PROCESSES
     from relay.process.first_process import leave_first_process
     from relay.process.processes import Parent, forked
     from relay.process.service import Service
 
-    setup = apply_variables(options, has_consent=setup)
+    setup = apply_variables(options, set_up_table, has_consent=setup)
     base = options.base(warn=False)  # The service logs the warnings.
     for sink in sinks:
         if sink not in base.shards:

@@ -12,12 +12,13 @@ from typing import Final
 import click
 
 from relay.admin.audit import acting
-from relay.adopt.bridge.install import OwnerNeeded, Setup, needs_migration, owner_script
+from relay.adopt.bridge.install import OwnerNeeded, Setup, configured_bridges, needs_migration, owner_script
 from relay.commands import Globals
 from relay.commands.connection import open_database
 from relay.commands.migrate import MIGRATION_TIMEOUT_S
 from relay.commands.output import print_notice
 from relay.config.settings import BaseSettings, Settings
+from relay.database import schema
 from relay.database.connection import Database
 from relay.errors import RUN_SETUP, RelayError
 from relay.runtime.log import log
@@ -30,11 +31,15 @@ def connector(settings: BaseSettings) -> Callable[[], Database]:
     return partial(open_database, settings, name="relay setup", timeout=MIGRATION_TIMEOUT_S)
 
 
-def set_up_for_apply(options: Globals, settings: Settings) -> None:
-    """Prepare everything but the sinks. A table that cannot be prepared does not fail the deployment."""
+def migrate_for_apply(settings: Settings) -> None:
+    with closing(open_database(settings, name="relay setup", timeout=MIGRATION_TIMEOUT_S, needs="owner")) as database:
+        schema.migrate(database, on_notice=print_notice)
+
+
+def set_up_tables(options: Globals, settings: Settings) -> None:
+    """Prepare the adopted tables. A table that cannot be prepared does not fail the deployment."""
     with setup_database(options, settings) as database:
         setup = Setup(database, settings, [*settings.adopt.values()], print_notice)
-        setup.install_schema()
         setup.grant()
         setup.finish(connector(settings), is_patient=False)
         report_remaining(setup)
@@ -49,6 +54,7 @@ def set_up_for_run(options: Globals, *, retries: bool) -> threading.Thread:
     settings = options.settings(brokers=False, stored=True)
     with setup_database(options, settings) as database:
         setup = Setup(database, settings, [*settings.adopt.values()], _log_notice)
+        setup.adds_policies = setup.adoptions == configured_bridges(settings)
         setup.install_schema()
         setup.grant()
         setup.add_sinks()
@@ -66,14 +72,15 @@ def _finish(setup: Setup, retries: bool) -> None:
                 report_remaining(setup)
             setup.adoptions = [adoption for adoption in setup.adoptions if adoption.name in setup.problems]
         except RelayError as error:
-            _log_notice(str(error))
+            _log_notice(f"Warning: {error}")
         if not retries:
             return
         time.sleep(RETRY_INTERVAL_S)
 
 
 def _log_notice(text: str) -> None:
-    log.warning("the setup has not finished", code="setup_pending", reason=text.strip().removeprefix("Warning: "))
+    write = log.warning if "Warning: " in text else log.info
+    write("setup", code="setup_progress", reason=text.strip().removeprefix("Warning: "))
 
 
 def warn_of_missing_steps(options: Globals, database: Database) -> None:
@@ -82,7 +89,6 @@ def warn_of_missing_steps(options: Globals, database: Database) -> None:
         settings = options.settings(brokers=False)
         setup = Setup(database, settings, [*settings.adopt.values()], print_notice)
         missing_steps = [step.sql for step in setup.remaining_steps()]
-        missing_steps += [f'the start of "{adoption.name}" at 0%' for adoption in setup.unstarted_cutovers()]
         if missing_steps:
             print_notice("\n  ".join([f"Warning: these steps are missing; {RUN_SETUP}", *missing_steps]))
 

@@ -63,10 +63,12 @@ select t.is_owner and not exists (select from pg_stat_progress_create_index p wh
   from ({adopt/bridge/table}) t
 
 -- name: roles
-select t.is_owner, to_regrole('relay_worker') is not null from ({adopt/bridge/table}) t
+select t.is_owner, to_regrole('relay_worker') is not null, has_table_privilege(to_regrole('relay_worker')::oid, t.oid, 'select')
+  from ({adopt/bridge/table}) t
 
 -- name: try_lock
-select pg_try_advisory_xact_lock(hashtext('relay setup'), 0), set_config('idle_in_transaction_session_timeout', '0', true)
+-- The lock expires, because the build may need this session's place in a pool. By then, `index` sees the build.
+select pg_try_advisory_xact_lock(hashtext('relay setup'), 0), set_config('idle_in_transaction_session_timeout', '5s', true)
 
 -- name: limit_waits
 select set_config('lock_timeout', %(timeout)s, false), set_config('statement_timeout', '0', false)

@@ -17,8 +17,8 @@ from psycopg.sql import SQL, Identifier
 
 from relay.admin import apply
 from relay.admin.apply_plan import difference
-from relay.adopt.cutover import faults, head_start
-from relay.adopt.cutover.steps import read_state, start_by_setup
+from relay.adopt.cutover import head_start
+from relay.adopt.cutover.steps import read_state
 from relay.adopt.libraries import table_checks
 from relay.adopt.libraries.custom_table.indexes import needed_indexes
 from relay.adopt.libraries.table import Table
@@ -30,7 +30,7 @@ from relay.database.concurrent import POLL_S, only_builder
 from relay.database.connection import Database
 from relay.database.failures import translated
 from relay.database.locks import LOCK_TIME_LIMIT_S, NoticeCallback, retry_for_locks
-from relay.errors import ActionRequired, RelayError, SchemaMismatch
+from relay.errors import ActionRequired, DatabaseUnavailable, RelayError, SchemaMismatch
 
 LOCK_WAIT_S: Final = 10.0
 """Seconds for which a step waits for the application's transactions, unless the setup is patient."""
@@ -46,6 +46,10 @@ class Step(NamedTuple):
     """False if this role may not run the statement, or if the statement would block the application."""
     is_grant: bool = False
     is_concurrent: bool = False
+
+    @property
+    def is_policy(self) -> bool:
+        return self.sql.split()[1] == "policy"
 
 
 class OwnerNeeded(ActionRequired):
@@ -125,7 +129,9 @@ def _migration_grants(database: Database, adoption: AdoptionSettings) -> list[St
     """Return the missing grants that let relays move and return jobs, and that give new jobs their head start."""
     adapter = adoption.adapter
     parameters = dict(zip(("schema", "table"), adapter.table, strict=True))
-    ((is_owner, has_worker_role),) = database.query(statement("adopt/bridge/roles"), parameters)
+    ((is_owner, has_worker_role, worker_reads),) = database.query(statement("adopt/bridge/roles"), parameters)
+    if worker_reads and adoption.cutover is None:
+        return []  # The owner has chosen the grants, and those for a rollback are not needed.
     with database.transaction() as conn:
         is_lacking = dict(table_checks.grants(conn, adapter))
         worker_lacks = dict(table_checks.grants(conn, adapter, "relay_worker")) if has_worker_role else {}
@@ -146,6 +152,8 @@ class Setup:
     settings: Settings
     adoptions: Sequence[AdoptionSettings]
     on_notice: NoticeCallback
+    adds_policies: bool = False
+    """True if the setup may exempt relays from a table's row security, which can make them send more rows."""
     problems: dict[str, str] = field(default_factory=dict)
     """The reason why a table could not be prepared, by its adoption's name."""
 
@@ -179,20 +187,20 @@ class Setup:
             )
 
     def finish(self, new_database: Callable[[], Database], *, is_patient: bool) -> None:
-        """Take the steps that delivery does not wait for: triggers, indexes, and the start of cut-overs at 0%.
+        """Take the steps that delivery does not wait for: triggers and indexes.
 
         Args:
             is_patient: an index waits for older transactions, however long they last.
         """
         for adoption in self.unstarted_cutovers():
-            if start_by_setup(self.database, adoption.name):
-                head_start.turn_on(self.database, adoption, self.on_notice, keep_reserving=True)
-                faults.note_table(self.database, adoption)
-        if any(step.is_automatic and not step.is_grant for step in self.remaining_steps()):
-            with closing(new_database()) as guard, _only_setup(guard, waits=is_patient) as has_turn:
-                for adoption in self.adoptions if has_turn else ():
-                    steps = [step for step in self._steps_of(adoption) if not step.is_grant]
-                    self._run(adoption, steps, is_patient=is_patient)
+            head_start.turn_on(self.database, adoption, self.on_notice, keep_reserving=True)
+        for adoption in self.adoptions:
+            steps = [step for step in self._steps_of(adoption) if step.is_automatic and not step.is_grant]
+            self._run(adoption, [step for step in steps if not step.is_concurrent], is_patient=is_patient)
+            if any(step.is_concurrent for step in steps):
+                with closing(new_database()) as guard, _only_setup(guard, waits=is_patient) as has_turn:
+                    builds = [step for step in self._steps_of(adoption) if step.is_concurrent and has_turn]
+                    self._run(adoption, builds, is_patient=is_patient)
 
     def unstarted_cutovers(self) -> list[AdoptionSettings]:
         return [
@@ -207,10 +215,15 @@ class Setup:
     def _steps_of(self, adoption: AdoptionSettings) -> list[Step]:
         self.problems.pop(adoption.name, None)
         try:
-            return pending_steps(self.database, adoption)
-        except ActionRequired as error:
-            self.problems[adoption.name] = str(error)
+            steps = pending_steps(self.database, adoption)
+        except RelayError as error:
+            if not (isinstance(error, ActionRequired) or isinstance(error.__cause__, psycopg.errors.LockNotAvailable)):
+                raise
+            self.problems[adoption.name] = f"{'.'.join(adoption.adapter.table)}: {error}"
             return []
+        return [
+            step._replace(is_automatic=False) if step.is_policy and not self.adds_policies else step for step in steps
+        ]
 
     def _run(self, adoption: AdoptionSettings, steps: Sequence[Step], *, is_patient: bool) -> None:
         table, time_limit_s = adoption.adapter.table, LOCK_TIME_LIMIT_S if is_patient else LOCK_WAIT_S
@@ -222,6 +235,7 @@ class Setup:
                 else:
                     work = partial(_execute, self.database, table, step)
                     retry_for_locks(work, self.database, self.on_notice, time_limit_s, schema=table[0])
+                    self.on_notice(f"done: {step.sql}")
             except RelayError as error:
                 # The step stays pending, so the caller reports it.
                 self.on_notice(f"Warning: {error}")
@@ -229,19 +243,26 @@ class Setup:
 
 @contextmanager
 def _only_setup(guard: Database, *, waits: bool) -> Iterator[bool]:
-    """Yield whether no other setup changes the tables. The lock is a transaction's, so it works behind a pooler too."""
-    while True:
-        with guard.transaction() as conn:
-            # A prepared statement, or waiting for the lock, would hold a snapshot, for which an index build waits.
-            ((has_lock, _),) = conn.execute(statement("adopt/bridge/try_lock"), prepare=False)
-            if has_lock or not waits:
-                yield has_lock
-                return
+    """Yield whether no other setup starts a build. The lock is a transaction's, so it works behind a pooler too."""
+    has_ended = False
+    while not has_ended:
+        try:
+            with guard.transaction() as conn:
+                # A prepared statement, or waiting for the lock, would hold a snapshot, for which a build waits.
+                ((has_lock, _),) = conn.execute(statement("adopt/bridge/try_lock"), prepare=False)
+                if has_lock or not waits:
+                    yield has_lock
+                    has_ended = True
+        except DatabaseUnavailable:
+            if not has_ended:  # Otherwise the lock has merely expired.
+                raise
         time.sleep(POLL_S)
 
 
 def _build(database: Database, step: Step, lock_timeout_s: float) -> None:
     conn = database.connection()
+    if lock_timeout_s and database.pooled and database.query(statement("database/migrate/long_transactions")):
+        raise ActionRequired("the index was not built, because it would wait for a long transaction")
     try:
         if not database.pooled:  # The setting would leak to the pooler's other clients.
             conn.execute(statement("adopt/bridge/limit_waits"), {"timeout": f"{lock_timeout_s:g}s"})

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from typing import Final, NamedTuple
@@ -51,10 +51,13 @@ def check_new_workers(
                     yield Concern(text, queue.jobs > 0 and not queue.may_be_scaled_down)
             if isinstance(broker, KeepsFailures) and deliveries:
                 since = min(first_at for *_, first_at in deliveries) - CLOCK_MARGIN_S
-                for (kind, error), failures in Counter(broker.failed_jobs(since)).items():
+                errors_by_kind = defaultdict[str, list[str]](list)
+                for kind, error in broker.failed_jobs(since):
+                    errors_by_kind[kind].append(error)
+                for kind, errors in errors_by_kind.items():
                     if jobs := sum(count for moved_kind, _, count, _ in deliveries if moved_kind == kind):
-                        text = f"{counted(failures, 'job')} of {kind} failed with {error}, and {jobs:,} have moved"
-                        yield Concern(text, 2 * failures > jobs)
+                        failures = f"{counted(len(errors), 'job')} of {kind} failed with {', '.join(sorted({*errors}))}"
+                        yield Concern(f"{failures}, and {jobs:,} have moved", 2 * len(errors) > jobs)
     except SinkUnavailable as error:
         yield Concern(f"the new workers were not checked: {error.reason}", blocks=False)
 

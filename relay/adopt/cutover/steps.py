@@ -70,36 +70,18 @@ def start(database: Database, adoption: AdoptionSettings, on_notice: NoticeCallb
         ActionRequired: the cut-over is running already, this role could not move jobs and restore them, or the table
             refuses to finish them.
     """
-    rehearse(database, adoption, lambda warning: on_notice(one_line(f"warning: {warning}")))
+    _rehearse(database, adoption, lambda warning: on_notice(one_line(f"warning: {warning}")))
     with _locked(database, adoption.name) as conn:
-        # A script that starts its cut-over must keep working if the setup has come first.
-        ((is_untouched,),) = conn.execute(statement("adopt/cutover/steps/is_untouched"), {"adoption": adoption.name})
-        if not _insert(conn, adoption.name) and not is_untouched:
+        conn.execute(statement("adopt/cutover/steps/lock_starts"))
+        if not conn.execute(statement("adopt/cutover/steps/start"), {"adoption": adoption.name}).rowcount:
             raise ActionRequired(
                 f'the cut-over "{adoption.name}" has been started already; see: relay cutover status {adoption.name}'
             )
+        conn.execute(statement("maintenance/maintenance/ledger_partitions"))
         return log(conn, adoption.name, "start", {})
 
 
-def start_by_setup(database: Database, adoption: str) -> bool:
-    """Start a cut-over at a share of 0, and return False if it runs already.
-
-    There is no rehearsal, because that would run the table's triggers with the rights of the schema's owner.
-    """
-    with _locked(database, adoption) as conn:
-        if is_new := _insert(conn, adoption):
-            log(conn, adoption, "start", {"setup": True})
-    return is_new
-
-
-def _insert(conn: psycopg.Connection[Any], adoption: str) -> bool:
-    conn.execute(statement("adopt/cutover/steps/lock_starts"))
-    if is_new := bool(conn.execute(statement("adopt/cutover/steps/start"), {"adoption": adoption}).rowcount):
-        conn.execute(statement("maintenance/maintenance/ledger_partitions"))
-    return is_new
-
-
-def rehearse(database: Database, adoption: AdoptionSettings, on_warning: NoticeCallback) -> None:
+def _rehearse(database: Database, adoption: AdoptionSettings, on_warning: NoticeCallback) -> None:
     """Move a few jobs and restore them, in a transaction that is rolled back.
 
     Raises `ActionRequired` if a grant is missing, the tables do not match the library, or they let no job move.

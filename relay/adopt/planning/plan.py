@@ -471,9 +471,9 @@ def _belongs_to_library(table: Relation, library: Library) -> bool:
 def _commands(adoption: AdoptionSettings) -> Iterator[str]:
     name = adoption.name
     if adoption.cutover is None:
-        yield from ("relay migrate", "relay apply", "relay run")
+        yield from ("relay apply --setup", "relay run")
         return
-    yield from ("relay migrate", "relay apply", f"relay cutover start {name}", "relay run")
+    yield from ("relay apply --setup", f"relay cutover start {name}", "relay run")
     if _is_compared(adoption):
         # A producer that reads the WAL, or keeps its own position, would also send the relays' share.
         yield from (f"relay compare {name}", "# Stop the present producer.")
@@ -482,4 +482,6 @@ def _commands(adoption: AdoptionSettings) -> Iterator[str]:
     else:
         yield from (f"relay cutover set {name} 10", f"relay cutover status {name}")
     yield f"relay cutover set {name} 100"
+    if adoption.native_workers == "stop":
+        yield "# Stop your existing workers."
     yield from (f"relay verify {name}", f"relay cutover finish {name}")

@@ -64,7 +64,3 @@ update relay.cutover_log set details = details || %(details)s where id = %(id)s
 
 -- name: finish
 update relay.cutovers c set finished_at = clock_timestamp() where c.adoption = %(adoption)s and c.finished_at is null
-
--- name: is_untouched
--- Whether the last step of a cut-over is its start by the setup.
-select (select l.details ? 'setup' from relay.cutover_log l where l.adoption = %(adoption)s order by l.id desc limit 1)

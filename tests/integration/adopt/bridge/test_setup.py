@@ -73,13 +73,29 @@ def test_the_file_of_a_migration_works_on_a_new_database_from_a_variable(new_tea
     env = {"OUTBOX_RELAY_TOML": config.replace('native_workers = "none"', "[cutover.jobs]").replace("\n", "\r\n")}
     new_team.relay("apply", "--setup", **env)
     _, worker = new_team.new_role("in role relay_worker")
-    assert worker("cutover", "status", "jobs", **env) == Facts("0 %")
-    for command in ("cutover start jobs", "cutover set jobs 100", "run --drain"):
+    assert ("relay_head_start_jobs" in new_team.installed()[0], new_team.sql("table relay.cutovers")) == (True, [])
+    for command in ("cutover set jobs 100", "run --drain"):
         worker(*command.split(), **env)
     new_team.relay("apply", "--setup", **env)
     assert (len(jobs(redis_client)), new_team.sql("select share from relay.cutovers")) == (20, [(100,)])
     new_team.relay.configure(config)
     assert worker.run("status", **env).stderr == Facts("relay.toml ... OUTBOX_RELAY_TOML")
+
+
+def test_a_deployment_prints_a_policy_instead_of_widening_the_rows_that_relays_see(team, config):
+    team.sql(f"{JOBS} alter table jobs enable row level security; create policy mine on jobs using (id <= 5)")
+    team.relay.configure(config)
+    assert "create policy" in team.relay.run("apply", "--setup").stderr
+    assert team.sql("select polname from pg_policy where polrelid = 'jobs'::regclass") == [("mine",)]
+
+
+def test_a_locked_table_stops_no_other(team, config, redis_client):
+    team.sql(f"{JOBS}{ADD_JOBS}; create table locked (like jobs including all)")
+    team.relay.configure(ADOPTION.format("locked") + config)
+    with psycopg.connect(team.url) as migration:
+        migration.execute("lock table locked")
+        with running(team.relay, "run", "--setup"):
+            wait_until(lambda: len(jobs(redis_client)) == 20, timeout=60)
 
 
 def test_a_forgotten_done_gets_a_warning(team, config):
@@ -131,16 +147,17 @@ def test_autovacuum_yields_to_the_trigger(team, config):
     assert team.installed() == INSTALLED
 
 
-def test_replicas_behind_a_pooler_build_the_index_once(team, config):
+@pytest.mark.parametrize("pool_size", [1, 10])
+def test_replicas_behind_a_pooler_build_the_index_once(team, config, pool_size):
     team.sql(JOBS + ADD_JOBS.replace("20", "100000") + "; update jobs set finished_at = now()")
     team.relay.configure(config)
-    with run_pgbouncer("1.18", team.url, pool_size=10) as (url, _), ExitStack() as stack:
+    with run_pgbouncer("1.18", team.url, pool_size=pool_size) as (url, _), ExitStack() as stack:
         relays = [
             stack.enter_context(team.relay.start("run", "--setup", "--drain", RELAY_DATABASE_URL=url)) for _ in "abc"
         ]
         logs = "".join(relay.communicate(timeout=100)[1] for relay in relays)
     assert ([relay.returncode for relay in relays], team.installed()) == ([0, 0, 0], INSTALLED)
-    assert (logs.count("older transactions"), "deadlock" in logs) == (1, False)
+    assert ("drop index" in logs, "deadlock" in logs) == (False, False)
 
 
 @pytest.fixture
