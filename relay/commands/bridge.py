@@ -20,6 +20,7 @@ from relay.adopt.bridge.config_file import ConfigFile, locked
 from relay.adopt.bridge.draft import SINK_PREFIX, STATE_LISTS, BridgeDraft
 from relay.adopt.bridge.install import OwnerNeeded, Setup, needs_migration, pending_steps, table_steps
 from relay.adopt.cutover import faults, head_start
+from relay.adopt.cutover.new_workers import next_destinations
 from relay.adopt.cutover.steps import start
 from relay.adopt.inventory.report import read_inventory
 from relay.adopt.libraries.table import Table
@@ -103,8 +104,9 @@ class BridgeSetup:
         run = shlex.join(["relay", "run", *(["--config", str(path)] if self.options.config else [])])
         restart = ", or restart the relays that are running" if is_revised else ""
         run = "relay apply, because a sink's stored settings have changed. Then " * needs_apply + run
+        step = f"status {name}" if adoption else f"set {name} 10"
         next_steps = migration.NEXT_STEPS if self.migrates else NEXT_STEPS
-        self._print(*next_steps.format(file=path, run=run + restart, name=name).splitlines())
+        self._print(*next_steps.format(file=path, run=run + restart, step=step).splitlines())
 
     def _create(
         self, database: Database, existing: Settings, table: Relation, name: str, library_keys: Mapping[str, Any] | None
@@ -190,7 +192,7 @@ class BridgeSetup:
         adoption = settings.adopt[name]
         sink = settings.sinks[str(adoption.sink)]
         inventory = read_inventory(database, adoption, sink, payload=self.shows_payload)
-        destinations = {example.destination for example in inventory.examples if example.destination}
+        destinations = next_destinations(database, adoption, sink)
         findings = examine_broker(sink, Backlog(messages=1, destinations=(*destinations,)), BROKER_TIMEOUT_S)
         self._report(**inventory.document())
         for title, lines in migration.sections(adoption, inventory, findings):

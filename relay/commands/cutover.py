@@ -108,7 +108,7 @@ def set_share(options: Globals, name: str, share: int, as_json: bool) -> None:
     """Set the percentage of jobs that relays take.
 
     SHARE is the rollout percentage, from 0 to 100. A percentage above 0 creates a trigger on the jobs table, which
-    gives relays a head start on new jobs. It also starts a configured cut-over that was never started.
+    gives relays a head start on new jobs.
     """
     _change_share(options, name, share, "set", f'relays take {share} % of the jobs of "{name}"', as_json)
 
@@ -184,7 +184,8 @@ def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool)
     if counts_after.dead:
         click.echo(f"{counted(counts_after.dead, 'dead message')} stay: relay dead list --sink {sink}")
     click.echo(
-        "next: start your existing workers if you had stopped them. Keep the new ones until their queues are empty"
+        "next: start your existing workers if you had stopped them. Keep the new ones until their queues are empty, "
+        "and check that with: relay cutover status"
     )
 
 
@@ -221,6 +222,7 @@ def finish(options: Globals, name: str, ignore_workers: bool, as_json: bool) -> 
         if jobs := stranded.count_still_reserved(database, name):
             raise CheckFailed(f"the cut-over is finished, but there are {stranded.still_reserved_message(name, jobs)}")
     text = f'the cut-over "{name}" is finished. Keep the relay and [adopt.{name}] while its table has or gets jobs'
+    text += ". Keep an existing worker for the jobs that stay" * (adoption.native_workers == "remain")
     print_result(text, {"adoption": name, "finished": True}, as_json=as_json)
 
 
@@ -320,7 +322,7 @@ def _change_share(options: Globals, name: str, share: int, step: str, result_tex
     from relay.adopt.inventory.backlog import partial_share_warning
 
     with adoption_of(options, name) as (database, adoption, _):
-        if share and adoption.cutover and steps.read_state(database, name) is None:
+        if adoption.cutover and adoption.cutover.auto_start and steps.read_state(database, name) is None:
             steps.start(database, adoption, print_notice)
         log_entry = steps.set_share(database, name, share, step=step)
         print_result(result_text, {"adoption": name, "share": share}, as_json=as_json)
@@ -370,6 +372,7 @@ def _verify_waiting_period(options: Globals, database: Database, adoption: Adopt
         return
     if datetime.now(UTC) < state.changed_at + period:
         print_notice(f"The waiting period ends at {utc(state.changed_at + period)}. Repeat this command then.")
+        print_notice(f"Its length is the setting verified in [cutover.{adoption.name}.gates].")
         return
     since = resolve_time(database, max(period, timedelta(days=1)))
     # The broker may have deleted old messages. A failure must therefore not discard the runs that saw them.

@@ -19,7 +19,7 @@ NEXT_STEPS = """
 The migration is set up in {file}. This command has moved nothing. Next:
   1. Keep your existing workers running, and start the new ones for all of your queues.
   2. {run}
-  3. relay cutover set {name} 10"""
+  3. relay cutover {step}"""
 
 
 def sink_for(library: str, new_sink: Mapping[str, Any]) -> dict[str, Any]:
@@ -71,4 +71,7 @@ def sections(
     assumed = [f"{name} = {value}" for name, value in adoption.options.model_dump(mode="json").items()]
     yield f"Settings that must match your application (--set NAME=VALUE; see relay docs {adoption.library})", assumed
     yield "What changes", [*adapter.changes]
-    yield "Check", [*inventory.unknown, *inventory.warnings, *(finding.what for finding in findings)]
+    yield (
+        "Check",
+        [*inventory.unknown, *inventory.warnings, *(f"{finding.what}. {finding.kind.fix}" for finding in findings)],
+    )

@@ -132,6 +132,8 @@ class CutoverSettings(Frozen):
     """How long a new job that is selected to move is hidden from existing workers, so that a relay can take it first. 0
     turns the head start off.
     """
+    auto_start: bool = False
+    """If true, `relay cutover set` starts the cut-over in a database where it was never started."""
     gates: Gates = Gates()
     """The conditions for ending the cut-over."""
 

@@ -161,7 +161,7 @@ def test_reset_of_the_statistics_hides_no_later_insert(outbox: Outbox) -> None:
 def test_rollback_does_not_depend_on_what_relays_say_of_themselves(outbox: Outbox) -> None:
     cutover = Cutover(outbox, {})
     outbox.sql("""insert into relay.relays (worker, adoptions) values ('odd', '{"jobs": {"shared_rate": 1.5}}')""")
-    assert "existing workers run every job" in cutover("rollback", "--yes")
+    assert "take no more jobs" in cutover("rollback", "--yes")
 
 
 def test_what_has_no_cutover_is_told(queue: Outbox) -> None:

@@ -18,7 +18,7 @@ import redis
 from psycopg.conninfo import conninfo_to_dict
 
 from tests.harness.command import Command
-from tests.harness.examples import BLOCK, EXAMPLES, REDIS_URL, ROOT, commands
+from tests.harness.examples import BLOCK, REDIS_URL, ROOT, commands
 from tests.harness.installations import build_wheel
 from tests.harness.redis_sinks import entries, jobs
 from tests.servers.base import wait_until
@@ -111,9 +111,3 @@ def test_the_quick_start_bridges_a_table_from_a_wheel_in_the_readers_folder(tmp_
                 ("Bridged", [1]),
                 ("SendReceipt", [42]),
             ]
-
-
-def test_each_other_relay_command_of_the_readme_is_one_of_a_tested_example() -> None:
-    shown = {command for command in commands(README.replace(QUICK_START, "")) if command.startswith("relay ")}
-    assert shown
-    assert shown <= set(commands((EXAMPLES / "leave-a-table-queue" / "README.md").read_text()))

@@ -25,7 +25,8 @@ from relay.errors import ConfigError, UsageError
 
 T = TypeVar("T", bound=BaseSettings)
 
-GATES: Final = {"quiet": "0s", "lag": "1m", "deployed": False}
+GATES: Final = {"verified": "1d", "quiet": "0s", "lag": "1m", "deployed": False}
+GATE_COMMENTS: Final = {"verified": "The waiting period at 100%.", "quiet": "The application may keep enqueuing."}
 
 
 class ConfigFile:
@@ -71,7 +72,8 @@ class ConfigFile:
         sections = [
             section(f"sinks.{name}", new_sink) if new_sink else "",
             section(f"adopt.{name}", escaped(keys)),
-            section(f"cutover.{name}", {"gates": GATES}, {"gates": "The application may keep enqueuing."}),
+            section(f"cutover.{name}", {"auto_start": True}),
+            section(f"cutover.{name}.gates", GATES, GATE_COMMENTS),
         ]
         return "\n".join(filter(None, [self.text, *sections]))
 

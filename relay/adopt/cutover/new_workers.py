@@ -46,8 +46,8 @@ def check_new_workers(
     try:
         with closing(sink.sink_class(sink.config)) as broker:
             if isinstance(broker, KnowsWorkers):
-                for queue in broker.unread_queues(used_destinations | _next_destinations(database, adoption, sink)):
-                    text = f'no running worker reads the queue "{queue.name}", which has {counted(queue.jobs, "job")}'
+                for queue in broker.unread_queues(used_destinations | next_destinations(database, adoption, sink)):
+                    text = f'no new worker reads the queue "{queue.name}", which has {counted(queue.jobs, "job")}'
                     yield Concern(text, queue.jobs > 0 and not queue.may_be_scaled_down)
             if isinstance(broker, KeepsFailures) and deliveries:
                 since = min(first_at for *_, first_at in deliveries) - CLOCK_MARGIN_S
@@ -62,7 +62,8 @@ def check_new_workers(
         yield Concern(f"the new workers were not checked: {error.reason}", blocks=False)
 
 
-def _next_destinations(database: Database, adoption: AdoptionSettings, sink: SinkSettings) -> set[str]:
+def next_destinations(database: Database, adoption: AdoptionSettings, sink: SinkSettings) -> set[str]:
+    """Return the destinations of the jobs that are next in the table."""
     rows = {}
     with suppress(ActionRequired), database.transaction() as conn:  # The status reports a table that cannot be read.
         conn.execute(statement("adopt/inventory/report/begin"))

@@ -92,7 +92,7 @@ def test_the_application_keeps_writing_while_the_setup_waits_for_a_transaction(t
     with psycopg.connect(team.url) as slow:
         slow.execute(ADD_JOBS)
         with running(team.relay, "init", "--table=jobs", "--yes", *sidekiq) as process:
-            assert str(slow.info.backend_pid) in process.stderr.readline()
+            assert any(str(slow.info.backend_pid) in line for line in iter(process.stderr.readline, ""))
             team.sql(ADD_JOBS)
             slow.commit()
             assert process.wait(100) == 0

@@ -70,7 +70,11 @@ def test_every_missing_step_names_the_same_command_and_changes_no_table(new_team
 
 def test_the_file_of_a_migration_works_on_a_new_database_from_a_variable(new_team, config, redis_client):
     new_team.sql(JOBS + ADD_JOBS)
-    env = {"OUTBOX_RELAY_TOML": config.replace('native_workers = "none"', "[cutover.jobs]").replace("\n", "\r\n")}
+    env = {
+        "OUTBOX_RELAY_TOML": config.replace('native_workers = "none"', "[cutover.jobs]\nauto_start = true").replace(
+            "\n", "\r\n"
+        )
+    }
     new_team.relay("apply", "--setup", **env)
     _, worker = new_team.new_role("in role relay_worker")
     assert ("relay_head_start_jobs" in new_team.installed()[0], new_team.sql("table relay.cutovers")) == (True, [])
