@@ -22,7 +22,7 @@ services:
   # The first step: schema, sinks and routes.
   setup:
     <<: *relay
-    command: ["sh", "-c", "relay migrate && relay apply --keep-history --yes"]
+    command: ["apply", "--setup", "--keep-history", "--yes"]
     environment:
       <<: *environment
       # Without it, the step would fail if relay.toml lacks a sink that still has messages.

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-RUN_SETUP = "as the owner, run: relay apply --setup"
+SETUP_COMMAND = "relay apply --setup"
+RUN_SETUP = f"as the owner, run: {SETUP_COMMAND}"
 """The advice in every error about a missing step of the setup of an adopted table."""
 
 

@@ -65,4 +65,4 @@ def utc(time: datetime) -> str:
 
 def skipped_line(group: Skipped) -> str:
     """Format one group of skipped jobs as a line of output."""
-    return f"{counted(group.jobs, 'job')} of {group.kind}: {group.reason} (such as {group.example})"
+    return f"{counted(group.jobs, 'job')} of {group.kind}: {group.reason} (for example, id {group.example})"

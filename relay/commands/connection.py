@@ -79,7 +79,7 @@ def database_of(
 
     settings = options.base()
     with closing(open_database(settings, name=name, timeout=timeout, needs=needs)) as database:
-        check_version(database)
+        check_version(database, has_adoptions=bool(settings.sources.at("adopt")))
         context = click.get_current_context()
         option_names = {param.name: param.opts[0].lstrip("-") for param in context.command.params}
         audited_options = {

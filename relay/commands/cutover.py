@@ -152,7 +152,10 @@ def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool)
         counts_before = count_messages(database, adoption)
         jobs = counts_before.waiting if force else counts_before.can_return
         if not yes:
-            confirm(f'Delivery to {sink} stops during the rollback. Roll back {counted(jobs, "job")} of "{name}"?')
+            confirm(
+                f'Delivery to {sink} stops during the rollback. Set "{name}" to 0%, and return '
+                f"{counted(jobs, 'unsent job')} to its table?"
+            )
         with progress("jobs", jobs) as advance:
             result = roll_back(database, adoption, sink, on_notice=print_notice, advance=advance, force=force)
         head_start.turn_off(database, adoption, print_notice)
@@ -250,7 +253,7 @@ def status(options: Globals, name: str | None, as_json: bool) -> None:
             click.echo()
         try:
             documents.append(
-                _status(options, cutover_name, as_json) if has_started else _not_started(cutover_name, as_json)
+                _status(options, cutover_name, as_json) if has_started else _not_started(options, cutover_name, as_json)
             )
         except RelayError as error:
             failures.append(f"{cutover_name}: {error}")
@@ -286,8 +289,10 @@ def _status(options: Globals, name: str, as_json: bool) -> dict[str, Any]:
     return {"adoption": name, "sink": sink, "next": cutover_status.next_step(name), **cutover_status.document()}
 
 
-def _not_started(name: str, as_json: bool) -> dict[str, Any]:
-    command = f"relay cutover start {name}"
+def _not_started(options: Globals, name: str, as_json: bool) -> dict[str, Any]:
+    from relay.adopt.polling.reporter import first_command
+
+    command = first_command(name, options.usable().adopt.get(name))
     if not as_json:
         click.echo(one_line(f"cut-over {name}: not started; next: {command}"))
     return {"adoption": name, "next": command, "started_at": None}

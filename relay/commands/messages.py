@@ -72,7 +72,7 @@ MOVE_SKIP_REASONS: dict[ChangeResult, str] = {
 
 CHANGE_ROWS = (
     "They will still be sent. Change or delete them in the table, and then run this again. "
-    "To select a message by its row's id, use --header native_id=ID."
+    "To find the id of a row's message, run: relay messages list --header native_id=ID"
 )
 MOVE_ROWS = "They go to the sink in their [adopt.NAME], or else follow the routes. Change that, and restart the relays."
 HAND_OVER_ROWS = 'To include scheduled rows, set scheduled = "now" in their [adopt.NAME], and restart the relays.'

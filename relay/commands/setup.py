@@ -12,7 +12,7 @@ from typing import Final
 import click
 
 from relay.admin.audit import acting
-from relay.adopt.bridge.install import OwnerNeeded, Setup, configured_bridges, needs_migration, owner_script
+from relay.adopt.bridge.install import OwnerNeeded, Setup, is_configured_bridge, needs_migration, owner_script
 from relay.commands import Globals
 from relay.commands.connection import open_database
 from relay.commands.migrate import MIGRATION_TIMEOUT_S
@@ -54,7 +54,7 @@ def set_up_for_run(options: Globals, *, retries: bool) -> threading.Thread:
     settings = options.settings(brokers=False, stored=True)
     with setup_database(options, settings) as database:
         setup = Setup(database, settings, [*settings.adopt.values()], _log_notice)
-        setup.adds_policies = setup.adoptions == configured_bridges(settings)
+        setup.adds_policies = all(map(is_configured_bridge, setup.adoptions))
         setup.install_schema()
         setup.grant()
         setup.add_sinks()

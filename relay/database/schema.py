@@ -39,14 +39,17 @@ from relay.database.migrations import (
     steps,
     unfinished,
 )
-from relay.errors import ActionRequired, SchemaMismatch
+from relay.errors import RUN_SETUP, ActionRequired, SchemaMismatch
 
 IDENTITY_WAIT_S = 10.0
 """Seconds that a command waits while a relay sets a replica identity."""
 
 
-def check_version(database: Database) -> None:
+def check_version(database: Database, *, has_adoptions: bool = False) -> None:
     """Refuse a schema that this release was not written for.
+
+    Args:
+        has_adoptions: the configuration adopts tables, so the error names the command that prepares those too.
 
     Raises:
         SchemaMismatch: it is missing, older, or newer and not compatible; one line says what to do.
@@ -66,7 +69,7 @@ def check_version(database: Database) -> None:
         if version
         else 'there is no schema "relay"'
     )
-    raise SchemaMismatch(f"{problem}; run: relay migrate")
+    raise SchemaMismatch(f"{problem}; {RUN_SETUP if has_adoptions else 'run: relay migrate'}")
 
 
 def migrate(

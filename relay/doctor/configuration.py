@@ -8,7 +8,7 @@ from typing import Final
 
 from relay.admin.apply_plan import difference
 from relay.admin.drift import drift_problems
-from relay.adopt.bridge.install import configured_bridges
+from relay.adopt.bridge.install import is_configured_bridge
 from relay.adopt.cutover import faults
 from relay.adopt.inventory.backlog import current_source_tables
 from relay.adopt.inventory.report import kind_warnings, read_kinds, read_unknown
@@ -17,12 +17,13 @@ from relay.adopt.libraries.custom_table.indexes import missing_indexes
 from relay.adopt.libraries.custom_table.unsent_columns import dropped_headers_warning
 from relay.adopt.libraries.custom_table.write_order import unordered_key_warning
 from relay.adopt.libraries.table import Table
+from relay.adopt.polling.reporter import first_command
 from relay.basics.statements import statement
 from relay.config.schedule_checks import objections
 from relay.config.settings import Settings
 from relay.database.connection import Database
 from relay.doctor.kinds import KINDS
-from relay.errors import ActionRequired, ConfigError, UsageError
+from relay.errors import SETUP_COMMAND, ActionRequired, ConfigError, UsageError
 from sinks.doctor import NOT_A_CLASS, NOT_CHECKED, Finding
 from sinks.shared.names import NamingOptions, name_warnings
 
@@ -57,7 +58,8 @@ def adopted_tables(database: Database, settings: Settings) -> Iterator[Finding]:
                 continue
             for index in missing_indexes(table):
                 warning = f"its table lacks an index: {index}"
-                yield KINDS["adoption_unindexed"].found(f'adoption "{name}": {warning}', f"relay adopt plan {name}")
+                command = SETUP_COMMAND if is_configured_bridge(adoption) else f"relay adopt plan {name}"
+                yield KINDS["adoption_unindexed"].found(f'adoption "{name}": {warning}', command)
             if table.message_id_warning:
                 yield KINDS["adoption_serial_ids"].found(f'adoption "{name}": {table.message_id_warning}')
             sinks = [sink for sink in settings.sinks.values() if adoption.sink in (None, sink.name)]
@@ -90,7 +92,7 @@ def cutovers(database: Database, settings: Settings) -> Iterator[Finding]:
 
 def source_tables(database: Database, settings: Settings, earlier_findings: Sequence[Finding]) -> Iterator[Finding]:
     """Yield a finding for each table that is late or has stopped, unless an earlier finding has the cause."""
-    bridges = [adoption.name for adoption in configured_bridges(settings)]
+    bridges = [adoption.name for adoption in settings.adopt.values() if is_configured_bridge(adoption)]
     for table in current_source_tables(database, settings, thorough=True):
         if (fault := table.fault(LATE_S)) and not (
             table.problem and any(table.problem in finding.what for finding in earlier_findings)
@@ -106,9 +108,8 @@ def source_tables(database: Database, settings: Settings, earlier_findings: Sequ
                 "relay doctor --timeout 5m",
             )
         if table.notice:
-            yield KINDS["cutover_not_started"].found(
-                f"{table.title}: {table.notice}", f"relay cutover start {table.adoption}"
-            )
+            command = first_command(str(table.adoption), settings.adopt.get(str(table.adoption)))
+            yield KINDS["cutover_not_started"].found(f"{table.title}: {table.notice}", command)
 
 
 def names(database: Database, settings: Settings) -> Iterator[Finding]:

@@ -36,7 +36,7 @@ from relay.database.schema import check_version
 from relay.delivery.call_engine import CallEngine
 from relay.delivery.leases import Heartbeat
 from relay.delivery.running import RunningJobs
-from relay.errors import RUN_SETUP, ActionRequired, DatabaseUnavailable, RelayError, SchemaMismatch, UsageError
+from relay.errors import ActionRequired, DatabaseUnavailable, RelayError, UsageError
 from relay.process.context import Context
 from relay.process.drain import Drain
 from relay.process.drift_watch import DriftWatch
@@ -271,12 +271,7 @@ class Service:
         retry = retrying(DatabaseUnavailable, base=0.2, cap=5.0, wait=self._shutdown.wait, failed=log_first_failure)
         if set_up:
             retry(set_up)
-        try:
-            retry(check_version, database)
-        except SchemaMismatch as error:
-            if not self._context.settings.adopt:
-                raise
-            raise SchemaMismatch(str(error).replace("run: relay migrate", RUN_SETUP)) from error
+        retry(check_version, database, has_adoptions=bool(self._context.settings.adopt))
         database.close()
         self._is_waiting_for_database = False
 

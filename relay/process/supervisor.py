@@ -24,7 +24,7 @@ from relay.config.masking import mask_url
 from relay.config.settings import Settings, SinkSettings
 from relay.database.connection import Database
 from relay.delivery.consuming.fetcher import Fetcher
-from relay.errors import ConfigError, UsageError
+from relay.errors import SETUP_COMMAND, ConfigError, UsageError
 from relay.process.context import Context
 from relay.process.import_trial import ImportTrial
 from relay.process.lag_watch import LagWatch
@@ -297,7 +297,9 @@ class Supervisor:
         """Reconcile each sink once. Return True if workers have ended, so that another pass can start new ones."""
         for sink in self._sinks.values():
             sink.unfit_reason = sink.config_error or (
-                unfit(sink.settings, stored_sinks.get(sink.name)) if sink.settings else None
+                unfit(sink.settings, stored_sinks.get(sink.name), has_adoptions=bool(self._settings.adopt))
+                if sink.settings
+                else None
             )
             sink.paused = stored_sinks[sink.name].paused if sink.name in stored_sinks else None
             if sink.group is not None:
@@ -470,14 +472,14 @@ class Supervisor:
             del self._sinks[sink.name]
 
 
-def unfit(sink: SinkSettings, stored_sink: KnownSink | None) -> str | None:
+def unfit(sink: SinkSettings, stored_sink: KnownSink | None, *, has_adoptions: bool = False) -> str | None:
     """Return the mismatch between a sink's configuration and the database that prevents claims, or None if they match.
 
     Args:
         stored_sink: the sink's row in the database; None if it has none.
     """
     if stored_sink is None:
-        return "it is not in the database: run relay apply"
+        return f"it is not in the database: run {SETUP_COMMAND if has_adoptions else 'relay apply'}"
     if stored_sink.shards and not sink.shards:
         return (
             f"the sink is ordered in the database ({stored_sink.shards} shards), but the configuration lacks: "

@@ -64,7 +64,7 @@ def test_compose_starts_things_in_order(compose: dict[str, Any]) -> None:
     healthy = dict.fromkeys(("redis", "kafka", "sqs"), "service_healthy")
     assert waits == dict.fromkeys(("setup", "roles"), "service_completed_successfully") | healthy
     assert services["setup"]["depends_on"]["postgres"]["condition"] == "service_healthy"
-    assert services["setup"]["command"] == ["sh", "-c", "relay migrate && relay apply --keep-history --yes"]
+    assert services["setup"]["command"] == ["apply", "--setup", "--keep-history", "--yes"]
     assert {port["host_ip"] for service in services.values() for port in service.get("ports", ())} == {"127.0.0.1"}
     for name in ("setup", "relay", "dashboard"):
         assert services[name]["read_only"] is True

@@ -24,6 +24,8 @@ CORE = (
     "integration/adopt/bridge/test_init.py::test_the_example_is_the_job_that_arrives",
     "integration/adopt/bridge/test_answers.py::test_a_typo_loses_no_answer",
     "integration/adopt/bridge/test_rows.py::test_rows_that_contradict_a_guess_need_an_answer",
+    "integration/adopt/bridge/test_migration.py::test_workers_that_are_scaled_to_zero_block_nothing",
+    "integration/adopt/bridge/test_setup.py::test_the_file_of_a_migration_works_on_a_new_database_from_a_variable",
     *_files("integration/adopt/outboxes", "capture"),
     *_files("integration/adopt/cutover", "head_start rollback"),
     *_files("contract/adopt", "solid_queue table"),

@@ -60,13 +60,9 @@ class OwnerNeeded(ActionRequired):
         self.steps = steps
 
 
-def configured_bridges(settings: Settings) -> list[AdoptionSettings]:
-    """Return the adoptions of custom tables that have neither another reader nor a cut-over."""
-    return [
-        adoption
-        for adoption in settings.adopt.values()
-        if isinstance(adoption.adapter, Table) and adoption.native_workers == "none" and adoption.cutover is None
-    ]
+def is_configured_bridge(adoption: AdoptionSettings) -> bool:
+    """Return whether the adoption reads a custom table, and has neither another reader nor a cut-over."""
+    return isinstance(adoption.adapter, Table) and adoption.native_workers == "none" and adoption.cutover is None
 
 
 def owner_script(steps: Sequence[Step]) -> str:
@@ -108,7 +104,7 @@ def pending_steps(database: Database, adoption: AdoptionSettings) -> list[Step]:
         conn.execute(statement("adopt/inventory/report/begin"))
         if problems := table_checks.problems(conn, table, may_be_hidden=True):
             raise ActionRequired(f'adoption "{adoption.name}": {"; ".join(problems)}')
-    if not (isinstance(table, Table) and adoption.native_workers == "none" and adoption.cutover is None):
+    if not (isinstance(table, Table) and is_configured_bridge(adoption)):
         return _migration_grants(database, adoption)
     steps = table_steps(database, table.table, deletes=not table.options.changes)
     for index in needed_indexes(table):

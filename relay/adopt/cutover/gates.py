@@ -106,7 +106,7 @@ def recorded_gates(database: Database, adoption: AdoptionSettings) -> Iterator[G
     params, stays_in_use = {"adoption": adoption.name}, adoption.native_workers != "stop"
     gates = adoption.gates
     for name, required_s, label in (
-        ("verified", gates.verified, "clean runs of relay verify at this percentage cover"),
+        ("verified", gates.verified, "relay verify, which the finish runs for you, has covered"),
         ("quiet", 0.0 if stays_in_use else gates.quiet, "only relays have been seen using the jobs table for"),
     ):
         if required_s:
@@ -131,7 +131,8 @@ def _native_gate(counts: list[KindCount], lag: float, skipped: int, *, workers_r
         count.due for count in counts if not lag or count.oldest_seconds is None or count.oldest_seconds >= lag
     )
     jobs = max(late_jobs - skipped, 0) if workers_remain else late_jobs + sum(count.running for count in counts)
-    return Gate("native", not jobs, f"{counted(jobs, 'job')} due or running in the jobs table")
+    due = f"due for over {format_duration(lag)}," if lag else "due"
+    return Gate("native", not jobs, f"{counted(jobs, 'job')} {due} or running in the jobs table")
 
 
 def _count_due_within(database: Database, adoption: AdoptionSettings, seconds: float) -> int:

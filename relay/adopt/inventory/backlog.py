@@ -257,7 +257,7 @@ def _count_table(
         table = reported_table or SourceTable(
             name=f"{schema}.{name}", adoption=adoption.name, sink=adoption.sink, is_paused=True
         )
-        return table.model_copy(update={"notice": not_started_notice(adoption.name)})
+        return table.model_copy(update={"notice": not_started_notice(adoption)})
     share = 100 if share is None else share
     table = reported_table or SourceTable.without_relay(
         f"{schema}.{name}", adoption.name, adoption.sink, is_paused or not share

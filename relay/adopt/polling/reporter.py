@@ -8,6 +8,7 @@ from typing import Final
 
 from relay.adopt.polling.transfer import Transfer
 from relay.basics.statements import statement
+from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.errors import ActionRequired
@@ -17,10 +18,16 @@ from relay.runtime.timers import Interval
 ERROR_LOG_INTERVAL_S: Final = 60.0
 
 
-def not_started_notice(name: str) -> str:
+def first_command(name: str, adoption: AdoptionSettings | None) -> str:
+    """Return the command that starts a cut-over."""
+    starts_itself = adoption and adoption.cutover and adoption.cutover.auto_start
+    return f"relay cutover set {name} 10" if starts_itself else f"relay cutover start {name}"
+
+
+def not_started_notice(adoption: AdoptionSettings) -> str:
     return (
-        f"no rows move until you run relay cutover start {name}, and set a percentage. For a permanent bridge, see "
-        "relay docs start/bridge.md"
+        f"no rows move until its cut-over has a percentage: run {first_command(adoption.name, adoption)}. For a "
+        "permanent bridge, see relay docs start/bridge.md"
     )
 
 
@@ -51,7 +58,9 @@ class Reporter:
     def log_not_started(self) -> None:
         if not self._has_logged_not_started:
             self._has_logged_not_started, name = True, self._adoption.name
-            log.warning("rows wait", code="cutover_not_started", adoption=name, reason=not_started_notice(name))
+            log.warning(
+                "rows wait", code="cutover_not_started", adoption=name, reason=not_started_notice(self._adoption)
+            )
 
     def log_problem(self, problem: str | None) -> None:
         if problem is None and self._problem is not None:

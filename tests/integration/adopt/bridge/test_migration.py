@@ -5,10 +5,12 @@ import shlex
 import tomllib
 from contextlib import ExitStack
 from importlib import import_module
+from importlib.metadata import entry_points
 
 import pytest
 import redis
 
+from tests.contract.adopt.test_django_tasks_db import library_process  # noqa: F401
 from tests.harness.examples import REDIS_URL, ROOT, commands
 from tests.harness.facts import Facts
 from tests.integration.adopt import procrastinate
@@ -124,6 +126,28 @@ def test_the_owners_init_lets_a_worker_role_migrate_each_library(team, library, 
     worker("cutover", "set", document["adoption"], "100")
     worker("run", "--drain")
     assert team.sql("select count(*) from relay.ledger") == [(3,)]
+
+
+def test_django_tasks_db_goes_through_init(team, library_process, sidekiq):  # noqa: F811
+    call, _ = library_process
+    call(team.conn.info.dbname, "migrate")
+    call(team.conn.info.dbname, "add", 3, "shop.tasks.wait", None, 0, None)
+    code, document = team.init(*sidekiq, table="django_tasks_database_dbtaskresult")
+    assert (code, document["library"]) == (0, "django_tasks_db")
+    team.relay("cutover", "set", document["adoption"], "100")
+    team.relay("run", "--drain")
+    assert team.sql("select count(*) from relay.ledger") == [(3,)]
+
+
+def test_every_adapter_is_tested():
+    assert {*SIDES, "django_tasks_db", "table"} == entry_points(group="outbox_relay.libraries").names
+
+
+def test_a_new_condition_keeps_the_lock_of_the_existing_workers(team, sidekiq):
+    team.sql(JOBS + "alter table jobs add locked_at timestamptz")
+    assert team.init("--migrate", *sidekiq, "--set", 'running={sql = "locked_at is not null"}')[0] == 0
+    assert team.init("--migrate", "--where", "finished_at is null and id > 3")[0] == 0
+    assert team.settings()["running"] == {"sql": "locked_at is not null"}
 
 
 def test_init_lists_the_jobs_that_stay_and_can_be_repeated_to_keep_a_worker(team, sidekiq):

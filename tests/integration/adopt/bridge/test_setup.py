@@ -62,8 +62,9 @@ def test_the_charts_commands_deliver_a_bridged_table_on_a_new_database(new_team,
 def test_every_missing_step_names_the_same_command_and_changes_no_table(new_team, config):
     new_team.sql(JOBS + ADD_JOBS)
     new_team.relay.configure(config)
-    for command in ("run --drain", "migrate", "run --drain", "apply"):
-        assert "relay apply --setup" in new_team.relay.run(*command.split()).stderr, command
+    for command in ("run --drain", "status", "doctor", "apply", "migrate", "run --drain", "apply", "doctor"):
+        result = new_team.relay.run(*command.split())
+        assert "relay apply --setup" in result.stdout + result.stderr, command
     assert "relay apply --setup" in new_team.new_role("in role relay_worker")[1].run("run", "--drain").stderr
     assert new_team.installed() == ([], [])
 
