@@ -79,8 +79,10 @@ def _finish(setup: Setup, retries: bool) -> None:
 
 
 def _log_notice(text: str) -> None:
-    write = log.warning if "Warning: " in text else log.info
-    write("setup", code="setup_progress", reason=text.strip().removeprefix("Warning: "))
+    if "Warning: " in text:
+        log.warning("setup", code="setup_progress", reason=text.strip().removeprefix("Warning: "))
+    else:
+        log.info("setup", code="setup_progress", reason=text.strip())
 
 
 def warn_of_missing_steps(options: Globals, database: Database) -> None:
