@@ -90,6 +90,10 @@ class KnowsWorkers(ABC):
     def unread_queues(self, destinations: Collection[str]) -> list[UnreadQueue]:
         """Return those of the destinations that no worker reads. Raises `SinkUnavailable`."""
 
+    @abstractmethod
+    def failed_relay_jobs(self, since: float) -> Iterator[FailedJob]:
+        """As `KeepsFailures.failed_jobs`, but without the jobs that applications have enqueued directly."""
+
 
 class KeepsFailures(ABC):
     """A mixin for a sink whose consumers keep their failed jobs in the broker."""

@@ -132,8 +132,7 @@ def apply(
         )
         rerouted = sum(apply_admin.reroute(database))
         source_tables.note_triggers(database)
-        if setup:
-            set_up_tables(options, settings)
+        setup_fields = set_up_tables(options, settings) if setup else {}
         if draining_sinks:
             drain_changes = apply_admin.remove_drained(
                 database, settings, drain or 0, keep_history=keep_history, on_notice=print_notice
@@ -142,6 +141,8 @@ def apply(
         unrouted = apply_admin.unrouted(database)
         left_behind = list(apply_admin.left_behind(database, changes))
         _show(changes, as_json, losses, left_behind, repaired=repaired, rerouted=rerouted, unrouted=unrouted)
+        if as_json:
+            print_json({**(options.document or {}), **setup_fields})
 
 
 def _warn_of_connections(database: Database, settings: Settings) -> None:

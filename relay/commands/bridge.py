@@ -21,14 +21,23 @@ from relay.adopt.bridge.draft import SINK_PREFIX, STATE_LISTS, BridgeDraft
 from relay.adopt.bridge.install import OwnerNeeded, Setup, needs_migration, pending_steps, table_steps
 from relay.adopt.cutover import faults, head_start
 from relay.adopt.cutover.new_workers import next_destinations
-from relay.adopt.cutover.steps import start
+from relay.adopt.cutover.steps import read_state, start
 from relay.adopt.inventory.report import read_inventory
 from relay.adopt.libraries.table import Table
 from relay.adopt.planning.plan import Planner, Relation, is_bridge
 from relay.adopt.planning.toml_text import escaped, toml_value
 from relay.basics.statements import statement
 from relay.commands import Globals, migration
-from relay.commands.bridge_facts import BROKER_TIMEOUT_S, FACTS, HIDDEN_SETTINGS, ROWS, Fact, Preview, fact_of
+from relay.commands.bridge_facts import (
+    BROKER_TIMEOUT_S,
+    FACTS,
+    HIDDEN_SETTINGS,
+    ROWS,
+    Fact,
+    Preview,
+    broker_problems,
+    fact_of,
+)
 from relay.commands.bridge_prompts import Dialogue
 from relay.commands.output import confirm, print_json, print_notice
 from relay.commands.setup import connector, report_remaining, setup_database
@@ -138,6 +147,7 @@ class BridgeSetup:
             raise UsageError(
                 f"[adopt.{name}] already reads this table, but not as a "
                 f"{'migration' if self.migrates else 'bridge'} to one sink: "
+                f"{'pass --migrate, or ' * bool(sink and adoption.cutover)}"
                 "see relay docs start/bridge.md#turn-a-migration-into-a-bridge"
             )
         sink_type, address = settings.sinks[sink].type, self._new_address(settings, sink)
@@ -197,7 +207,7 @@ class BridgeSetup:
         self._report(**inventory.document())
         for title, lines in migration.sections(adoption, inventory, findings):
             self._print_section(title, lines)
-        self._refuse({finding.kind.code: finding.what for finding in findings if finding.kind.level == "problem"})
+        self._refuse(broker_problems(findings))
         return text
 
     def _refuse(self, problems: Mapping[str, str]) -> None:
@@ -340,14 +350,14 @@ class BridgeSetup:
             file.write(text)
         if self.dry_run or not self.installs:
             return
-        setup = Setup(database, settings, [adoption], print_notice, adds_policies=True)
+        setup = Setup(database, settings, [adoption], print_notice, policy_adoptions=[name])
         setup.install_schema()
         setup.grant()
         if any(step.is_required for step in pending_steps(database, adoption)):
             raise OwnerNeeded(setup.remaining_steps())
         setup.add_sinks()
         setup.finish(connector(settings), is_patient=True)
-        if setup.unstarted_cutovers():
+        if adoption.cutover and not read_state(database, name):
             start(database, adoption, print_notice)
             faults.note_table(database, adoption)
         self._report(file=file.path, adoption=name, owner_sql=report_remaining(setup))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
 from typing import Final, NamedTuple
 
@@ -54,6 +54,15 @@ def fact_of(setting: str) -> Fact:
     return ROWS if setting in _ROW_SETTINGS else DONE if setting == "done" else MESSAGE
 
 
+def broker_problems(findings: Iterable[Finding]) -> dict[str, str]:
+    """Return the findings that stop a setup, by code. Jobs that have already failed may belong to another table."""
+    return {
+        finding.kind.code: finding.what
+        for finding in findings
+        if finding.kind.level == "problem" and finding.kind.code != "sidekiq_unknown_class"
+    }
+
+
 class Preview:
     """A draft, checked against its table. Raises `ActionRequired` if it does not fit. The broker is asked on demand."""
 
@@ -92,7 +101,7 @@ class Preview:
     @property
     def problems(self) -> dict[str, str]:
         """The problems that affect delivery, by their code for `--accept`."""
-        problems = {finding.kind.code: finding.what for finding in self.findings if finding.kind.level == "problem"}
+        problems = broker_problems(self.findings)
         if self.review.dropped_headers:
             problems["dropped_headers"] = f"consumers would not receive {', '.join(self.review.dropped_headers)}"
         if self.review.refused:

@@ -52,13 +52,12 @@ def apply_variables(options: Globals, init: Callable[..., None], *, has_consent:
             print_notice(f"Error: not applied, because {PREFIX}TABLE is not set: {answers}")
         return has_consent
     file = config_file(options.config, os.environ).absolute()
-    record = file.with_name(f".{file.name}.applied")
+    record = _record_of(file)
     applied = record.read_text().split() if record.exists() else []
     new_names = [name for name, digest in _digests(file).items() if digest not in applied]
     if not file.exists() or (has_consent and new_names):
         _init(partial(init, options), file, has_consent=has_consent)
-        with suppress(OSError):  # The folder may be read-only.
-            record.write_text("\n".join(_digests(file).values()))
+        record_variables(options)
         return True
     advice = f"Set {PREFIX}SETUP=true to apply them. To preview them, give the container the command: init --dry-run"
     if names := ", ".join(name for name in new_names if name.startswith(PREFIX)):
@@ -66,7 +65,22 @@ def apply_variables(options: Globals, init: Callable[..., None], *, has_consent:
             raise UsageError(f"{file} was written without these values: {names}. {advice}")
         # Earlier releases kept no record, and their containers must keep delivering.
         print_notice(f"Warning: the relay uses {file} as it is, without writing these into it: {names}. {advice}")
+    elif new_names and answers:
+        print_notice(f"Warning: {file} was edited, and takes precedence over {answers}. {advice}")
     return has_consent
+
+
+def record_variables(options: Globals) -> None:
+    """Record that the configuration file has the variables' current values."""
+    from relay.config.sources import config_file
+
+    file = config_file(options.config, os.environ).absolute()
+    with suppress(OSError):  # The folder may be read-only.
+        _record_of(file).write_text("\n".join(_digests(file).values()))
+
+
+def _record_of(file: Path) -> Path:
+    return file.with_name(f".{file.name}.applied")
 
 
 def _digests(file: Path) -> dict[str, str]:

@@ -187,8 +187,7 @@ def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool)
     if counts_after.dead:
         click.echo(f"{counted(counts_after.dead, 'dead message')} stay: relay dead list --sink {sink}")
     click.echo(
-        "next: start your existing workers if you had stopped them. Keep the new ones until their queues are empty, "
-        "and check that with: relay cutover status"
+        "next: start your existing workers if you had stopped them. Keep the new ones until their queues are empty"
     )
 
 
@@ -279,8 +278,11 @@ def _cutovers(options: Globals) -> dict[str, bool]:
 def _status(options: Globals, name: str, as_json: bool) -> dict[str, Any]:
     """Read the status of one cut-over, print it unless `as_json`, and return its JSON document."""
     from relay.adopt.cutover.status import read_status
+    from relay.adopt.cutover.steps import read_state
 
     with adoption_of(options, name) as (database, adoption, sink):
+        if adoption.cutover and adoption.cutover.auto_start and read_state(database, name) is None:
+            return _not_started(options, name, as_json)
         cutover_status = read_status(database, adoption, options.usable().sinks.get(sink))
         if cutover_status.state.finished_at is None:
             cutover_status = replace(cutover_status, new_workers=_check_new_workers(options, database, adoption))
@@ -327,8 +329,7 @@ def _change_share(options: Globals, name: str, share: int, step: str, result_tex
     from relay.adopt.inventory.backlog import partial_share_warning
 
     with adoption_of(options, name) as (database, adoption, _):
-        if adoption.cutover and adoption.cutover.auto_start and steps.read_state(database, name) is None:
-            steps.start(database, adoption, print_notice)
+        steps.start_if_automatic(database, adoption, print_notice)
         log_entry = steps.set_share(database, name, share, step=step)
         print_result(result_text, {"adoption": name, "share": share}, as_json=as_json)
         if adoption.native_workers == "none" and 0 < share < 100:

@@ -77,7 +77,9 @@ def init(
 
     Without --table or --jobs, the command writes a configuration that delivers relay.outbox to Redis Streams.
     """
+    applies_variables = False
     if table is None and container.variable("TABLE") and not jobs:
+        applies_variables = not any(value for name, value in bridge_options.items() if name not in ("yes", "accept"))
         bridge_options = {
             **container.init_options(),
             **{name: value for name, value in bridge_options.items() if value},
@@ -87,6 +89,8 @@ def init(
         if jobs or applies:
             raise UsageError("expected --table without --jobs and --apply; to install without asking, pass --yes")
         set_up_table(context.obj, table, url, force, **bridge_options)
+        if applies_variables:
+            container.record_variables(context.obj)
         return
     if any(bridge_options.values()):
         raise UsageError("expected --table with the options of a bridge")

@@ -73,5 +73,9 @@ def sections(
     yield "What changes", [*adapter.changes]
     yield (
         "Check",
-        [*inventory.unknown, *inventory.warnings, *(f"{finding.what}. {finding.kind.fix}" for finding in findings)],
+        [
+            *inventory.unknown,
+            *inventory.warnings,
+            *(f"{finding.what.rstrip('.')}. {finding.kind.fix}" for finding in findings),
+        ],
     )

@@ -102,6 +102,7 @@ def ramp(
     """
     from relay.adopt.cutover.ramp.driver import Driver
     from relay.adopt.cutover.ramp.state import Plan, read_ramp
+    from relay.adopt.cutover.steps import start_if_automatic
 
     commands = click.get_current_context().meta[_COMMANDS]
     with adoption_of(options, name) as (database, adoption, sink):
@@ -113,6 +114,7 @@ def ramp(
         if current_ramp is None or restart or current_ramp.is_active:
             options.start_logging(options.base().log)
             settings = sink_settings(options, sink)
+            start_if_automatic(database, adoption, print_notice)
             with closing(Driver(database, adoption, settings, plan, print_notice, commands)) as driver:
                 if current_ramp is None or restart:
                     driver.begin()

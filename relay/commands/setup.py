@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import click
 
@@ -17,6 +18,7 @@ from relay.commands import Globals
 from relay.commands.connection import open_database
 from relay.commands.migrate import MIGRATION_TIMEOUT_S
 from relay.commands.output import print_notice
+from relay.config.load import load
 from relay.config.settings import BaseSettings, Settings
 from relay.database import schema
 from relay.database.connection import Database
@@ -36,13 +38,13 @@ def migrate_for_apply(settings: Settings) -> None:
         schema.migrate(database, on_notice=print_notice)
 
 
-def set_up_tables(options: Globals, settings: Settings) -> None:
-    """Prepare the adopted tables. A table that cannot be prepared does not fail the deployment."""
+def set_up_tables(options: Globals, settings: Settings) -> dict[str, Any]:
+    """Prepare the adopted tables, and return what is left as JSON fields. One table must not fail a deployment."""
     with setup_database(options, settings) as database:
         setup = Setup(database, settings, [*settings.adopt.values()], print_notice)
         setup.grant()
         setup.finish(connector(settings), is_patient=False)
-        report_remaining(setup)
+        return {"owner_sql": report_remaining(setup), "table_problems": setup.problems}
 
 
 def set_up_for_run(options: Globals, *, retries: bool) -> threading.Thread:
@@ -51,10 +53,10 @@ def set_up_for_run(options: Globals, *, retries: bool) -> threading.Thread:
     Args:
         retries: that thread waits for long transactions and for missing tables.
     """
-    settings = options.settings(brokers=False, stored=True)
+    settings = load(options.config, os.environ, brokers=False, stored=True, all_adoptions=False)
     with setup_database(options, settings) as database:
         setup = Setup(database, settings, [*settings.adopt.values()], _log_notice)
-        setup.adds_policies = all(map(is_configured_bridge, setup.adoptions))
+        setup.policy_adoptions = [adoption.name for adoption in setup.adoptions if is_configured_bridge(adoption)]
         setup.install_schema()
         setup.grant()
         setup.add_sinks()

@@ -133,7 +133,7 @@ class CutoverSettings(Frozen):
     turns the head start off.
     """
     auto_start: bool = False
-    """If true, `relay cutover set` starts the cut-over in a database where it was never started."""
+    """If true, `relay cutover set` or `ramp` starts the cut-over in a database where it was never started."""
     gates: Gates = Gates()
     """The conditions for ending the cut-over."""
 

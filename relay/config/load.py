@@ -72,7 +72,14 @@ class _Sections(BaseModel):
     dashboard: dict[str, Any] = Field(default_factory=dict)
 
 
-def load(config: Path | None, env: Mapping[str, str], *, brokers: bool = True, stored: bool = False) -> Settings:
+def load(
+    config: Path | None,
+    env: Mapping[str, str],
+    *,
+    brokers: bool = True,
+    stored: bool = False,
+    all_adoptions: bool = True,
+) -> Settings:
     """Read and check the configuration.
 
     Args:
@@ -81,6 +88,7 @@ def load(config: Path | None, env: Mapping[str, str], *, brokers: bool = True, s
         brokers: False skips the checks of client libraries, and allows the URLs and secrets of brokers to be missing.
             A sink's `options` may then be incomplete.
         stored: True if the result is written to the database, so that no stored setting may be missing.
+        all_adoptions: False leaves out the adoptions that are invalid, instead of raising an error.
 
     Raises:
         ConfigError: lists every problem.
@@ -90,10 +98,15 @@ def load(config: Path | None, env: Mapping[str, str], *, brokers: bool = True, s
     sources.resolve(("routes",))
     fields["routes"] = [_read_route(sources, index) for index in range(len(sources.at("routes") or ()))]
     fields["schedules"] = {name: read_schedule(sources, name) for name in sources.at("schedules") or ()}
-    fields["adopt"] = {name: read_adoption(sources, name) for name in sources.at("adopt") or ()}
+    adoption_names = list(sources.at("adopt") or ())
+    if all_adoptions:
+        fields["adopt"] = {name: read_adoption(sources, name) for name in adoption_names}
+    else:
+        sources.checked(fields)
+        fields["adopt"], fields["broken_adoptions"] = _read_tables(sources, "adopt", read_adoption)
     for name in sources.at("cutover") or ():
-        if name not in fields["adopt"]:
-            sources.problem(("cutover", name), f"a configured adoption ({nearest(name, fields['adopt'])})", f'"{name}"')
+        if name not in adoption_names:
+            sources.problem(("cutover", name), f"a configured adoption ({nearest(name, adoption_names)})", f'"{name}"')
     if brokers:
         fields["watchdog"] = read_watchdog(sources)
         fields["dashboard"] = read_dashboard(sources)

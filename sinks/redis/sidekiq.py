@@ -154,6 +154,12 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, KnowsWorkers, Tracked,
         return self.config.options.retry is not False
 
     def failed_jobs(self, since: float) -> Iterator[FailedJob]:
+        return map(_failure_of, self._read_failed(since))
+
+    def failed_relay_jobs(self, since: float) -> Iterator[FailedJob]:
+        return map(_failure_of, filter(_is_from_relay, self._read_failed(since)))
+
+    def _read_failed(self, since: float) -> Iterator[bytes]:
         if not self._is_open:
             self.open()
         # A job's score is the time of its next retry or of its death. Both follow its first failure, so jobs with a
@@ -163,8 +169,7 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, KnowsWorkers, Tracked,
             for offset in range(0, total, FAILED_PAGE_SIZE):
                 for job in self._read("ZRANGEBYSCORE", key, repr(since), "+inf", "LIMIT", offset, FAILED_PAGE_SIZE):
                     if (_time_field(job, "failed_at") or 0) >= since:
-                        kind = _field(job, KIND) or _field(job, "wrapped") or _field(job, "class")
-                        yield FailedJob(str(kind), str(_field(job, "error_class"))[:100])
+                        yield job
 
     def unread_queues(self, destinations: Collection[str]) -> list[UnreadQueue]:
         if not self._is_open:
@@ -252,16 +257,24 @@ def _is_name_error(job: bytes) -> bool:
     return _field(job, "error_class") in ("NameError", "ActiveJob::UnknownJobClassError")
 
 
+def _failure_of(job: bytes) -> FailedJob:
+    kind = _field(job, KIND) or _field(job, "wrapped") or _field(job, "class")
+    return FailedJob(str(kind), str(_field(job, "error_class"))[:100])
+
+
+def _is_from_relay(job: bytes) -> bool:
+    # Sidekiq's own client adds the jid after the arguments, and a retry keeps the order of the fields.
+    return [field for field in json.loads(job) if field in ("jid", "args")] == ["jid", "args"]
+
+
 def _unknown_class(job: bytes) -> str | None:
     """Return the class and the error's type of a relay's job that has failed because that class does not exist."""
     if not _is_name_error(job):
         return None
-    name, fields = str(_field(job, "wrapped") or _field(job, "class")), list(json.loads(job))
-    # Sidekiq's own client adds the jid after the arguments, and a retry keeps the order of the fields.
-    is_ours = [field for field in fields if field in ("jid", "args")] == ["jid", "args"]
+    name = str(_field(job, "wrapped") or _field(job, "class"))
     constant = re.search(r"(?:uninitialized constant |class `)([\w:]+)", str(_field(job, "error_message")))
     is_missing = constant and f"{name}::".startswith(f"{constant[1]}::")
-    return f"{name} ({_field(job, 'error_class')})" if is_ours and is_missing else None
+    return f"{name} ({_field(job, 'error_class')})" if _is_from_relay(job) and is_missing else None
 
 
 def _field(job: bytes | None, name: str) -> Any:

@@ -77,10 +77,9 @@ def follow(page: str, outbox: Outbox, folder: Path, redis_url: str) -> None:
         "RELAY_SINKS__JOBS__URL": redis_url,
         "RELAY_LOG": json.dumps({"format": "json"}),
     }
-    for command in STEPS:
-        if command in ("migrate", "apply", "cutover start jobs", "cutover set jobs 100"):
-            done = outbox.run_relay(*command.split())
-            assert done.returncode == 0, done.stderr
+    for command in ("apply", "cutover start jobs", "cutover set jobs 100"):
+        done = outbox.run_relay(*command.split())
+        assert done.returncode == 0, done.stderr
 
 
 @pytest.mark.parametrize("name", [*TABLES, "celery", "django_tasks_db", "table"])

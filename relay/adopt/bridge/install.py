@@ -148,8 +148,8 @@ class Setup:
     settings: Settings
     adoptions: Sequence[AdoptionSettings]
     on_notice: NoticeCallback
-    adds_policies: bool = False
-    """True if the setup may exempt relays from a table's row security, which can make them send more rows."""
+    policy_adoptions: Sequence[str] = ()
+    """The adoptions for which the setup may exempt relays from row security, which can make them send more rows."""
     problems: dict[str, str] = field(default_factory=dict)
     """The reason why a table could not be prepared, by its adoption's name."""
 
@@ -188,7 +188,7 @@ class Setup:
         Args:
             is_patient: an index waits for older transactions, however long they last.
         """
-        for adoption in self.unstarted_cutovers():
+        for adoption in filter(self._needs_head_start, self.adoptions):
             head_start.turn_on(self.database, adoption, self.on_notice, keep_reserving=True)
         for adoption in self.adoptions:
             steps = [step for step in self._steps_of(adoption) if step.is_automatic and not step.is_grant]
@@ -198,12 +198,12 @@ class Setup:
                     builds = [step for step in self._steps_of(adoption) if step.is_concurrent and has_turn]
                     self._run(adoption, builds, is_patient=is_patient)
 
-    def unstarted_cutovers(self) -> list[AdoptionSettings]:
-        return [
-            adoption
-            for adoption in self.adoptions
-            if adoption.cutover and adoption.name not in self.problems and not read_state(self.database, adoption.name)
-        ]
+    def _needs_head_start(self, adoption: AdoptionSettings) -> bool:
+        if not adoption.cutover or adoption.name in self.problems:
+            return False
+        state = read_state(self.database, adoption.name)
+        # A rollback removes the trigger, and a deployment must not bring it back.
+        return state is None or (state.share > 0 and state.finished_at is None)
 
     def remaining_steps(self) -> list[Step]:
         return list(dict.fromkeys(step for adoption in self.adoptions for step in self._steps_of(adoption)))
@@ -217,9 +217,8 @@ class Setup:
                 raise
             self.problems[adoption.name] = f"{'.'.join(adoption.adapter.table)}: {error}"
             return []
-        return [
-            step._replace(is_automatic=False) if step.is_policy and not self.adds_policies else step for step in steps
-        ]
+        adds_policies = adoption.name in self.policy_adoptions
+        return [step._replace(is_automatic=False) if step.is_policy and not adds_policies else step for step in steps]
 
     def _run(self, adoption: AdoptionSettings, steps: Sequence[Step], *, is_patient: bool) -> None:
         table, time_limit_s = adoption.adapter.table, LOCK_TIME_LIMIT_S if is_patient else LOCK_WAIT_S

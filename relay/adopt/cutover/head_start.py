@@ -31,7 +31,7 @@ from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
 from relay.database.locks import NoticeCallback, retry_for_locks
-from relay.errors import RelayError
+from relay.errors import SETUP_COMMAND, RelayError
 from relay.runtime.terminal import one_line
 
 LOCK_WAIT_S: Final = 10.0
@@ -244,7 +244,7 @@ def turn_on(
         on_notice(one_line(f"warning: {APPEND_ONLY}. If that is not so, {remedy}"))
         return
     if statements:
-        not_created_warning = f"{LOW_SHARE_WARNING}. The trigger for a head start was not created"
+        not_created_warning = f"{LOW_SHARE_WARNING}. The trigger for a head start was not created (see {SETUP_COMMAND})"
         not_replaced_warning = "the earlier trigger for a head start is still active"
         _run_ddl_or_warn(
             database,

@@ -22,8 +22,19 @@ from sinks.window import KeepsFailures, KnowsWorkers
 SAMPLE_JOBS: Final = 1000
 """The number of waiting jobs whose destinations are checked."""
 SAMPLE_DELIVERIES: Final = 100_000
+RECENT_S: Final = 3600.0
+RECENT_FAILURES: Final = 10
+"""The number of failures in the last `RECENT_S` seconds from which that period is also judged by itself."""
 CLOCK_MARGIN_S: Final = 60.0
 """Seconds by which a job's failure may precede the record of its delivery."""
+
+
+class Deliveries(NamedTuple):
+    kind: str
+    destination: str | None
+    jobs: int
+    first_at: float
+    """The time of the first, in seconds since 1970."""
 
 
 class Concern(NamedTuple):
@@ -38,28 +49,46 @@ def check_new_workers(
     database: Database, adoption: AdoptionSettings, sink: SinkSettings, *, thorough: bool = False
 ) -> Iterator[Concern]:
     """Yield the unread queues and the failing kinds among this adoption's. `thorough` covers all of its deliveries."""
-    if not issubclass(sink.sink_class, KnowsWorkers | KeepsFailures):
+    if not issubclass(sink.sink_class, KnowsWorkers):
+        if thorough and not sink.runs_jobs:
+            yield Concern(f"the consumers of a {sink.type} sink are not checked, so check them yourself", blocks=False)
         return
-    params = {"adoption": adoption.name, "sink": sink.name, "limit": None if thorough else SAMPLE_DELIVERIES}
-    deliveries = database.query(statement("adopt/cutover/status/delivered"), params)
-    used_destinations = {destination for _, destination, *_ in deliveries if destination}
+    limit = None if thorough else SAMPLE_DELIVERIES
+    deliveries = _read_deliveries(database, adoption, limit)
+    destinations = {row.destination for row in deliveries if row.destination}
     try:
         with closing(sink.sink_class(sink.config)) as broker:
-            if isinstance(broker, KnowsWorkers):
-                for queue in broker.unread_queues(used_destinations | next_destinations(database, adoption, sink)):
-                    text = f'no new worker reads the queue "{queue.name}", which has {counted(queue.jobs, "job")}'
-                    yield Concern(text, queue.jobs > 0 and not queue.may_be_scaled_down)
-            if isinstance(broker, KeepsFailures) and deliveries:
-                since = min(first_at for *_, first_at in deliveries) - CLOCK_MARGIN_S
-                errors_by_kind = defaultdict[str, list[str]](list)
-                for kind, error in broker.failed_jobs(since):
-                    errors_by_kind[kind].append(error)
-                for kind, errors in errors_by_kind.items():
-                    if jobs := sum(count for moved_kind, _, count, _ in deliveries if moved_kind == kind):
-                        failures = f"{counted(len(errors), 'job')} of {kind} failed with {', '.join(sorted({*errors}))}"
-                        yield Concern(f"{failures}, and {jobs:,} have moved", 2 * len(errors) > jobs)
+            for queue in broker.unread_queues(destinations | next_destinations(database, adoption, sink)):
+                text = f'no new worker reads the queue "{queue.name}", which has {counted(queue.jobs, "job")}'
+                yield Concern(text, queue.jobs > 0 and not queue.may_be_scaled_down)
+            if isinstance(broker, KeepsFailures) and not broker.keeps_failures():
+                yield Concern("failures are not checked, because jobs without retries leave no trace", blocks=False)
+            # Earlier successes must not hide a kind that has begun to fail.
+            recent = _failing_kinds(broker, _read_deliveries(database, adoption, limit, RECENT_S), RECENT_FAILURES)
+            for kind, concern in _failing_kinds(broker, deliveries, 1).items():
+                yield recent[kind] if kind in recent and recent[kind].blocks else concern
     except SinkUnavailable as error:
         yield Concern(f"the new workers were not checked: {error.reason}", blocks=False)
+
+
+def _read_deliveries(
+    database: Database, adoption: AdoptionSettings, limit: int | None, max_age_s: float | None = None
+) -> list[Deliveries]:
+    params = {"adoption": adoption.name, "sink": adoption.sink, "limit": limit, "max_age": max_age_s}
+    return [Deliveries(*row) for row in database.query(statement("adopt/cutover/status/delivered"), params)]
+
+
+def _failing_kinds(broker: KnowsWorkers, deliveries: list[Deliveries], min_failures: int) -> dict[str, Concern]:
+    """Return a concern for each delivered kind with at least `min_failures`. It blocks if most jobs have failed."""
+    errors_by_kind, concerns = defaultdict[str, list[str]](list), {}
+    if deliveries:
+        for kind, error in broker.failed_relay_jobs(min(row.first_at for row in deliveries) - CLOCK_MARGIN_S):
+            errors_by_kind[kind].append(error)
+    for kind, errors in errors_by_kind.items():
+        if len(errors) >= min_failures and (jobs := sum(row.jobs for row in deliveries if row.kind == kind)):
+            failures = f"{counted(len(errors), 'job')} of {kind} failed with {', '.join(sorted({*errors}))}"
+            concerns[kind] = Concern(f"{failures}, while {jobs:,} moved", 2 * len(errors) > jobs)
+    return concerns
 
 
 def next_destinations(database: Database, adoption: AdoptionSettings, sink: SinkSettings) -> set[str]:

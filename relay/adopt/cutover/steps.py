@@ -242,6 +242,12 @@ def running_state(database: Database, adoption: str) -> CutoverState:
     return state
 
 
+def start_if_automatic(database: Database, adoption: AdoptionSettings, on_warning: Callable[[str], None]) -> None:
+    """Start the cut-over if it has `auto_start`, and was never started."""
+    if adoption.cutover and adoption.cutover.auto_start and read_state(database, adoption.name) is None:
+        start(database, adoption, on_warning)
+
+
 def not_started(adoption: str, *, finished: bool = False) -> ActionRequired:
     """Return the error for a cut-over that has not been started, or is `finished`."""
     state_text = "is finished; to begin another one at 0 %," if finished else "has not been started;"

@@ -119,6 +119,7 @@ select c.inserted_at from relay.cutovers c where c.adoption = %(adoption)s and c
 select l.kind, l.destination, count(*), extract(epoch from min(l.at))::float8
   from (select l.kind, l.destination, l.at from relay.ledger l
          where l.adoption = %(adoption)s and l.sink = %(sink)s
-           and l.at >= (select c.started_at from relay.cutovers c where c.adoption = %(adoption)s)
+           and l.at >= (select greatest(c.started_at, now() - make_interval(secs => %(max_age)s))
+                          from relay.cutovers c where c.adoption = %(adoption)s)
          order by l.at desc limit %(limit)s::bigint) l
  group by 1, 2

@@ -2,6 +2,7 @@
 
 import json
 import shlex
+import time
 import tomllib
 from contextlib import ExitStack
 from importlib import import_module
@@ -155,7 +156,7 @@ def test_init_lists_the_jobs_that_stay_and_can_be_repeated_to_keep_a_worker(team
     procrastinate.defer(team.url, 2)
     team.sql("update procrastinate_jobs set task_name = 'procrastinate.builtin_tasks.remove_old_jobs' where id = 1")
     output = team.relay("init", "--table", "procrastinate_jobs", *sidekiq, "--yes")
-    assert output == Facts("stay ... 1 job ... procrastinate.builtin_tasks.remove_old_jobs")
+    assert output.partition("Jobs that stay")[2] == Facts("1 job ... procrastinate.builtin_tasks.remove_old_jobs")
     assert team.init("--set", "native_workers=remain", table="procrastinate_jobs")[0] == 0
     assert tomllib.loads(team.file.read_text())["adopt"]["procrastinate_jobs"]["native_workers"] == "remain"
 
@@ -196,6 +197,44 @@ def test_a_class_that_sidekiq_lacks_fails_the_doctor_and_prevents_the_finish(tea
     )
     assert (finding["what"], result.stderr, result.returncode) == (*[Facts("Missing ... NameError")] * 2, 3)
     assert "secret" not in finding["what"] + result.stderr
+    team.sql("create table other (like jobs including all)")
+    assert team.init("--sidekiq", real_sidekiq, table="other")[0] == 0
+
+
+def test_earlier_successes_do_not_hide_a_kind_that_fails_now(team, real_sidekiq, broker):
+    rows = ADD_JOBS.replace("Note", "Missing")
+    migrate(team, real_sidekiq, rows=rows.replace("20", "50"))
+    wait_until(lambda: broker.zcard("retry") == 50, timeout=60)
+    broker.delete("retry")
+    team.sql("update relay.cutovers set started_at = started_at - interval '2 hours'")
+    team.sql(f"update relay.ledger set at = at - interval '2 hours'; {rows}")
+    team.relay("run", "--drain")
+    wait_until(lambda: broker.zcard("retry") >= 20, timeout=60)
+    assert [concern["blocks"] for concern in team.relay.json("cutover", "status", "jobs")["new_workers"]] == [True]
+
+
+def test_failures_of_the_same_class_that_no_relay_has_sent_block_nothing(team, real_sidekiq, broker):
+    migrate(team, real_sidekiq)
+    jobs = [{"class": "Note", "args": [], "jid": str(number), "failed_at": time.time()} for number in range(30)]
+    broker.zadd("retry", dict.fromkeys(map(json.dumps, jobs), time.time() + 3600))
+    team.relay("cutover", "finish", "jobs", **NO_WAITING)
+
+
+def test_a_sink_without_retries_says_that_failures_are_not_checked(team, real_sidekiq, broker):
+    assert migrate(team, real_sidekiq, "--set", "sink.retry=false").stderr == Facts("not checked ... retries")
+
+
+def test_the_setup_restores_the_trigger_after_a_rollback_only_when_jobs_move_again(team, sidekiq):
+    procrastinate.create(team.url)
+    name = "procrastinate_jobs"
+    assert team.init(*sidekiq, table=name)[0] == 0
+    team.relay("cutover", "rollback", name, "--yes")
+    team.relay("apply", "--setup")
+    assert f"relay_head_start_{name}" not in team.installed(name)[0]
+    _, worker = team.new_role("in role relay_worker")
+    assert "relay apply --setup" in worker.run("cutover", "set", name, "10").stderr
+    team.relay("apply", "--setup")
+    assert f"relay_head_start_{name}" in team.installed(name)[0]
 
 
 def test_other_jobs_and_queues_block_nothing(team, real_sidekiq, broker):

@@ -2,6 +2,7 @@
 
 import tempfile
 from contextlib import ExitStack, suppress
+from pathlib import Path
 
 import psycopg
 import pytest
@@ -79,6 +80,7 @@ def test_the_file_of_a_migration_works_on_a_new_database_from_a_variable(new_tea
     new_team.relay("apply", "--setup", **env)
     _, worker = new_team.new_role("in role relay_worker")
     assert ("relay_head_start_jobs" in new_team.installed()[0], new_team.sql("table relay.cutovers")) == (True, [])
+    assert "relay cutover set jobs" in worker("cutover", "status", "jobs", **env)
     for command in ("cutover set jobs 100", "run --drain"):
         worker(*command.split(), **env)
     new_team.relay("apply", "--setup", **env)
@@ -176,6 +178,7 @@ def container(team, redis_url, redis_client):
             env = {f"OUTBOX_RELAY_{name}": value for name, value in variables.items()}
             return team.relay.run(*command.split(), RELAY_CONFIG=f'"{volume}/relay.toml"', **env)
 
+        run.volume = Path(volume)
         yield run
 
 
@@ -194,5 +197,28 @@ def test_a_containers_variable_is_applied_or_refused_and_its_preview_sends_nothi
 
 def test_a_container_with_the_file_of_an_earlier_release_keeps_delivering(container, redis_client):
     assert container("init --yes").returncode == 0
+    (container.volume / ".relay.toml.applied").unlink()
     result = container("run --drain", SET="sink.queue=mail")
     assert (result.returncode, result.stderr, len(jobs(redis_client))) == (0, Facts("OUTBOX_RELAY_SET"), 20)
+
+
+def test_a_containers_init_applies_a_variable_and_a_later_edit_is_reported(container, redis_client):
+    for queue in ("first", "mail"):
+        assert container("init --yes", SET=f"sink.queue={queue}").returncode == 0
+    file = container.volume / "relay.toml"
+    file.write_text(file.read_text().replace('"mail"', '"edited"'))
+    result = container("run --drain", SET="sink.queue=mail")
+    assert (result.returncode, result.stderr, len(jobs(redis_client, "edited"))) == (0, Facts("OUTBOX_RELAY_SET"), 20)
+
+
+def test_an_invalid_section_stops_no_other_table_in_any_process(new_team, config, redis_client):
+    new_team.sql(JOBS + ADD_JOBS)
+    new_team.relay.configure(config + ADOPTION.format("other") + "bodyy = 1")
+    with running(new_team.relay, "run", "--setup", "--processes", "2"):
+        wait_until(lambda: (len(jobs(redis_client)), new_team.installed()) == (20, INSTALLED), timeout=120)
+
+
+def test_a_script_can_see_which_table_was_not_prepared(team, config):
+    team.relay.configure(config)
+    document = team.relay.json("apply", "--setup")
+    assert (list(document["table_problems"]), len(document["changes"])) == (["jobs"], 1)
