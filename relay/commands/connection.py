@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from relay.database.connection import Database
     from relay.database.failures import Role
 
+MIGRATION_TIMEOUT_S = 24 * 3600.0
+"""The statement timeout in seconds. An index on a large table takes long; keepalives still detect a lost connection."""
 SCAN_TIMEOUT_S = 600.0
 """The statement timeout in seconds for commands that may scan millions of pending messages."""
 

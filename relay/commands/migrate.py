@@ -10,16 +10,13 @@ import click
 
 from relay.basics.statements import statement
 from relay.commands import Globals
-from relay.commands.connection import open_database
+from relay.commands.connection import MIGRATION_TIMEOUT_S, open_database
 from relay.commands.output import print_notice, print_result, print_text
 from relay.database import migrations
 from relay.errors import CheckFailed, SchemaMismatch, UsageError
 
 if TYPE_CHECKING:
     from relay.database.connection import Database
-
-MIGRATION_TIMEOUT_S = 24 * 3600.0
-"""The statement timeout in seconds. An index on a large table takes long; keepalives still detect a lost connection."""
 
 
 @click.command()

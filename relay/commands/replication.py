@@ -5,8 +5,7 @@ from __future__ import annotations
 import click
 
 from relay.commands import Globals
-from relay.commands.connection import database_of
-from relay.commands.migrate import MIGRATION_TIMEOUT_S
+from relay.commands.connection import MIGRATION_TIMEOUT_S, database_of
 from relay.commands.output import print_notice, print_result
 
 

@@ -15,8 +15,7 @@ import click
 from relay.admin.audit import acting
 from relay.adopt.bridge.install import OwnerNeeded, Setup, is_configured_bridge, needs_migration, owner_script
 from relay.commands import Globals
-from relay.commands.connection import open_database
-from relay.commands.migrate import MIGRATION_TIMEOUT_S
+from relay.commands.connection import MIGRATION_TIMEOUT_S, open_database
 from relay.commands.output import print_notice
 from relay.config.load import load
 from relay.config.settings import BaseSettings, Settings

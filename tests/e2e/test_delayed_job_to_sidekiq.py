@@ -55,15 +55,15 @@ def adopted(outbox: Outbox, shop: Shop, tmp_path: Path) -> Iterator[Outbox]:
         "RELAY_CONFIG": str(config),
         "RELAY_DATABASE": json.dumps({"url": outbox.url, "timeout": "5s"}),
         "REDIS_URL": shop.url,
-        "RELAY_SINKS__DELAYED_JOB__LEASE": "4s",
-        "RELAY_SINKS__DELAYED_JOB__SEND_TIMEOUT": "2s",
-        "RELAY_ADOPT__DELAYED_JOB__AHEAD": "20",
-        "RELAY_ADOPT__DELAYED_JOB__BATCH_MESSAGES": "10",
-        "RELAY_ADOPT__DELAYED_JOB__MAX_RUN_TIME": f"{MAX_RUN_TIME}s",
+        "RELAY_SINKS__DELAYED_JOBS__LEASE": "4s",
+        "RELAY_SINKS__DELAYED_JOBS__SEND_TIMEOUT": "2s",
+        "RELAY_ADOPT__DELAYED_JOBS__AHEAD": "20",
+        "RELAY_ADOPT__DELAYED_JOBS__BATCH_MESSAGES": "10",
+        "RELAY_ADOPT__DELAYED_JOBS__MAX_RUN_TIME": f"{MAX_RUN_TIME}s",
         "RELAY_LOG": json.dumps({"format": "json"}),
     }
-    outbox.sql(outbox.run_relay("adopt", "plan", "delayed_job", "--sql").stdout)
-    for command in ("apply", "cutover start delayed_job", "cutover set delayed_job 100"):
+    outbox.sql(outbox.run_relay("adopt", "plan", "delayed_jobs", "--sql").stdout)
+    for command in ("apply", "cutover set delayed_jobs 100"):
         done = outbox.run_relay(*command.split())
         assert done.returncode == 0, done.stderr
     role = f"relay_{outbox.url.rpartition('_')[2]}"
@@ -164,7 +164,7 @@ def test_a_class_is_given_the_same_on_both_sides(adopted: Outbox, shop: Shop) ->
 
 def test_inventory_names_what_only_ruby_can_load(adopted: Outbox, shop: Shop) -> None:
     shop.enqueue([*numbered(1, 3, **{"class": "Note"}), *numbered(4, 2, **{"class": "Plain"})])
-    found = adopted.run_relay("adopt", "inventory", "delayed_job", "--json")
+    found = adopted.run_relay("adopt", "inventory", "delayed_jobs", "--json")
     assert found.returncode == 3, found.stderr
     assert found.stdout == Facts("Plain ... Ruby")
     counted = {row["kind"]: row["due"] for row in json.loads(found.stdout)["counts"]}

@@ -190,10 +190,10 @@ def test_gates_and_the_end_of_the_ledger(outbox: Outbox, redis_url: str, redis_c
     redis_client.rename("away", "main")
     cutover.verify("--from", "2h")
     outbox.sql("insert into jobs (kind, payload, run_at) values ('Send', '[]', now() + interval '30 min')")
-    told = cutover("finish", code=3)
-    assert re.search(r"verified: .*relay verify.* 7,2\d\d\b", told), told
-    assert told == Facts("horizon: ... 1h: 1")
+    assert re.search(r"fails +verified .* 7,2\d\d\b", cutover("status"))
     cutover.verify("--to", "90m")
+    assert not re.search("fails +verified", cutover("status"))
+    assert cutover("finish", code=3) == Facts("horizon: ... 1h: 1")
     outbox.sql("update jobs set run_at = now()")
     assert "next: relay cutover finish jobs\n" in cutover("status")
     cutover("finish")

@@ -188,7 +188,7 @@ def test_a_jobs_table_is_bridged_permanently(shop, redis_url, redis_client, with
     with running_relay(shop):
         insert_and_wait(1)
         if with_cutover:
-            shop.owner("cutover", "finish", "jobs")
+            shop.owner("cutover", "finish", "jobs", "--ignore-workers")
         insert_and_wait(2)
     assert [json.loads(one)["args"] for one in redis_client.lrange("queue:default", 0, -1)] == [[1, 2], [1, 1]]
     assert shop.sql("select distinct status from jobs") == [("done",)]
