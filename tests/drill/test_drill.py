@@ -58,7 +58,7 @@ def test_no_library_is_forgotten() -> None:
 
 @pytest.mark.parametrize(("library", "to"), PAIRS)
 @pytest.mark.one_case
-def test_cutover(outbox: Outbox, application: Application, broker: Broker, own_postgres: Postgres) -> None:
+def test_cutover(outbox: Outbox, application: Application, broker: Broker, own_postgres: Postgres, to: str) -> None:
     with ExitStack() as stack:
         drill = Drill(stack, outbox, application, LOCK_TIME_LIMIT_S)
         adoption = {"library": application.library, "sink": "main", "ahead": 30 * PERCENT, "batch_messages": BATCH}
@@ -79,8 +79,10 @@ def test_cutover(outbox: Outbox, application: Application, broker: Broker, own_p
         take_all(drill)
         if broker.exactly_once:
             drill.command("verify", "jobs")
+        # The drill reads the queue of "sidekiq" itself, without a worker.
+        options = ["--ignore-workers"] * (to == "sidekiq")
         # A job that has run but was not acknowledged is due once more.
-        drill.wait("finish", lambda: drill.cutover("finish"))
+        drill.wait("finish", lambda: drill.cutover("finish", *options))
         drill.wait("an empty outbox", outbox.is_empty)
         moved = drill.moved()
         drill.wait("all jobs at the broker", lambda: moved.keys() <= set(broker.arrived()))

@@ -205,6 +205,8 @@ def test_a_cutover_without_a_relay_fails_once_its_jobs_are_due(shop):
     assert states(shop.relay.run) == (0, {"public.jobs": "paused"})
     shop.owner("resume", "main")
     shop.relay("cutover", "set", "jobs", "0")
+    assert states(shop.relay.run) == (3, {"public.jobs": "paused"}), "the existing workers have not come back"
+    shop.sql("delete from jobs")
     assert states(shop.relay.run) == (0, {})
 
 
