@@ -16,6 +16,8 @@ from tests.servers import base, forked
 from tests.servers.base import ServerUnavailable
 from tests.servers.given import given, take_from_environment
 
+pytest.register_assert_rewrite("tests.harness", "tests.kubernetes")
+
 pytest_plugins = [
     "tests.harness.tiers",
     "tests.harness.isolation",

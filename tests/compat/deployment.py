@@ -123,3 +123,11 @@ def _toml(value):
     if isinstance(value, list):
         return "[" + ", ".join(map(_toml, value)) + "]"
     return json.dumps(value)
+
+
+def deploy(release, url, folder, sinks):
+    deployment = Deployment(release, url, folder)
+    deployment.configure(sinks)
+    deployment.must(release, "migrate")
+    deployment.must(release, "apply")
+    return deployment

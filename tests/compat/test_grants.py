@@ -13,52 +13,49 @@ from relay.adopt.testing.native import SINK
 from relay.basics.statements import statement
 from relay.database.connection import Database
 from tests.compat.releases import released_text
-from tests.contract.adopt import (
-    test_bullmq,
-    test_celery,
-    test_delayed_job,
-    test_good_job,
-    test_graphile_worker,
-    test_oban,
-    test_pgboss,
-    test_pgmq,
-    test_pgqueuer,
-    test_procrastinate,
-    test_que,
-    test_river,
-    test_solid_queue,
-)
+from tests.harness.libraries.bullmq import BullMqSide
+from tests.harness.libraries.celery import CelerySide
+from tests.harness.libraries.delayed_job import DelayedJobSide
+from tests.harness.libraries.good_job import GoodJobSide
+from tests.harness.libraries.graphile_worker import GraphileWorkerSide
+from tests.harness.libraries.oban import ObanSide
+from tests.harness.libraries.pgboss import PgBossSide
+from tests.harness.libraries.pgmq import DeletingPgmqSide
+from tests.harness.libraries.pgqueuer import PgQueuerSide
+from tests.harness.libraries.procrastinate import ProcrastinateSide
+from tests.harness.libraries.que import QueSide
+from tests.harness.libraries.river import RiverSide
+from tests.harness.libraries.solid_queue import SolidQueueSide
 
 
-class PgQueuer(test_pgqueuer.TestPgQueuer):
+class PgQueuer(PgQueuerSide):
     prefix = ""
     options: ClassVar = {}
 
 
 SIDES = [
-    test_bullmq.TestBullMq,
-    test_celery.TestCelery,
-    test_delayed_job.TestDelayedJob,
-    test_good_job.TestGoodJob,
-    test_graphile_worker.TestGraphileWorker,
-    test_oban.TestOban,
-    test_pgboss.TestPgBoss,
-    test_pgmq.TestPgmqDeletes,
+    BullMqSide,
+    CelerySide,
+    DelayedJobSide,
+    GoodJobSide,
+    GraphileWorkerSide,
+    ObanSide,
+    PgBossSide,
+    DeletingPgmqSide,
     PgQueuer,
-    test_procrastinate.TestProcrastinate,
-    test_que.TestQue,
-    test_river.TestRiver,
-    test_solid_queue.TestSolidQueue,
+    ProcrastinateSide,
+    QueSide,
+    RiverSide,
+    SolidQueueSide,
 ]
 WARNED = {"oban": ["grant delete"], "pgboss": ["grant select"]}
 
 pytestmark = pytest.mark.timeout(600)
 
 
-@pytest.mark.parametrize("suite", SIDES, ids=lambda suite: suite.library.name)
-def test_jobs_move_with_the_grants_of_the_released_guide(relay_database_url, suite):
-    side, name = suite(), suite.library.name
-    side.held = {}
+@pytest.mark.parametrize("side_class", SIDES, ids=lambda side_class: side_class.library.name)
+def test_jobs_move_with_the_grants_of_the_released_guide(relay_database_url, side_class):
+    side, name = side_class(), side_class.library.name
     side.create(relay_database_url)
     guide = released_text(20, f"docs/migrating/{name}.md")
     (grants,) = re.findall(r"```sql\n(grant .*?)```", guide, re.DOTALL)

@@ -5,9 +5,8 @@ from collections import defaultdict
 
 import pytest
 
-from tests.compat.deployment import in_stream
+from tests.compat.deployment import deploy, in_stream
 from tests.compat.releases import TREE
-from tests.compat.test_rollout import deploy
 from tests.servers.base import wait_until
 
 WRITE = """

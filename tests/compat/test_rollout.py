@@ -9,7 +9,7 @@ from uuid import uuid4
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from tests.compat.deployment import SHORT_LEASE, Deployment, copies, in_stream
+from tests.compat.deployment import SHORT_LEASE, copies, deploy, in_stream
 from tests.compat.releases import TREE, install
 from tests.servers.base import wait_until
 
@@ -44,14 +44,6 @@ def sinks(redis_url, kafka):
         "keys": {"type": "file", **ORDERED},
     }
     return {name: SHORT_LEASE | keys for name, keys in sinks.items()}
-
-
-def deploy(release, url, folder, sinks):
-    deployment = Deployment(release, url, folder)
-    deployment.configure(sinks)
-    deployment.must(release, "migrate")
-    deployment.must(release, "apply")
-    return deployment
 
 
 @contextmanager

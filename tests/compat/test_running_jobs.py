@@ -2,8 +2,8 @@
 
 import pytest
 
+from tests.compat.deployment import deploy
 from tests.compat.releases import TREE, install
-from tests.compat.test_rollout import deploy
 from tests.servers.base import wait_until
 
 HANDLER = """

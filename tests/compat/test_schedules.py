@@ -5,8 +5,8 @@ from itertools import pairwise
 
 import pytest
 
+from tests.compat.deployment import deploy
 from tests.compat.releases import TREE
-from tests.compat.test_rollout import deploy
 from tests.servers.base import wait_until
 
 

@@ -2,7 +2,7 @@
 
 from tests.compat.deployment import Deployment
 from tests.compat.releases import TREE
-from tests.faults.test_writers_unharmed import assert_unharmed
+from tests.harness.notifications import assert_unharmed
 from tests.harness.pgbench import message
 from tests.servers.base import wait_until
 from tests.servers.postgres import new_cluster

@@ -1,6 +1,6 @@
 """Sends 20,000 messages to one broker while relays are killed and the broker restarts, and counts what arrived.
 
-To add a sink, subclass `RestartedBroker` in `tests/e2e/test_broker_restarts.py`.
+To add a sink, subclass `RestartedBroker` in `tests/harness/restarted_brokers.py`.
 """
 
 from __future__ import annotations

@@ -15,9 +15,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.contract.adopt import test_bullmq, test_graphile_worker, test_pgboss
 from tests.drill.journal import Journal
 from tests.drill.natives import NATIVES
+from tests.harness.libraries import bullmq, graphile_worker, pgboss
 from tests.servers import delayed_job
 from tests.servers.base import Server, run_server
 from tests.servers.debian import chrooted, debian_root
@@ -28,9 +28,9 @@ PROGRAMS = Path(__file__).with_name("programs")
 SCHEDULER = "scheduler"
 """The `application_name` of its sessions."""
 NPM = {
-    "graphile-worker": test_graphile_worker.VERSION,
-    "pg-boss": test_pgboss.VERSION,
-    "bullmq": test_bullmq.VERSION,
+    "graphile-worker": graphile_worker.VERSION,
+    "pg-boss": pgboss.VERSION,
+    "bullmq": bullmq.VERSION,
 }
 
 

@@ -19,11 +19,11 @@ from relay.basics.statements import statement
 from tests.drill.application import SCHEDULER, Application, Job
 from tests.drill.journal import Journal
 from tests.drill.natives import NAME, NATIVES
+from tests.harness.cli import call
 from tests.harness.outbox import Outbox
 from tests.servers.base import Server, wait_until
 from tests.servers.postgres import PostgresCluster
 from tests.servers.proxy import FaultProxy
-from tests.unit.commands.test_cli import call
 
 WATCH = f"""
 create table moves (nth serial, name text, attempts integer, at timestamptz default clock_timestamp());

@@ -20,7 +20,7 @@ import pytest
 from relay.config.registry import LIBRARIES
 from tests.drill.application import Application, Job
 from tests.drill.drill import Broker, Drill, Postgres
-from tests.e2e.test_cli_cutover import OPEN
+from tests.harness.cutover import OPEN_GATES
 from tests.harness.outbox import SHORT_LEASE, Outbox
 
 JOBS = int(os.environ.get("DRILL_JOBS", "500"))
@@ -67,7 +67,7 @@ def test_cutover(outbox: Outbox, application: Application, broker: Broker, own_p
         outbox.configure(
             {"main": {**broker.sink, "order": "key" if drill.native.ordered else "none", "batch_messages": BATCH}},
             adopt={"jobs": adoption},
-            cutover={"jobs": OPEN},
+            cutover={"jobs": OPEN_GATES},
             lease=SHORT_LEASE,
         )
         drill.enqueue(80 * PERCENT, Job("job-999999", at=int(time.time()) + 86_400))

@@ -47,7 +47,7 @@ def test_a_sink_with_messages_loses_only_its_routes(relay, outbox):
 
 
 @pytest.mark.parametrize(("keys", "left"), [("", ["old"]), ('history = "1d"', ["new", "old"])])
-def test_a_sink_goes_once_a_relay_has_emptied_it_unless_that_made_a_history(relay, outbox, keys, left):
+def test_drained_sink_is_removed_unless_it_has_history(relay, outbox, keys, left):
     relay.configure(file("new", keys=keys))
     relay("apply")
     (outbox.folder / "relay.toml").rename(outbox.folder / "running.toml")

@@ -6,10 +6,10 @@ import signal
 
 import pytest
 
-from tests.e2e.test_jobs import configure, job, story
-from tests.e2e.test_local import ROOT, both_executors, dead
-from tests.faults.test_endings import JOBS
 from tests.harness.downloads import GREEN_THREADS
+from tests.harness.job_sinks import JOBS, configure, job, story
+from tests.harness.local_sinks import both_executors, dead
+from tests.harness.patched import ROOT
 from tests.servers.base import wait_until
 from tests.servers.pythons import python_with
 

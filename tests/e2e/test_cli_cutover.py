@@ -8,28 +8,26 @@ from __future__ import annotations
 import json
 import signal
 import subprocess
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 import psycopg
 import pytest
 
-from tests.harness.cutover import Cutover
+from tests.harness.cutover import OPEN_GATES, Cutover
 from tests.harness.facts import Facts
 from tests.harness.outbox import Outbox
 from tests.integration.adopt import procrastinate
 from tests.servers.base import wait_until
 
 ADOPT = {"jobs": {"library": "procrastinate", "sink": "main", "ahead": 500}}
-OPEN: Mapping[str, Any] = {"gates": {"verified": "0s", "quiet": "0s", "deployed": False}}
 
 
 @pytest.fixture
 def queue(outbox: Outbox) -> Outbox:
     """An adopted queue with a cut-over that asks for little."""
     procrastinate.create(outbox.url)
-    outbox.configure(adopt=ADOPT, cutover={"jobs": OPEN}, backoff={"base": "50ms", "max": "100ms"})
+    outbox.configure(adopt=ADOPT, cutover={"jobs": OPEN_GATES}, backoff={"base": "50ms", "max": "100ms"})
     outbox.broker.script()
     return outbox
 
@@ -55,7 +53,7 @@ def sent(outbox: Outbox) -> list[int]:
 
 
 def test_jobs_move_by_share_and_come_back(queue: Outbox, tmp_path: Path) -> None:
-    queue.configure(adopt=ADOPT, cutover={"jobs": OPEN})
+    queue.configure(adopt=ADOPT, cutover={"jobs": OPEN_GATES})
     procrastinate.defer(queue.url, 200)
     run(queue, "start", "jobs")
     with queue.relay():

@@ -5,13 +5,14 @@ from __future__ import annotations
 import json
 import re
 from datetime import UTC, datetime, timedelta
-from typing import Any
 
 import pytest
 from psycopg import Connection
 
 from tests.harness.command import Command
 from tests.harness.facts import Facts
+from tests.harness.finished_messages import bury
+from tests.harness.queries import value
 from tests.servers.base import wait_until
 
 MANY = 100_000
@@ -19,28 +20,6 @@ MANY = 100_000
 CARRIED = (
     "sink, kind, key, payload::text, body, headers, message_id, max_attempts, dedupe_key, prior_tokens, created_at"
 )
-
-
-def bury(conn: Connection, count: int) -> None:
-    """Dead messages 1 to `count`: every third for orders, ten kinds, seven errors, one an hour back in time."""
-    conn.execute(
-        """
-        insert into relay.dead (id, sink, shard, kind, key, payload, headers, message_id, attempts, max_attempts,
-                                prior_tokens, error, created_at, died_at)
-        select g, case when g %% 3 = 0 then 'orders' else 'emails' end, 0, 'kind.' || g %% 10, 'k' || g %% 100,
-               ('{"n":  ' || g || '.10}')::json, '{"trace": "t"}', gen_random_uuid(), 20, 20,
-               array[gen_random_uuid()], 'error ' || g %% 7, now() - interval '3 days',
-               now() - interval '30 minutes' - least(g, 100) * interval '1 hour'
-          from generate_series(1, %s) g
-        """,
-        [count],
-    )
-
-
-def value(conn: Connection, sql: str) -> Any:
-    row = conn.execute(sql.encode()).fetchone()
-    assert row is not None
-    return row[0]
 
 
 def listed(relay: Command, *args: str) -> list[int]:

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.e2e.test_cli_dead import value
-from tests.e2e.test_cli_truth import COPY, bury, with_history
+from tests.harness.finished_messages import COPY, bury_and_skip_ids, with_history
+from tests.harness.queries import value
 
 JID = COPY.replace("-", "")[:24]
 UNKNOWN = "123456789012345678901234"
@@ -40,7 +40,7 @@ def test_the_functions_for_applications_read_only_that_job(relay, conn):
 
 
 def test_dead_job(relay, conn):
-    bury(conn, 2)
+    bury_and_skip_ids(conn, 2)
     conn.execute("update relay.dead set message_id = %s where id = 2", [COPY])
     assert relay.json("dead", "show", JID)["id"] == 2
     assert relay.run("dead", "discard", UNKNOWN, "--yes").returncode == 1

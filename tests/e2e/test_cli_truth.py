@@ -6,23 +6,11 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from tests.e2e import test_cli_dead
-from tests.e2e.test_cli_dead import value
 from tests.harness.command import SINKS, Command
 from tests.harness.facts import Facts
+from tests.harness.finished_messages import COPY, bury_and_skip_ids, with_history
+from tests.harness.queries import value
 from tests.servers.base import wait_until
-
-COPY = "6f1d0c3e-8a52-4b7e-9c41-2d5e7a90b3f8"
-
-
-def bury(conn, count):
-    test_cli_dead.bury(conn, count)
-    conn.execute("select setval('relay.outbox_id_seq', 100)")
-
-
-def with_history(relay):
-    relay.configure(SINKS.replace('type = "memory"', 'type = "memory"\nhistory = "7d"'))
-    relay("apply")
 
 
 def requeue_and(relay, conn, meanwhile, *args):
@@ -43,7 +31,7 @@ def outcome(text):
 
 
 def test_a_message_that_is_cancelled_after_its_requeue_is_not_delivered(relay, conn):
-    bury(conn, 2)
+    bury_and_skip_ids(conn, 2)
     printed = requeue_and(
         relay, conn, lambda: (relay("messages", "cancel", "1", "--yes", "--force"), relay("run", "--drain"))
     )
@@ -53,7 +41,7 @@ def test_a_message_that_is_cancelled_after_its_requeue_is_not_delivered(relay, c
 @pytest.mark.long
 def test_a_history_shows_any_removal(relay, conn):
     with_history(relay)
-    bury(conn, 3)
+    bury_and_skip_ids(conn, 3)
 
     def meanwhile():
         conn.execute("delete from relay.outbox where id = 2")
@@ -72,7 +60,7 @@ def test_a_history_shows_any_removal(relay, conn):
     ],
 )
 def test_other_removals_without_a_history(relay, conn, paused, how, wanted):
-    bury(conn, 1)
+    bury_and_skip_ids(conn, 1)
     if "'d'" in how:
         conn.execute("update relay.dead set dedupe_key = 'd', prior_tokens = null")
     if paused:
@@ -88,7 +76,7 @@ def test_a_fifo_queue_may_drop_a_requeued_message(relay, conn, elasticmq):
     relay.configure(SINKS.replace('type = "memory"', f'type = "sqs"\nqueue = "{queue}"\nclient = {{ {client} }}', 1))
     relay("publish", "SendMail", "--message-id", COPY)
     relay("run", "--drain")
-    bury(conn, 1)
+    bury_and_skip_ids(conn, 1)
     conn.execute("update relay.dead set message_id = %s, died_at = now()", [COPY])
     printed = requeue_and(relay, conn, lambda: relay("run", "--drain"))
     assert len(elasticmq.take(queue)) == 1
@@ -98,7 +86,7 @@ def test_a_fifo_queue_may_drop_a_requeued_message(relay, conn, elasticmq):
 
 @pytest.mark.long
 def test_a_requeue_without_the_settings_of_its_sink_says_what_it_cannot_tell(relay, conn):
-    bury(conn, 1)
+    bury_and_skip_ids(conn, 1)
     relay.configure(SINKS.replace('type = "memory"', 'type = "sqs"\nqueue = "${ONLY_ON_THE_SERVER}"', 1))
     waiting = relay.start("dead", "requeue", "--all", "--wait", "--yes")
     try:
@@ -119,7 +107,7 @@ def test_unrouted_is_no_unknown_sink(relay):
 
 
 def test_a_requeue_beside_a_discard(relay, conn):
-    bury(conn, 3)
+    bury_and_skip_ids(conn, 3)
     conn.execute("update relay.dead set dedupe_key = id")
     with psycopg.connect(relay.url) as discarding:
         discarding.execute("delete from relay.dead where id = 1")
@@ -133,7 +121,7 @@ def test_a_requeue_beside_a_discard(relay, conn):
 @pytest.mark.long
 @pytest.mark.parametrize(("verb", "done"), [("requeue", "requeued"), ("discard", "discarded")])
 def test_what_changes_while_the_question_is_open(relay, conn, verb, done):
-    bury(conn, 3)
+    bury_and_skip_ids(conn, 3)
     conn.execute("update relay.dead set sink = 'other' where id = 3")
     asking = relay.start("dead", verb, "--sink", "emails")
     try:
@@ -151,7 +139,7 @@ def test_what_changes_while_the_question_is_open(relay, conn, verb, done):
 
 
 def test_a_message_id_with_copies_in_two_sinks(relay, conn):
-    bury(conn, 4)
+    bury_and_skip_ids(conn, 4)
     conn.execute("update relay.dead set message_id = %s where id in (2, 3)", [COPY])
     copies = Facts(f"{COPY} ... 2 copies ... id 2 ... emails ... id 3 ... orders")
     assert [one["id"] for one in relay.json("dead", "list", COPY, "4")] == [2, 3, 4]
@@ -174,7 +162,7 @@ def test_a_message_id_with_copies_in_two_sinks(relay, conn):
 def test_a_dry_run_says_what_would_stay(relay, conn):
     relay("enqueue", "SendMail", "--dedupe-key", "taken")
     conn.execute("update relay.outbox set prior_tokens = array[gen_random_uuid()]")
-    bury(conn, 5)
+    bury_and_skip_ids(conn, 5)
     conn.execute("update relay.dead set dedupe_key = (array['taken', 'twice', 'taken', 'twice'])[id], id = id + 10")
     assert relay("messages", "cancel", "1", "--dry-run").startswith("would cancel 0 messages\n1 message would not be")
     assert relay("dead", "requeue", "--all", "--dry-run").startswith("would requeue 3 messages\n2 messages would stay")
@@ -234,7 +222,7 @@ def test_a_kind_without_a_route(relay, conn):
 
 def test_sinks_routes_and_the_status_of_one_sink(relay, conn):
     relay.configure(f'{SINKS}\n[sinks.new]\ntype = "memory"')
-    bury(conn, 1)
+    bury_and_skip_ids(conn, 1)
     listed = relay.run("sinks")
     assert listed.stdout.splitlines()[2].split() == ["orders", "memory", "key,", "8", "shards", "20", "-", "0", "-"]
     assert "until relay apply: new" in listed.stderr

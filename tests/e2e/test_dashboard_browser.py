@@ -6,13 +6,12 @@ import json
 import os
 import re
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
-from playwright.sync_api import Browser, Locator, Page, expect
+from playwright.sync_api import Browser, Page, expect
 
 from relay.adopt.cutover import steps
 from relay.config.load import load
@@ -22,21 +21,18 @@ from relay.dashboard.app import PAGES
 from relay.database.connection import Database
 from relay.telemetry.stats_counters import count_batch
 from tests.harness import large
+from tests.harness.browser import DESK, NO_REFRESH, PHONE, browser, enter, sign_in, tab, tab_to
 from tests.harness.cutover import TABLE
 from tests.harness.dashboard import ADOPTION, PASSWORD, SCHEDULE, Served, Stage, links, store_ramp
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
-from tests.servers.chromium import chromium
 from tests.servers.nginx import run_nginx
+
+__all__ = ["browser"]  # fixtures
 
 pytestmark = pytest.mark.timeout(600)
 
-PATIENCE_MS = 120_000
-FOCUS = """element => [element === document.activeElement ? getComputedStyle(element).outlineStyle : null,
-                       element.compareDocumentPosition(document.activeElement) === Node.DOCUMENT_POSITION_FOLLOWING]"""
 SET_ANIMATION = "(note, ms) => note.getAnimations().forEach(one => { one.pause(); one.currentTime = ms })"
-NO_REFRESH = 'document.addEventListener("htmx:confirm", e => e.target.id === "main" && e.preventDefault())'
-PHONE, DESK = {"width": 375, "height": 700}, {"width": 1280, "height": 800}
 VIOLATIONS = """axe.run({resultTypes: ["violations"], preload: false})
                    .then(result => result.violations.map(one => [one.id, one.nodes[0].html]))"""
 BROKEN_WORDS = """[...document.querySelectorAll("tbody th a, td[data-label=Sink]")].filter(cell => {
@@ -60,13 +56,6 @@ select 'jobs', now() - (120 - n) * interval '15 s', share, n * 600, sum(share * 
 """
 
 
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
-    expect.set_options(timeout=PATIENCE_MS)
-    with chromium() as running:
-        yield running
-
-
 @pytest.fixture
 def served(stage: Stage) -> Iterator[Served]:
     stage.sql(f"{TABLE}; {INCIDENT}")
@@ -84,47 +73,6 @@ def served(stage: Stage) -> Iterator[Served]:
             steps.set_share(database, "jobs", 10, step="set")
         store_ramp(stage, "stepped_back")
         yield one
-
-
-@contextmanager
-def tab(browser: Browser, served: Served, start: str = "/", **options: Any) -> Iterator[Page]:
-    """At the sign-in page. Whatever the console reports, such as a violation of the content policy, is a failure."""
-    with browser.new_context(base_url=served.base, viewport=DESK, **options) as context:  # type: ignore[arg-type]
-        page = context.new_page()
-        page.set_default_timeout(PATIENCE_MS)
-        errors: list[str] = []
-        page.on("console", lambda line: errors.append(line.text) if line.type == "error" else None)
-        page.on("pageerror", lambda error: errors.append(str(error)))
-        page.goto(start)
-        yield page
-        # The page for a missing message has the status 404, and one test has a proxy answer 502.
-        assert [error for error in errors if not re.search("404|502", error)] == []
-
-
-def tab_to(page: Page, target: Locator) -> None:
-    """Press Tab until it has the focus, which must be visible."""
-    for _ in range(40):
-        # Look the element up each time, because a refresh replaces it.
-        outline, is_behind = target.first.evaluate(FOCUS)
-        if outline is not None:
-            assert outline == "solid"
-            return
-        page.keyboard.press("Shift+Tab" if is_behind else "Tab")
-    raise AssertionError(f"Tab does not reach {target}")
-
-
-def enter(page: Page, target: Locator, text: str = "") -> None:
-    """Go there by keyboard, type, and press Enter, which leads to another page."""
-    tab_to(page, target)
-    page.keyboard.type(text)
-    with page.expect_navigation():
-        page.keyboard.press("Enter")
-
-
-def sign_in(page: Page) -> None:
-    tab_to(page, page.get_by_label("Name"))
-    page.keyboard.type("olga")
-    enter(page, page.get_by_label("Password"), PASSWORD)
 
 
 def look(page: Page, name: str, axe: Axe) -> None:

@@ -6,10 +6,13 @@ from contextlib import contextmanager
 import pytest
 from playwright.sync_api import expect
 
-from tests.e2e.test_dashboard_browser import NO_REFRESH, PATIENCE_MS, browser, sign_in, tab  # noqa: F401
-from tests.e2e.test_local import ROOT, WORK
+from tests.harness.browser import NO_REFRESH, PATIENCE_MS, browser, sign_in, tab
 from tests.harness.local_handlers import FOLDER, notes
+from tests.harness.local_sinks import WORK
+from tests.harness.patched import ROOT
 from tests.servers.base import wait_until
+
+__all__ = ["browser"]  # fixtures
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -26,7 +29,7 @@ CAUSES = {
 
 
 @contextmanager
-def signed_in(browser, stage):  # noqa: F811
+def signed_in(browser, stage):
     with stage.serve() as served, tab(browser, served) as page:
         sign_in(page)
         page.add_init_script(NO_REFRESH)
@@ -56,7 +59,7 @@ def run_jobs(outbox, **keys):
 
 
 @pytest.mark.long
-def test_a_blocked_key_is_explained_and_requeued_from_each_page(browser, stage, outbox):  # noqa: F811
+def test_a_blocked_key_is_explained_and_requeued_from_each_page(browser, stage, outbox):
     run_jobs(outbox)
     (dead,) = outbox.insert(kind="Work", key="o-1", payload=json.dumps([{"raise": "Reject"}]))
     behind = outbox.insert(2, kind="Work", key="o-1", payload="[{}]")
@@ -85,7 +88,7 @@ def test_a_blocked_key_is_explained_and_requeued_from_each_page(browser, stage, 
 
 
 @pytest.mark.long
-def test_each_page_says_why_a_sink_delivers_nothing(browser, stage):  # noqa: F811
+def test_each_page_says_why_a_sink_delivers_nothing(browser, stage):
     write = "insert into relay.outbox (kind, payload, created_at) values ('order.a', '1', now() - interval '1 hour')"
     ((number,),) = stage.sql(f"{write} returning id")
     stage.dead(sink="orders")
@@ -101,7 +104,7 @@ def test_each_page_says_why_a_sink_delivers_nothing(browser, stage):  # noqa: F8
                 expect(page.locator("main")).to_contain_text(cause, timeout=PATIENCE_MS)
 
 
-def test_a_job_that_hangs_is_named_as_the_cause_and_stopped(browser, stage, outbox):  # noqa: F811
+def test_a_job_that_hangs_is_named_as_the_cause_and_stopped(browser, stage, outbox):
     run_jobs(outbox)
     (hangs,) = outbox.insert(kind="Work", payload=json.dumps([{"sleep": 600}]))
     with signed_in(browser, stage) as page, outbox.relay():

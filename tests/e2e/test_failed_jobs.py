@@ -12,8 +12,10 @@ from opentelemetry.sdk.trace import TracerProvider
 
 from relay.jobs import job
 from tests.harness.consuming import WAYS, Shop, new_broker
-from tests.integration.telemetry.test_traces import attributes, received, spans  # noqa: F401
+from tests.harness.traces import attributes, received, spans
 from tests.servers.base import wait_until
+
+__all__ = ["received"]  # fixtures
 
 SECRET = "4111-secret"
 HOOKS = {key: f"tests.harness.failing_jobs:{key}" for key in ("on_error", "on_dead")}
@@ -147,7 +149,7 @@ def test_the_text_is_stored_only_if_the_sink_allows_it(request, outbox, keys, le
         ci=[("table", "process", "relay"), ("redis", "thread", "application")],
     ),
 )
-def test_a_trace_continues_from_the_enqueue_into_the_job(request, outbox, received, way, executor, provider):  # noqa: F811
+def test_a_trace_continues_from_the_enqueue_into_the_job(request, outbox, received, way, executor, provider):
     keys = {"on_start": "tests.harness.failing_jobs:set_up_tracing"} if provider == "application" else {}
     variables = {name: value for name, value in outbox.environment.items() if name.startswith("OTEL_")}
     shop = new_shop(request, outbox, way, executor=executor, concurrency=1, store_error_text=True, **keys)

@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from tests.e2e.test_jobs import configure
 from tests.harness.django_site import database_settings
+from tests.harness.job_sinks import configure
 from tests.servers.pythons import python_with
 
 LOOP_JOBS = """

@@ -2,13 +2,14 @@
 
 import pytest
 
-from tests.contract.adopt.test_django_tasks_db import SETTINGS, TABLE
-from tests.e2e import test_migrating_to_streams as pages
+from tests.harness.django_jobs import ENQUEUE, expected_notes, in_order
 from tests.harness.django_site import python, site  # noqa: F401
-from tests.integration.django.test_tasks import ENQUEUE, expected_notes, in_order
+from tests.harness.libraries.django_tasks_db import SETTINGS, TABLE
+from tests.harness.library_pages import follow, role
 from tests.servers.base import wait_until
 
-role = pages.role
+__all__ = ["role"]  # fixtures
+
 pytestmark = pytest.mark.long
 
 
@@ -17,7 +18,7 @@ def test_tasks_run_unchanged(site, outbox, role, redis_url, tmp_path):  # noqa: 
     site.settings = {**SETTINGS, "INSTALLED_APPS": [*SETTINGS["INSTALLED_APPS"], "relay.django"]}
     site.manage("migrate")
     task_id = site.run("-c", ENQUEUE).stdout.strip()
-    pages.follow("django_tasks_db", outbox, tmp_path, redis_url)
+    follow("django_tasks_db", outbox, tmp_path, redis_url)
     with (
         site.celery_worker(redis_url, "--concurrency=1", "--queues=celery,mail"),
         outbox.relay(url=outbox.url.replace("postgres@", f"{role}@")),

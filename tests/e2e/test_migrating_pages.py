@@ -16,11 +16,11 @@ import pytest
 import redis
 
 from relay.config.adoptions import default_adoption
-from tests.contract.adopt.active_jobs import KINDS
-from tests.contract.adopt.test_good_job import GoodJobSide
-from tests.contract.adopt.test_que import QueSide
-from tests.contract.adopt.test_queue_classic import QueueClassicSide
-from tests.contract.adopt.test_solid_queue import SolidQueueSide
+from tests.harness.libraries.active_job import KINDS
+from tests.harness.libraries.good_job import GoodJobSide
+from tests.harness.libraries.que import QueSide
+from tests.harness.libraries.queue_classic import QueueClassicSide
+from tests.harness.libraries.solid_queue import SolidQueueSide
 from tests.harness.outbox import Outbox
 from tests.harness.redis_sinks import jobs
 from tests.servers.base import wait_until

@@ -9,14 +9,14 @@ from typing import Any
 
 import redis
 
-from tests.contract.adopt.test_celery import producer
-from tests.e2e import test_migrating_to_streams as pages
+from tests.harness.libraries.celery import producer
+from tests.harness.library_pages import follow, role
 from tests.harness.outbox import Outbox
 from tests.integration.adopt import procrastinate
 from tests.servers.base import wait_until
 from tests.servers.celery_worker import celery_worker, ran
 
-role = pages.role
+__all__ = ["role"]  # fixtures
 
 
 def test_tasks_of_a_table_run_unchanged(
@@ -33,7 +33,7 @@ def test_tasks_of_a_table_run_unchanged(
         }
         for task_id, given in options.items():
             app.send_task("app.send", task_id=task_id, connection=connection, **given)
-    pages.follow("celery", outbox, tmp_path, redis_url)
+    follow("celery", outbox, tmp_path, redis_url)
     counted = outbox.run_relay("adopt", "inventory", "jobs", "--json")
     assert (counted.returncode, "a pickle is never loaded" in counted.stdout) == (3, True)
     with celery_worker(redis_url), outbox.relay(url=outbox.url.replace("postgres@", f"{role}@")):

@@ -7,7 +7,6 @@ from __future__ import annotations
 import json
 import re
 import tomllib
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -16,70 +15,38 @@ import pytest
 import redis
 
 from relay.config.registry import load_library
-from tests.contract.adopt.test_bullmq import TestBullMq as BullMqTables
-from tests.contract.adopt.test_graphile_worker import TestGraphileWorker as GraphileTables
-from tests.contract.adopt.test_graphile_worker import TestGraphileWorker13 as OlderGraphileTables
-from tests.contract.adopt.test_oban import TestOban as ObanTables
-from tests.contract.adopt.test_pgboss import TestPgBoss as PgBossTables
-from tests.contract.adopt.test_pgmq import TestPgmqDeletes as PgmqTables
-from tests.contract.adopt.test_pgqueuer import TestPgQueuer as PgQueuerBase
-from tests.contract.adopt.test_procrastinate import TestProcrastinate as ProcrastinateTables
-from tests.contract.adopt.test_river import TestRiver as RiverTables
+from tests.harness.libraries.bullmq import BullMqSide
+from tests.harness.libraries.graphile_worker import GraphileWorker13Side, GraphileWorkerSide
+from tests.harness.libraries.oban import ObanSide
+from tests.harness.libraries.pgboss import PgBossSide
+from tests.harness.libraries.pgmq import DeletingPgmqSide
+from tests.harness.libraries.pgqueuer import PgQueuerSide
+from tests.harness.libraries.procrastinate import ProcrastinateSide
+from tests.harness.libraries.river import RiverSide
+from tests.harness.library_pages import PAGES, follow, role
 from tests.harness.outbox import Outbox
 from tests.harness.redis_sinks import jobs
 from tests.servers.base import wait_until
 
-PAGES = Path(__file__).parents[2] / "docs" / "migrating" / "libraries"
+__all__ = ["role"]  # fixtures
+
 STEPS = re.findall(r"^\$ relay (.*)$", (PAGES.parent / "cutover.md").read_text(), re.MULTILINE)
 
 
-class PgQueuerTables(PgQueuerBase):
+class UnprefixedPgQueuerSide(PgQueuerSide):
     prefix = ""
-    __test__ = False
 
 
 TABLES: dict[str, Any] = {
-    "procrastinate": ProcrastinateTables,
-    "pgqueuer": PgQueuerTables,
-    "graphile_worker": GraphileTables,
-    "pgboss": PgBossTables,
-    "bullmq": BullMqTables,
-    "river": RiverTables,
-    "oban": ObanTables,
-    "pgmq": PgmqTables,
+    "procrastinate": ProcrastinateSide,
+    "pgqueuer": UnprefixedPgQueuerSide,
+    "graphile_worker": GraphileWorkerSide,
+    "pgboss": PgBossSide,
+    "bullmq": BullMqSide,
+    "river": RiverSide,
+    "oban": ObanSide,
+    "pgmq": DeletingPgmqSide,
 }
-
-
-@pytest.fixture
-def role(outbox: Outbox) -> Iterator[str]:
-    """A role of the relay's own."""
-    name = f"relay_{outbox.url.rpartition('_')[2]}"
-    outbox.sql(f"create role {name} login in role relay_worker")
-    yield name
-    outbox.sql(f"drop owned by {name}")
-    outbox.sql(f"drop role {name}")
-
-
-def follow(page: str, outbox: Outbox, folder: Path, redis_url: str) -> None:
-    """Everything that a page says to let all jobs move, but `relay run`."""
-    text = (PAGES / f"{page}.md").read_text()
-    blocks: dict[str, list[str]] = {}
-    for language, block in re.findall(r"^```(\w+)\n(.*?)^```$", text, re.MULTILINE | re.DOTALL):
-        blocks.setdefault(language, []).append(block)
-    for block in blocks["sql"]:
-        for statement in filter(str.strip, block.split(";")):
-            outbox.sql(statement)
-    config = folder / "relay.toml"
-    config.write_text(blocks["toml"][0])
-    outbox.environment = {
-        "RELAY_CONFIG": str(config),
-        "RELAY_DATABASE": json.dumps({"url": outbox.url}),
-        "RELAY_SINKS__JOBS__URL": redis_url,
-        "RELAY_LOG": json.dumps({"format": "json"}),
-    }
-    for command in ("apply", "cutover start jobs", "cutover set jobs 100"):
-        done = outbox.run_relay(*command.split())
-        assert done.returncode == 0, done.stderr
 
 
 @pytest.mark.parametrize("name", [*TABLES, "celery", "django_tasks_db", "table"])
@@ -128,7 +95,7 @@ def test_page_can_be_followed(
 
 
 def test_cutover_finds_the_tables_of_an_older_release(outbox: Outbox) -> None:
-    tables = OlderGraphileTables()
+    tables = GraphileWorker13Side()
     tables.create(outbox.url)
     adopt = {"jobs": {"library": "graphile_worker", "sink": "main", "scheduled": "now"}}
     outbox.configure(adopt=adopt, cutover={"jobs": {}})

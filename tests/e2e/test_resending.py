@@ -5,8 +5,8 @@ from uuid import uuid4
 
 import pytest
 
-from tests.e2e.test_broker_restarts import BullMq, Http, Nats, RabbitMq, Sns
 from tests.harness.command import Command
+from tests.harness.restarted_brokers import BullMq, Http, Nats, RabbitMq, Sns
 from tests.servers.base import wait_until
 
 WRITE = """

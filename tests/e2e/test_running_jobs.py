@@ -6,9 +6,9 @@ import time
 import psycopg
 import pytest
 
-from tests.e2e.test_local import configure, ids, job, wait_for
 from tests.harness.command import Command
 from tests.harness.consuming import Shop, new_broker
+from tests.harness.local_sinks import configure, ids, job, wait_for
 from tests.servers.base import wait_until
 
 FOREVER = json.dumps([{"sleep": 600}])

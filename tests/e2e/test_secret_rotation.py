@@ -8,7 +8,7 @@ import pytest
 from tests.crash.brokers import section
 from tests.harness.command import Command
 from tests.harness.redis_sinks import bullmq_jobs
-from tests.integration.sns.test_topics import ACCEPTED, ACCOUNT, refusal
+from tests.harness.sns_responses import ACCEPTED, ACCOUNT, refusal
 from tests.servers.base import wait_until
 from tests.servers.redis import DEFAULT_VERSION, run_redis
 

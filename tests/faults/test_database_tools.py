@@ -16,9 +16,9 @@ from relay.database import schema
 from relay.database.connection import Database
 from relay.doctor.connection import notifications
 from tests.harness.cutover import Cutover
+from tests.harness.database_moves import clusters, execute, run
 from tests.harness.outbox import Outbox
 from tests.harness.scripted import ScriptedBroker
-from tests.integration.database.test_moving import clusters, execute, run
 from tests.servers.base import free_port, wait_until
 from tests.servers.pgbouncer import run_pgbouncer
 from tests.servers.postgres import migrate

@@ -10,12 +10,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from tests.e2e.test_jobs import KINDS, configure, job, story
-from tests.e2e.test_local import ROOT, both_executors, dead, wait_for
-from tests.faults.test_ledger import write
+from tests.harness.job_sinks import JOBS, KINDS, configure, job, story, write
+from tests.harness.local_sinks import both_executors, dead, wait_for
+from tests.harness.patched import ROOT
 from tests.servers.base import LOCALHOST, wait_until
 
-JOBS = ["tests.harness.unruly_jobs", "tests.harness.hosted_jobs"]
 FAULT = """
 from {module} import {owner} as owner
 original, calls = owner.{method}, []

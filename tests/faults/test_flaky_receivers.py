@@ -9,8 +9,8 @@ from itertools import count
 
 import pytest
 
-from tests.faults.test_uneven_receivers import HANDLER, PATIENT, write
 from tests.harness.consuming import new_broker, new_proxy
+from tests.harness.slow_receivers import HANDLER, PATIENT, write
 from tests.servers.base import wait_until
 from tests.servers.proxy import Direction, FaultProxy
 from tests.servers.sqs_answers import Failures, Fault

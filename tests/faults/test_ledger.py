@@ -1,14 +1,13 @@
 """A stopped job's record agrees with its database: it has committed once and is done, or has rolled back and failed."""
 
-import json
 import random
 import signal
 import time
 
 import pytest
 
-from tests.e2e.test_jobs import configure, story
-from tests.e2e.test_local import both_executors, dead
+from tests.harness.job_sinks import configure, story, write
+from tests.harness.local_sinks import both_executors, dead
 from tests.servers.base import wait_until
 
 SLOW = (
@@ -32,10 +31,6 @@ def open_ledger(outbox, **keys):
     configure(outbox, **{"jobs": ["tests.harness.ledger_jobs"], "max_attempts": 1, "cleanup_timeout": "20s"} | keys)
     outbox.environment["TEST_LEDGER_URL"] = outbox.url
     outbox.sql("create table entries (job bigint, cents integer)")
-
-
-def write(outbox, kind, *arguments):
-    return outbox.insert(kind=kind, payload=json.dumps(arguments))[0]
 
 
 def entries(outbox):

@@ -12,8 +12,8 @@ from collections import Counter
 
 import pytest
 
-from tests.e2e.test_local import both_executors, configure, dead, ids, job, wait_for
 from tests.harness.local_handlers import notes
+from tests.harness.local_sinks import both_executors, configure, dead, ids, job, wait_for
 from tests.harness.outbox import Outbox
 from tests.servers.base import is_running, wait_until
 

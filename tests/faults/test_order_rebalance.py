@@ -7,8 +7,8 @@ import time
 
 import pytest
 
-from tests.faults.test_order_two_workers import first_copies
 from tests.harness.outbox import Outbox, Relay
+from tests.harness.scripted import first_copies
 from tests.servers.base import wait_until
 
 KEYS = 64

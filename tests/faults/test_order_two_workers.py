@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import signal
-from collections import defaultdict
-from collections.abc import Sequence
 from pathlib import Path
 
 from tests.harness.outbox import Outbox
-from tests.harness.scripted import Delivery, ScriptedBroker
+from tests.harness.scripted import ScriptedBroker, first_copies
 from tests.servers.base import wait_until
 
 RUNS = 25
@@ -20,14 +18,6 @@ def beside(outbox: Outbox) -> Outbox:
     folder: Path = outbox.folder / "slow"
     folder.mkdir()
     return Outbox(outbox.url, outbox.folder, ScriptedBroker(folder))
-
-
-def first_copies(deliveries: Sequence[Delivery]) -> dict[str | None, list[int]]:
-    """By key, in the order of their time."""
-    found: defaultdict[str | None, dict[int, None]] = defaultdict(dict)
-    for delivery in sorted(deliveries, key=lambda delivery: delivery.at):
-        found[delivery.key].setdefault(delivery.id)
-    return {key: list(ids) for key, ids in found.items()}
 
 
 def write(outbox: Outbox) -> None:

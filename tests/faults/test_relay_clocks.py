@@ -6,14 +6,9 @@ import time
 
 import pytest
 
+from tests.harness.faketime import faketime
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
-from tests.servers.debian import debian_root
-
-
-def faketime() -> str:
-    """The library that lies about the time."""
-    return str(next(debian_root("bookworm", "libfaketime").glob("usr/lib/*/faketime/libfaketimeMT.so.1")))
 
 
 @pytest.mark.parametrize("order", ["none", "key"])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,12 +18,10 @@ from relay.telemetry.stats_collector import StatsCollector
 from relay.telemetry.stats_gauges import Gauges
 from tests.harness.outbox import SHORT_LEASE, Outbox
 from tests.harness.scripted import ScriptedBroker
+from tests.harness.standby_recipe import RECIPE
 from tests.servers.base import wait_until
 from tests.servers.postgres import migrate
 from tests.servers.standby import STANDBY_NAME, Pair, new_pair
-
-PAGE = (Path(__file__).parents[2] / "docs/start/guarantees.md").read_text(encoding="utf-8")
-(RECIPE,) = (block for block in re.findall(r"```sql\n(.*?)```", PAGE, re.DOTALL) if "synchronous_standby" in block)
 
 
 @dataclass

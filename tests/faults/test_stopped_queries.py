@@ -6,8 +6,8 @@ import signal
 import psycopg
 import pytest
 
-from tests.e2e.test_jobs import configure, story
-from tests.e2e.test_local import dead
+from tests.harness.job_sinks import configure, story
+from tests.harness.local_sinks import dead
 from tests.servers.base import wait_until
 
 KINDS = (

@@ -4,10 +4,11 @@ import json
 
 import pytest
 
-from tests.e2e.test_jobs import HOOKS, configure, job, numbers, release
-from tests.e2e.test_local import ROOT, dead, ids, wait_for
 from tests.harness.consuming import Shop, new_broker
+from tests.harness.job_sinks import HOOKS, configure, job, numbers, release
 from tests.harness.local_handlers import FOLDER
+from tests.harness.local_sinks import dead, ids, wait_for
+from tests.harness.patched import ROOT
 from tests.servers.base import wait_until
 
 LIMITS = {"timeout": "1s", "cleanup_timeout": "200ms", "max_attempts": 1}

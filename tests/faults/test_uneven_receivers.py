@@ -17,18 +17,13 @@ from relay.telemetry.stats_collector import SnapshotBuilder
 from tests.crash.brokers import section
 from tests.harness.buckets import Bucket
 from tests.harness.facts import Facts
+from tests.harness.slow_receivers import HANDLER, PATIENT, write
 from tests.servers.base import LOCALHOST, wait_until
 from tests.servers.proxy import FaultProxy
 from tests.servers.sqs_answers import Slow
 from tests.servers.webhooks import run_receiver
 
-PATIENT = {"send_timeout": "1h", "lease": "2h", "batch_messages": 500}
 ORDERS = pytest.mark.parametrize("order", [{}, {"order": "key", "shards": 1}], ids=["unordered", "one shard"])
-HANDLER = """
-from urllib.request import urlopen
-def post(message):
-    urlopen({url!r}, message.data).close()
-"""
 
 
 @pytest.fixture
@@ -57,13 +52,6 @@ def sink(request, outbox, receiver, sqs_stub, gate):
         "sqs": {"queue": "jobs", "client": sqs_stub.client},
     }
     return {**PATIENT, "type": request.param, **keys[request.param]}, got
-
-
-def write(outbox, count, key="n::text", to="main"):
-    columns = f"'made', {key}, to_json(n), jsonb_build_object('to', '{to}')"
-    outbox.sql(
-        f"insert into relay.outbox (kind, key, payload, headers) select {columns} from generate_series(1, {count}) n"
-    )
 
 
 @ORDERS

@@ -11,10 +11,10 @@ from psycopg import Connection
 from psycopg.types.json import Jsonb
 
 from relay import Event, enqueue, publish, publish_many
+from tests.harness.notifications import IDLE, heard
 from tests.servers.base import wait_until
 from tests.servers.postgres import every_postgres, migrate, new_cluster, new_database
 
-IDLE = "insert into relay.relays (worker, idle_until) values ('idle', now() + interval '1 hour')"
 BUSY = "update relay.relays set idle_until = now() - interval '1 second'"
 
 
@@ -29,17 +29,6 @@ def listener(relay_database_url: str) -> Iterator[Connection]:
     with psycopg.connect(relay_database_url, autocommit=True) as connection:
         connection.execute("listen relay")
         yield connection
-
-
-def heard(listener: Connection) -> list[str]:
-    """The payloads of what has arrived; whatever was committed before arrives before the answer to this."""
-    listener.execute("notify relay, 'end'")
-    payloads: list[str] = []
-    for notification in listener.notifies(timeout=5):
-        if notification.payload == "end":
-            return payloads
-        payloads.append(notification.payload)
-    raise AssertionError("nothing arrives")
 
 
 @every_postgres

@@ -9,36 +9,16 @@ import pytest
 
 from relay.basics.statements import statement
 from relay.database.connection import Database
-from tests.faults.test_write_notify import IDLE, heard
-from tests.harness.pgbench import CONNECTIONS, ORDERS, message, pgbench
+from tests.harness.notifications import IDLE, assert_unharmed, heard
+from tests.harness.pgbench import message
 from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.postgres import migrate
 from tests.servers.standby import STANDBY_NAME, new_pair
-
-WAITING = "select count(*) from pg_locks where locktype = 'object' and objid = 0 and not granted"
-COMMITS_EACH = 50
 
 
 @pytest.fixture
 def relay_database_url(cloud_database_url):
     return cloud_database_url
-
-
-def assert_unharmed(url, folder, write):
-    """Run a burst from its first commit on. Without a bound, all commits notify, and nearly all writers wait."""
-    with psycopg.connect(url, autocommit=True) as conn:
-        conn.execute(ORDERS)
-        conn.execute("listen relay")
-        started, waiting = time.monotonic(), []
-        with pgbench(url, folder, write, f"-t{COMMITS_EACH}") as load:
-            while load.poll() is None:
-                waiting += conn.execute(WAITING).fetchone()
-                time.sleep(0.01)
-        notifications = heard(conn)
-    # A message for two sinks has two notifications in its commit.
-    assert 0 < len(notifications) <= 2 * (CONNECTIONS + 50 * (time.monotonic() - started))
-    assert len(notifications) < CONNECTIONS * COMMITS_EACH / 4
-    assert sum(waiting) / len(waiting) < CONNECTIONS / 10
 
 
 def wait_until_it_listens(outbox):

@@ -4,7 +4,7 @@ import json
 import re
 from pathlib import Path
 
-from tests.unit.kafka.test_codecs import ID, logical, record
+from tests.harness.kafka_schemas import ID, logical, record
 
 DOCS = Path(__file__).parents[2] / "docs"
 

@@ -37,7 +37,7 @@ from sinks.kafka.schema_registry.json_schema import JsonSchemaCodec
 from sinks.kafka.schema_registry.values import Mismatch
 from sinks.template import Template, TemplateError
 from tests.fuzz import examples
-from tests.unit.kafka.test_codecs import HEADER, protobuf_codec, resolved
+from tests.harness.kafka_schemas import HEADER, protobuf_codec, resolved
 
 
 class Target(NamedTuple):

@@ -64,3 +64,7 @@ def extended_client_reads(sqs_url, s3_url, *queues, timeout=100):
     environment = _environment(sqs_url, s3_url)
     argv = [sys.executable, "-I", str(Path(__file__).parents[1] / "servers" / "extended_client.py"), *queues]
     return json.loads(subprocess.run(argv, env=environment, stdout=subprocess.PIPE, timeout=timeout, check=True).stdout)
+
+
+def bucket_settings(receiver, **client):
+    return {"bucket": "payloads", "client": {**KEYS, "region_name": REGION, "endpoint_url": receiver.url, **client}}

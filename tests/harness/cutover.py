@@ -22,6 +22,7 @@ ADOPT = {"library": "table", "table": "jobs", "sink": "main", "kind": "kind", "k
 NO_GATES = {"verified": "0s", "quiet": "0s", "deployed": False}
 PATIENT = {"lease": LONG_LEASE, "send_timeout": "15s"}
 """A busy machine must not make a send time out: that would be a duplicate."""
+OPEN_GATES: Mapping[str, Any] = {"gates": {"verified": "0s", "quiet": "0s", "deployed": False}}
 
 
 class Cutover:

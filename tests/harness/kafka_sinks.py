@@ -17,6 +17,8 @@ from tests.harness.timeouts import UNHURRIED_S
 from tests.servers.kafka import Record
 
 BY_HEADER = Template("{header.topic}")
+CLIENT = {"bootstrap.servers": "127.0.0.1:1"}
+REGISTRY = {"url": "http://127.0.0.1:1"}
 
 
 def make(

@@ -6,13 +6,16 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
+import pytest
 import redis
 
 from sinks.redis.cluster import slot_of
 from tests.harness.redis_sinks import marks, payloads
 from tests.servers.base import LOCALHOST
 from tests.servers.proxy import FaultProxy
-from tests.servers.redis import DEFAULT_VERSION, SLOTS, RedisServer, run_redis_cluster
+from tests.servers.redis import DEFAULT_VERSION, SLOTS, VERSIONS, RedisServer, run_redis_cluster
+
+VERSIONS_TO_TEST = [VERSIONS[0], pytest.param("redis:8.0", marks=pytest.mark.long)]
 
 
 @dataclass(frozen=True)
@@ -90,3 +93,18 @@ def run_cluster(version: str = DEFAULT_VERSION) -> Iterator[Cluster]:
         nodes = stack.enter_context(run_redis_cluster(version, told=told))
         clients = [stack.enter_context(node.client()) for node in nodes]
         yield Cluster(nodes, clients, [proxies[node.port] for node in nodes])
+
+
+@pytest.fixture(scope="module", params=VERSIONS_TO_TEST)
+def running(request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    with run_cluster(request.param) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def cluster(running: Cluster) -> Iterator[Cluster]:
+    """An empty one, all proxies open."""
+    running.clear()
+    yield running
+    for proxy in running.proxies:
+        proxy.resume()

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections import Counter
+from collections import Counter, defaultdict
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -78,3 +79,11 @@ class ScriptedBroker:
 
     def _lines(self, name: str) -> list[dict[str, Any]]:
         return read_json_lines(self.folder / name)
+
+
+def first_copies(deliveries: Sequence[Delivery]) -> dict[str | None, list[int]]:
+    """By key, in the order of their time."""
+    found: defaultdict[str | None, dict[int, None]] = defaultdict(dict)
+    for delivery in sorted(deliveries, key=lambda delivery: delivery.at):
+        found[delivery.key].setdefault(delivery.id)
+    return {key: list(ids) for key, ids in found.items()}

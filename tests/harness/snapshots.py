@@ -23,3 +23,21 @@ def snapshot_held(url):
         yield
     finally:
         ended.set()
+
+
+@contextmanager
+def open_transaction(url):
+    """Keep one transaction open during the block, with its snapshot and a transaction id."""
+    with psycopg.connect(url) as holder:
+        holder.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
+        holder.execute("select pg_current_xact_id()")
+        yield
+
+
+def read_buffers(database):
+    """The buffers of the relay's tables and indexes that were read so far, with those of this session."""
+    database.query("select pg_stat_force_next_flush()")
+    total = (
+        "select sum(pg_stat_get_blocks_fetched(oid))::bigint from pg_class where relnamespace = 'relay'::regnamespace"
+    )
+    return database.query(total)[0][0]

@@ -5,10 +5,12 @@ from __future__ import annotations
 import subprocess
 import tempfile
 from collections.abc import Mapping
+from copy import deepcopy
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import pytest
 import yaml
 
 from tests.servers.kubernetes import helm_program
@@ -53,3 +55,33 @@ class Helm:
         found = {(one["kind"], one["metadata"]["name"]): one for one in objects}
         assert len(found) == len(objects), "two objects have the same name"
         return found
+
+
+every_helm = pytest.mark.parametrize("helm", [Helm(4), pytest.param(Helm(3), marks=pytest.mark.long)], ids=["4", "3"])
+
+
+def changed(path: str, value: object) -> dict:
+    """`everything.yaml` with another value at a dotted path."""
+    values = deepcopy(EVERYTHING)
+    *parents, last = (int(part) if part.isdecimal() else part for part in path.split("."))
+    place = values
+    for part in parents:
+        place = place[part] if isinstance(place, list) else place.setdefault(part, {})
+    place[last] = value
+    return values
+
+
+def pod_of(workload: dict) -> dict:
+    return workload["spec"]["template"]["spec"]
+
+
+def assert_each_selector_finds_one_workload(objects) -> None:
+    def selected(selector: dict, kinds: tuple[str, ...]) -> list[str]:
+        found = {name: one["spec"].get("template", one) for (kind, name), one in objects.items() if kind in kinds}
+        return [name for name, one in found.items() if selector.items() <= one["metadata"]["labels"].items()]
+
+    for (kind, name), one in objects.items():
+        if kind in ("Service", "Deployment", "PodDisruptionBudget", "ServiceMonitor"):
+            selector = one["spec"]["selector"]
+            among = ("Service",) if kind == "ServiceMonitor" else ("Deployment", "Job")
+            assert selected(selector.get("matchLabels", selector), among) == [name]

@@ -7,14 +7,23 @@ import re
 import shutil
 import subprocess
 import tomllib
-from copy import deepcopy
 from importlib.resources import files
 
 import pytest
 import yaml
 
 from relay.process.stop_plan import plan_stop
-from tests.kubernetes.helm import CHART, EVERYTHING, ROOT, USUAL, Helm
+from tests.kubernetes.helm import (
+    CHART,
+    EVERYTHING,
+    ROOT,
+    USUAL,
+    Helm,
+    assert_each_selector_finds_one_workload,
+    changed,
+    every_helm,
+    pod_of,
+)
 from tests.kubernetes.pods import Processes, prepare
 from tests.servers.prometheus import promtool
 
@@ -27,23 +36,6 @@ SECRETS = {
     "redis": {"password": "a/b@c"},
     "dashboard": {"team": "twelve characters"},
 }
-
-every_helm = pytest.mark.parametrize("helm", [Helm(4), pytest.param(Helm(3), marks=pytest.mark.long)], ids=["4", "3"])
-
-
-def changed(path: str, value: object) -> dict:
-    """`everything.yaml` with another value at a dotted path."""
-    values = deepcopy(EVERYTHING)
-    *parents, last = (int(part) if part.isdecimal() else part for part in path.split("."))
-    place = values
-    for part in parents:
-        place = place[part] if isinstance(place, list) else place.setdefault(part, {})
-    place[last] = value
-    return values
-
-
-def pod_of(workload: dict) -> dict:
-    return workload["spec"]["template"]["spec"]
 
 
 def prepared(objects: dict, kind: str, name: str, folder):
@@ -197,15 +189,7 @@ def test_a_database_overrides_shared_values_also_by_empty_ones(everything) -> No
 
 
 def test_each_selector_finds_one_workload(everything) -> None:
-    def selected(selector: dict, kinds: tuple[str, ...]) -> list[str]:
-        found = {name: one["spec"].get("template", one) for (kind, name), one in everything.items() if kind in kinds}
-        return [name for name, one in found.items() if selector.items() <= one["metadata"]["labels"].items()]
-
-    for (kind, name), one in everything.items():
-        if kind in ("Service", "Deployment", "PodDisruptionBudget", "ServiceMonitor"):
-            selector = one["spec"]["selector"]
-            among = ("Service",) if kind == "ServiceMonitor" else ("Deployment", "Job")
-            assert selected(selector.get("matchLabels", selector), among) == [name]
+    assert_each_selector_finds_one_workload(everything)
 
 
 def test_without_hooks_no_owner_is_needed() -> None:

@@ -12,8 +12,8 @@ import yaml
 
 from tests.kubernetes.conftest import Namespace
 from tests.kubernetes.helm import CHART, ROOT
+from tests.kubernetes.installation import QUICK, UPGRADE, assert_delivers, config, helm_in, sinks_of, values_for
 from tests.kubernetes.node import Node
-from tests.kubernetes.test_install import QUICK, UPGRADE, assert_delivers, config, helm_in, sinks_of, values_for
 from tests.servers.argocd import run_argocd
 from tests.servers.base import wait_until
 

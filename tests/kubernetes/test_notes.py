@@ -5,9 +5,8 @@ import shutil
 
 import pytest
 
-from tests.kubernetes.helm import CHART, ROOT
-from tests.kubernetes.test_chart import every_helm
-from tests.unit.test_docs import anchors
+from tests.harness.markdown import anchors
+from tests.kubernetes.helm import CHART, ROOT, every_helm
 
 INLINE = """
 [sinks.orders]

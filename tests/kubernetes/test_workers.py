@@ -6,9 +6,7 @@ import re
 import pytest
 
 from tests.harness.examples import EXAMPLES
-from tests.kubernetes import test_chart
-from tests.kubernetes.helm import CHART, USUAL, Helm
-from tests.kubernetes.test_chart import changed, pod_of
+from tests.kubernetes.helm import CHART, USUAL, Helm, assert_each_selector_finds_one_workload, changed, pod_of
 from tests.servers.base import free_port, wait_until
 from tests.servers.prometheus import promtool, run_prometheus
 
@@ -114,7 +112,7 @@ def test_the_autoscalers_figure_is_the_work_that_needs_pods(objects, outbox):
 
 
 def test_workers_are_selected_apart_and_scraped_with_their_database(objects):
-    test_chart.test_each_selector_finds_one_workload(objects)
+    assert_each_selector_finds_one_workload(objects)
     monitors = [objects["ServiceMonitor", name]["spec"]["endpoints"] for name in ("relay-shop", "relay-shop-jobs")]
     assert monitors[0] == monitors[1]
     assert objects["NetworkPolicy", "relay-shop-jobs"]["spec"]["podSelector"]["matchExpressions"][0]["values"] == [

@@ -9,8 +9,8 @@ import yaml
 from release.dist import build
 from release.version import ROOT, current
 from tests.harness.installations import Installation
+from tests.harness.sidekiq_app import SIDEKIQ, enqueue, runs
 from tests.kubernetes.helm import EVERYTHING, Helm
-from tests.rails.test_sidekiq import SIDEKIQ, enqueue, runs
 from tests.servers.base import wait_until
 from tests.servers.packages import apt_install
 from tests.servers.rails import NEWEST

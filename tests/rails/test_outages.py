@@ -8,7 +8,7 @@ import pytest
 import redis
 from psycopg.conninfo import conninfo_to_dict
 
-from tests.rails.test_sidekiq import SIDEKIQ
+from tests.harness.sidekiq_app import SIDEKIQ
 from tests.servers.base import wait_until
 from tests.servers.proxy import FaultProxy
 

@@ -3,18 +3,17 @@
 import json
 from collections import Counter
 
-import psycopg
 import pytest
 import redis
 
 from sinks.base import Unsendable
 from sinks.redis.sidekiq_job import RULES, attributes
 from tests.harness.command import Command
+from tests.harness.sidekiq_app import SIDEKIQ, enqueue, runs
 from tests.rails.relay_process import running
 from tests.servers.base import wait_until
 from tests.servers.rails import NEWEST
 
-SIDEKIQ = "sidekiq -r ./test/app/application.rb -C test/app/config/sidekiq.yml"
 QUEUES = ("default", "critical", "low")
 
 
@@ -23,11 +22,6 @@ def relay_for(gem, folder, options=""):
     relay.configure(f'[sinks.sidekiq]\ntype = "sidekiq"\nurl = "{gem.env["REDIS_URL"]}"\n{options}')
     relay("apply")
     return relay
-
-
-def enqueue(gem, scenario, way="outbox"):
-    """The jids of a scenario of enqueue.rb."""
-    return json.loads(gem(f"ruby test/app/enqueue.rb {scenario} {way}").splitlines()[-1])
 
 
 def take_jobs(client):
@@ -42,11 +36,6 @@ def take_jobs(client):
             part.update({name: "set" for name in ("jid", "created_at", "enqueued_at", "job_id") if name in part})
         jobs.append({"place": str(place), **job})
     return sorted(jobs, key=lambda job: (job["place"], str(job["args"])))
-
-
-def runs(gem):
-    with psycopg.connect(gem.env["PRIMARY_URL"]) as connection:
-        return connection.execute("select name, facts from runs order by id").fetchall()
 
 
 def test_redis_gets_the_same_jobs_as_from_sidekiqs_own_client(gem, tmp_path):

@@ -7,13 +7,11 @@ of making it, a script that is run by psql, and a role whose name has to be quot
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing
 from pathlib import Path
-from uuid import uuid4
 
 import psycopg
 import pytest
-from psycopg.conninfo import make_conninfo
 from psycopg.sql import SQL, Identifier
 
 from relay import ActionRequired, migrate
@@ -23,6 +21,7 @@ from relay.database.migrations import migrations, missing, script
 from relay.database.schema import check_version
 from tests.harness.command import SINKS, Command
 from tests.harness.facts import Facts
+from tests.harness.temporary_roles import role
 from tests.servers.postgres import every_postgres
 
 pytestmark = every_postgres
@@ -53,20 +52,6 @@ exception when duplicate_object or unique_violation then null; end $$
 """
 COMMANDS = (("migrate",), ("migrate", "--check"), ("run", "--drain"), ("status",), ("apply",), ("dead", "list"),
             ("publish", "x"))  # fmt: skip
-
-
-@contextmanager
-def role(url: str, name: str = "", options: str = "login") -> Iterator[str]:
-    """URL for a new role of this name and of what makes it unique."""
-    name = f"{name}{uuid4().hex[:12]}"
-    with psycopg.connect(url, autocommit=True) as conn:
-        conn.execute(SQL("create role {} {}").format(Identifier(name), SQL(options)))
-        conn.execute(SQL("grant all on schema public to {}").format(Identifier(name)))
-    try:
-        yield make_conninfo(url, user=name)
-    finally:
-        with psycopg.connect(url, autocommit=True) as conn:
-            conn.execute(SQL("drop owned by {0} cascade; drop role {0}").format(Identifier(name)))
 
 
 def may_create(url: str, theirs: str) -> None:

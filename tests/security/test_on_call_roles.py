@@ -5,8 +5,8 @@ from __future__ import annotations
 import psycopg
 import pytest
 
+from tests.harness.cli import call
 from tests.harness.dashboard import Stage
-from tests.unit.commands.test_cli import call
 
 NEITHER = (
     "select payloads from relay.history_batches",

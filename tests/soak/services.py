@@ -11,7 +11,7 @@ from functools import partial
 import psutil
 
 from tests.crash.brokers import Broker, Copy, KafkaBroker, SqsBroker, section
-from tests.e2e import test_broker_restarts as restarted
+from tests.harness import restarted_brokers as restarted
 from tests.model.stage import Restartable
 from tests.servers import kafka
 from tests.servers.elasticmq import run_elasticmq

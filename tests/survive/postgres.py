@@ -18,9 +18,9 @@ from pathlib import Path
 import psycopg
 from psycopg.conninfo import make_conninfo
 
-from tests.faults.test_rewind import RECIPE
 from tests.harness.outbox import Outbox
 from tests.harness.scripted import ScriptedBroker
+from tests.harness.standby_recipe import RECIPE
 from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.packages import run_quietly
 from tests.servers.pgbouncer import run_pgbouncer

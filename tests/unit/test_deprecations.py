@@ -13,7 +13,7 @@ from relay.config.load import load
 from sinks.base import Batch, Cancellation, SinkOptions
 from sinks.memory import MemorySink
 from sinks.redis.sidekiq import SidekiqSink
-from tests.unit.commands.test_cli import call
+from tests.harness.cli import call
 from tests.unit.configured import write
 
 DATABASE = '[database]\nurl = "postgresql://relay@db/app"\n'

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import tomllib
 from collections.abc import Iterator
-from functools import cache
 from pathlib import Path
 
 import pytest
@@ -14,7 +13,8 @@ from relay.basics.statements import statement, statement_names
 from relay.cli import COMMANDS
 from release.command_reference import with_commands
 from release.reference.log_events import log_calls, meanings
-from tests.unit.commands.test_cli import call
+from tests.harness.cli import call
+from tests.harness.markdown import BLOCK, LINK, leads_somewhere, prose
 from tests.unit.configured import write
 
 ROOT = Path(__file__).parents[2]
@@ -22,9 +22,6 @@ DOCUMENTS = [ROOT / name for name in ("README.md", "CONTRIBUTING.md", "CHANGELOG
     ROOT.glob("docs/**/*.md")
 )
 
-BLOCK = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
-LINK = re.compile(r"\]\(([^)\s]+)\)")
-HEADING = re.compile(r"^#+ +(.+)$", re.MULTILINE)
 REFERENCE = re.compile(r"(?:(?<![\w/])docs/|relay docs (?=\S+\.md))([\w/-]++(?:\.md)?+(?:#[\w-]+)?)(?![#{])")
 NAME = re.compile(r"`([\w./*-]+(?:\.(?:py|sql|lua|toml|md)|/))`")
 
@@ -33,28 +30,11 @@ def called(document: Path) -> str:
     return str(document.relative_to(ROOT))
 
 
-def prose(document: Path) -> str:
-    """Without its blocks of code."""
-    return BLOCK.sub("", document.read_text())
-
-
-@cache
-def anchors(document: Path) -> set[str]:
-    """As GitHub makes them of the headings."""
-    return {re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-") for title in HEADING.findall(prose(document))}
-
-
 def links() -> Iterator[tuple[Path, str]]:
     for document in DOCUMENTS:
         for link in LINK.findall(prose(document)):
             if "://" not in link:
                 yield document, link
-
-
-def leads_somewhere(document: Path, link: str) -> bool:
-    name, _, anchor = link.partition("#")
-    target = document.parent / name if name else document
-    return target.exists() and (not anchor or anchor in anchors(target))
 
 
 def test_every_link_leads_somewhere() -> None:

@@ -7,7 +7,7 @@ from importlib import import_module
 import pytest
 
 from tests.harness.examples import BLOCK, EXAMPLES, ROOT, commands, files
-from tests.unit.test_docs import LINK, leads_somewhere, prose
+from tests.harness.markdown import LINK, leads_somewhere, prose
 
 IN_CI = {
     "django-jobs": "e2e.test_django_jobs:test_the_shop_runs_its_jobs_before_and_after_a_restart_of_postgres",

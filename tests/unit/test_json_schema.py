@@ -16,7 +16,7 @@ from relay.config.settings import SinkKeys
 from relay.config.validation import fields_of
 from release.reference import ROOT
 from release.reference._keys import SECTIONS, VARIANTS
-from tests.unit.commands.test_cli import call
+from tests.harness.cli import call
 from tests.unit.configured import DATABASE, MEMORY, plug_in, problems, settings
 
 SCHEMA = json.loads((ROOT / "relay/config/relay.schema.json").read_text())

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests.harness.facts import Facts
-from tests.unit.test_no_sql_in_python import ROOT, SOURCES, STATEMENT, texts
+from tests.harness.patched import ROOT
+from tests.harness.source_strings import SOURCES, STATEMENT, texts
 
 SENTENCE_WORDS = 8
 QUOTE_WORDS = 5

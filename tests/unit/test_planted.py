@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from tests.compat.test_planted_breaks import BREAKS
-from tests.e2e.test_planted_bugs import CHANGES
 from tests.harness.patched import ROOT
 from tests.harness.planted import TESTS
+from tests.harness.planted_breaks import BREAKS
+from tests.harness.planted_changes import CHANGES
 from tests.model.planted import PLANTS
 
 

@@ -1,8 +1,7 @@
-"""What the tests of the Ruby libraries share: job data as ActiveJob writes it, and tests beyond the contract."""
+"""Tests beyond the contract, for the Ruby libraries."""
 
 from __future__ import annotations
 
-import json
 from collections import Counter
 from contextlib import closing
 from typing import Any
@@ -18,45 +17,14 @@ from relay.adopt.libraries.table_checks import problems
 from relay.adopt.library import SKIPPED
 from relay.adopt.polling.conversion import MoveMode
 from relay.adopt.polling.table_transfer import move
-from relay.adopt.testing.native import LATER_S, Conn, NativeSide
+from relay.adopt.testing.native import LATER_S, Conn
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
-
-KINDS = ("Shop::SendReceipt", "Shop::Other")
-
-
-def job_data(kind: str, queue: str = "default", *, executions: int = 0, job_id: str | None = None) -> str:
-    """One job's data, as `ActiveJob::Core#serialize` of Rails 7.2 writes it."""
-    data: dict[str, Any] = {
-        "job_class": kind,
-        "job_id": job_id or str(uuid4()),
-        "provider_job_id": None,
-        "queue_name": queue,
-        "priority": None,
-        "arguments": [{"_aj_globalid": "gid://shop/Order/1"}],
-        "executions": executions,
-        "exception_executions": {},
-        "locale": "en",
-        "timezone": "UTC",
-        "enqueued_at": "2026-12-01T18:09:13.714702079Z",
-        "scheduled_at": None,
-    }
-    return json.dumps(data)
+from tests.harness.libraries.active_job import KINDS, RubySide
 
 
-class RubySide(NativeSide):
-    """A Ruby library. Its one test is the quick one for each version of its tables."""
-
-    kinds = KINDS
-    version: str | None = None
-
-    @pytest.fixture(autouse=True)
-    def _held(self) -> None:
-        self.held: dict[int, set[Any]] = {}
-
-    @pytest.fixture
-    def url(self, relay_database_url: str) -> str:
-        return relay_database_url
+class RubyChecks(RubySide):
+    """Checks of a Ruby library. The one test here is the quick one for each version of its tables."""
 
     def read(self, conn: Conn, name: str, **asked: Any) -> list[dict[str, Any]]:
         """What one of the library's statements answers."""
@@ -119,7 +87,7 @@ class RubySide(NativeSide):
         return adoption
 
 
-class WithTimeZones(RubySide):
+class WithTimeZones(RubyChecks):
     """Tables that Rails made with `datetime_type = :timestamptz`. The key `time_zone` must mean nothing for them."""
 
     options = {"time_zone": "Asia/Tokyo"}  # noqa: RUF012

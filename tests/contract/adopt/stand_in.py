@@ -1,4 +1,4 @@
-"""Libraries whose programs do not run here: their tables, a worker that follows their rule, and what tests share."""
+"""Tests beyond the contract, for the libraries that are not Ruby's."""
 
 from __future__ import annotations
 
@@ -8,19 +8,16 @@ from fnmatch import fnmatchcase
 from typing import Any, ClassVar
 
 import psycopg
-import pytest
-from psycopg.rows import dict_row
 
 from relay.adopt.cutover.rollback import restore
 from relay.adopt.libraries.table_checks import problems
 from relay.adopt.polling.conversion import MoveMode
 from relay.adopt.polling.table_transfer import move
 from relay.adopt.testing import LibraryContract
-from relay.adopt.testing.native import LATER_S, SINK
+from relay.adopt.testing.native import LATER_S, SINK, Conn
 from relay.basics.statements import statement
 from tests.servers.base import wait_until
 
-Conn = psycopg.Connection[Any]
 SEQUENCES = """
 select d.refobjid::regclass::text
   from pg_attrdef a join pg_depend d on d.objid = a.oid join pg_class s on s.oid = d.refobjid and s.relkind = 'S'
@@ -113,49 +110,3 @@ class Described(LibraryContract):
             assert restore(relay, adoption.adapter, places(conn)) == 1
             commit_under(relay, url, prune)
         assert [self.claim(conn)] == ids
-
-
-class StandIn(LibraryContract):
-    """Its tables and its worker are statements, named parameters for what differs."""
-
-    insert: ClassVar[str]
-    take: ClassVar[str]
-    done: ClassVar[str]
-    select: ClassVar[str] = ""
-    made: ClassVar[str]
-
-    @pytest.fixture
-    def url(self, relay_database_url: str) -> str:
-        return relay_database_url
-
-    def create(self, url: str) -> None:
-        with psycopg.connect(url, autocommit=True) as conn:
-            for text in self.made.replace("%%", "%").split(";"):
-                conn.execute(text.encode())
-
-    def add(
-        self,
-        conn: Conn,
-        count: int = 1,
-        *,
-        kind: str | None = None,
-        queue: str | None = None,
-        attempts: int = 0,
-        due_in: float | None = None,
-    ) -> list[str]:
-        given = {"kind": kind or self.kinds[0], "queue": queue or "default", "attempts": attempts, "due_in": due_in}
-        return [self._row(conn, self.insert, **given)[0] for _ in range(count)]
-
-    def claim(self, conn: Conn) -> str | None:
-        row = self._row(conn, self.take)
-        return None if row is None else str(row[0])
-
-    def complete(self, conn: Conn, native_id: str) -> None:
-        conn.execute(self.done.encode(), {"id": native_id})
-
-    def rows(self, conn: Conn, native_id: str) -> list[dict[str, Any]]:
-        with conn.cursor(row_factory=dict_row) as cursor:
-            return cursor.execute(self.select.encode(), {"id": native_id}).fetchall()
-
-    def _row(self, conn: Conn, text: str, **values: Any) -> Any:
-        return conn.execute(text.encode(), values).fetchone()

@@ -9,7 +9,11 @@ from relay.adopt.testing.native import SINK
 from relay.basics.statements import statement
 from relay.config.load import load
 from relay.database.connection import Database
-from tests.contract.adopt import test_oban, test_pgboss, test_procrastinate, test_river, test_solid_queue
+from tests.harness.libraries.oban import ObanSide
+from tests.harness.libraries.pgboss import PgBossSide
+from tests.harness.libraries.procrastinate import ProcrastinateSide
+from tests.harness.libraries.river import RiverSide
+from tests.harness.libraries.solid_queue import SolidQueueSide
 from tests.servers.base import autocommit
 from tests.servers.postgres import every_postgres
 
@@ -84,11 +88,11 @@ def test_a_custom_table(outbox, shape, statistics):
 @pytest.mark.parametrize(
     ("library", "max_pages"),
     [
-        (test_oban.TestOban, 30),
-        (test_pgboss.TestPgBoss, 50),
-        (test_procrastinate.TestProcrastinate, 70),
-        (test_river.TestRiver, 25),
-        (test_solid_queue.TestSolidQueue, 35),
+        (ObanSide, 30),
+        (PgBossSide, 50),
+        (ProcrastinateSide, 70),
+        (RiverSide, 25),
+        (SolidQueueSide, 35),
     ],
 )
 def test_a_library_whose_tables_were_analyzed_while_empty(relay_database_url, library, max_pages):

@@ -10,16 +10,13 @@ import pytest
 
 from relay.adopt.libraries.table import Table
 from relay.adopt.polling.table_transfer import move
+from relay.adopt.testing import LibraryContract
+from relay.adopt.testing.native import Conn
 from relay.basics.statements import statement
-from tests.contract.adopt.stand_in import Conn, StandIn
+from tests.harness.libraries.sides import StandIn
+from tests.harness.libraries.table import PlainTableSide
 from tests.servers.base import wait_until
 
-PLAIN = """
-create table jobs (
-  id bigserial primary key, type text not null, payload text not null, queue text not null, run_at timestamptz,
-  attempts int not null default 0, locked_by text
-)
-"""
 ODD = """
 create type "job state" as enum ('new', 'again', 'busy', 'done', 'bad');
 create schema "Tenant-1";
@@ -31,39 +28,7 @@ create table "Tenant-1"."Order %% jobs" (
 """
 
 
-class TestPlainTable(StandIn):
-    """A worker notes itself in a column, and deletes what it ran."""
-
-    library = Table
-    table = "jobs"
-    options: ClassVar = {
-        "kind": "type",
-        "queue": "queue",
-        "run_at": "run_at",
-        "attempts": "attempts",
-        "empty": ["locked_by"],
-        "order": ["id"],
-    }
-    made = PLAIN
-    insert = """
-        insert into jobs (type, payload, queue, attempts, run_at)
-        values (%(kind)s, '{"a": 1.0}', %(queue)s, %(attempts)s, now() + make_interval(secs => %(due_in)s))
-        returning id::text
-    """
-    take = """
-        update jobs set locked_by = 'me' where id = (
-          select id from jobs where locked_by is null and (run_at is null or run_at <= now())
-           order by id limit 1 for update skip locked) returning id::text
-    """
-    done = "delete from jobs where id = %(id)s::bigint"
-    select = "select * from jobs where id = %(id)s::bigint"
-
-    def poison(self, conn: Conn) -> str | None:
-        row = self._row(
-            conn, "insert into jobs (type, payload, queue) values ('app.send', '{', 'q') returning id::text"
-        )
-        return None if row is None else str(row[0])
-
+class TestPlainTable(PlainTableSide, LibraryContract):
     def test_relays_take_turns_where_the_sink_keeps_order(self, url: str, conn: Conn) -> None:
         """Else the second would move the jobs behind those that the first has locked, and may never commit."""
         conn.execute("insert into relay.sinks (name, shards) values ('ordered', 4)")
@@ -81,7 +46,7 @@ class TestPlainTable(StandIn):
         pytest.skip("nothing in this table says which jobs run: a column that is not null may mean anything")
 
 
-class TestOddTable(StandIn):
+class TestOddTable(StandIn, LibraryContract):
     """States, names that must be quoted, a time without a zone, jobs that stay when they are done."""
 
     library = Table
@@ -153,7 +118,7 @@ class TestTableWithKeys(TestOddTable):
         assert self.ids(conn)[2:] == [locked, behind_running, behind_locked]
 
 
-class TestTableInSql(StandIn):
+class TestTableInSql(StandIn, LibraryContract):
     """A key of two columns, a due time in milliseconds, and the kind and the attempts inside the payload."""
 
     library = Table

@@ -10,19 +10,24 @@ from typing import Any
 
 import psycopg
 
-from tests.contract.adopt import test_good_job, test_oban, test_pgmq, test_que, test_solid_queue, test_table
-from tests.contract.adopt.test_queue_classic import QueueClassicSide
 from tests.drill.journal import TICK, report
 from tests.drill.natives import NATIVES
+from tests.harness.libraries.good_job import GoodJobSide
+from tests.harness.libraries.oban import PRUNE, STAGE, ObanSide
+from tests.harness.libraries.pgmq import ArchivingPgmqSide
+from tests.harness.libraries.que import QueSide
+from tests.harness.libraries.queue_classic import QueueClassicSide
+from tests.harness.libraries.solid_queue import SolidQueueSide
+from tests.harness.libraries.table import PLAIN, PlainTableSide
 
 POLL_S = 0.05
 GID = "'gid://shop/Order/1'"
 
 
-class KeyedTable(test_table.TestPlainTable):
+class KeyedTable(PlainTableSide):
     """Its workers keep order: they take only the first job of an account."""
 
-    made = f"""{test_table.PLAIN}; alter table jobs add account text, add state text default 'new';
+    made = f"""{PLAIN}; alter table jobs add account text, add state text default 'new';
         create index on jobs (account, id); create index on jobs (account) where state = 'busy'
     """
     take = """
@@ -34,15 +39,15 @@ class KeyedTable(test_table.TestPlainTable):
 
 
 STAND_INS: dict[str, tuple[Any, str]] = {
-    "que": (test_que.TestQue, f"args = replace(args::text, {GID}, %(name)s)::jsonb"),
+    "que": (QueSide, f"args = replace(args::text, {GID}, %(name)s)::jsonb"),
     "queue_classic": (QueueClassicSide, f"args = replace(args::text, {GID}, %(name)s)::jsonb"),
     "good_job": (
-        test_good_job.TestGoodJob,
+        GoodJobSide,
         f"serialized_params = replace(serialized_params::text, {GID}, %(name)s)::jsonb",
     ),
-    "solid_queue": (test_solid_queue.TestSolidQueue, f"arguments = replace(arguments, {GID}, %(name)s)"),
-    "oban": (test_oban.TestOban, "args = jsonb_build_object('name', %(name)s::text)"),
-    "pgmq": (test_pgmq.TestPgmqArchives, "message = jsonb_build_object('name', %(name)s::text)"),
+    "solid_queue": (SolidQueueSide, f"arguments = replace(arguments, {GID}, %(name)s)"),
+    "oban": (ObanSide, "args = jsonb_build_object('name', %(name)s::text)"),
+    "pgmq": (ArchivingPgmqSide, "message = jsonb_build_object('name', %(name)s::text)"),
     "table": (KeyedTable, "payload = json_build_object('name', %(name)s::text), account = %(key)s"),
 }
 """Each with how a job gets its name."""
@@ -58,7 +63,7 @@ CLEAN_UP = {
         with old as (delete from good_jobs where finished_at is not null returning id)
         delete from good_job_executions where active_job_id in (table old)""",
     "solid_queue": "delete from solid_queue_jobs where finished_at is not null",
-    "oban": f"{test_oban.STAGE}; {test_oban.PRUNE}",
+    "oban": f"{STAGE}; {PRUNE}",
     "pgmq": "delete from pgmq.a_work",
 }
 QUE_SCHEDULE = "'Que::Scheduler::SchedulerJob', 'scheduler'"
@@ -67,9 +72,8 @@ QUE_SCHEDULE = "'Que::Scheduler::SchedulerJob', 'scheduler'"
 
 def main(library: str, command: str) -> None:
     url, table = os.environ["DATABASE_URL"], NATIVES[library].table
-    suite, naming = STAND_INS[library]
-    side = suite()
-    side.held = {}
+    side_class, naming = STAND_INS[library]
+    side = side_class()
     (column,) = side.library.id_columns
     conn = psycopg.connect(url, autocommit=True)
 

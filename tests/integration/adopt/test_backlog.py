@@ -13,36 +13,34 @@ import pytest
 
 from relay.adopt.polling.table_transfer import move
 from relay.database.session import OPTIONS
-from tests.contract.adopt import (
-    test_bullmq,
-    test_delayed_job,
-    test_good_job,
-    test_oban,
-    test_pgboss,
-    test_procrastinate,
-    test_que,
-    test_river,
-)
+from tests.harness.libraries.bullmq import BullMqSide
+from tests.harness.libraries.delayed_job import DelayedJobSide
+from tests.harness.libraries.good_job import GoodJobSide
+from tests.harness.libraries.oban import ObanSide
+from tests.harness.libraries.pgboss import PgBossSide
+from tests.harness.libraries.procrastinate import ProcrastinateSide
+from tests.harness.libraries.que import QueSide
+from tests.harness.libraries.river import RiverSide
 
 BACKLOG = 10_000
 READ = "select sum(seq_tup_read + idx_tup_fetch) from pg_stat_xact_user_tables"
 
 
 @pytest.mark.parametrize(
-    ("suite", "fresh"),
+    ("side_class", "fresh"),
     [
-        pytest.param(test_river.TestRiver, "'id', n", id="river"),
-        pytest.param(test_oban.TestOban, "'id', n", id="oban"),
-        pytest.param(test_que.TestQue, "'id', n", id="que"),
-        pytest.param(test_delayed_job.TestDelayedJob, "'id', n", id="delayed_job"),
-        pytest.param(test_procrastinate.TestProcrastinate, "'id', n", id="procrastinate"),
-        pytest.param(test_good_job.TestGoodJob, "'id', md5(n::text)", id="good_job"),
-        pytest.param(test_pgboss.TestPgBoss, "'id', md5(n::text)", id="pgboss"),
-        pytest.param(test_bullmq.TestBullMq, "'id', n, 'seq', n", id="bullmq"),
+        pytest.param(RiverSide, "'id', n", id="river"),
+        pytest.param(ObanSide, "'id', n", id="oban"),
+        pytest.param(QueSide, "'id', n", id="que"),
+        pytest.param(DelayedJobSide, "'id', n", id="delayed_job"),
+        pytest.param(ProcrastinateSide, "'id', n", id="procrastinate"),
+        pytest.param(GoodJobSide, "'id', md5(n::text)", id="good_job"),
+        pytest.param(PgBossSide, "'id', md5(n::text)", id="pgboss"),
+        pytest.param(BullMqSide, "'id', n, 'seq', n", id="bullmq"),
     ],
 )
-def test_batch_does_not_read_the_backlog(relay_database_url: str, suite: Any, fresh: str) -> None:
-    side = suite()
+def test_batch_does_not_read_the_backlog(relay_database_url: str, side_class: Any, fresh: str) -> None:
+    side = side_class()
     side.create(relay_database_url)
     adoption = side.adoption()
     table = ".".join(adoption.adapter.table)

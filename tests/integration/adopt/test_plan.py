@@ -8,9 +8,9 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from tests.contract.adopt.test_solid_queue import TestSolidQueue as SolidQueueTables
 from tests.harness.command import Command
 from tests.harness.facts import Facts
+from tests.harness.libraries.solid_queue import SolidQueueSide
 from tests.integration.adopt import procrastinate
 
 
@@ -31,7 +31,7 @@ def test_a_database_without_a_queue(database_url, tmp_path):
 
 
 def test_it_builds_on_the_existing_file(database_url, tmp_path):
-    SolidQueueTables().create(database_url)
+    SolidQueueSide().create(database_url)
     relay = Command(database_url, tmp_path)
 
     def plan(text):
@@ -57,7 +57,7 @@ def test_it_builds_on_the_existing_file(database_url, tmp_path):
 
 
 def test_its_configuration_and_grants_are_enough(database_url, role, redis_url, redis_client, tmp_path):
-    tables = SolidQueueTables()
+    tables = SolidQueueSide()
     tables.create(database_url)
     procrastinate.create(database_url)
     owner = Command(database_url, tmp_path)

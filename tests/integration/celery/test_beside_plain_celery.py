@@ -13,9 +13,9 @@ from sqlalchemy import orm
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 from relay.celery import asend, bind, pool
+from tests.harness.orm_models import Base, Order
 from tests.harness.orm_writers import django_database
 from tests.integration.celery.conftest import both
-from tests.integration.celery.test_transactions import Base, Order
 from tests.servers.base import wait_until
 
 IDS = [1, 1, 2, 2, 3, 3, 4, 4, 5, 5]

@@ -16,8 +16,8 @@ from sqlalchemy import orm
 from sqlalchemy.util import greenlet_spawn
 
 from relay.celery import Celery, bind
+from tests.harness.orm_models import Base, Order
 from tests.harness.orm_writers import django_database
-from tests.integration.celery.test_transactions import Base, Order
 
 WEIGHTS = {"change": 4, "read": 3, "send": 6, "commit": 4, "rollback": 2, "close": 1, "begin": 1}
 WEIGHTS |= {"savepoint": 2, "release": 2, "undo": 2}

@@ -18,6 +18,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 from relay import DatabaseUnavailable, UsageError
 from relay.celery import Celery, asend, bind
+from tests.harness.orm_models import Base, Order
 from tests.harness.orm_writers import django_database
 from tests.servers.base import wait_until
 from tests.servers.proxy import Direction, FaultProxy
@@ -25,15 +26,6 @@ from tests.servers.proxy import Direction, FaultProxy
 
 class Undo(Exception):
     pass
-
-
-class Base(orm.DeclarativeBase):
-    pass
-
-
-class Order(Base):
-    __tablename__ = "orders"
-    id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
 
 
 @pytest.fixture

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from contextlib import closing, contextmanager
+from contextlib import closing
 from uuid import uuid4
 
 import psycopg
@@ -18,6 +18,7 @@ from relay.maintenance.floors import Floors
 from relay.process.worker import new_queue
 from relay.telemetry.metrics import Metrics
 from sinks.base import DELIVERED
+from tests.harness.snapshots import open_transaction, read_buffers
 from tests.servers.base import wait_until
 
 BUSY_MESSAGES = 1000
@@ -54,14 +55,6 @@ def deliver(queue, limit):
         return []
     queue.settle(claim, queue.decide(claim, [DELIVERED] * len(claim.messages)))
     return [message.kind for message in claim.messages]
-
-
-@contextmanager
-def held_snapshot(url):
-    with psycopg.connect(url) as holder:
-        holder.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
-        holder.execute("select pg_current_xact_id()")
-        yield
 
 
 def test_an_old_claim_and_one_that_commits_late_are_found(relay_database_url, conn, database):
@@ -135,7 +128,7 @@ def test_buffers_a_delivery_stay_flat(relay_database_url, database, tmp_path, or
     step = 100
     window = max(3, claims // step // 20)
     buffers = [0]
-    with held_snapshot(relay_database_url):
+    with open_transaction(relay_database_url):
         for _ in range(claims // step):
             # Another session would report its buffers only once a second, and so in some steps but not in others.
             database.connection().execute(WRITE, [step])
@@ -150,12 +143,3 @@ def test_buffers_a_delivery_stay_flat(relay_database_url, database, tmp_path, or
     first, last = buffers[window] / window / step, (buffers[-1] - buffers[-1 - window]) / window / step
     print(f"buffers a delivery: {first:.1f} at the start, {last:.1f} at the end")
     assert 5 < last <= 1.5 * first
-
-
-def read_buffers(database):
-    """The buffers of the relay's tables and indexes that were read so far, with those of this session."""
-    database.query("select pg_stat_force_next_flush()")
-    total = (
-        "select sum(pg_stat_get_blocks_fetched(oid))::bigint from pg_class where relnamespace = 'relay'::regnamespace"
-    )
-    return database.query(total)[0][0]

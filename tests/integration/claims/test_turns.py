@@ -13,7 +13,7 @@ from relay.database.connection import Database
 from relay.process.worker import new_queue
 from sinks.base import DELIVERED, Retry
 from tests.harness.ordered import ordered_sink
-from tests.integration.claims.test_old_snapshot import held_snapshot, read_buffers
+from tests.harness.snapshots import open_transaction, read_buffers
 
 FAIR = {"fair_by": "{header.tenant}"}
 WRITE = """
@@ -387,7 +387,7 @@ def test_buffers_a_delivery_stay_flat_beside_a_held_snapshot(backlog, monkeypatc
         while claim := sink.queue.claim(limit):
             sink.queue.settle(claim, sink.queue.decide(claim, [DELIVERED] * len(claim.messages)))
 
-    with held_snapshot(sink.sink.url):
+    with open_transaction(sink.sink.url):
         for _ in range(rounds):
             write(500)
             deliver(500)

@@ -9,9 +9,6 @@ from uuid import uuid4
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from relay.config.consume import open_source
-from relay.config.load import load, load_usable
-from relay.dashboard.server import Server
 from relay.database.connection import Database
 from relay.process.lag_watch import AgeEstimate
 from relay.telemetry.source_stats import SourceStats, from_reports
@@ -19,43 +16,10 @@ from relay.telemetry.stats_collector import StatsCollector
 from sinks.contract.sources import BrokerLease, Measurement
 from sinks.kafka.progress import Progress
 from sinks.redis import lag as redis_lag
-from tests.harness import counted_broker
+from tests.harness.broker_backlogs import WITHOUT_BROKER, check, counted_shop, measure, page, soon
 from tests.harness.consuming import BROKERS, Broker, Shop, new_broker
-from tests.harness.dashboard import PASSWORD, PATIENT, Served, words
 from tests.harness.facts import Facts
-from tests.servers.base import wait_until
 from tests.servers.redis import every_redis
-
-WITHOUT_BROKER = {"RELAY_SINKS": "{}", "RELAY_ROUTES": "[]"}
-
-
-def counted_shop(outbox, monkeypatch, **keys):
-    variables = counted_broker.install(outbox.folder, monkeypatch)
-    Shop(outbox, Broker("counted", {"type": "counted", "messages": 7, **keys}, None))
-    outbox.environment |= variables
-
-
-def check(outbox, *options, **environment):
-    """The exit code of `status --check`, the broker's part of its JSON, and its problems."""
-    done = outbox.run_relay("status", "--json", "--check", *options, **environment)
-    return done.returncode, json.loads(done.stdout)["sinks"].get("billing", {}).get("consume"), done.stderr
-
-
-def measure(shop):
-    with closing(open_source(load(None, shop.outbox.environment).sinks["billing"])) as source:
-        return source.measure()
-
-
-def page(outbox, path):
-    dashboard = {"address": "127.0.0.1:0", "timeout": PATIENT, "url": outbox.url}
-    dashboard["users"] = {"vera": {"password": PASSWORD}}
-    environment = outbox.environment | WITHOUT_BROKER | {"RELAY_DASHBOARD": json.dumps(dashboard)}
-    with Server(load_usable(None, environment)).in_thread() as server:
-        return words(Served(server).user("vera").page(path))
-
-
-def soon(condition):
-    wait_until(condition, timeout=60, interval=0.3)
 
 
 @pytest.mark.one_case

@@ -10,9 +10,9 @@ from confluent_kafka import Producer, TopicPartition
 from relay.config.load import load
 from relay.process.lag_watch import AgeEstimate
 from sinks.contract.sources import Measurement, Observer, Owner
+from tests.harness.broker_backlogs import WITHOUT_BROKER, check, counted_shop, measure, page, soon
 from tests.harness.consuming import Broker, Shop, new_broker
 from tests.harness.facts import Facts
-from tests.integration.consuming.test_backlog import WITHOUT_BROKER, check, counted_shop, measure, page, soon
 from tests.servers.redis import every_redis
 
 

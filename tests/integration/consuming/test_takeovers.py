@@ -17,7 +17,7 @@ from relay.telemetry.metrics import Metrics
 from sinks.contract.sources import BrokerLease
 from tests.contract.promises.suite import distant_worker
 from tests.harness.consuming import Shop, new_broker, numbered
-from tests.security.test_foreign_schema import role
+from tests.harness.temporary_roles import role
 from tests.servers.base import autocommit, wait_until
 
 QUICK_TAKEOVER = {"lease": "3s", "send_timeout": "1s"}

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
+from tests.harness.cli import call
 from tests.harness.dashboard import links, words
-from tests.unit.commands.test_cli import call
 
 SECRET = "4111-secret"
 

@@ -8,23 +8,20 @@ change-data pipeline into a new one, a restore of some tables.
 from __future__ import annotations
 
 import json
-import re
 import subprocess
-from collections.abc import Iterator
-from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-import psycopg
 from psycopg.conninfo import make_conninfo
 
 from tests.harness.command import Command
 from tests.harness.cutover import Cutover
+from tests.harness.database_moves import clusters, execute, run
 from tests.harness.facts import Facts
 from tests.harness.outbox import Outbox
 from tests.harness.scripted import ScriptedBroker
 from tests.servers.base import wait_until
-from tests.servers.postgres import PostgresCluster, find_programs, migrate, new_cluster, new_database
+from tests.servers.postgres import find_programs, migrate, new_database
 
 PAGE = (Path(__file__).parents[3] / "docs" / "operations" / "backup-restore.md").read_text(encoding="utf-8")
 COUNT_DDL = """
@@ -33,25 +30,6 @@ create function public.count_ddl() returns event_trigger language plpgsql
 as $$ begin perform nextval('public.ddl'); end $$;
 create event trigger count_ddl on ddl_command_start execute function public.count_ddl()
 """
-
-
-def run(program: str, *args: str | Path, version: int = 18) -> None:
-    done = subprocess.run([find_programs(version) / program, *args], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-
-
-def execute(url: str, text: str) -> None:
-    with psycopg.connect(url, autocommit=True) as conn:
-        for statement in re.sub("--.*", "", text).split(";"):
-            if statement.strip():
-                conn.execute(statement.encode())
-
-
-@contextmanager
-def clusters() -> Iterator[tuple[PostgresCluster, PostgresCluster]]:
-    with new_cluster(16) as old, new_cluster(18) as new:
-        with old.run(wal_level="logical"), new.run():
-            yield old, new
 
 
 def fill(outbox: Outbox) -> None:

@@ -1,8 +1,8 @@
 """`manage.py check` compares the jobs with the project's relay.toml."""
 
+from tests.harness.django_jobs import SINK
 from tests.harness.django_site import WITH_LIBRARY
 from tests.harness.facts import Facts
-from tests.integration.django.test_jobs import SINK
 
 SECOND_ROUTE = '[sinks.slow]\ntype = "local"\n[[routes]]\nkind = "read"\nsink = "slow"'
 

@@ -1,27 +1,15 @@
 """The backend of Django's tasks framework: its tasks run in a real Celery worker and in a local sink."""
 
-import json
 import re
 
 import psycopg
 import pytest
 
+from tests.harness.django_jobs import ENQUEUE, expected_notes, in_order
 from tests.harness.django_site import PROJECT, every_django
 from tests.servers.base import wait_until
 
 ROUTE = '\n[[routes]]\nkind = "*"\nsink = "tasks"\n'
-ENQUEUE = "import django; django.setup(); import shop.enqueue"
-
-
-def expected_notes(task_id):
-    """What the tasks of `shop/enqueue.py` note."""
-    described = {"id": task_id, "args": [[1, 2.5], "ü"], "kwargs": {"task": {"a": None}}, "options": ["mail", 7, 2024]}
-    failed = {"failed": "fail", "error": "builtins.KeyError"}
-    return in_order([{**described, "attempt": 1, "status": "RUNNING"}, failed, {"queried": 42}, {"awaited": "me"}])
-
-
-def in_order(notes):
-    return sorted(notes, key=json.dumps)
 
 
 def rows(site, text):

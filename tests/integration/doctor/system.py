@@ -18,7 +18,7 @@ from psycopg.sql import Identifier
 from relay.admin.apply import apply
 from relay.config.load import load
 from relay.database.connection import Database
-from tests.unit.commands.test_cli import call
+from tests.harness.cli import call
 
 HOSTILE = "x\"'; drop schema relay cascade; --$(id)\\"
 """A name that breaks out of every kind of quotes."""

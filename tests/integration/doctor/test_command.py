@@ -18,9 +18,9 @@ from relay.doctor.checks import examine_database
 from sinks.base import SinkConfig
 from sinks.doctor import NOT_CHECKED, Finding
 from sinks.memory import MemoryOptions, MemorySink
-from tests.faults.test_relay_clocks import faketime
 from tests.harness.command import Command
 from tests.harness.facts import Facts
+from tests.harness.faketime import faketime
 from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.harness.plans import ExplainedDatabase
 from tests.harness.scripted import ScriptedBroker

@@ -14,9 +14,9 @@ import pytest
 from sinks.kafka.schema_registry.avro import AvroCodec
 from sinks.kafka.schema_registry.protobuf import ProtobufCodec
 from sinks.kafka.schema_registry.values import Ambiguous, Mismatch
+from tests.harness.kafka_schemas import ID, MICROS, MONEY, logical, record, resolved
 from tests.integration.formats.avro_cases import Generator
 from tests.servers.java_formats import run_java_formats
-from tests.unit.kafka.test_codecs import ID, MICROS, MONEY, logical, record, resolved
 
 
 @pytest.fixture(scope="module")

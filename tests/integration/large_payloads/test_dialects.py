@@ -13,13 +13,9 @@ from sinks.large_payloads.labels import label_of
 from sinks.large_payloads.options import LargePayloads
 from sinks.large_payloads.storage import Storage
 from sinks.testing import message
+from tests.harness.buckets import bucket_settings
 from tests.servers.certificates import new_certificates
-from tests.servers.moto import KEYS, REGION
 from tests.servers.webhooks import Raw, run_receiver
-
-
-def table(receiver, **client):
-    return {"bucket": "payloads", "client": {**KEYS, "region_name": REGION, "endpoint_url": receiver.url, **client}}
 
 
 def checksums(request):
@@ -30,7 +26,7 @@ def test_an_upload_over_https_is_the_bare_body_with_one_checksum(tmp_path):
     ca, *tls = new_certificates(tmp_path)
     with (
         run_receiver(tls) as receiver,
-        closing(Storage(LargePayloads(**table(receiver, verify=ca)), "a", 60)) as storage,
+        closing(Storage(LargePayloads(**bucket_settings(receiver, verify=ca)), "a", 60)) as storage,
     ):
         storage.put(uuid4(), b"payload")
         storage.try_put()
@@ -41,7 +37,7 @@ def test_an_upload_over_https_is_the_bare_body_with_one_checksum(tmp_path):
 
 
 def test_boto3_s_own_checksum_replaces_ours(receiver):
-    options = LargePayloads(**table(receiver, config={"request_checksum_calculation": "when_supported"}))
+    options = LargePayloads(**bucket_settings(receiver, config={"request_checksum_calculation": "when_supported"}))
     with closing(Storage(options, "a", 60)) as storage:
         storage.put(uuid4(), b"payload")
         storage.try_put()
@@ -70,7 +66,7 @@ def test_erase_on_google_s_storage_deletes_all_generations_of_all_pages_or_fails
         return Raw([b"HTTP/1.0 200 OK\r\n\r\n", b"<html/>" if fault == "answers with a web page" else text.encode()])
 
     receiver.answer = answer
-    system.configure(type="redis-stream", url="redis://127.0.0.1:1", large_payloads=table(receiver))
+    system.configure(type="redis-stream", url="redis://127.0.0.1:1", large_payloads=bucket_settings(receiver))
     code, output = system.run("erase", "--key", "ann", "--yes", "--json")
     assert (code, bool(json.loads(output)["objects_left"])) == ((1, True) if fault else (0, False))
     assert fault or objects == [(names[2], generation) for generation in "123"]

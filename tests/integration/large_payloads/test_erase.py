@@ -8,8 +8,8 @@ import pytest
 
 from sinks.large_payloads import storage
 from sinks.large_payloads.options import LargePayloads
+from tests.harness.buckets import bucket_settings
 from tests.harness.cutover import PATIENT
-from tests.integration.large_payloads.test_dialects import table
 from tests.servers.webhooks import Raw
 
 
@@ -95,7 +95,7 @@ def test_erase_repeats_a_throttled_request_a_few_times(system, receiver, monkeyp
         return Raw([text.encode()]) if is_listing else 204
 
     receiver.answer = answer
-    system.configure(type="redis-stream", url="redis://127.0.0.1:1", large_payloads=table(receiver))
+    system.configure(type="redis-stream", url="redis://127.0.0.1:1", large_payloads=bucket_settings(receiver))
     code, result = erase(system, str(message_id), "--yes")
     assert (code, len(keys), bool(result["objects_left"])) == ((0, 0, False) if recovers else (1, 3, True))
     assert recovers or sum("versionId" in one.target for one in receiver.requests) == 3, "only one object is tried"

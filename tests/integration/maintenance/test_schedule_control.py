@@ -15,7 +15,7 @@ from relay.config import cron
 from relay.database.connection import Database
 from relay.database.scans import NO_FLOORS
 from relay.maintenance import ticks
-from tests.integration.maintenance.test_schedules import EACH_SECOND, YEARLY, database, make_due, new_year, store, tick
+from tests.harness.schedules import EACH_SECOND, YEARLY, database, make_due, new_year, store, tick
 from tests.servers.base import wait_until
 
 __all__ = ["database"]

@@ -5,10 +5,9 @@ from __future__ import annotations
 import json
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from itertools import pairwise
 from threading import Barrier
-from types import SimpleNamespace
 
 import psycopg
 import pytest
@@ -23,10 +22,11 @@ from relay.config.load import load
 from relay.database.connection import Database
 from relay.database.scans import NO_FLOORS
 from relay.maintenance import ticks
+from tests.harness.schedules import EACH_SECOND, YEARLY, database, make_due, new_year, store, tick
 from tests.servers.base import wait_until
 
-YEARLY = {"cron": "@yearly", "kind": "report"}
-EACH_SECOND = {"cron": "* * * * * *", "kind": "beat"}
+__all__ = ["database"]  # fixtures
+
 RECORD_TICKS = """
 create table public.ticks (schedule text, tick timestamptz, written_at timestamptz);
 create function public.record() returns trigger language plpgsql security definer as $$
@@ -37,32 +37,6 @@ begin
 end $$;
 create trigger record after insert on relay.outbox for each row execute function public.record()
 """
-
-
-@pytest.fixture
-def database(outbox):
-    outbox.configure()
-    with closing(Database(outbox.url)) as database:
-        yield database
-
-
-def store(outbox, **schedules):
-    outbox.environment["RELAY_SCHEDULES"] = json.dumps(schedules)
-    with closing(Database(outbox.url)) as database:
-        return apply(database, load(None, outbox.environment))
-
-
-def make_due(outbox, years=1):
-    """As if no relay had run since so many ticks of a yearly schedule."""
-    outbox.sql("update relay.schedules set next_tick = next_tick - make_interval(years => %s), retry_at = null", years)
-
-
-def tick(database):
-    return ticks.Ticks(database, SimpleNamespace(may_be_due=True)).run().freed
-
-
-def new_year(outbox, years=0):
-    return datetime(outbox.sql("select now()")[0][0].astimezone(UTC).year + years, 1, 1, tzinfo=UTC)
 
 
 def assert_each_second_once(outbox):

@@ -14,8 +14,8 @@ from sinks.base import DELIVERED, Reject, Retry
 from sinks.contract.concurrency import Capacity
 from sinks.testing import message
 from tests.harness.clock import replace_time
+from tests.harness.manual_sinks import Stoppable
 from tests.integration.messages.conftest import fail, only_ordered, only_unordered
-from tests.unit.sinks.test_scheduler import Stoppable
 
 REPORT = """
 with claim as (update relay.claims set worker = 'web:1:ab:main/0' returning sink)

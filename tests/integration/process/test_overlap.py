@@ -6,7 +6,7 @@ import pytest
 
 from relay.config.load import load
 from relay.delivery.overlap import Overlap
-from tests.faults.test_order_two_workers import first_copies
+from tests.harness.scripted import first_copies
 from tests.servers.base import wait_until
 from tests.servers.proxy import FaultProxy
 

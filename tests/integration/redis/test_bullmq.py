@@ -2,35 +2,22 @@
 
 import asyncio
 import json
-from contextlib import closing
 
 import pytest
 from bullmq import Queue
 
-from sinks.base import DELIVERED, Defer, Number, Reject, SinkConfig, SinkUnavailable
+from sinks.base import DELIVERED, Defer, Number, Reject, SinkUnavailable
 from sinks.doctor import Backlog
 from sinks.key_order import AFTER_FAILURE
-from sinks.redis.bullmq.options import BullMqOptions
-from sinks.redis.bullmq.sink import BullMqSink
-from sinks.testing import batch, message
+from sinks.testing import message
 from sinks.testing.messages import CLAIMED_US
 from sinks.window import Wanted
+from tests.harness.bullmq_sinks import COMMANDS, opened, send
 from tests.harness.facts import Facts
 from tests.harness.redis_sinks import bullmq_jobs
 from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.bullmq_worker import run_worker
 from tests.servers.redis import DEFAULT_VERSION, run_redis, run_redis_sentinel
-
-COMMANDS = "evalsha eval ping exists del incr hget hmget hset hmset xadd lpush rpush llen zadd"
-"""As docs/sinks/bullmq.md lists them."""
-
-
-def opened(url, *, ordered=False, send_timeout=20.0, **options):
-    return closing(BullMqSink(SinkConfig("jobs", BullMqOptions(url=url, **options), send_timeout, ordered)))
-
-
-def send(sink, *messages):
-    return list(sink.send(batch(messages)))
 
 
 def with_queue(url, work, name="default"):

@@ -11,15 +11,15 @@ from sinks.receipts import Receipts
 from sinks.redis.cluster import slot_of
 from sinks.testing import batch, message
 from sinks.window import Wanted
+from tests.harness.bullmq_sinks import COMMANDS, opened, send
 from tests.harness.facts import Facts
+from tests.harness.redis_clusters import cluster, running
 from tests.harness.redis_sinks import bullmq_jobs
-from tests.integration.redis.test_bullmq import COMMANDS, opened, send
-from tests.integration.redis.test_cluster import cluster, running  # noqa: F401 - fixtures
 from tests.servers.base import LOCALHOST, wait_until
 from tests.servers.bullmq_worker import run_worker
 from tests.servers.redis import run_redis_cluster
 
-# ruff: noqa: F811
+__all__ = ["cluster", "running"]  # fixtures
 
 
 def queue(cluster, node, number=0):

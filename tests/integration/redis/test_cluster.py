@@ -14,27 +14,11 @@ from sinks.redis.stream import RedisStreamOptions, RedisStreamSink
 from sinks.template import Template
 from sinks.testing import batch, message
 from tests.harness.facts import Facts
-from tests.harness.redis_clusters import Cluster, run_cluster
+from tests.harness.redis_clusters import Cluster, cluster, running
 from tests.harness.redis_sinks import names, sidekiq, streams
 from tests.servers.proxy import Direction
-from tests.servers.redis import VERSIONS
 
-VERSIONS_TO_TEST = [VERSIONS[0], pytest.param("redis:8.0", marks=pytest.mark.long)]
-
-
-@pytest.fixture(scope="module", params=VERSIONS_TO_TEST)
-def running(request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    with run_cluster(request.param) as cluster:
-        yield cluster
-
-
-@pytest.fixture
-def cluster(running: Cluster) -> Iterator[Cluster]:
-    """An empty one, all proxies open."""
-    running.clear()
-    yield running
-    for proxy in running.proxies:
-        proxy.resume()
+__all__ = ["cluster", "running"]  # fixtures
 
 
 def to(stream: str, number: int, **changes: Any) -> Message:

@@ -19,15 +19,11 @@ from sinks.receipts import Receipts
 from sinks.sns.options import SnsOptions
 from sinks.sns.sink import SnsSink
 from sinks.testing import batch, message
+from tests.harness.sns_responses import ACCEPTED, ACCOUNT, OK, refusal
 from tests.servers.moto import KEYS
 from tests.servers.webhooks import Raw
 
-ACCOUNT = "arn:aws:sns:eu-central-1:123456789012"
 RAW = {"RawMessageDelivery": "true"}
-OK = b"HTTP/1.0 200 OK\r\n\r\n"
-ACCEPTED = Raw(
-    [OK, b"<R><PublishBatchResult><Successful><member><Id>0</Id></member></Successful></PublishBatchResult></R>"]
-)
 
 
 def opened(client, topic, *, ordered=False, **options):
@@ -111,11 +107,6 @@ def test_the_doctor(moto):
     assert codes(topic, 300_000) == ["sns_size_limit", "sns_no_subscription"]
     moto.subscribe(topic)
     assert codes(topic) == []
-
-
-def refusal(status, code, text):
-    body = f"<ErrorResponse><Error><Code>{code}</Code><Message>{text}</Message></Error></ErrorResponse>".encode()
-    return Raw([b"HTTP/1.1 %d No\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%b" % (status, len(body), body)])
 
 
 def test_only_an_error_about_the_content_counts_an_attempt_or_kills(receiver):

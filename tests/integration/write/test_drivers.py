@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -31,27 +31,10 @@ from relay import (
     publish_many,
 )
 from relay.write.calls import BATCH_ROWS
-from tests.harness.writers import WRITERS, Writer, settled
+from tests.harness.each_writer import Suite, Undo, is_asynchronous, with_writer
+from tests.harness.writers import Writer, settled
 
-Suite = Callable[[Callable[[Writer], Awaitable[None]]], None]
-
-
-class Undo(Exception):
-    """Raised to leave a transaction without committing it."""
-
-
-@pytest.fixture(params=sorted(WRITERS))
-def with_writer(request: pytest.FixtureRequest, relay_database_url: str) -> Suite:
-    """Runs a coroutine function with a fresh connection of each kind."""
-
-    def run(work: Callable[[Writer], Awaitable[None]]) -> None:
-        async def whole() -> None:
-            async with WRITERS[request.param](relay_database_url) as writer:
-                await work(writer)
-
-        asyncio.run(whole())
-
-    return run
+__all__ = ["with_writer"]  # fixtures
 
 
 @pytest.fixture
@@ -60,10 +43,6 @@ def other(relay_database_url: str) -> Iterator[Connection]:
     with psycopg.connect(relay_database_url, autocommit=True) as conn:
         conn.execute("create table public.orders (id int)")
         yield conn
-
-
-def is_asynchronous(writer: Writer) -> bool:
-    return hasattr(writer.conn, "__aenter__") or type(writer.conn).__module__.startswith("asyncpg")
 
 
 def written(conn: Connection, columns: str) -> list[Any]:

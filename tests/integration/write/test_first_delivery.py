@@ -11,9 +11,9 @@ import sqlalchemy as sa
 from sqlalchemy import orm
 
 from relay import InvalidMessage, NoTransaction, UsageError, first_delivery
+from tests.harness.each_writer import Undo, is_asynchronous
+from tests.harness.orm_models import Order
 from tests.harness.writers import WRITERS, block, settled
-from tests.integration.write.test_drivers import Undo, is_asynchronous
-from tests.integration.write.test_sessions import Order
 
 
 @pytest.fixture

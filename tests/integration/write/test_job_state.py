@@ -12,9 +12,11 @@ import relay
 from relay import InvalidMessage, JobState, ajob_state, job_state
 from relay.write.connections import is_django, resolve
 from tests.harness.consuming import FOLDER, Broker, Shop, new_broker
+from tests.harness.each_writer import is_asynchronous, with_writer
 from tests.harness.writers import settled
-from tests.integration.write.test_drivers import is_asynchronous, with_writer  # noqa: F401
 from tests.servers.base import wait_until
+
+__all__ = ["with_writer"]  # fixtures
 
 LATER = datetime(2099, 1, 31, tzinfo=UTC)
 
@@ -30,7 +32,7 @@ def enqueue(conn, payload, **options):
     return relay.enqueue(conn, "work", payload, require_transaction=False, **options)
 
 
-def test_every_connection_can_ask(with_writer):  # noqa: F811
+def test_every_connection_can_ask(with_writer):
     async def work(writer):
         ask = ajob_state if is_asynchronous(writer) else job_state
         async with writer.transaction():

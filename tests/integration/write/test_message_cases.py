@@ -10,7 +10,7 @@ from psycopg.types.json import Jsonb
 
 from relay import RawJson, publish
 from relay.errors import InvalidMessage
-from tests.integration.write.test_routing import insert
+from tests.harness.queries import insert
 
 TABLE = Path(__file__).parents[3] / "clients/ruby/test/message_cases.json"
 CASES = json.loads(TABLE.read_text(encoding="utf-8"))["cases"]

@@ -15,6 +15,7 @@ from psycopg.types.json import Jsonb
 
 from relay.admin.apply import reroute
 from relay.database.connection import Database
+from tests.harness.queries import insert
 from tests.servers.base import wait_until
 from tests.servers.postgres import every_postgres
 
@@ -42,13 +43,6 @@ def conn(relay_database_url: str) -> Iterator[Connection]:
         connection.execute(SINKS)
         connection.execute(ROUTES)
         yield connection
-
-
-def insert(conn: Connection, **values: Any) -> int:
-    """Insert one message; answer how many rows the database says it inserted."""
-    values = {"kind": "x", "payload": "{}", **values}
-    names, marks = ", ".join(values), ", ".join(f"%({name})s" for name in values)
-    return conn.execute(f"insert into relay.outbox ({names}) values ({marks})".encode(), values).rowcount
 
 
 def written(conn: Connection, columns: str) -> list[Any]:

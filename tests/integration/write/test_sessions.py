@@ -14,15 +14,7 @@ from sqlalchemy.ext import asyncio as sa_asyncio
 from sqlalchemy.ext.horizontal_shard import ShardedSession
 
 from relay import NoTransaction, UsageError, apublish, enqueue, publish
-
-
-class Base(orm.DeclarativeBase):
-    pass
-
-
-class Order(Base):
-    __tablename__ = "orders"
-    id = sa.Column(sa.Integer, primary_key=True)
+from tests.harness.orm_models import Base, Order
 
 
 @pytest.fixture

@@ -8,7 +8,6 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Mapping
 from contextlib import suppress
 from importlib.metadata import version
 from pathlib import Path
@@ -16,38 +15,11 @@ from pathlib import Path
 import click
 import pytest
 
-from relay.cli import COMMANDS, cli, main
-from relay.commands import Globals
+from relay.cli import COMMANDS, cli
 from relay.errors import CheckFailed, ConfigError, RelayError
+from tests.harness.cli import RELAY, call, environment, failing, relay
 from tests.harness.facts import Facts
-from tests.servers import forked
 from tests.unit.configured import MEMORY, write
-
-RELAY = [sys.executable, "-m", "relay"]
-
-
-def environment(**variables: str) -> dict[str, str]:
-    return {name: value for name, value in os.environ.items() if not name.startswith("RELAY_")} | variables
-
-
-def relay(*args: str, cwd: Path, env: Mapping[str, str] | None = None) -> subprocess.CompletedProcess[str]:
-    """Run the real command."""
-    return forked.run([*RELAY, *args], cwd=cwd, env=environment(**(env or {})), timeout=60)
-
-
-def call(*args: str) -> int:
-    """Run the command in this process; return its exit code."""
-    with pytest.raises(SystemExit) as stopped:
-        main(args)
-    assert isinstance(stopped.value.code, int)
-    return stopped.value.code
-
-
-def failing(monkeypatch: pytest.MonkeyPatch, error: BaseException) -> None:
-    def fail(options: Globals) -> None:
-        raise error
-
-    monkeypatch.setattr(Globals, "settings", fail)
 
 
 def test_help_names_every_command_and_imports_nothing_heavy(tmp_path: Path) -> None:

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.cli import RELAY, environment, relay
 from tests.harness.facts import Facts
-from tests.unit.commands.test_cli import RELAY, environment, relay
 from tests.unit.configured import MEMORY, write
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from relay.commands.docs import find_text, read_pages, sections
 from relay.commands.docs_aliases import ALIASES
-from tests.unit.commands.test_cli import call
+from tests.harness.cli import call
 
 
 def test_every_page_is_listed_with_its_title(capsys):

@@ -14,7 +14,7 @@ from relay.cli import SECTIONS, cli
 from relay.commands import Globals
 from relay.commands.examples import EXAMPLES
 from relay.errors import CheckFailed, ConfigError, RelayError
-from tests.unit.commands.test_cli import call, environment, failing, relay
+from tests.harness.cli import call, environment, failing, relay
 from tests.unit.configured import MEMORY, write
 
 MESSAGE_ID = "6f1d0c3e-8a52-4b7e-9c41-2d5e7a90b3f8"

@@ -18,7 +18,7 @@ from relay.config.load import load
 from relay.config.masking import mask_url
 from relay.errors import InvalidMessage
 from relay.write import json_text
-from tests.unit.commands.test_cli import call, environment
+from tests.harness.cli import call, environment
 from tests.unit.configured import DATABASE, MEMORY, write
 
 CAPPED = """

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from relay.config.settings import Route, share_gaps
-from tests.unit.commands.test_cli import relay
+from tests.harness.cli import relay
 from tests.unit.configured import MEMORY, write
 
 

@@ -10,7 +10,7 @@ from relay.config.effective import load_effective
 from relay.config.load import load, load_usable
 from relay.config.watchdog import load_watchdog, runs_with_relay
 from relay.errors import ConfigError
-from tests.unit.commands.test_cli import call
+from tests.harness.cli import call
 from tests.unit.configured import DATABASE, problems, write
 
 OWN_ROLE = f"""{DATABASE}

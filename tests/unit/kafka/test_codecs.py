@@ -9,13 +9,11 @@ import math
 import struct
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
-from functools import cache
 from uuid import UUID
 
 import fastavro
 import jsonschema
 import pytest
-from confluent_kafka.schema_registry import RegisteredSchema, Schema
 from google.protobuf import json_format, timestamp_pb2
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -24,41 +22,26 @@ from sinks.kafka.schema_registry import values
 from sinks.kafka.schema_registry.avro import AvroCodec
 from sinks.kafka.schema_registry.json_schema import JsonSchemaCodec
 from sinks.kafka.schema_registry.protobuf import ProtobufCodec
-from sinks.kafka.schema_registry.registry import ResolvedSchema, SchemaUnavailable
+from sinks.kafka.schema_registry.registry import SchemaUnavailable
 from sinks.kafka.schema_registry.values import Mismatch
 from tests.harness.facts import Facts
-
-HEADER = b"\0\0\0\0\x07"
-ID = "0b5f6c1e-8a51-4a57-9f0e-3d2f1c7a9b10"
-
-
-def resolved(schema, kind, **references):
-    def parsed(one):
-        return Schema(
-            one if isinstance(one, str) and (kind == "PROTOBUF" or not one.isalpha()) else json.dumps(one), kind
-        )
-
-    found = ResolvedSchema(RegisteredSchema(subject="s", version=1, schema_id=7, guid=None, schema=parsed(schema)))
-    found.references = {name: parsed(one) for name, one in references.items()}
-    return found
-
-
-def record(name="R", /, **fields):
-    return {"type": "record", "name": name, "fields": [{"name": one, "type": kind} for one, kind in fields.items()]}
-
-
-def logical(kind, name, /, **more):
-    return {"type": kind, "logicalType": name, **more}
+from tests.harness.kafka_schemas import (
+    HEADER,
+    ID,
+    MICROS,
+    MILLIS,
+    MONEY,
+    logical,
+    protobuf_codec,
+    record,
+    resolved,
+)
 
 
 def through_avro(schema, text, ignore_unknown=False):
     encoded = AvroCodec(resolved(schema, "AVRO"), ignore_unknown=ignore_unknown).encode(text.encode())
     assert encoded[:5] == HEADER
     return fastavro.schemaless_reader(io.BytesIO(encoded[5:]), schema)
-
-
-MONEY = logical("bytes", "decimal", precision=6, scale=2)
-MILLIS, MICROS = logical("long", "timestamp-millis"), logical("long", "timestamp-micros")
 
 
 @pytest.mark.parametrize(
@@ -182,35 +165,6 @@ def test_nested_unions_take_no_exponential_time():
 def test_every_float_fits_its_own_size(double, single):
     for number, bits in ((double, 64), (single, 32)):
         assert values.floating(values.parse(repr(number)), bits) == number
-
-
-PROTO = """
-syntax = "proto3";
-package shop;
-import "google/protobuf/any.proto";
-import "google/protobuf/duration.proto";
-import "google/protobuf/field_mask.proto";
-import "google/protobuf/struct.proto";
-import "google/protobuf/timestamp.proto";
-import "google/protobuf/wrappers.proto";
-import "confluent/type/decimal.proto";
-message Order {
-  enum State { NEW = 0; PAID = 1; }
-  int64 order_id = 1; uint32 count = 2; float ratio = 3; State state = 4; bytes data = 5;
-  repeated Item items = 6; map<string, int32> tags = 7; map<int32, Item> by_id = 8; repeated double sizes = 9;
-  oneof payment { string card = 10; string iban = 11; }
-  google.protobuf.Timestamp at = 12; google.protobuf.Duration took = 13; google.protobuf.Struct extra = 14;
-  google.protobuf.Int64Value limit = 15; google.protobuf.Any detail = 16; confluent.type.Decimal total = 17;
-  Item gift = 18; google.protobuf.FieldMask mask = 19;
-}
-message Item { string sku = 1; }
-message Account {}
-"""
-
-
-@cache
-def protobuf_codec():
-    return ProtobufCodec(resolved(PROTO, "PROTOBUF"), ignore_unknown=False)
 
 
 def test_protobuf_equals_the_json_mapping_of_its_own_library():

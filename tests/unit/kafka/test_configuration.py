@@ -15,10 +15,8 @@ from relay.errors import ConfigError
 from sinks.base import Defer
 from sinks.testing import batch, message
 from tests.harness.facts import Facts
-from tests.harness.kafka_sinks import make
+from tests.harness.kafka_sinks import CLIENT, REGISTRY, make
 
-CLIENT = {"bootstrap.servers": "127.0.0.1:1"}
-REGISTRY = {"url": "http://127.0.0.1:1"}
 IAM = {"aws_iam_region": "eu-central-1"}
 
 

@@ -13,9 +13,8 @@ from sinks.kafka.schema_registry.protobuf import ProtobufCodec
 from sinks.kafka.schema_registry.values import Ambiguous, Mismatch
 from sinks.testing import batch, message
 from tests.harness.facts import Facts
-from tests.harness.kafka_sinks import make
-from tests.unit.kafka.test_codecs import HEADER, record, resolved
-from tests.unit.kafka.test_configuration import CLIENT, REGISTRY
+from tests.harness.kafka_schemas import HEADER, record, resolved
+from tests.harness.kafka_sinks import CLIENT, REGISTRY, make
 
 SHIPPED = record("shop.Shipped", id="int", carrier=["null", "string"])
 CANCELLED = record("shop.Cancelled", id="int")

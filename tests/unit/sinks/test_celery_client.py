@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-
 import pytest
 
 from sinks.base import SinkConfig, Unsendable
@@ -11,15 +9,8 @@ from sinks.rabbitmq.options import RabbitMqOptions
 from sinks.rabbitmq.publications import PublicationMaker
 from sinks.redis.celery import CeleryOptions, CelerySink
 from sinks.shared.envelopes.celery import to_task
-from sinks.testing.messages import batch, message
-
-
-def task(queue="celery", headers=(), properties=(), payload=b"[[], {}, null]", **fields):
-    texts = {
-        "headers": json.dumps({"id": "1", **dict(headers)}),
-        "properties": json.dumps({"correlation_id": "1", **dict(properties)}),
-    }
-    return message(1, payload=payload, headers={"queue": queue, "celery": {"client": 1, **texts, **fields}})
+from sinks.testing.messages import batch
+from tests.harness.celery_messages import task
 
 
 def on_redis(one, **options):

@@ -14,9 +14,9 @@ from sinks.shared.names import NamingOptions, name_warnings
 from sinks.sqs.celery import TaskMaker
 from sinks.sqs.options import SqsOptions
 from sinks.testing import message
+from tests.harness.celery_messages import task
 from tests.harness.facts import Facts
 from tests.unit.configured import DATABASE, problems, settings
-from tests.unit.sinks.test_celery_client import task
 
 PASCAL = {"naming": "PascalCase"}
 

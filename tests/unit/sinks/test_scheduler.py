@@ -9,55 +9,17 @@ from contextvars import Context
 
 import pytest
 
-from sinks.base import DELIVERED, NEVER, Defer, Reject, Retry, Sink, SinkConfig, SinkOptions
-from sinks.contract.concurrency import AmbiguousFailure, Capacity, Concurrent, Origin
+from sinks.base import DELIVERED, NEVER, Defer, Reject, Retry
+from sinks.contract.concurrency import AmbiguousFailure, Capacity, Origin
 from sinks.runtime.scheduling import failure_classifier
 from sinks.runtime.scheduling.failure_classifier import FAILURES_IN_A_ROW, FailureClassifier
-from sinks.runtime.scheduling.jobs import CANCELLED, jobs_of, link_lanes
-from sinks.runtime.scheduling.scheduler import Scheduler
+from sinks.runtime.scheduling.jobs import CANCELLED
 from sinks.testing import message
 from tests.harness.clock import replace_clock
+from tests.harness.manual_sinks import ByHand, Stoppable
 
 DOWN = Defer("502", "a")
 DOUBT = AmbiguousFailure("502", outage=DOWN)
-
-
-class ByHand(Sink, Concurrent):
-    """A message's kind is its destination."""
-
-    def __init__(self, capacity, *, ordered=False, most=1000):
-        super().__init__(SinkConfig("main", SinkOptions(), ordered=ordered))
-        self.limits, self.running = capacity, []
-        self.scheduler = Scheduler(lambda: self, FailureClassifier(), most, math.inf)
-        self.feed = self.scheduler.new_feed(lambda: None)
-
-    def send(self, batch):
-        raise NotImplementedError
-
-    def capacity(self, destination=None):
-        return self.limits
-
-    def destination(self, message):
-        return message.kind
-
-    def lane(self, message, destination):
-        return f"{destination} {message.key}" if self.limits.keeps_order else None
-
-    def start(self, call):
-        self.running.append(call)
-
-    def add(self, messages, feed=None):
-        jobs = jobs_of(self, messages, origin := Origin(0, None, NEVER, Context(), math.inf))
-        self.scheduler.add(feed or self.feed, link_lanes(self, jobs, ordered=self.config.ordered))
-        return origin
-
-    def end(self, result=DELIVERED, at=0):
-        call = self.running.pop(at)
-        call.end([result] * len(call.messages))
-        return call
-
-    def outcomes(self):
-        return [job.outcome for job in self.scheduler.collect(self.feed, early=True)]
 
 
 def some(count):
@@ -216,11 +178,6 @@ def test_retries_slow_down_although_too_many_messages_fail_to_remember_them(skip
         delays = [one.outcome(AmbiguousFailure("500"), number, "a", time.monotonic()).after for number in range(30)]
         skip(100)
     assert delays == pytest.approx([10] * 30)
-
-
-class Stoppable(ByHand):
-    def stop(self, call):
-        self.stopped = call
 
 
 @pytest.mark.parametrize("result", [DELIVERED, Reject("cancelled by an operator"), Retry("its cleanup has failed")])

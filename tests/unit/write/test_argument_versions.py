@@ -14,7 +14,7 @@ import pydantic
 import pytest
 
 from sinks.local.definition import Misfit
-from tests.unit.write.test_typed_arguments import Status, echo, message_of
+from tests.harness.typed_jobs import Status, echo, message_of
 
 SCALARS = {
     int: lambda chance: chance.randrange(-3, 10**12),

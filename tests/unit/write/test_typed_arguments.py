@@ -40,6 +40,8 @@ import relay
 from relay import InvalidMessage
 from relay.jobs import JobFailure, Message, job
 from sinks.local.definition import Misfit
+from tests.harness import typed_jobs
+from tests.harness.typed_jobs import Status, message_of
 
 if TYPE_CHECKING:
     import datetime as dt  # noqa: F401
@@ -55,10 +57,7 @@ SECRET = "4111-secret"
 T = TypeVar("T")
 OrderId = NewType("OrderId", UUID)
 Nested = dict[str, "Nested | date"]
-
-
-class Status(enum.Enum):
-    PAID = "paid"
+echo = functools.partial(typed_jobs.echo, namespace=globals())
 
 
 class Level(enum.IntEnum):
@@ -173,18 +172,6 @@ class OldChange(pydantic.v1.BaseModel):
 
 class OldCustomer(pydantic.v1.BaseModel):
     id: UUID = pydantic.v1.Field(alias="customerId")
-
-
-def echo(annotation, **options):
-    def function(value):
-        return value
-
-    function.__annotations__ = {} if annotation is None else {"value": annotation}
-    return job(**options)(function)
-
-
-def message_of(call):
-    return Message.build(call.kind, call.args, headers=call.headers)
 
 
 def through(function, *args, **kwargs):

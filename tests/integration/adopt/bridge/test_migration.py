@@ -11,13 +11,15 @@ from importlib.metadata import entry_points
 import pytest
 import redis
 
-from tests.contract.adopt.test_django_tasks_db import library_process  # noqa: F401
 from tests.harness.examples import REDIS_URL, ROOT, commands
 from tests.harness.facts import Facts
+from tests.harness.libraries.django_tasks_db import library_process
 from tests.integration.adopt import procrastinate
 from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS, running
 from tests.servers.base import free_port, wait_until
 from tests.servers.delayed_job import every_delayed_job, shop_at
+
+__all__ = ["library_process"]  # fixtures
 
 COMMANDS = commands((ROOT / "docs/migrating/tutorial.md").read_text())
 NO_WAITING = {"RELAY_CUTOVER__JOBS__GATES__VERIFIED": "1ms"}
@@ -129,7 +131,7 @@ def test_the_owners_init_lets_a_worker_role_migrate_each_library(team, library, 
     assert team.sql("select count(*) from relay.ledger") == [(3,)]
 
 
-def test_django_tasks_db_goes_through_init(team, library_process, sidekiq):  # noqa: F811
+def test_django_tasks_db_goes_through_init(team, library_process, sidekiq):
     call, _ = library_process
     call(team.conn.info.dbname, "migrate")
     call(team.conn.info.dbname, "add", 3, "shop.tasks.wait", None, 0, None)

@@ -3,9 +3,9 @@
 import psycopg
 import pytest
 
+from tests.harness.database_moves import clusters, execute
 from tests.harness.facts import Facts
-from tests.integration.adopt.outboxes.test_watch import states
-from tests.integration.database.test_moving import clusters, execute
+from tests.harness.source_states import states
 from tests.servers.base import autocommit, wait_until
 from tests.servers.postgres import every_postgres, migrate
 

@@ -11,6 +11,7 @@ from relay.database.connection import Database
 from relay.telemetry.stats_collector import StatsCollector
 from tests.harness.command import configured
 from tests.harness.dashboard import words
+from tests.harness.source_states import checked, states
 from tests.servers.base import autocommit, wait_until
 from tests.servers.postgres import every_postgres
 
@@ -35,17 +36,6 @@ def relay(relay_database_url, tmp_path):
 def sql(relay, text):
     with autocommit(relay.url) as conn:
         conn.execute(text.encode())
-
-
-def checked(run):
-    """The exit code of `relay status --check`, and the source tables by name."""
-    done = run("status", "--check", "--json")
-    return done.returncode, {one["name"]: one for one in json.loads(done.stdout).get("source_tables", ())}
-
-
-def states(run):
-    code, tables = checked(run)
-    return code, {name: one["state"] for name, one in tables.items()}
 
 
 @pytest.mark.parametrize(

@@ -5,8 +5,8 @@ import pytest
 from relay.adopt.cutover.renewal import RENEW_INTERVAL_S
 from relay.adopt.polling.pacing import IDLE_POLL_FRACTION
 from tests.harness.facts import Facts
+from tests.harness.triggered_table import ADD, DELAYED, TABLE, trigger
 from tests.integration.adopt.own_table.conftest import drain
-from tests.integration.adopt.own_table.test_side_effects import ADD, DELAYED, TABLE, trigger
 from tests.servers.base import wait_until
 
 KEYS = 'kind = "kind"\nrun_at = "run_at"\nleft_behind = ["status", "finished_at"]\nhead_start_by = "delay"\n'

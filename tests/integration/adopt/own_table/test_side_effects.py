@@ -3,21 +3,11 @@
 import pytest
 
 from tests.harness.facts import Facts
+from tests.harness.triggered_table import ADD, DELAYED, TABLE, trigger
 from tests.integration.adopt.own_table.conftest import SINK, drain
 
-TABLE = """
-create table jobs (id serial primary key, kind text not null default 'a', payload jsonb not null default '[]',
-                   status text not null default 'new', run_at timestamptz default now(), finished_at timestamptz)
-"""
 KEYS = 'kind = "kind"\nstate = "status"\nwaiting = ["new"]\nrun_at = "run_at"\ndone = { status = "done" }\n'
-ADD = "insert into jobs select from generate_series(1, 20)"
-DELAYED = "select count(*) from jobs where run_at > now()"
 OUR_TRIGGERS = "select count(*) from pg_trigger where tgname ~ '^relay_head_start'"
-
-
-def trigger(name, when, body):
-    return f"""create function {name}() returns trigger language plpgsql as $$ begin {body}; return new; end $$;
-               create trigger {name} {when} on jobs for each row execute function {name}()"""
 
 
 # What the table has, what the application does, a query with its result without a relay, and the cause to name.

@@ -1,0 +1,1 @@
+"""The tables, producers and workers of the job libraries that the relay can adopt."""
