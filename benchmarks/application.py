@@ -13,10 +13,11 @@ from pathlib import Path
 from procrastinate.schema import SchemaManager
 
 from benchmarks.deployed import deployed, server, sql
+from benchmarks.peers.contestants import EVENTS, WAKE_TRIGGER
 from benchmarks.report import Report, arguments
-from benchmarks.stage import SERVER
+from benchmarks.stage import SERVER, cpu_of
 from tests.harness.pgbench import ORDERS, message, pgbench
-from tests.servers.base import LOCALHOST, free_port, wait_until
+from tests.servers.base import LOCALHOST, autocommit, free_port, wait_until
 from tests.servers.profile import CLOUD
 from tests.servers.redis import run_redis
 from tests.servers.standby import STANDBY_NAME, new_pair
@@ -27,6 +28,9 @@ PLAIN = "create table plain (id bigint generated always as identity primary key,
 JOB = f"('default', 'made', 0, null, null, {PAYLOAD}, null)::procrastinate_job_to_defer_v1"
 DEFER = f"select procrastinate_defer_jobs_v1(array[{JOB}])"
 PAUSE = "update relay.sinks set paused_at = now(), paused_reason = 'benchmark'"
+WARM_UP_S = 2
+"""The first seconds of a burst, which do not count, because each new connection loads its catalog and plans."""
+NEW_CONNECTIONS = 50
 IS_BUSY = "select from relay.relays r, jsonb_each(r.sinks) s where s.value ->> 'watch' <> 'listens'"
 
 
@@ -75,10 +79,13 @@ def burst(url, write, seconds, notify="on"):
     sql(url, "checkpoint")
     wait_until(lambda: not sql(url, IS_BUSY), interval=0.1)
     with tempfile.TemporaryDirectory() as name:
-        with pgbench(url, Path(name), write, f"-T{seconds}", "--log"):
+        with pgbench(url, Path(name), write, f"-T{WARM_UP_S + seconds}", "--log"):
             pass
         (log,) = Path(name).glob("pgbench_log.*")
-        times = sorted(int(line.split()[2]) for line in log.read_text().splitlines())
+        lines = map(str.split, log.read_text().splitlines())
+        commits = [(int(end_s) + int(end_us) / 1e6, int(took_us)) for _, _, took_us, _, end_s, end_us in lines]
+    warm_from = max(commits)[0] - seconds
+    times = sorted(took_us for ended, took_us in commits if ended > warm_from)
     return len(times) / seconds, times[len(times) * 99 // 100] / 1000
 
 
@@ -96,15 +103,27 @@ def compare(report, name, url, write, asked):
 
 def peers(report, url, asked):
     """Nothing is delivered, so that only the writers use the machine."""
-    sql(url, f"{ORDERS}; {PLAIN}; {PAUSE}; {SchemaManager.get_schema()}")
+    sql(url, f"{ORDERS}; {PLAIN}; {EVENTS}; {WAKE_TRIGGER}; {PAUSE}; {SchemaManager.get_schema()}")
     writes = {
         "plain table": f"insert into plain (kind, payload) values ('made', {PAYLOAD})",
+        "bridged table": f"insert into events (topic, payload) values ('made', {PAYLOAD})",
         "outbox": message(payload=PAYLOAD),
         "Procrastinate": DEFER,
     }
     rounds = [[burst(url, write, asked.seconds) for write in writes.values()] for _ in range(asked.pairs)]
     for name, runs in zip(writes, zip(*rounds, strict=True), strict=True):
         add_medians(report, name, runs)
+    rounds = [[first_insert_ms(url, write) for write in writes.values()] for _ in range(NEW_CONNECTIONS)]
+    for name, times in zip(writes, zip(*rounds, strict=True), strict=True):
+        report.add(f"{name}: server CPU of a connection's first insert", statistics.median(times), "ms")
+
+
+def first_insert_ms(url, write):
+    """The server's CPU time for the first statement of a new connection, in milliseconds."""
+    with autocommit(url) as conn:
+        before = cpu_of(conn.info.backend_pid)
+        conn.execute(write.encode())
+        return 1000 * (cpu_of(conn.info.backend_pid) - before)
 
 
 def add_medians(report, name, runs):

@@ -1,4 +1,4 @@
-"""A bridged table beside a plain poller and beside `relay.outbox`: backlogs, latency, and pages read."""
+"""A bridged table beside `relay.outbox`: backlogs, latency, and pages read."""
 
 import json
 import os
@@ -15,7 +15,6 @@ from pathlib import Path
 import psycopg
 from confluent_kafka import Consumer, TopicPartition
 
-from benchmarks import plain_poller
 from benchmarks.dead_rows import PAGES, SETTLE_S, STEP, steadily
 from benchmarks.deployed import deployed, server, sql
 from benchmarks.report import Report, arguments
@@ -24,7 +23,7 @@ from tests.compat.releases import COMMITS, TREE, install
 from tests.integration.adopt import procrastinate
 from tests.servers import kafka
 from tests.servers.base import autocommit, wait_until
-from tests.servers.profile import NETWORK, add_option
+from tests.servers.profile import add_option
 from tests.servers.redis import run_redis
 
 TABLES = """
@@ -109,7 +108,6 @@ def main():
         pairs = [[measured(measure, one, broker) for one in ("outbox", source)] for _ in range(rounds)]
         add_pairs(report, name, unit, ("relay.outbox", "adopted"), pairs, **bar)
 
-    compare_with_poller(report, options, release)
     with (
         server(profile, options.postgres) as postgres,
         run_redis() as redis,
@@ -127,39 +125,6 @@ def main():
         for source, broker, most in (("events", "redis", None), ("jobs", "sidekiq", 4.5)):
             compare("snapshot", "pages/row", Run.pages_per_row, source, broker, rounds=1, at_most=most)
     report.finish()
-
-
-def compare_with_poller(report, options, release):
-    """Measure an ordered bridge to Kafka over the network. The poller is the upper limit."""
-    figures = [
-        ("poller, backlog of 300 B", "rows/s", lambda run: run.backlog(options.rows)),
-        ("poller, backlog of 4 kB", "rows/s", lambda run: run.backlog(options.rows // 3, 4096)),
-        ("poller, latency", "ms", lambda run: run.latency_ms(brokers.client, rate=200)),
-    ]
-    peaks_mib = []
-
-    def measured(measure, is_bridge):
-        sink = {"type": "kafka", "topic": brokers.new_topic(), "order": "key", "client": brokers.proxied_client}
-        adopt = {"events": ADOPTIONS["events"] | {"sink": "main"}}
-        bridge = deployed(postgres, {"main": sink}, NETWORK, release, adopt, create_tables)
-        with bridge if is_bridge else plain_poller.running(postgres, sink, TABLES) as url, autocommit(url) as conn:
-            result = measure(Run(url, conn, "events", sink))
-            peaks_mib.extend(peak_mib(relay) for (relay,) in conn.execute("select worker from relay.relays"))
-            return result
-
-    with server(NETWORK, options.postgres) as postgres, kafka.new_cluster() as brokers:
-        brokers.set_round_trip(NETWORK.broker_s)
-        for name, unit, measure in figures:
-            if re.search(options.only, name):
-                pairs = [(measured(measure, False), measured(measure, True)) for _ in range(options.rounds)]
-                add_pairs(report, name, unit, ("plain poller", "bridge"), pairs)
-    if peaks_mib:
-        report.add("peak memory of the bridge", max(peaks_mib), "MiB", at_most=150)
-
-
-def peak_mib(relay_name):
-    status = Path(f"/proc/{relay_name.split(':')[1]}/status").read_text()
-    return int(re.search(r"VmHWM:\s*(\d+)", status)[1]) / 1024
 
 
 def cpu_seconds(relay_name):
@@ -192,13 +157,13 @@ class Run:
         self.conn.execute("set enable_seqscan = off; set enable_bitmapscan = off; set enable_sort = off")
         self.backlog(STEP)  # Connections and plans are made now.
 
-    def write(self, rows, size=PAYLOAD_BYTES):
-        text = random.randbytes(size // 2 - 20).hex()
+    def write(self, rows):
+        text = random.randbytes(PAYLOAD_BYTES // 2 - 20).hex()
         self.conn.execute(f"insert into {TARGETS[self.source]} {ROWS}".encode(), [time.time(), text, rows])
 
-    def backlog(self, rows, size=PAYLOAD_BYTES):
+    def backlog(self, rows):
         """Rows per second, from the commit of a backlog until all of it is delivered."""
-        self.write(rows, size)
+        self.write(rows)
         started = time.perf_counter()
         for query in (LAST_WAITING[self.source], LAST_WAITING["outbox"]):
             wait_until(lambda query=query: not self.conn.execute(query).rowcount, timeout=600, interval=0.02)

@@ -20,7 +20,6 @@ from benchmarks.peers.contestants import (
     WITH_BACKLOG,
     WITH_STEADY_FLOW,
     Contestant,
-    Debezium,
     Servers,
 )
 from benchmarks.peers.destinations import PARTITIONS, PAYLOAD_BYTES, Topic
@@ -86,9 +85,8 @@ def parse() -> argparse.Namespace:
     parser = arguments("peers")
     add = parser.add_argument
     add("--only", nargs="+", choices=CONTESTANTS, default=CONTESTANTS, metavar="NAME", help=", ".join(CONTESTANTS))
-    network = "run only Debezium and one relay process: 1 ms from the database, 5 ms from Kafka, with commits of 2 ms"
+    network = "run only the ordered senders to Kafka: 1 ms from the database, 5 ms from Kafka, with commits of 2 ms"
     add("--network", action="store_true", help=network)
-    add("--untuned", action="store_true", help="run Debezium with its default settings")
     add("--bytes", type=int, default=PAYLOAD_BYTES, help=f"size of a payload (default and minimum: {PAYLOAD_BYTES})")
     add("--rounds", type=int, default=3, help="rounds of each contestant (default: 3)")
     add("--messages", type=int, default=300_000, help="size of the backlog; 0 omits it (default: 300000)")
@@ -102,8 +100,6 @@ def parse() -> argparse.Namespace:
         parser.error("expected --rounds of at least 1, and --messages and --seconds of at least 0")
     if options.bytes < PAYLOAD_BYTES:
         parser.error(f"expected --bytes of at least {PAYLOAD_BYTES}")
-    if options.untuned:
-        Debezium.THROUGHPUT = Debezium.LATENCY = {}
     if options.network:
         options.only = [name for name in options.only if name in OVER_NETWORK]
     return options

@@ -48,6 +48,14 @@ JVM = (
 """The defaults of `kafka-run-class.sh`. The heap sizes of the broker and of Connect are those of their own scripts."""
 NUMBERS = "generate_series(%s::int, %s::int) n"
 """The end of each `insert`. Its parameters are the numbers of the first and the last message."""
+EVENTS = """
+create table events (id bigserial primary key, topic text not null, aggregate_id text, payload json not null,
+                     created_at timestamptz not null default now(), published_at timestamptz);
+create index on events (id) where published_at is null
+"""
+"""The application's own table, which the bridge and the plain poller read."""
+WAKE_TRIGGER = "create trigger relay_wake after insert on events execute function relay.wake_adoption()"
+INSERT_EVENTS = f"insert into events (topic, aggregate_id, payload) select 'kafka', {KEY}, ({PAYLOAD})::json from {NUMBERS}"
 
 
 @dataclass
@@ -147,14 +155,19 @@ class Relay(Contestant):
     sink: str
     unfinished = "select from relay.outbox limit 1"
     latency_settings: Mapping[str, str] = {}
+    config = "relay.toml"
 
-    def serve(self, **brokers: str) -> None:
+    def prepare_source(self) -> None:
+        """Create the table that messages are written to, if it is not the outbox, and set `insert`."""
         self.insert = (
             f"insert into relay.outbox (kind, key, payload) select '{self.sink}', {KEY}, ({PAYLOAD})::json"
             f" from {NUMBERS}"
         )
-        relay = [sys.executable, "-m", "relay", "--config", HERE / "relay.toml"]
+
+    def serve(self, **brokers: str) -> None:
+        relay = [sys.executable, "-m", "relay", "--config", HERE / self.config]
         run_quietly(*relay, "migrate", RELAY_DATABASE_URL=self.url)
+        self.prepare_source()
         run_quietly(*relay, "apply", RELAY_DATABASE_URL=self.url)
         self._run, self._brokers = [*relay, "run", "--sink", self.sink], brokers
         self._start(*([] if self.servers.profile is LOCAL else ["--processes", "1"]))
@@ -180,6 +193,28 @@ class RelayToKafka(Relay):
         self.destination = Topic(self.servers.kafka, self.name, self.servers.partitions)
         self.versions["kafka"] = kafka.VERSION
         self.serve(KAFKA_SERVERS=self.servers.bootstrap, KAFKA_COMPRESSION="lz4", KAFKA_TOPIC=self.name)
+
+
+class Bridge(RelayToKafka):
+    name, title = "bridge", "Outbox Relay from a bridged table to Kafka, in order"
+    config, truncate = "bridge.toml", "events"
+
+    def prepare_source(self) -> None:
+        self.conn.execute(f"{EVENTS}; {WAKE_TRIGGER}")
+        self.insert = INSERT_EVENTS
+
+
+class PlainPoller(Contestant):
+    """The poller that a bridge replaces: `plain_poller.py`."""
+
+    name, title, ordered = "poller", "plain poller to Kafka, in order", True
+    insert, truncate = INSERT_EVENTS, "events"
+    unfinished = "select from events where published_at is null order by id desc limit 1"
+
+    def start(self) -> None:
+        self.destination = Topic(self.servers.kafka, self.name, self.servers.partitions)
+        self.conn.execute(EVENTS)
+        self.run(sys.executable, "-P", HERE / "plain_poller.py", self.distant_url, self.servers.bootstrap, self.name)
 
 
 class LingeringRelay(RelayToKafka):
@@ -252,10 +287,6 @@ class Debezium(Contestant):
     """Debezium's PostgreSQL connector and outbox event router, on a standalone Kafka Connect worker."""
 
     name, title, ordered = "debezium", "Debezium to Kafka, in order", True
-    insert = (
-        "insert into outbox (aggregatetype, aggregateid, type, payload)"
-        f" select 'debezium', {KEY}, 'kafka', ({PAYLOAD})::json from {NUMBERS}"
-    )
     truncate = "outbox"
     warm_up = 1.0  # The JVM compiles for a long time.
     # Its WAL sender must not time out while it is suspended.
@@ -278,8 +309,13 @@ class Debezium(Contestant):
             "create table outbox (id uuid primary key default gen_random_uuid(), aggregatetype text not null,"
             " aggregateid text not null, type text not null, payload json)"
         )
+        self.insert = (
+            "insert into outbox (aggregatetype, aggregateid, type, payload)"
+            f" select '{self.name}', {KEY}, 'kafka', ({PAYLOAD})::json from {NUMBERS}"
+        )
         self._rest = f"http://{LOCALHOST}:{free_port()}"
-        folder, bootstrap = self.servers.folder, self.servers.bootstrap
+        folder, bootstrap = self.servers.folder / self.name, self.servers.bootstrap
+        folder.mkdir()
         argv = debezium.worker_command(folder, bootstrap, self._rest, "-Xms256M", "-Xmx2G", *JVM, more={})
         self.run(*argv, ready=lambda: requests.get(f"{self._rest}/connectors", timeout=5).ok)
         self._configure(self.THROUGHPUT)
@@ -314,6 +350,12 @@ class Debezium(Contestant):
             wait_until(lambda: self.conn.execute(streaming, [[one.pid for one in before]]).fetchone(), timeout=120)
         except TimeoutError as error:
             raise RuntimeError(f"Debezium does not stream; its log ends:\n{self.log()}") from error
+
+
+class UntunedDebezium(Debezium):
+    name, title = "debezium-untuned", "Debezium to Kafka, in order, default settings"
+    THROUGHPUT: Mapping[str, str] = {}
+    LATENCY: Mapping[str, str] = {}
 
 
 class JobQueue(Contestant):
@@ -372,10 +414,11 @@ class PgQueuer(JobQueue):
         self.work(sys.executable, "-P", HERE / "pgqueuer_worker.py")
 
 
-WITH_BACKLOG = (RelayToKafka, Debezium, BareLoop, RelayToStream, RelayToSidekiq, GraphileWorker, PgBoss, PgQueuer)
+_ORDERED_TO_KAFKA = (RelayToKafka, Bridge, PlainPoller, Debezium, UntunedDebezium)
+WITH_BACKLOG = (*_ORDERED_TO_KAFKA, BareLoop, RelayToStream, RelayToSidekiq, GraphileWorker, PgBoss, PgQueuer)
 _TO_STREAM = (Floor, RelayToStream, RelayToOrderedStream)
-WITH_STEADY_FLOW = {20: _TO_STREAM, 200: (*_TO_STREAM, Debezium, RelayToKafka, LingeringRelay), 1000: _TO_STREAM}
+WITH_STEADY_FLOW = {20: _TO_STREAM, 200: (*_TO_STREAM, *_ORDERED_TO_KAFKA, LingeringRelay), 1000: _TO_STREAM}
 """The contestants of each steady rate, in messages a second."""
-OVER_NETWORK = (RelayToKafka.name, Debezium.name)
+OVER_NETWORK = tuple(one.name for one in _ORDERED_TO_KAFKA)
 """The contestants of `--network`."""
 CONTESTANTS = {one.name: one for one in (*WITH_BACKLOG, *_TO_STREAM, LingeringRelay)}

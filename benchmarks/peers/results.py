@@ -12,12 +12,12 @@ from typing import NamedTuple
 import pygal
 from pygal.style import Style
 
-from benchmarks.peers.contestants import CONTESTANTS, Relay
+from benchmarks.peers.contestants import CONTESTANTS, OVER_NETWORK, Relay
 from benchmarks.peers.rounds import Backlog, Steady
 from benchmarks.report import Report
 
 RELAY_COLOR, PEER_COLOR = "#0072b2", "#a6adb4"
-TO_KAFKA = ("relay-kafka", "debezium", "bare-loop")
+TO_KAFKA = (*OVER_NETWORK, "bare-loop")
 FIELDS = {
     "messages_per_s": ("throughput", "messages/s"),
     "p50_ms": ("latency, p50", "ms"),
