@@ -55,7 +55,9 @@ create index on events (id) where published_at is null
 """
 """The application's own table, which the bridge and the plain poller read."""
 WAKE_TRIGGER = "create trigger relay_wake after insert on events execute function relay.wake_adoption()"
-INSERT_EVENTS = f"insert into events (topic, aggregate_id, payload) select 'kafka', {KEY}, ({PAYLOAD})::json from {NUMBERS}"
+INSERT_EVENTS = (
+    f"insert into events (topic, aggregate_id, payload) select 'kafka', {KEY}, ({PAYLOAD})::json from {NUMBERS}"
+)
 
 
 @dataclass

@@ -153,7 +153,7 @@ def _warn_of_connections(database: Database, settings: Settings) -> None:
 
 
 def _warn_of_jobs(settings: Settings) -> None:
-    from relay.admin.job_checks import describe, examine_jobs
+    from relay.python_jobs.interface import describe, examine_jobs
 
     for finding in examine_jobs(settings):
         print_notice(f"Warning: {describe(finding)}")

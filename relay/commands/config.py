@@ -30,8 +30,8 @@ def check(options: Globals, as_json: bool) -> None:
     routes' shares do not cover all traffic, so that some messages would reach no sink. Jobs and schedules that would
     not run as written cause only warnings.
     """
-    from relay.admin.job_checks import describe, examine_jobs
     from relay.config.settings import share_gaps
+    from relay.python_jobs.interface import describe, examine_jobs
 
     settings = options.settings()
     # Job problems are only warnings here, so that deployments that passed this check before still pass. They do make

@@ -87,10 +87,8 @@ def status(
     the broker's retention period.
     """
     from relay.admin.drift import drift_problems
-    from relay.admin.job_checks import describe, examine_jobs
-    from relay.admin.lags import lag_problems, read_lags
-    from relay.admin.shared_groups import shared_group_problems
     from relay.admin.status import find_problems
+    from relay.python_jobs.interface import describe, examine_jobs, lag_problems, read_lags, shared_group_problems
 
     if watch and (as_json or check):
         raise UsageError("expected --watch alone, got it with --json or --check")
@@ -440,8 +438,8 @@ def _samples(
     database: Database, settings: BaseSettings, interval: float, sinks: Sequence[str]
 ) -> Iterator[WatchSample | str]:
     """Yield a sample every `interval` seconds, or an error text while the database is unavailable."""
-    from relay.admin.lags import read_lags
     from relay.admin.status import read_traffic
+    from relay.python_jobs.interface import read_lags
     from relay.telemetry.source_tables import read_adopted
 
     previous_reading, lags, lag_timer = None, {}, Interval(LAG_INTERVAL_S)

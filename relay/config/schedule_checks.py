@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from relay.config.key_paths import nearest
 from relay.config.schedules import Schedule
 from relay.config.settings import Settings, SinkSettings
 from relay.config.zones import misreading
 from sinks.basics.patterns import matches
+from sinks.contract.message_checks import ChecksMessages
 
 
 class Objection(NamedTuple):
@@ -72,41 +73,14 @@ def _check_sink(
 
     `is_shared` is True if the sink reads the message from a broker, where it may be meant for another program.
     """
-    if sink.type == "local":
-        # Imported here because only a local sink needs it.
-        from sinks.local.options import LocalOptions
-        from sinks.local.source import SourceJob, find_job, read_jobs
-
-        if isinstance(options := sink.options, LocalOptions) and (options.jobs or options.handlers):
-            job = find_job(options, schedule.kind)
-            if job is None and not is_shared:
-                hint = nearest(schedule.kind, [*read_jobs(options).jobs, *options.handlers])
-                yield "kind", f'sink "{sink.name}" has no job "{schedule.kind}" ({hint}), so its runs would wait'
-            if isinstance(job, SourceJob):
-                for error in _argument_errors(schedule.payload, job.parameters, job.required, job.takes_any):
-                    yield "payload", f"{job.function} {error}"
-                sink = settings.sinks.get(job.queue, sink) if isinstance(job.queue, str) else sink
+    if issubclass(sink.sink_class, ChecksMessages):
+        check = sink.sink_class.check_message(sink.options, schedule.kind, schedule.payload, nearest)
+        if check.kind_problem and not is_shared:
+            yield "kind", f'sink "{sink.name}" {check.kind_problem}, so its runs would wait'
+        yield from (("payload", problem) for problem in check.payload_problems)
+        sink = settings.sinks.get(check.forwarded_to or sink.name, sink)
     # A key in an unordered sink needs no warning in two cases: Kafka uses it as the record's key, or a dedupe_key
     # already prevents overlapping runs. With "replace" it does not, because a new tick can be queued during a run.
     prevents_overlap = schedule.dedupe_key is not None and schedule.on_duplicate != "replace" and not is_shared
     if schedule.key is not None and not (sink.ordered or sink.type == "kafka" or prevents_overlap):
         yield "key", f'sink "{sink.name}" keeps no order, so runs overlap: give it order = "key", or remove the key'
-
-
-def _argument_errors(
-    payload: Any, parameters: tuple[str, ...], required: tuple[str, ...], takes_any: bool
-) -> Iterator[str]:
-    """Yield each reason why the payload does not fit a job's parameters. A dict is passed as keyword arguments."""
-    if isinstance(payload, dict):
-        passed_names = list(payload)
-        for name in passed_names:
-            if name not in parameters and not takes_any:
-                yield f'has no argument "{name}" ({nearest(name, parameters)})'
-    else:
-        count = len(payload) if isinstance(payload, list) else 1
-        passed_names = list(parameters[:count])
-        if count > len(parameters) and not takes_any:
-            yield f"takes at most {len(parameters)} of the {count} arguments"
-    for name in required:
-        if name not in passed_names:
-            yield f'needs the argument "{name}"'

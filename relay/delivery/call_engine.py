@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 import time
 from collections import deque
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, cast
+from typing import Any, Protocol, TypeVar, cast
 from uuid import UUID
 
 from relay.basics.statements import statement
@@ -16,17 +16,19 @@ from relay.claims.claim import Claim, LostClaim
 from relay.claims.queue import Queue
 from relay.database.connection import us_since_1970
 from relay.delivery.active import NORMAL_PURPOSE, START_WITHIN_S, ActiveClaim, ClaimOrigin, Sent, origin_of
-from relay.delivery.consuming.link import FetcherLink
+from relay.delivery.claimer import Claimer
 from relay.delivery.ended_jobs import EndedJobs, SettleGroups, ids_by_claim, pool_refused, sent_of
 from relay.delivery.engine import Engine
 from relay.delivery.last_attempts import last_attempts, split_off_waiting
 from relay.delivery.overflow import OverflowParking
+from relay.delivery.sender import Sender
 from relay.delivery.suspects import Suspects
 from relay.errors import RelayError, SchemaMismatch
 from relay.runtime.liveness import expect_work_done_by
+from relay.runtime.shutdown import Shutdown
 from sinks.base import DELIVERED, Batch, Outcome, Sink
 from sinks.contract.concurrency import Concurrent
-from sinks.runtime.scheduling.jobs import CANCELLED, PREFETCH_S, ScheduledJob, jobs_of, link_lanes
+from sinks.runtime.scheduling.jobs import CANCELLED, PREFETCH_S, Feed, ScheduledJob, jobs_of, link_lanes
 from sinks.runtime.scheduling.scheduler import Scheduler
 
 MAX_BATCHES = 3
@@ -42,6 +44,20 @@ them busy.
 """
 
 
+class Link(Protocol):
+    """A worker's connection with another thread that adds jobs to its scheduler, and may pass claims to it."""
+
+    @property
+    def keeps_worker(self) -> bool:
+        """True if the worker must keep running, because the other thread may still pass it a claim."""
+
+    def receive(self, ended_jobs: Sequence[ScheduledJob]) -> None:
+        """Add the passed claims to the worker's. The worker calls this with the result of each `Scheduler.collect`."""
+
+
+LinkT = TypeVar("LinkT", bound=Link)
+
+
 class CallEngine(Engine):
     """Each round settles the jobs that have ended, claims for the free slots, and gives the new jobs to the scheduler.
     If all ended jobs were delivered, the settle and the claim share one round trip to the database.
@@ -54,7 +70,7 @@ class CallEngine(Engine):
             self._concurrent_sink, queue.shared.classifier, self._settings.batch_messages, max_bytes
         )
         self._feed = self._scheduler.new_feed(self._note_due)
-        self._link: FetcherLink | None = None
+        self._link: Link | None = None
         self._overflow = OverflowParking(queue, self._scheduler)
         self._groups = SettleGroups()
         self._to_settle: deque[EndedJobs] = deque()
@@ -76,10 +92,12 @@ class CallEngine(Engine):
     def scheduler(self) -> Scheduler:
         return self._scheduler
 
-    def link_fetcher(self) -> FetcherLink:
-        """Return the link through which a fetcher shares this worker's sink. Call it before the first round."""
-        self._link = FetcherLink(self.queue, self._scheduler, self._feed, self._sender, self._claimer, self._shutdown)
-        return self._link
+    def link(self, new_link: Callable[[Queue, Scheduler, Feed, Sender, Claimer, Shutdown], LinkT]) -> LinkT:
+        """Create the link through which another thread shares this worker's sink. Call it before the first round."""
+        self._link = link = new_link(
+            self.queue, self._scheduler, self._feed, self._sender, self._claimer, self._shutdown
+        )
+        return link
 
     @property
     def has_claims(self) -> bool:
@@ -112,7 +130,7 @@ class CallEngine(Engine):
     def until_due(self) -> float | None:
         if self.has_claims:
             return 0.0 if self._to_settle else min(self._scheduler.until_due(self._feed), START_WITHIN_S)
-        # The fetcher's jobs may have freed a slot.
+        # The linked thread's jobs may have freed a slot.
         return 0.0 if self._link is not None and not self._scheduler.until_due(self._feed) else None
 
     # Settle.

@@ -48,7 +48,7 @@ def _check_jobs(connection: Any) -> Iterator[checks.CheckMessage]:
     """Yield a warning for each job that the configuration would not run as the job declares."""
     if project.named_command() or not (project.config_file() and project.can_load_configuration()):
         return
-    from relay.admin.job_checks import examine_jobs
+    from relay.python_jobs.interface import examine_jobs
 
     try:
         settings = project.load_configuration(connection)

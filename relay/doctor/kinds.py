@@ -6,7 +6,7 @@ import tomllib
 from importlib import resources
 from typing import Final
 
-from relay.admin import job_checks
+from relay.python_jobs.interface import FINDING_KINDS
 from sinks.doctor import NOT_A_CLASS, NOT_CHECKED, BuiltInKind
 
 
@@ -22,6 +22,6 @@ def _read() -> dict[str, BuiltInKind]:
 KINDS: Final = {
     NOT_CHECKED.code: NOT_CHECKED,
     **_read(),
-    **{kind.code: kind for kind in (NOT_A_CLASS, *job_checks.KINDS)},
+    **{kind.code: kind for kind in (NOT_A_CLASS, *FINDING_KINDS)},
 }
 """The level, reason and fix of each `relay doctor` finding that is not specific to a broker, by finding code."""

@@ -11,7 +11,6 @@ from contextlib import ExitStack, closing
 from functools import partial
 from typing import Any
 
-from relay.admin.job_checks import examine_jobs
 from relay.config.settings import Settings
 from relay.database.connection import Database
 from relay.doctor import configuration, connection, sources
@@ -19,6 +18,7 @@ from relay.doctor.brokers import examine_brokers
 from relay.doctor.checks import examine_database
 from relay.doctor.vacuum import Limits
 from relay.errors import SETUP_COMMAND
+from relay.python_jobs.interface import examine_jobs
 from sinks.doctor import Finding
 
 

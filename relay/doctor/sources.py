@@ -4,17 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from relay.admin.lags import read_lags
-from relay.admin.shared_groups import shared_groups
 from relay.basics.statements import statement
 from relay.config.settings import Settings
 from relay.database.connection import Database
 from relay.doctor.kinds import KINDS
+from relay.python_jobs.interface import read_lags, shared_groups
 from sinks.doctor import NOT_CHECKED, Finding
 
 
 def retention(database: Database, settings: Settings) -> Iterator[Finding]:
-    paused_s = dict(database.query(statement("delivery/consuming/pauses")))
+    paused_s = dict(database.query(statement("python_jobs/consuming/pauses")))
     for name, stats in read_lags(database, settings, paused_s).items():
         if stats.lag is None:
             yield NOT_CHECKED.found(f"the retention of its broker: {stats.reason}")._replace(sink=name)

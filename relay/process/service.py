@@ -27,7 +27,6 @@ from typing import NoReturn
 from prometheus_client import CollectorRegistry
 
 from relay.admin.bottlenecks import diagnose
-from relay.admin.job_checks import describe, examine_jobs
 from relay.adopt.adoptions import Adoptions
 from relay.adopt.polling.backpressure import SinkHealth
 from relay.claims.claim import LostClaim
@@ -35,7 +34,6 @@ from relay.config.settings import Settings
 from relay.database.schema import check_version
 from relay.delivery.call_engine import CallEngine
 from relay.delivery.leases import Heartbeat
-from relay.delivery.running import RunningJobs
 from relay.errors import ActionRequired, DatabaseUnavailable, RelayError, UsageError
 from relay.process.context import Context
 from relay.process.drain import Drain
@@ -52,6 +50,7 @@ from relay.process.stop_plan import StopPlan, plan_stop
 from relay.process.supervisor import Supervisor
 from relay.process.watches import Watches
 from relay.process.worker import new_queue
+from relay.python_jobs.interface import RunningJobs, describe, examine_jobs
 from relay.runtime.log import log
 from relay.runtime.outage_retries import Stopped, retrying
 from relay.runtime.timers import Interval

@@ -23,15 +23,13 @@ from relay.config.load import reload_sink
 from relay.config.masking import mask_url
 from relay.config.settings import Settings, SinkSettings
 from relay.database.connection import Database
-from relay.delivery.consuming.fetcher import Fetcher
 from relay.errors import SETUP_COMMAND, ConfigError, UsageError
 from relay.process.context import Context
-from relay.process.import_trial import ImportTrial
-from relay.process.lag_watch import LagWatch
 from relay.process.registration import OtherRelay, SinkRegistration, other_relays
 from relay.process.release_link import ReleaseLink
 from relay.process.worker import Worker
 from relay.process.worker_group import WorkerGroup, new_worker_group
+from relay.python_jobs.interface import Fetcher, ImportTrial, LagWatch
 from relay.runtime.log import log
 from relay.runtime.timers import Interval
 from sinks.basics.start_folder import START_FOLDER

@@ -11,13 +11,13 @@ from relay.admin.connections import pool_size
 from relay.claims.queue import SharedState
 from relay.config.settings import Settings, SinkSettings
 from relay.delivery.call_engine import CallEngine
-from relay.delivery.consuming.fetcher import Fetcher
 from relay.delivery.engine import Engine
 from relay.delivery.overlap import FirstEngine, Overlap, SecondEngine
 from relay.maintenance.sink_switches import follow_consumers
 from relay.process.call_for_help import CallForHelp
 from relay.process.context import Context
 from relay.process.worker import SecondWorker, Worker, new_engine, new_queue
+from relay.python_jobs.interface import Fetcher, FetcherLink
 from relay.rate_limits.window import WindowPoller
 from relay.runtime.shutdown import Shutdown
 from sinks.base import Sink
@@ -141,7 +141,7 @@ def new_worker_group(
         if isinstance(worker.engine, CallEngine) and (source := sink.source) is not None:
             name = f"{sink.name}/{number}{name_suffix}"
             fetcher = Fetcher(
-                worker.engine.link_fetcher(),
+                worker.engine.link(FetcherLink),
                 source.sink_class(source.config),
                 database(f"failures {name}"),
                 shutdown=shutdown,

@@ -82,7 +82,7 @@ def from_reports(rows: Iterable[tuple[Any, ...]], previous_stats: Mapping[str, S
     """Return the stats by sink, without the losses of `add_losses`. Of several measurements, the first good one counts.
 
     Args:
-        rows: the rows of `delivery/consuming/reports`.
+        rows: the rows of `python_jobs/consuming/reports`.
         previous_stats: the last stored stats. A sink that no relay serves still has a backlog in its broker.
     """
     unserved_stats = {

@@ -1,6 +1,6 @@
 """An optional part of the contract, which lets a local sink consume the messages in another sink's broker.
 
-`relay/delivery/consuming/` runs the messages. A `Source` only fetches, keeps and acknowledges them.
+`relay/python_jobs/consuming/` runs the messages. A `Source` only fetches, keeps and acknowledges them.
 """
 
 from __future__ import annotations

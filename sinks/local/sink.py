@@ -19,6 +19,7 @@ from typing import Any, Final
 from sinks import base
 from sinks.basics.events import Events
 from sinks.contract.concurrency import Call, Capacity
+from sinks.contract.message_checks import ChecksMessages, MessageCheck, Suggest
 from sinks.doctor import Backlog, Examined, Finding
 from sinks.local.declarations import Declarations
 from sinks.local.definition import Limits
@@ -28,6 +29,7 @@ from sinks.local.handlers import Handler, HandlerMap, NotImportable
 from sinks.local.in_child import InChild
 from sinks.local.in_relay import InTask, InThread
 from sinks.local.lifecycle import log_import_failure, start_application
+from sinks.local.message_checks import check_message
 from sinks.local.options import LocalOptions
 from sinks.local.process import ChildProcess, exit_timeout_s
 from sinks.local.programs import patch_subprocess_waits
@@ -46,7 +48,7 @@ DEFAULT_PREFETCH: Final = 1000
 STILL_RUNNING: Final = base.Retry("not started: an earlier run in this process has not ended", counted=False)
 
 
-class LocalSink(ScheduledSink[LocalOptions], Examined):
+class LocalSink(ScheduledSink[LocalOptions], Examined, ChecksMessages):
     """A sink that delivers a message by calling the application's handler for its kind."""
 
     Options = LocalOptions
@@ -69,6 +71,10 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
     @classmethod
     def defaults(cls, options: LocalOptions) -> Mapping[str, Any]:
         return {"batch_messages": options.concurrency + DEFAULT_PREFETCH}
+
+    @classmethod
+    def check_message(cls, options: LocalOptions, kind: str, payload: Any, suggest: Suggest) -> MessageCheck:
+        return check_message(options, kind, payload, suggest)
 
     def capacity(self, destination: str | None = None) -> Capacity:
         return self._capacity

@@ -1,4 +1,4 @@
--- Running jobs: relay/delivery/running.py reports them, and relay/admin/running.py lists and cancels them.
+-- Running jobs: relay/python_jobs/running.py reports them, and relay/admin/running.py lists and cancels them.
 
 -- name: report
 -- Synchronize this relay's rows with its running jobs, and return the run numbers of cancelled jobs. `reported` holds the run numbers of

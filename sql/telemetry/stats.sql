@@ -24,8 +24,8 @@ select substr(sink, length('lost:') + 1), sum(due)::bigint
  group by sink
 
 -- name: reports
--- Like `delivery/consuming/reports`, but avoids the expensive view relay.live_relays.
-select {delivery/consuming/report}
+-- Like `python_jobs/consuming/reports`, but avoids the expensive view relay.live_relays.
+select {python_jobs/consuming/report}
   from relay.relays r
  cross join jsonb_each(r.sinks) as s (name, report)
  where {process/process/is_live} and s.report ->> 'waits' is null

@@ -5,13 +5,13 @@ import math
 from contextlib import closing, contextmanager
 
 import pytest
+from relay.delivery.consuming.fetched import FetchedJob
+from relay.delivery.consuming.store import Store
+from relay.delivery.consuming.takeovers import Takeover, Takeovers
 
 from relay.config.consume import open_source
 from relay.config.load import load
 from relay.database.connection import Database
-from relay.delivery.consuming.fetched import FetchedJob
-from relay.delivery.consuming.store import Store
-from relay.delivery.consuming.takeovers import Takeover, Takeovers
 from relay.errors import DatabaseUnavailable
 from relay.telemetry.metrics import Metrics
 from sinks.contract.sources import BrokerLease

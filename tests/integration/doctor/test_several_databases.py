@@ -4,9 +4,9 @@ import json
 from contextlib import ExitStack, closing
 
 import pytest
+from relay.admin.shared_groups import shared_groups
 
 from relay.admin.connections import crowding
-from relay.admin.shared_groups import shared_groups
 from relay.config.consume import open_source
 from relay.config.load import load
 from relay.database.connection import Database

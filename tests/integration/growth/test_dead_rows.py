@@ -8,6 +8,7 @@ from unittest.mock import Mock
 
 import psycopg
 import pytest
+from relay.delivery.running import RunningJobs
 
 from relay.admin.apply import apply
 from relay.claims import queue, start_hint, watermarks
@@ -15,7 +16,6 @@ from relay.claims.outages import searches
 from relay.config.load import load
 from relay.database.connection import Database
 from relay.delivery.active import ClaimOrigin
-from relay.delivery.running import RunningJobs
 from relay.maintenance import floors
 from relay.process.context import Context
 from relay.process.maintenance import Maintenance

@@ -1,4 +1,4 @@
--- Statements for local sinks that consume from a broker. Run by store.py and takeovers.py in relay/delivery/consuming/, and by the commands
+-- Statements for local sinks that consume from a broker. Run by store.py and takeovers.py in relay/python_jobs/consuming/, and by the commands
 -- that show such a sink's backlog.
 
 -- name: store
@@ -27,14 +27,14 @@ select m.ordinal, o.*
         limit 1) o
 
 -- name: stored
-select stored_jobs.ordinal from ({delivery/consuming/find}) stored_jobs
+select stored_jobs.ordinal from ({python_jobs/consuming/find}) stored_jobs
 
 -- name: claim
 -- Claim messages that this transaction has stored, and return each with its position. Other workers see the rows and their claim
 -- together, so no lock is needed. In an ordered sink the claim is narrowed to its keys, as claims/claims/narrow_to_keys does, because
 -- other workers may have the shards.
 with stored_jobs as materialized (
-  select stored_jobs.* from ({delivery/consuming/find}) stored_jobs
+  select stored_jobs.* from ({python_jobs/consuming/find}) stored_jobs
    where stored_jobs.run_at is null
      and (select not s.resharding and (s.shards > 0) = %(ordered)s from relay.sinks s where s.name = %(sink)s)
 ), claim as (
@@ -81,7 +81,7 @@ s.name, s.report #>> '{consumes,0}', s.report #>> '{consumes,1}', s.report ->> '
 
 -- name: reports
 -- The running relays' reports on the sinks that they serve, the oldest relay first. Relays themselves use `telemetry/stats/reports`.
-select {delivery/consuming/report}
+select {python_jobs/consuming/report}
   from relay.live_relays r
  cross join jsonb_each(r.sinks) as s (name, report)
  where s.report ->> 'waits' is null

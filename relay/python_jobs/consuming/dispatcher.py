@@ -21,12 +21,12 @@ from uuid import uuid4
 
 from relay.claims.claim import Claim
 from relay.delivery.active import START_WITHIN_S
-from relay.delivery.consuming.delays import LONG_CALL_S, MAX_DELAY_S, Delays
-from relay.delivery.consuming.fetched import FetchedJob, FetchedJobs
-from relay.delivery.consuming.link import FetcherLink
-from relay.delivery.consuming.rows import SUSPECT_CRASHES
-from relay.delivery.consuming.store import MAX_JOBS_PER_STORE, Answer, KeyState, Lane, Store
-from relay.delivery.consuming.takeovers import Takeover
+from relay.python_jobs.consuming.delays import LONG_CALL_S, MAX_DELAY_S, Delays
+from relay.python_jobs.consuming.fetched import FetchedJob, FetchedJobs
+from relay.python_jobs.consuming.link import FetcherLink
+from relay.python_jobs.consuming.rows import SUSPECT_CRASHES
+from relay.python_jobs.consuming.store import MAX_JOBS_PER_STORE, Answer, KeyState, Lane, Store
+from relay.python_jobs.consuming.takeovers import Takeover
 from relay.runtime.log import log
 from relay.runtime.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics

@@ -10,12 +10,12 @@ from __future__ import annotations
 from collections.abc import Collection
 from contextlib import closing, suppress
 
-from relay.admin.lags import TIMEOUT_S, ask_concurrently
 from relay.basics.statements import statement
 from relay.config.consume import open_source, source_name
 from relay.config.load import reload_sink
 from relay.config.settings import BaseSettings
 from relay.database.connection import Database
+from relay.python_jobs.lags import TIMEOUT_S, ask_concurrently
 
 
 def shared_groups(
@@ -25,7 +25,9 @@ def shared_groups(
     if not (consuming_sinks := {name for name in sinks if source_name(settings.sources, name)}):
         return {}
     names = [
-        name for (name,) in database.query(statement("delivery/consuming/ordered_consumers")) if name in consuming_sinks
+        name
+        for (name,) in database.query(statement("python_jobs/consuming/ordered_consumers"))
+        if name in consuming_sinks
     ]
     # Read the registrations before and after, because a relay may stop or start in between.
     registered_ids = _registered_relay_ids(database)
@@ -48,7 +50,7 @@ def shared_group_problems(database: Database, settings: BaseSettings, sinks: Col
 
 
 def _registered_relay_ids(database: Database) -> set[str]:
-    return {relay_id for (relay_id,) in database.query(statement("delivery/consuming/relay_ids"))}
+    return {relay_id for (relay_id,) in database.query(statement("python_jobs/consuming/relay_ids"))}
 
 
 def _read_group_members(settings: BaseSettings, sinks: Collection[str], timeout_s: float) -> dict[str, set[str]]:

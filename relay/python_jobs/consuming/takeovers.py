@@ -23,10 +23,10 @@ from relay.basics.statements import statement
 from relay.claims.claim import Claim, Row, messages_of, payload_bytes
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
-from relay.delivery.consuming.fetched import FetchedJob
-from relay.delivery.consuming.rows import ParamsBuilder, is_refused
 from relay.delivery.leases import extend_claims
 from relay.errors import RelayError
+from relay.python_jobs.consuming.fetched import FetchedJob
+from relay.python_jobs.consuming.rows import ParamsBuilder, is_refused
 from sinks.base import Cancellation
 from sinks.contract.sources import BrokerLease
 from sinks.runtime.scheduling.jobs import ScheduledCall
@@ -107,7 +107,7 @@ class Takeovers:
         """Store jobs, and return those that the outbox did not have yet."""
         rows = [self._params_builder.row_of(job, None) for job in jobs]
         results = (
-            conn.execute(statement("delivery/consuming/store"), self._params_builder.store_params(rows)).fetchall()
+            conn.execute(statement("python_jobs/consuming/store"), self._params_builder.store_params(rows)).fetchall()
             if rows
             else []
         )
@@ -118,7 +118,7 @@ class Takeovers:
         settings, token = self._settings, uuid4()
         claim_params = {"token": token, "worker": self._worker, "lease": settings.lease, "ordered": settings.ordered}
         params = self._params_builder.find_params(jobs) | claim_params
-        result_rows = conn.execute(statement("delivery/consuming/claim"), params, binary=True).fetchall()
+        result_rows = conn.execute(statement("python_jobs/consuming/claim"), params, binary=True).fetchall()
         # The jobs have started, so a hold no longer applies to them.
         rows = [Row(*columns)._replace(hold=None) for _, *columns in result_rows]
         if not rows or len(rows) != len(jobs) or any(row.must_wait for row in rows):

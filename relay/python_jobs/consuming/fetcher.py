@@ -18,9 +18,9 @@ from relay.claims.claim import too_large
 from relay.claims.outcomes import sanitize
 from relay.database.connection import Database
 from relay.delivery.call_engine import MAX_BATCHES
-from relay.delivery.consuming.dispatcher import Dispatcher
-from relay.delivery.consuming.link import FetcherLink
-from relay.delivery.consuming.store import Store
+from relay.python_jobs.consuming.dispatcher import Dispatcher
+from relay.python_jobs.consuming.link import FetcherLink
+from relay.python_jobs.consuming.store import Store
 from relay.runtime.liveness import expect_progress_within
 from relay.runtime.log import log
 from relay.runtime.outage_retries import Backoff

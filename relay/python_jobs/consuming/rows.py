@@ -1,4 +1,4 @@
-"""Converts a broker's jobs into the parameters with which `sql/delivery/consuming.sql` stores and finds them in the
+"""Converts a broker's jobs into the parameters with which `sql/python_jobs/consuming.sql` stores and finds them in the
 outbox.
 """
 
@@ -15,8 +15,8 @@ from relay.claims.outcomes import sanitize, validate
 from relay.claims.settlement import UNCOUNTED_RETRY_S
 from relay.config.settings import SinkSettings
 from relay.database.failures import is_row_error
-from relay.delivery.consuming.fetched import FetchedJob
 from relay.errors import RelayError
+from relay.python_jobs.consuming.fetched import FetchedJob
 from sinks.base import Defer, Message, Outcome, Reject, Retry, Traced
 from sinks.contract.declared import Rewrite
 from sinks.wire import digits_kept

@@ -10,8 +10,8 @@ from relay.claims.claim import Claim
 from relay.claims.queue import Queue
 from relay.delivery.active import NORMAL_PURPOSE, ActiveClaim, origin_of
 from relay.delivery.claimer import Claimer
-from relay.delivery.consuming.takeovers import Takeover
 from relay.delivery.sender import Sender
+from relay.python_jobs.consuming.takeovers import Takeover
 from relay.runtime.shutdown import Shutdown
 from sinks.base import DELIVERED
 from sinks.runtime.scheduling.jobs import Feed, ScheduledJob

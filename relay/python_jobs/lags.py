@@ -32,7 +32,7 @@ def read_lags(database: Database, settings: BaseSettings, sinks: Collection[str]
         for name, stats in (stored_stats.snapshot.sources() if stored_stats else {}).items()
         if name not in configured_sinks
     }
-    reports = from_reports(database.query(statement("delivery/consuming/reports")), previous_stats)
+    reports = from_reports(database.query(statement("python_jobs/consuming/reports")), previous_stats)
     lags = {name: stats for name, stats in reports.items() if name in sinks}
     for stats in lags.values():
         stats.reason = (

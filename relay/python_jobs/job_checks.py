@@ -10,9 +10,9 @@ from collections.abc import Iterable, Iterator
 from itertools import combinations, permutations
 from typing import Final
 
-from relay.config.job_paths import JobPaths, Local, Path
 from relay.config.key_paths import nearest
 from relay.config.settings import BaseSettings, SinkKeys
+from relay.python_jobs.job_paths import JobPaths, Local, Path
 from sinks.basics.patterns import matches
 from sinks.doctor import NOT_CHECKED, BuiltInKind, Finding
 from sinks.local.project import Project, read_project
@@ -59,7 +59,7 @@ OPTION_IGNORED: Final = BuiltInKind.on_page(
     "Remove it, or use the one that the finding names.",
     when="An option of a job or of a local sink has no effect where the job runs.",
 )
-KINDS: Final = (RUNS_TWICE, QUEUE_MISSING, KEY_UNORDERED, NOT_RUN, OPTION_IGNORED)
+FINDING_KINDS: Final = (RUNS_TWICE, QUEUE_MISSING, KEY_UNORDERED, NOT_RUN, OPTION_IGNORED)
 
 OUTBOX_OPTIONS: Final = ("priority", "expires_at", "dedupe_key")
 """The options that have no effect once a message has reached a broker."""

@@ -19,11 +19,11 @@ from typing import Any, Final, NamedTuple
 from relay.basics.statements import statement
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
-from relay.delivery.consuming.delays import MAX_DELAY_S
-from relay.delivery.consuming.fetched import FetchedJob
-from relay.delivery.consuming.rows import ParamsBuilder, is_refused, is_storable
-from relay.delivery.consuming.takeovers import Takeover, Takeovers
 from relay.errors import RelayError
+from relay.python_jobs.consuming.delays import MAX_DELAY_S
+from relay.python_jobs.consuming.fetched import FetchedJob
+from relay.python_jobs.consuming.rows import ParamsBuilder, is_refused, is_storable
+from relay.python_jobs.consuming.takeovers import Takeover, Takeovers
 from relay.runtime.liveness import expect_progress_within
 from relay.runtime.log import log
 from relay.runtime.outage_retries import Backoff
@@ -175,7 +175,7 @@ class Store:
     def _read_keys(self) -> None:
         started_at = time.monotonic()
         rows = self._database.query(
-            statement("delivery/consuming/keys"), {"sink": self._settings.name, "rows": MAX_WAITING_KEYS}
+            statement("python_jobs/consuming/keys"), {"sink": self._settings.name, "rows": MAX_WAITING_KEYS}
         )
         self._waiting_keys = {key for (key,) in rows} if len(rows) < MAX_WAITING_KEYS else None
         self._keys_read_at, self._wants_keys = started_at, False
@@ -188,7 +188,7 @@ class Store:
         repeated_jobs = [job for lane in lanes for job in lane if job.record.may_be_repeated]
         rows = (
             self._database.query(
-                statement("delivery/consuming/stored"), self._params_builder.find_params(repeated_jobs)
+                statement("python_jobs/consuming/stored"), self._params_builder.find_params(repeated_jobs)
             )
             if repeated_jobs
             else ()
@@ -198,7 +198,7 @@ class Store:
         states: dict[str | None, KeyState] = {}
         if storable_keys := [key for key in keys if is_storable(key)]:
             params = {"sink": self._settings.name, "keys": storable_keys, "seconds": MAX_DELAY_S}
-            rows = self._database.query(statement("delivery/consuming/waiting"), params)
+            rows = self._database.query(statement("python_jobs/consuming/waiting"), params)
             states = {storable_keys[ordinal - 1]: KeyState(state) for ordinal, state in rows}
         if self._waiting_keys is not None:
             self._waiting_keys -= keys - states.keys()
@@ -248,7 +248,9 @@ class Store:
         if not jobs:
             return
         started_at, rows = time.monotonic(), [self._params_builder.row_of(job, job.outcome) for job in jobs]
-        results = self._database.query(statement("delivery/consuming/store"), self._params_builder.store_params(rows))
+        results = self._database.query(
+            statement("python_jobs/consuming/store"), self._params_builder.store_params(rows)
+        )
         self._metrics.took("settle", self._settings.name, started_at)
         self._report(rows, [result for (result,) in results])
 
