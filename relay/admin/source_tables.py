@@ -21,7 +21,7 @@ def note_triggers(database: Database) -> None:
         database.query(statement("admin/source_tables/note_triggers"))
 
 
-def _configured_adoptions(sources: Sources) -> tuple[list[AdoptionSettings], list[str]]:
+def configured_adoptions(sources: Sources) -> tuple[list[AdoptionSettings], list[str]]:
     """Return the valid adoptions, and the section names of the invalid ones."""
     adoptions, invalid_sections = [], []
     for name in sources.at("adopt") or ():
@@ -34,7 +34,7 @@ def _configured_adoptions(sources: Sources) -> tuple[list[AdoptionSettings], lis
 
 def polled_tables(database: Database, sources: Sources, sink: str | None = None) -> list[str]:
     """Return the tables in which rows may wait for `sink`, or for any sink, even if no relay has read them yet."""
-    adoptions, invalid_sections = _configured_adoptions(sources)
+    adoptions, invalid_sections = configured_adoptions(sources)
     tables = [(".".join(adoption.adapter.table), adoption.sink) for adoption in adoptions]
     with suppress(ActionRequired):  # A role with manual grants may not be allowed to read the list.
         tables += [(table.name, table.sink) for table in read_adopted(database)]
@@ -43,7 +43,7 @@ def polled_tables(database: Database, sources: Sources, sink: str | None = None)
 
 def tables_with_copies(database: Database, sources: Sources) -> list[str]:
     """Return the application's tables that may hold sent or unsent messages, even if no relay has read them yet."""
-    adoptions, invalid_sections = _configured_adoptions(sources)
+    adoptions, invalid_sections = configured_adoptions(sources)
     configured_tables = [".".join(adoption.adapter.table) for adoption in adoptions]
     try:
         tables = [

@@ -429,7 +429,7 @@ def _print(name: str, sink: str, adoption: AdoptionSettings, cutover_status: Cut
     if outbox.shared_rate is not None:
         cause = "the rollout percentage is below 100" if state.share < 100 else "they may still run"
         limit = f"each takes at most {outbox.shared_rate:,} jobs per second without a head start (shared_rate)"
-        click.echo(f"relays are throttled for existing workers, because {cause}: {limit}")
+        click.echo(f"relays leave capacity for existing workers, because {cause}: {limit}")
     if state.shadow:
         click.echo(f"shadow copies are on; jobs not yet copied: {outbox.to_copy:,}")
     for group in cutover_status.skipped:
@@ -447,7 +447,7 @@ def _print(name: str, sink: str, adoption: AdoptionSettings, cutover_status: Cut
         if cutover_status.ramp.state != "overridden":
             checks = [(check.result, check.name, check.found) for check in cutover_status.ramp.progress.checks]
             print_table(("", "CHECK", "FOUND"), checks)
-    gates = [("holds" if gate.holds else "fails", gate.name, gate.found) for gate in cutover_status.gates]
+    gates = [("passes" if gate.holds else "fails", gate.name, gate.found) for gate in cutover_status.gates]
     if gates:
         print_table(("", "GATE", "FOUND"), gates)
     steps = [

@@ -241,7 +241,9 @@ def _print(snapshot: Status, lags: Mapping[str, SourceStats], table_lines: Seque
             f"relay {relay.worker}, {relay.version or '?'}, for {age(relay.up_seconds)}, serves {served_sinks}{waits}"
         )
         for name, adoption in relay.adoptions.items():
-            _print_lines(f"  adoption {name}: {_adoption_line(adoption)}")
+            _print_lines(
+                f"  {'bridge' if adoption.get('is_bridge') else 'adoption'} {name}: {_adoption_line(adoption)}"
+            )
     _print_lines(*(warning.text for warning in snapshot.version_warnings))
     if not any(sink.known for sink in snapshot.sinks):
         _print_lines("no sinks: relay apply writes the configured sinks to the database")
@@ -298,9 +300,9 @@ def _adoption_line(report: dict[str, Any]) -> str:
     """Format a relay's report of one adoption (see `RelayStatus.adoptions`) as a line."""
     if "moved" not in report:
         return str(report["waits"])
-    parts = [f"{counted(report['moved'], 'job')} of {report['library']} moved from {report['table']}"]
+    parts = [f"{counted(report['moved'], 'row' if report.get('is_bridge') else 'job')} moved from {report['table']}"]
     if rate := report.get("shared_rate"):
-        parts.append(f"throttled for existing workers: at most {counted(rate, 'job')} per second (shared_rate)")
+        parts.append(f"may move up to {counted(rate, 'job')} per second while existing workers run (shared_rate)")
     parts += [
         f"{counted(group['jobs'], 'job')} of {group['kind']} left: {group['reason']}" for group in report["staying"]
     ]

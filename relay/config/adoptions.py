@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 Identifier = Annotated[str, Field(min_length=1, max_length=63)]
 Text = Annotated[str, Field(min_length=1)]
+AHEAD_WITH_WORKERS: Final = 1000
+"""The largest buffer if `ahead` is not set. It is not listed as a default, because setting it fixes the size."""
 AHEAD_WITHOUT_WORKERS: Final = 100_000
 """The default of `ahead` for an outbox. It is large, because a sink can get past a slow key only if messages of other
 keys have already moved into the outbox.
@@ -48,7 +50,7 @@ class AdoptKeys(Frozen):
     """Patterns of the kinds to move, as in a route. By default, all kinds move."""
     sink: str | None = None
     """The sink that gets the jobs. By default, the routes choose. An adoption with a cut-over requires this setting."""
-    ahead: Count = 1000
+    ahead: Count = Field(default_factory=lambda: AHEAD_WITH_WORKERS)
     """The number of this adoption's jobs in the outbox at which a sink's buffer is full. If you set it, the relay fills
     the buffer up to this number, even during an outage. A table with several sinks is read until all are full.
 
@@ -154,6 +156,16 @@ class AdoptionSettings(AdoptKeys):
     def adapter(self) -> Library:
         """The adapter for this adoption's table."""
         return cast("Library", self.at)
+
+    @property
+    def is_bridge(self) -> bool:
+        """True if the table has neither another reader nor a configured cut-over."""
+        return self.native_workers == "none" and self.cutover is None
+
+    @property
+    def title(self) -> str:
+        """The name for messages to users, such as `bridge "jobs"`."""
+        return f'{"bridge" if self.is_bridge else "adoption"} "{self.name}"'
 
     @property
     def filters(self) -> dict[str, Any]:

@@ -15,17 +15,17 @@ from relay.dashboard.queries import BoundedDatabase, Panel, PanelReader
 
 
 class GateResult(NamedTuple):
-    """The result of one gate. `holds` is None if it could not be checked, and `found` then says why."""
+    """The result of one gate. `passes` is None if it could not be checked, and `found` then says why."""
 
     name: str
-    holds: bool | None
+    passes: bool | None
     found: str
 
 
 def costly_gates(
     viewer: PanelReader, operator: PanelReader, adoption: AdoptionSettings, sink: SinkSettings | None
 ) -> Panel[list[GateResult]]:
-    """Check the gates that scan the native table or the dead messages. Reading message headers needs `operator`."""
+    """Check the gates that scan the jobs table or the dead messages. Reading message headers needs `operator`."""
 
     def native(database: BoundedDatabase) -> Iterable[Gate]:
         return gates.native_gates(adoption, count_jobs(database, adoption), read_skipped(database, adoption, sink))

@@ -45,11 +45,11 @@ class Examination:
         self.has_schema = False
         """True if the schema's version matches this release, and this role can use it."""
 
-    def begin(self) -> None:
+    def begin(self, *, has_adoptions: bool = False) -> None:
         """Test the connection and the schema's version, set `reachable` and `has_schema`, and add a finding for a
         failure."""
         if self._ping():
-            self.run("the schema's version", self._check_schema)
+            self.run("the schema's version", partial(self._check_schema, has_adoptions))
 
     def run(self, name: str, check: Check) -> None:
         """Run `check` and add its results to `findings`; do nothing if the database is not `reachable`. An exception
@@ -90,9 +90,9 @@ class Examination:
             self.reachable = self.has_schema = False
         return self.reachable
 
-    def _check_schema(self) -> Iterator[Finding]:
+    def _check_schema(self, has_adoptions: bool) -> Iterator[Finding]:
         try:
-            check_version(self.database)
+            check_version(self.database, has_adoptions=has_adoptions)
         except SchemaMismatch as error:
             description, _, command = str(error).rpartition("; ")
             yield KINDS["schema_version"].found(description, command.rpartition(": ")[2])
@@ -105,7 +105,11 @@ class Examination:
 
 
 def examine_database(
-    database: Database, standbys: Mapping[str, Database] | None = None, limits: Limits | None = None
+    database: Database,
+    standbys: Mapping[str, Database] | None = None,
+    limits: Limits | None = None,
+    *,
+    has_adoptions: bool = False,
 ) -> Examination:
     """Run the checks of vacuum, the clock, the server, the schema and the messages. Return the `Examination`, whose
     `findings` hold the results.
@@ -113,9 +117,10 @@ def examine_database(
     Args:
         standbys: connections to the standbys, by name.
         limits: the age at which something that blocks vacuum is reported; None for the defaults.
+        has_adoptions: the configuration adopts tables, so a missing schema needs the whole setup.
     """
     examination = Examination(database)
-    examination.begin()
+    examination.begin(has_adoptions=has_adoptions)
     holders = partial(vacuum.holders, database, standbys or {}, limits or Limits(), has_schema=examination.has_schema)
     examination.run("what holds vacuum back", holders)
     examination.run("the clock", partial(connection.clock, database))

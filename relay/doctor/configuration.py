@@ -41,7 +41,7 @@ def invalid(settings: Settings) -> Iterator[Finding]:
         description = f"its broker was not checked: {'; '.join(problems)}"
         yield KINDS["configuration_invalid"].found(description, CHECK)._replace(sink=name)
     for name, problems in settings.broken_adoptions.items():
-        yield KINDS["configuration_invalid"].found(f'adoption "{name}": {"; ".join(problems)}', CHECK)
+        yield KINDS["configuration_invalid"].found(f"[adopt.{name}]: {'; '.join(problems)}", CHECK)
 
 
 def adopted_tables(database: Database, settings: Settings) -> Iterator[Finding]:
@@ -49,31 +49,31 @@ def adopted_tables(database: Database, settings: Settings) -> Iterator[Finding]:
     library has in the database and that this release does not know."""
     for name, adoption in settings.adopt.items():
         for refusal in table_checks.refusals(database, adoption, reading_jobs=True):
-            yield KINDS["adoption_unfit"].found(f'adoption "{name}": {refusal}', f"relay adopt inventory {name}")
+            yield KINDS["adoption_unfit"].found(f"{adoption.title}: {refusal}", f"relay adopt inventory {name}")
         # A missing table or grant is reported by the relays that try to move its jobs.
         with suppress(ActionRequired):
             for warning in read_unknown(database, adoption):
-                yield KINDS["adoption_unknown"].found(f'adoption "{name}": {warning}', f"relay adopt inventory {name}")
+                yield KINDS["adoption_unknown"].found(f"{adoption.title}: {warning}", f"relay adopt inventory {name}")
             if not isinstance(table := adoption.adapter, Table):
                 continue
             for index in missing_indexes(table):
                 warning = f"its table lacks an index: {index}"
                 command = SETUP_COMMAND if is_configured_bridge(adoption) else f"relay adopt plan {name}"
-                yield KINDS["adoption_unindexed"].found(f'adoption "{name}": {warning}', command)
+                yield KINDS["adoption_unindexed"].found(f"{adoption.title}: {warning}", command)
             if table.message_id_warning:
-                yield KINDS["adoption_serial_ids"].found(f'adoption "{name}": {table.message_id_warning}')
+                yield KINDS["adoption_serial_ids"].found(f"{adoption.title}: {table.message_id_warning}")
             sinks = [sink for sink in settings.sinks.values() if adoption.sink in (None, sink.name)]
             for warning in filter(None, (dropped_headers_warning(table, sink) for sink in sinks)):
-                yield KINDS["adoption_drops_headers"].found(f'adoption "{name}": {warning}')
+                yield KINDS["adoption_drops_headers"].found(f"{adoption.title}: {warning}")
             if (
                 (sink := settings.sinks.get(adoption.sink or ""))
                 and not sink.ordered
                 and (key_warning := unordered_key_warning(table.options, sink.name))
             ):
-                yield KINDS["adoption_sink_unordered"].found(f'adoption "{name}": {key_warning}')
+                yield KINDS["adoption_sink_unordered"].found(f"{adoption.title}: {key_warning}")
             if (order_warning := table.order_caveat) and any(sink.ordered for sink in sinks):
                 yield KINDS["adoption_unordered"].found(
-                    f'adoption "{name}": {order_warning}', f"relay adopt plan {name}"
+                    f"{adoption.title}: {order_warning}", f"relay adopt plan {name}"
                 )
 
 
@@ -126,7 +126,7 @@ def names(database: Database, settings: Settings) -> Iterator[Finding]:
                 with suppress(ActionRequired):
                     for warning in kind_warnings(adoption, sink, read_kinds(database, adoption, SAMPLE_JOBS)):
                         description, command = (
-                            f'adoption "{adoption.name}": {warning}',
+                            f"{adoption.title}: {warning}",
                             f"relay adopt inventory {adoption.name}",
                         )
                         yield NOT_A_CLASS.found(description, command)._replace(sink=name)

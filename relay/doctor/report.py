@@ -17,7 +17,6 @@ from relay.doctor import configuration, connection, sources
 from relay.doctor.brokers import examine_brokers
 from relay.doctor.checks import examine_database
 from relay.doctor.vacuum import Limits
-from relay.errors import SETUP_COMMAND
 from relay.python_jobs.interface import examine_jobs
 from sinks.doctor import Finding
 
@@ -46,14 +45,7 @@ def examine(
         is_pooled = settings.database.listen_url is not None
         database = connect(settings.database_url, pooled=is_pooled, origin=settings.database_origin())
         standbys = {name: connect(url) for name, url in settings.standby_urls().items()}
-        examination = examine_database(database, standbys, limits)
-        if settings.adopt:
-            examination.findings = [
-                finding._replace(command=SETUP_COMMAND)
-                if (finding.kind.code, finding.command) == ("schema_version", "relay migrate")
-                else finding
-                for finding in examination.findings
-            ]
+        examination = examine_database(database, standbys, limits, has_adoptions=bool(settings.adopt))
         if only:
             examination.findings = [finding for finding in examination.findings if finding.sink in (None, *only)]
         if settings.database.notify:

@@ -76,6 +76,8 @@ class SourceTable(BaseModel):
     """The schema and the table."""
     adoption: str | None = None
     """None if the table feeds the relay by the capture trigger."""
+    is_bridge: bool = False
+    """True if a running relay or the reader's configuration shows that the adoption is a bridge."""
     sink: str | None = None
     """None if the routes choose."""
     backlog: int | None = None
@@ -114,9 +116,14 @@ class SourceTable(BaseModel):
         return "stopped" if self.problem else "paused" if self.is_paused else "feeding"
 
     @property
+    def fed_by(self) -> str:
+        if self.adoption is None:
+            return "trigger"
+        return f'{"bridge" if self.is_bridge else "adoption"} "{self.adoption}"'
+
+    @property
     def title(self) -> str:
-        method = "trigger" if self.adoption is None else f'adoption "{self.adoption}"'
-        return f"table {self.name} ({method})"
+        return f"table {self.name} ({self.fed_by})"
 
     @property
     def reasons(self) -> str:
@@ -247,8 +254,10 @@ def _table_from_reports(name: str, adoption: str, sink: str | None, is_paused: b
     elif relays := [Polling(**report["polling"]) for report in reports if report.get("polling")]:
         counts["polling"] = Polling.total(relays)
     is_paused = is_paused or best_report.get("share") == 0
-    problem = best_report.get("waits")
-    return SourceTable(name=name, adoption=adoption, sink=sink, is_paused=is_paused, problem=problem, **counts)
+    problem, is_bridge = best_report.get("waits"), any(report.get("is_bridge") for report in reports)
+    return SourceTable(
+        name=name, adoption=adoption, is_bridge=is_bridge, sink=sink, is_paused=is_paused, problem=problem, **counts
+    )
 
 
 def _forget_hint(name: str) -> str:

@@ -29,6 +29,7 @@ class Gate(NamedTuple):
     name: str
     """The gate's key in `[cutover.NAME.gates]`, or the name of a built-in gate, such as "share"."""
     holds: bool
+    """True if the gate passes."""
     found: str
 
 
@@ -120,7 +121,7 @@ def recorded_gates(database: Database, adoption: AdoptionSettings) -> Iterator[G
 
 
 def _native_gate(counts: list[KindCount], lag: float, skipped: int, *, workers_remain: bool) -> Gate:
-    """Return the gate that holds if no job in the native table is running or late.
+    """Return the gate that passes if no job in the native table is running or late.
 
     Args:
         lag: seconds. The due jobs of a kind and queue are late once the oldest has been due for this long.

@@ -140,7 +140,7 @@ class CutoverStatus:
         if self.state.share < 100:
             return f"relay cutover set {name} {min(share for share in SUGGESTED_SHARES if share > self.state.share)}"
         return f"relay cutover finish {name}" + (
-            "" if all(gate.holds for gate in self.gates) else ", after the waiting period, when the other gates hold"
+            "" if all(gate.holds for gate in self.gates) else ", after the waiting period, when the other gates pass"
         )
 
     def document(self) -> dict[str, Any]:

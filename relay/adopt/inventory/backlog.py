@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, TypeVar
 
 import psycopg
 from psycopg.sql import SQL
 
+from relay.admin.source_tables import configured_adoptions
 from relay.adopt.inventory.abandoned import Abandoned, find_abandoned, is_small
 from relay.adopt.inventory.row_counts import count_excluded
 from relay.adopt.libraries import table_checks
@@ -21,10 +22,10 @@ from relay.adopt.polling.mover import Mover
 from relay.adopt.polling.reporter import not_started_notice
 from relay.adopt.polling.rounds import Outcome
 from relay.basics.statements import statement
-from relay.config.adoptions import AdoptionSettings, usable_adoption
+from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import BaseSettings
 from relay.database.connection import Database
-from relay.errors import ActionRequired, ConfigError, RelayError
+from relay.errors import ActionRequired, RelayError
 from relay.runtime.log import log
 from relay.runtime.timers import Interval, period_s
 from relay.telemetry.source_tables import MOST_COUNTED, Polling, SourceTable, read_source_tables
@@ -230,18 +231,12 @@ def current_source_tables(database: Database, settings: BaseSettings, *, thoroug
         thorough: also search large tables for rows that are never sent, instead of using the relays' last result.
     """
     tables = {(table.name, table.adoption): table for table in read_source_tables(database)}
-    for adoption in _valid_adoptions(settings):
+    adoptions, _ = configured_adoptions(settings.sources)  # Relays report the invalid ones.
+    for adoption in adoptions:
         name = ".".join(adoption.adapter.table)
         if counted_table := _count_table(database, adoption, tables.get((name, adoption.name)), thorough=thorough):
             tables[name, adoption.name] = counted_table
     return sorted(tables.values(), key=lambda table: (table.name, table.adoption or ""))
-
-
-def _valid_adoptions(settings: BaseSettings) -> Iterator[AdoptionSettings]:
-    for name in settings.sources.at("adopt") or ():
-        # Relays report an adoption that is invalid.
-        with suppress(ConfigError):
-            yield usable_adoption(settings.sources.copy(), name)
 
 
 def _count_table(
@@ -262,6 +257,7 @@ def _count_table(
     table = reported_table or SourceTable.without_relay(
         f"{schema}.{name}", adoption.name, adoption.sink, is_paused or not share
     )
+    table.is_bridge = adoption.is_bridge and share == 100
     # At 100%, the user was told to stop the existing workers.
     if was_complete and share < 100:
         with suppress(RelayError):

@@ -1,4 +1,4 @@
-"""The dashboard's page of adoptions and cut-overs: the native table and its native workers beside the relay."""
+"""The dashboard's page of bridges and migrations, which shows each table beside its sink."""
 
 from __future__ import annotations
 
@@ -45,8 +45,9 @@ def cutovers(visit: Visit) -> Response:
         if adoption and state and not state["finished_at"]:
             costly = visit.site.costly_gates[name].latest()
             gates = {"quick": quick_gates(visit.reader, adoption, state["share"]), "costly": costly}
+        is_bridge = adoption.is_bridge if adoption else any(report.get("is_bridge") for report in reports)
         adoptions.append(
-            {"name": name, "place": metadata, "state": state, "reports": reports}
+            {"name": name, "place": metadata, "state": state, "reports": reports, "is_bridge": is_bridge}
             | {"counts": counts, "details": details, "gates": gates}
         )
     return visit.render("cutovers", adoptions=adoptions, states=states, relays=relays, stats=stats_panel(visit))

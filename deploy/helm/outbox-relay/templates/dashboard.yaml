@@ -5,7 +5,7 @@
 {{- $name := print $db.fullname "-dashboard" }}
 {{- $object := dict "root" $ "db" $db "component" "dashboard" "name" $name }}
 {{- $account := include "relay.accountName" (dict "root" $ "account" $dashboard.serviceAccount "suffix" (printf "-%s-dashboard" $db.name)) }}
-{{- /* The page Cut-overs needs the adoptions of the relays' configuration. */}}
+{{- /* The page Tables needs the adoptions of the relays' configuration. */}}
 {{- $config := printf "%s\n%s" $db.config $dashboard.config }}
 
 {{- $hosts := concat (list "localhost" "127.0.0.1" "[::1]") $dashboard.hosts (ternary (list $ingress.host) list $ingress.enabled) }}

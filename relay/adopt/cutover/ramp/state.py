@@ -61,8 +61,8 @@ class Check(BaseModel):
     found: str
 
     @classmethod
-    def of(cls, name: str, holds: bool, found: str) -> Check:
-        return cls(name=name, result="passes" if holds else "fails", found=one_line(cut(found, 500)))
+    def of(cls, name: str, passes: bool, found: str) -> Check:
+        return cls(name=name, result="passes" if passes else "fails", found=one_line(cut(found, 500)))
 
 
 class Tally(BaseModel):
