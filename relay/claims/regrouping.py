@@ -1,4 +1,8 @@
-"""Settles a claim in parts. The finished messages move to a new claim, which is then settled like any other claim."""
+"""Lets a worker settle some messages of a claim while the others are still being sent.
+
+A claim can only be settled as a whole. So `regroup` moves the finished messages of one or more claims to a new claim,
+which is settled like any other. `remove` then takes those messages out of the worker's copies of the old claims.
+"""
 
 from __future__ import annotations
 
@@ -23,22 +27,14 @@ def regroup(parts: Sequence[tuple[Claim, Collection[int]]], token: UUID) -> Clai
     new_claim = Claim(token, first_claim.sink, [], [], first_claim.claimed_us, ordered=first_claim.ordered)
     for claim, ids in parts:
         is_moved = [row.id in ids for row in claim.rows]
-        moved_rows = list(compress(claim.rows, is_moved))
-        new_claim.rows += moved_rows
+        new_claim.rows += compress(claim.rows, is_moved)
         new_claim.messages += compress(claim.messages, is_moved)
-        source = {
-            "token": str(claim.token),
-            # The moved messages leave the stored claim atomically, so one id is enough to check whether the move has
-            # happened.
-            "taken_ids": [row.id for row in moved_rows[:1]],
-            "taken_shards": list({row.shard for row in (*moved_rows, *claim.waiting)}),
-            **columns_of(list(compress(claim.rows, map(not_, is_moved))), ordered=claim.ordered),
-        }
-        new_claim.sources = [*new_claim.sources, source]
+        new_claim.sources = [*new_claim.sources, _describe_move(claim, is_moved)]
         new_claim.waiting += claim.waiting
         new_claim.has_stuck_key |= claim.has_stuck_key
         new_claim.unsent |= {row_id: reason for row_id, reason in claim.unsent.items() if row_id in ids}
         new_claim.switch_wait_reasons = {**new_claim.switch_wait_reasons, **claim.switch_wait_reasons}
+        # The new claim collects receipts if any part does, and uses the first ledger that it finds.
         if claim.receipts is not None and not (new_claim.receipts and new_claim.receipts.ledger):
             new_claim.receipts = Receipts(claim.receipts.ledger)
     for claim, ids in parts:
@@ -51,6 +47,19 @@ def regroup(parts: Sequence[tuple[Claim, Collection[int]]], token: UUID) -> Clai
     new_claim.messages.sort(key=attrgetter("id"))
     new_claim.size = payload_bytes(new_claim.rows)
     return new_claim
+
+
+def _describe_move(claim: Claim, is_moved: Sequence[bool]) -> dict[str, Any]:
+    """Return an entry of `Claim.sources`: what leaves the stored claim, and the columns that it has afterwards."""
+    moved_rows = list(compress(claim.rows, is_moved))
+    remaining_rows = list(compress(claim.rows, map(not_, is_moved)))
+    return {
+        "token": str(claim.token),
+        # The move is atomic, so one id is enough to check whether it has happened.
+        "taken_ids": [row.id for row in moved_rows[:1]],
+        "taken_shards": list({row.shard for row in (*moved_rows, *claim.waiting)}),
+        **columns_of(remaining_rows, ordered=claim.ordered),
+    }
 
 
 def remove(claim: Claim, ids: Collection[int]) -> None:

@@ -1,4 +1,8 @@
-"""Runs the handlers of an application's own `relay.toml` for a test. It needs the extra `relay`."""
+"""Runs the handlers of an application's own `relay.toml` for a test. It needs the extra `relay`.
+
+Both a test and a job can be plain or async. `LocalSinks` is written once, as async code, and passes each call of the
+application (a `Step`) to a `Host`. A plain test uses the host `in_this_thread`, and an async test `beside_this_loop`.
+"""
 
 from __future__ import annotations
 

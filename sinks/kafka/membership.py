@@ -1,4 +1,7 @@
-"""Confirms that a consumer is still a member of its group. Only such a *proof* from Kafka renews the consumer's leases.
+"""Confirms that a consumer is still a member of its group.
+
+Kafka gives the partitions of an expelled member to another one, which would run the same jobs. So a consumer's leases
+are renewed only by a *proof*: a response from Kafka which shows that it was still a member when it sent the request.
 
 librdkafka does not expose the responses to its heartbeats. But Kafka accepts a commit only from a member, so a
 successful commit is the usual proof.
@@ -105,10 +108,10 @@ class Membership:
                     self._prove(self._listed_at)
             self._listing = None
         now = time.monotonic()
-        is_overdue = now > self._proved_at + 2 * self._lease_s / PROOFS_PER_LEASE > -math.inf and is_classic(
-            self._admin_options
-        )
-        if is_overdue and self._listing is None and now > self._listed_at + LISTING_INTERVAL_S:
+        has_been_member = self._proved_at > -math.inf
+        is_overdue = has_been_member and now > self._proved_at + 2 * self._lease_s / PROOFS_PER_LEASE
+        may_ask = self._listing is None and now > self._listed_at + LISTING_INTERVAL_S
+        if is_overdue and may_ask and is_classic(self._admin_options):
             self._listed_at = now
             with suppress(KafkaException):
                 if self._admin is None:

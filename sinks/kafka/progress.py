@@ -7,6 +7,9 @@ The committed offset is that of the first unfinished record. The note tells the 
   each fetch before running it. If that owner crashes too, the third knows which records were in both crashes.
 - The offset below which records may have run without a recorded outcome. This offset is encoded as an empty range after
   the finished ranges, so that earlier releases can still read the note.
+
+For example, `outbox-relay at=10 running=1 suspect=0 ended=2,3` says that records 10 and 11 are unfinished, and that 12
+to 14 have finished. `ended` alternates between the lengths of unfinished and finished ranges, starting from `at`.
 """
 
 from __future__ import annotations
@@ -77,17 +80,17 @@ class Progress:
     def commit(self, *, is_running: bool) -> tuple[int, str]:
         """Return the offset and the note to commit. `is_running` is False for the last commit of this owner."""
         first = next(iter(self.unfinished), self.next)
+        # The gaps between unfinished records have finished. So have an earlier owner's ranges beyond the last fetch.
         ranges = [(low + 1, high) for low, high in pairwise([*self.unfinished, self.next]) if low + 1 < high]
         ranges += [(max(low, self.next), high) for low, high in self._finished_ranges if high > max(low, self.next)]
         bounds = [first, *(bound for span in ranges[:MAX_RANGES] for bound in span)]
+        # The next owner repeats the records that have started here, and the finished ones that do not fit in the note.
         started_below = self.next if len(self.unfinished) > self.released else 0
         omitted_below = ranges[-1][1] if len(ranges) > MAX_RANGES else 0
         if not is_running and (repeated_below := max(self.repeated_below, started_below, omitted_below)) > first:
-            bounds += 2 * [max(repeated_below, bounds[-1])]
+            empty_range_at = max(repeated_below, bounds[-1])
+            bounds += [empty_range_at, empty_range_at]
         ended = ",".join(str(high - low) for low, high in pairwise(bounds))
         suspect_end = max(self.suspect_below, min(self.next, self.end_after_crash or 0) if is_running else 0)
-        return (
-            first,
-            f"outbox-relay at={first} running={is_running:d} "
-            f"suspect={suspect_end * (suspect_end > first)} ended={ended}",
-        )
+        suspect_below = suspect_end if suspect_end > first else 0
+        return first, f"outbox-relay at={first} running={is_running:d} suspect={suspect_below} ended={ended}"

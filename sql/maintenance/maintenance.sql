@@ -1,5 +1,8 @@
 -- Periodic tasks that any relay can run for the whole database: reaping expired claims, promoting scheduled messages, expiring messages,
 -- and maintaining partitions and replica identities. Run by relay/maintenance/.
+--
+-- Two patterns recur. A statement first locks a limited number of rows with SKIP LOCKED, and then changes them by ctid, so that relays
+-- never wait for each other. And a scan starts at a *floor* (see floors.sql), below which the index has only dead entries.
 
 -- name: expired_claims
 select c.token from relay.open_claims(%(server)s::timestamptz, %(since)s, %(older_xids)s::bigint[]) c where c.locked_until < now()
@@ -57,8 +60,10 @@ update relay.outbox
                    for update skip locked) due))
 
 -- name: next_due
--- Returns the seconds until the next scheduled message, tick, stuck key or probe is due; the rows of relay.destinations as JSON; and the
--- time before which no message or key is due. Only earlier releases can exceed the limit of 1,000 destinations.
+-- Returns three values, so that an idle relay needs only one query:
+-- 1. The seconds until the next scheduled message, schedule, stuck key or probe of a destination is due.
+-- 2. The rows of relay.destinations, as JSON. Only earlier releases can store more than 1,000 for a sink.
+-- 3. The time before which no message or key is due.
 -- ORDER BY with LIMIT replaces min(), which reads all rows if the planner expects no match, as it does for an outbox with one sink.
 select date_part('epoch', least(
          earliest.at,
@@ -117,8 +122,8 @@ select o.ctid, o.id, o.sink, coalesce(pg_column_size(o.payload), pg_column_size(
    for update of o skip locked
 
 -- name: wake_keys
--- Handle rows of relay.withdrawn: a stuck key is due at once if the withdrawn message was its first. A blocked key stays
--- blocked. A row whose key is locked by a settle is left for the next run. The row count is the number of rows handled.
+-- A stuck key waits for the retry of its first message. If that message was withdrawn, for example cancelled, the key is due at once. A
+-- blocked key stays blocked. Each handled row of relay.withdrawn is deleted. If a settle has locked its key, it stays for the next run.
 with withdrawals as materialized (
   select w.nth, w.sink, w.key_hash, w.id,
          (select count(*) from relay.stuck_keys k where k.sink = w.sink and k.key_hash = w.key_hash) as keys,

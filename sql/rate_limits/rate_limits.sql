@@ -1,4 +1,12 @@
 -- The `rate` and `window` of a sink, shared by all relays through relay.paces. Run by relay/rate_limits/.
+--
+-- relay.paces has one row per sink. Before a worker sends a batch, it calls `take`, which enforces both limits:
+--
+-- - The rate is a token bucket. `tokens` is the number of messages that could be sent at `tokens_at`. It refills at `rate`, or at
+--   `slowed_to` while the sink recovers from an outage or from throttling.
+-- - The window limits the messages that wait in the broker. `taken` counts all messages that were ever allowed, and `consumed` those that
+--   have left the broker, so their difference estimates the broker's backlog. One relay at a time measures the real backlog, between
+--   `begin_read` and `end_read`, and corrects `consumed`.
 
 -- name: begin
 insert into relay.paces (sink) select name from relay.sinks where name = %(sink)s on conflict do nothing
@@ -13,7 +21,7 @@ select * from (select p.ctid as row_ctid, p.* from relay.paces p where p.sink <=
 -- name: own_row
 select p.* from (select %(sink)s::text as sink) target_sink cross join lateral ({rate_limits/rate_limits/row}) p
 
--- name: places
+-- name: locked_ctids
 -- Lock the row `p`, and return two ctids for an UPDATE: the version in our snapshot, and the newest version. They differ after a concurrent
 -- update. Both are needed, because PostgreSQL finds the row by the first ctid, and then rechecks the WHERE clause against the newest
 -- version.
@@ -57,7 +65,8 @@ coalesce(asked_at not between clock_timestamp() - make_interval(secs => %(every)
 -- so may be in flight. Both numbers must come from one snapshot, whereas "returning taken" could be newer than the claims.
 update relay.paces
    set asked_at = clock_timestamp()
- where ctid = any((select {rate_limits/rate_limits/places} from ({rate_limits/rate_limits/own_row}) p where {rate_limits/rate_limits/is_read_due})::tid[])
+ where ctid = any((select {rate_limits/rate_limits/locked_ctids} from ({rate_limits/rate_limits/own_row}) p
+                    where {rate_limits/rate_limits/is_read_due})::tid[])
    and {rate_limits/rate_limits/is_read_due}
 returning (select old_row.taken from ({rate_limits/rate_limits/own_row}) old_row)
           - (select coalesce(sum(cardinality(c.ids)), 0) from ({maintenance/floors/claims}) c where c.sink = %(sink)s collate "C")
@@ -76,7 +85,7 @@ update relay.paces
                     else 'read' end,
        answered_at = clock_timestamp(), failure = null, failed_since = null
   from load
- where ctid = any((select {rate_limits/rate_limits/places} from ({rate_limits/rate_limits/own_row}) p)::tid[])
+ where ctid = any((select {rate_limits/rate_limits/locked_ctids} from ({rate_limits/rate_limits/own_row}) p)::tid[])
 
 -- name: fail_read
 -- Record a failed read of the broker's load. The window keeps its state, until it turns 'blind' after `open_after` seconds of failures. If
@@ -89,4 +98,4 @@ update relay.paces
                 coalesce(case when recent then failed_since end, clock_timestamp())
            from (select coalesce(answered_at > clock_timestamp() - make_interval(secs => %(valid)s), false) as recent) last),
        answered_at = clock_timestamp(), failure = %(failure)s
- where ctid = any((select {rate_limits/rate_limits/places} from ({rate_limits/rate_limits/own_row}) p)::tid[])
+ where ctid = any((select {rate_limits/rate_limits/locked_ctids} from ({rate_limits/rate_limits/own_row}) p)::tid[])

@@ -76,7 +76,7 @@ class Oban(Library):
     def _keeps_rows(self) -> bool:
         """True if the role may not delete jobs, so that every moved job is marked completed instead.
 
-        Older installations may lack `delete`, because the guides for schema version 20 did not grant it.
+        The privilege is optional, so that a role that may only select and update jobs keeps working.
         """
         return (self.table, "delete") in self.denied
 

@@ -116,7 +116,7 @@ class PgBoss(Library):
     def _cannot_read_queues(self) -> bool:
         """True if the role may not select from pg-boss's table of queues.
 
-        Older installations may lack this privilege, because the guides for schema version 20 did not grant it.
+        The privilege is optional, so that a role with grants on the jobs table alone keeps working.
         """
         return (self.relations().get("queues"), "select") in self.denied
 
