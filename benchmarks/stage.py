@@ -56,11 +56,6 @@ class Stage:
     def empty(self) -> None:
         self.conn.execute("truncate relay.outbox, relay.claims, relay.stuck_keys")
 
-    def wal(self) -> int:
-        """Bytes of WAL so far."""
-        row = self.conn.execute("select pg_current_wal_insert_lsn() - '0/0'::pg_lsn").fetchone()
-        return int(row[0]) if row else 0
-
     def claims(self, sink: str) -> Queue:
         """A way to claim, on a connection of its own."""
         return new_queue(Database(self.url), self.settings.sinks[sink], "benchmark")

@@ -1,7 +1,6 @@
 """Real Prometheus with the rules that ship: every alert fires when its cause is made, and Grafana's queries find data.
 
-Only times are scaled: each `for`, and each limit that is written as minutes * 60. That the rules stay quiet through
-ordinary work takes an hour to show: `benchmarks/quiet.py`.
+Only times are scaled: each `for`, and each limit that is written as minutes * 60.
 """
 
 from __future__ import annotations

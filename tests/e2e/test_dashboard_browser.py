@@ -161,9 +161,9 @@ STEPS = {
     "pause_schedule": ("Overview", "Pause schedule…"),
     "resume_schedule": ("Overview", "Resume schedule…"),
     "run_schedule": ("Overview", "Run now…"),
-    "set": ("Cut-overs", "Set…"),
-    "pause_cutover": ("Cut-overs", "Pause…"),
-    "rollback": ("Cut-overs", "Roll back…"),
+    "set": ("Tables", "Set…"),
+    "pause_cutover": ("Tables", "Pause…"),
+    "rollback": ("Tables", "Roll back…"),
 }
 
 

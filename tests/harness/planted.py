@@ -85,6 +85,23 @@ TESTS = {
             "test_rows_that_would_still_wait_after_their_transfer_are_not_sent",
         ),
     ),
+    "a relay's setup adds a route": (
+        "integration/adopt/bridge/test_setup.py",
+        "test_a_relays_setup_adds_no_route_to_a_configured_database",
+    ),
+    "false counts as consent": ("integration/adopt/bridge/test_setup.py", "test_a_false_setup_variable_is_no_consent"),
+    "other writers fill a bridge's buffer": (
+        "integration/adopt/outboxes/test_polling.py",
+        "test_other_messages_neither_stop_the_table_nor_lift_its_limit",
+    ),
+    "parked messages never count": (
+        "integration/adopt/outboxes/test_polling.py",
+        "test_parked_messages_count_only_while_native_workers_can_run_the_rest",
+    ),
+    "a cut-over takes no rows during an outage": (
+        "integration/adopt/outboxes/test_polling.py",
+        "test_only_a_migration_takes_rows_while_its_broker_is_down",
+    ),
     "a share of no shards": (
         "integration/order/test_sharing.py",
         "test_a_hot_key_keeps_flowing_with_more_workers_than_busy_shards",

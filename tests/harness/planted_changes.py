@@ -16,6 +16,23 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
     "a transfer in steps resends rows that still wait": [
         ("relay/adopt/polling/transfer.py", 'adapter.has("unfinished")', "False")
     ],
+    "a relay's setup adds a route": [
+        ("relay/admin/apply.py", ' and not list(query(statement("admin/apply/configured_sinks")))', "")
+    ],
+    "false counts as consent": [
+        (
+            "relay/commands/run.py",
+            "has_consent=setup",
+            'has_consent=setup or "OUTBOX_RELAY_SETUP" in __import__("os").environ',
+        )
+    ],
+    "other writers fill a bridge's buffer": [("sql/adopt/polling/backpressure.sql", "filter (where o.is_ours)", "")],
+    "parked messages never count": [
+        ("relay/adopt/polling/backpressure.py", "with_parked=has_workers", "with_parked=False")
+    ],
+    "a cut-over takes no rows during an outage": [
+        ("relay/adopt/polling/backpressure.py", "return is_bridge and ", "return ")
+    ],
     "a share of no shards": [("relay/claims/shard_share.py", "max(1, nonempty_shards", "max(0, nonempty_shards")],
     "suspects stop all claims": [
         ("relay/delivery/suspects.py", "active_claim.received_at > self._quiet_until + START_WITHIN_S", "True")

@@ -241,7 +241,7 @@ PLANTS: Mapping[str, Plant] = {
     "a consumer ignores that a key waits": Plant(
         [
             (
-                "relay/delivery/consuming/store.py",
+                "relay/python_jobs/consuming/store.py",
                 "keys_read_at < lease.keys_since or keys is None or key in keys",
                 "False",
             )

@@ -7,6 +7,7 @@ from tests.harness.patched import ROOT
 
 WAY = (
     "relay/jobs/*.py", "relay/write/*.py", "relay/claims/**/*.py", "relay/delivery/**/*.py", "relay/process/*.py",
+    "relay/python_jobs/consuming/*.py",
     "relay/maintenance/*.py", "relay/runtime/*.py", "sinks/*.py", "sinks/contract/*.py", "sinks/runtime/**/*.py",
     "sinks/local/**/*.py", "sinks/*/source.py", "sinks/**/reading.py", "sinks/kafka/client.py",
     "sinks/kafka/membership.py", "sinks/kafka/progress.py",

@@ -1,10 +1,10 @@
 """What the checks of jobs find in a configuration and in the application's source, which they must not run."""
 
 import pytest
-from relay.admin.job_checks import examine_jobs
 
 from relay.config.load import load, load_base
 from relay.errors import ConfigError
+from relay.python_jobs.job_checks import examine_jobs
 from sinks.local.options import LocalOptions
 from sinks.local.source import UNKNOWN, find_job
 from tests.harness.facts import Facts

@@ -103,7 +103,7 @@ def pending_steps(database: Database, adoption: AdoptionSettings) -> list[Step]:
     with database.transaction() as conn:
         conn.execute(statement("adopt/inventory/report/begin"))
         if problems := table_checks.problems(conn, table, may_be_hidden=True):
-            raise ActionRequired(f'adoption "{adoption.name}": {"; ".join(problems)}')
+            raise ActionRequired(f"{adoption.title}: {'; '.join(problems)}")
     if not (isinstance(table, Table) and is_configured_bridge(adoption)):
         return _migration_grants(database, adoption)
     steps = table_steps(database, table.table, deletes=not table.options.changes)

@@ -1,6 +1,7 @@
 """A bridge from an application's table to Sidekiq's queue and to Kafka."""
 
 import json
+import re
 from contextlib import closing
 
 import pytest
@@ -40,6 +41,28 @@ def test_rows_become_sidekiq_jobs_once_although_the_relay_is_killed(outbox, tabl
     queued = sorted((job["class"], job["args"]) for job in jobs(redis_client))
     assert queued == [("MailJob", [number]) for number in range(1, 51)]
     assert outbox.sql(UNSENT) == []
+
+
+def test_json_in_a_text_column_does_not_arrive_as_a_string(outbox, table, redis_url, redis_client):
+    outbox.sql("alter table events alter payload drop default, alter payload type text")
+    table.configure({"main": {"type": "sidekiq", "url": redis_url}}, order="none")
+    outbox.sql("insert into events (kind, payload) values ('MailJob', '[1, 2]')")
+    outbox.run_relay("run", "--drain")
+    assert [job["args"] for job in jobs(redis_client)] == [[1, 2]]
+
+
+@pytest.mark.system
+def test_the_status_and_the_doctor_call_it_a_bridge(outbox, table):
+    table.configure()
+    table.write(3)
+    with outbox.relay():
+        wait_until(lambda: "bridge events: 3 rows moved" in outbox.run_relay("status").stdout, timeout=60)
+        outbox.sql("alter table events rename payload to renamed")
+        wait_until(lambda: 'bridge "events" moves no' in outbox.run_relay("status", "--check").stderr, timeout=60)
+        screens = [outbox.run_relay(*command.split()) for command in ("status --check", "doctor")]
+    for screen in screens:
+        assert 'bridge "events"' in screen.stdout
+        assert not re.search(r"\badoption\b|cut-?over", screen.stdout + screen.stderr, re.IGNORECASE)
 
 
 def test_old_and_new_rows_reach_kafka_in_the_order_of_each_key(outbox, table, kafka):

@@ -159,7 +159,7 @@ def test_relay_keeps_to_the_rate_and_status_says_why(scene: Scene) -> None:
 
     def status_says_so() -> bool:
         scene.work()
-        return outbox.run_relay("status").stdout == Facts("throttled ... 20 jobs per second")
+        return outbox.run_relay("status").stdout == Facts("20 jobs per second ... shared_rate")
 
     with outbox.relay():
         wait_until(status_says_so)

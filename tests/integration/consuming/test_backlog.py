@@ -8,9 +8,9 @@ from uuid import uuid4
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
-from relay.process.lag_watch import AgeEstimate
 
 from relay.database.connection import Database
+from relay.python_jobs.lag_watch import AgeEstimate
 from relay.telemetry.source_stats import SourceStats, from_reports
 from relay.telemetry.stats_collector import StatsCollector
 from sinks.contract.sources import BrokerLease, Measurement

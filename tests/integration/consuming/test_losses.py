@@ -6,9 +6,9 @@ from contextlib import closing
 
 import pytest
 from confluent_kafka import Producer, TopicPartition
-from relay.process.lag_watch import AgeEstimate
 
 from relay.config.load import load
+from relay.python_jobs.lag_watch import AgeEstimate
 from sinks.contract.sources import Measurement, Observer, Owner
 from tests.harness.broker_backlogs import WITHOUT_BROKER, check, counted_shop, measure, page, soon
 from tests.harness.consuming import Broker, Shop, new_broker

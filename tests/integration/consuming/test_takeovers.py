@@ -5,14 +5,14 @@ import math
 from contextlib import closing, contextmanager
 
 import pytest
-from relay.delivery.consuming.fetched import FetchedJob
-from relay.delivery.consuming.store import Store
-from relay.delivery.consuming.takeovers import Takeover, Takeovers
 
 from relay.config.consume import open_source
 from relay.config.load import load
 from relay.database.connection import Database
 from relay.errors import DatabaseUnavailable
+from relay.python_jobs.consuming.fetched import FetchedJob
+from relay.python_jobs.consuming.store import Store
+from relay.python_jobs.consuming.takeovers import Takeover, Takeovers
 from relay.telemetry.metrics import Metrics
 from sinks.contract.sources import BrokerLease
 from tests.contract.promises.suite import distant_worker

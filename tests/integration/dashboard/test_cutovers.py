@@ -29,6 +29,14 @@ def started(stage):
         yield served, database, adoption
 
 
+def test_a_bridge_is_shown_without_a_cutover(stage):
+    stage.sql(TABLE)
+    with stage.serve(ADOPTION.replace("[cutover.jobs]", 'native_workers = "none"')) as served:
+        text = words(served.user("vera").page("/cutovers"))
+    assert text == Facts("jobs bridge ... public.jobs")
+    assert not re.search("adopt|cut-?over", text, re.IGNORECASE)
+
+
 def test_the_plan_and_both_sides_are_shown(stage, started):
     served, database, adoption = started
     store_ramp(stage, "running")

@@ -182,7 +182,7 @@ def test_both_sides_of_a_cut_over(stage: Stage) -> None:
         said = words(vera.page("/cutovers"))
     for part in (
         "jobs relays take 10 %",
-        "Jobs table: public.jobs table due 7",
+        "Table: public.jobs due 7",
         "Relay: sink emails",
         "later 3",
         "set 10 %",
@@ -208,7 +208,7 @@ def test_a_cut_over_shows_the_gates_of_its_command(stage: Stage) -> None:
         expected, said = read_status(database, adoption).gates, gates(served)
     assert len(expected) == 7
     for gate in expected:
-        assert f"{gate.name} {'met' if gate.holds else 'not yet'} {gate.found[:42]}" in said
+        assert f"{gate.name} {'passes' if gate.holds else 'not yet'} {gate.found[:42]}" in said
     with stage.serve(adopted, operator_url=None) as served:
         assert "dead not checked" in gates(served)
 

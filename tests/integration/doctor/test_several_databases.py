@@ -4,12 +4,12 @@ import json
 from contextlib import ExitStack, closing
 
 import pytest
-from relay.admin.shared_groups import shared_groups
 
 from relay.admin.connections import crowding
 from relay.config.consume import open_source
 from relay.config.load import load
 from relay.database.connection import Database
+from relay.python_jobs.shared_groups import shared_groups
 from tests.harness.consuming import Shop, new_broker
 from tests.harness.facts import Facts
 from tests.harness.outbox import Outbox

@@ -85,7 +85,7 @@ NOT_RUN = {
             "write/write/enqueue_messages",
             "celery/celery/insert_task",
         ),
-        *("delivery/consuming/store", "admin/schedules/run_now"),
+        *("python_jobs/consuming/store", "admin/schedules/run_now"),
     ),
     **_each(
         "It changes the schema, or restores it.",

@@ -8,7 +8,6 @@ from unittest.mock import Mock
 
 import psycopg
 import pytest
-from relay.delivery.running import RunningJobs
 
 from relay.admin.apply import apply
 from relay.claims import queue, start_hint, watermarks
@@ -20,6 +19,7 @@ from relay.maintenance import floors
 from relay.process.context import Context
 from relay.process.maintenance import Maintenance
 from relay.process.worker import new_queue
+from relay.python_jobs.running import RunningJobs
 from relay.rate_limits.limiter import Limiter
 from relay.rate_limits.window import WindowPoller
 from relay.telemetry.metrics import Metrics
@@ -184,8 +184,8 @@ def test_no_frequent_statement_reads_more_with_ten_times_the_dead_rows(relay_dat
         monkeypatch.setattr(watermarks, name, value)
     monkeypatch.setattr("relay.claims.sink_bounds.FULL_SCAN_INTERVAL_S", 1e9)
     monkeypatch.setattr("relay.rate_limits.window.READ_EVERY_S", 0.0)
-    monkeypatch.setattr("relay.delivery.running.REPORT_INTERVAL_S", 0.0)
-    monkeypatch.setattr("relay.delivery.running.CLEANUP_INTERVAL_S", 1e9)
+    monkeypatch.setattr("relay.python_jobs.running.REPORT_INTERVAL_S", 0.0)
+    monkeypatch.setattr("relay.python_jobs.running.CLEANUP_INTERVAL_S", 1e9)
     monkeypatch.setattr(start_hint, "FULL_SCAN_SHARE", 1.0)
     for name, value in {"FULL_SCAN_SHARE": 1e-12, "LONGEST_PAUSE_S": 1e9, "SLACK_S": 0.0}.items():
         monkeypatch.setattr(floors, name, value)

@@ -1,4 +1,4 @@
-"""A small run of what `benchmarks/history.py` does with 200,000 messages."""
+"""Seeding a new sink from the history, while processes are killed."""
 
 from __future__ import annotations
 

@@ -77,31 +77,3 @@ class FailingActive < ActiveJob::Base
     raise ArgumentError, "always"
   end
 end
-
-# For benchmarks: takes a millisecond, and counts its starts in the hash "counts", which is up to 20 ms behind.
-STARTS = Queue.new
-
-Sidekiq.configure_server do |config|
-  config.on(:startup) do
-    Thread.new do
-      loop do
-        names = [STARTS.pop, *Array.new(STARTS.size) { STARTS.pop }]
-        Sidekiq.redis { |redis| names.tally.each { |name, count| redis.call("HINCRBY", "counts", name, count) } }
-        sleep 0.02
-      end
-    end
-  end
-end
-
-class Slow
-  include Sidekiq::Job
-  sidekiq_options log_level: :warn
-
-  def perform(*)
-    STARTS << self.class.name
-    sleep 0.001
-  end
-end
-
-class SlowToo < Slow
-end

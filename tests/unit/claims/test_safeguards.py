@@ -5,10 +5,10 @@ from unittest.mock import Mock
 from uuid import uuid4
 
 import pytest
-from relay.delivery.consuming.fetched import FetchedJobs
 
 from relay.claims.claim import Claim, messages_of
 from relay.claims.regrouping import regroup
+from relay.python_jobs.consuming.fetched import FetchedJobs
 from sinks.receipts import Receipts
 from sinks.testing import message
 from tests.unit.claims.rows import row

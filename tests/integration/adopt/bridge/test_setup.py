@@ -182,6 +182,22 @@ def container(team, redis_url, redis_client):
         yield run
 
 
+def test_a_false_setup_variable_is_no_consent(team, config):
+    team.sql(JOBS + ADD_JOBS)
+    team.relay.configure(config)
+    assert "relay apply --setup" in team.relay.run("run", "--drain", OUTBOX_RELAY_SETUP="false").stderr
+    assert (team.installed(), team.sql("select name from relay.sinks")) == (([], []), [])
+
+
+def test_a_relays_setup_adds_no_route_to_a_configured_database(team, config):
+    team.sql(JOBS)
+    team.relay.configure(config)
+    team.relay("apply")
+    team.relay.configure(config + '[[routes]]\nkind = "Outdated"\nsink = "jobs"\n')
+    team.relay("run", "--setup", "--drain")
+    assert (team.installed(), team.sql("table relay.routes")) == (INSTALLED, [])
+
+
 def test_a_containers_variable_is_applied_or_refused_and_its_preview_sends_nothing(team, container, redis_client):
     assert container("run --drain", SETUP="false").returncode == 1
     assert container("init --dry-run", SETUP="true").stdout == Facts("20 rows")
@@ -209,6 +225,7 @@ def test_a_containers_init_applies_a_variable_and_a_later_edit_is_reported(conta
     file.write_text(file.read_text().replace('"mail"', '"edited"'))
     result = container("run --drain", SET="sink.queue=mail")
     assert (result.returncode, result.stderr, len(jobs(redis_client, "edited"))) == (0, Facts("OUTBOX_RELAY_SET"), 20)
+    assert container("run --drain").stderr == Facts("edited ... OUTBOX_RELAY_TABLE ... OUTBOX_RELAY_SIDEKIQ")
 
 
 def test_an_invalid_section_stops_no_other_table_in_any_process(new_team, config, redis_client):

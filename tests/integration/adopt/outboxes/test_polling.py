@@ -304,6 +304,18 @@ def test_a_routed_table_is_read_until_every_sink_is_full_or_down(outbox, monkeyp
         assert (outbox.count("sink = 'main'"), outbox.count("sink = 'other'")) == (2500, 1000)
 
 
+@pytest.mark.parametrize(("is_migration", "moved"), [(True, 50), (False, 0)])
+def test_only_a_migration_takes_rows_while_its_broker_is_down(outbox, is_migration, moved):
+    outbox.sql(TABLE)
+    adoption = configure(outbox, native_workers="stop").adopt["events"]
+    if is_migration:
+        outbox.sql("insert into relay.cutovers (adoption, share, ledger) values ('events', 100, gen_random_uuid())")
+    outbox.sql(WRITE, 50)
+    with closing(Database(outbox.url, brief=True)) as database:
+        fill(SteppedMover(adoption, database, wait=bool, health=lambda _: SinkHealth.DISCONNECTED))
+    assert outbox.count() == moved
+
+
 def test_a_drain_waits_until_it_knows_the_percentage_of_a_cutover(outbox):
     outbox.sql(TABLE)
     outbox.configure(adopt={"events": ADOPTION}, cutover={"events": {}})
