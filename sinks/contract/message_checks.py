@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple
 
-Suggest = Callable[[str, Iterable[str]], str]
+Suggest = Callable[[str, Collection[str]], str]
 """A function that takes a wrong name and the valid names, and returns a hint for the user."""
 
 

@@ -10,7 +10,7 @@ select l.at, l.step, l.share, l.role, l.person, l.details
 
 -- name: warnings
 -- The reasons why the adoption's jobs do not reach the broker.
-select 'no relay runs this adoption' where not exists (select from relay.live_relays r where r.adoptions ? %(adoption)s)
+select 'no relay reads this table' where not exists (select from relay.live_relays r where r.adoptions ? %(adoption)s)
  union all
 select distinct 'no jobs move: ' || (r.adoptions -> %(adoption)s ->> 'waits')
   from relay.live_relays r where r.adoptions -> %(adoption)s ->> 'waits' is not null

@@ -188,7 +188,7 @@ def test_both_sides_of_a_cut_over(stage: Stage) -> None:
         "set 10 %",
     ):
         assert part in said
-    assert "no relay runs this adoption" in said
+    assert "no relay reads this table" in said
 
 
 def test_a_cut_over_shows_the_gates_of_its_command(stage: Stage) -> None:
