@@ -107,6 +107,8 @@ def test_a_shutdown_lets_jobs_clean_up_and_uses_no_attempt(outbox, executor):
         wait_until(lambda: len(numbers(outbox, "program")) == 2, what="the programs")
         relay.signal(signal.SIGTERM)
         assert relay.exit_code() == 0
+        children = {note["pid"] for note in notes(outbox.folder)} - {relay.pid}
+        wait_until(lambda: not any(map(is_running, children)), what="its children being gone")
     assert [story(outbox, number)[-1] for number in jobs] == ["cleaned up"] * 6
     wait_until(lambda: not any(map(is_running, numbers(outbox, "program"))), what="the programs being gone")
     assert outbox.sql("select id, attempts from relay.outbox order by id") == [(number, 0) for number in jobs]

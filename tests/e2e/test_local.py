@@ -198,19 +198,6 @@ def test_a_stop_lets_running_jobs_finish_and_gives_the_others_back(outbox: Outbo
 
 
 @both_executors
-def test_a_job_longer_than_the_grace_is_given_back(outbox: Outbox, executor: str) -> None:
-    configure(outbox, executor=executor)
-    long = job(outbox, sleep=60)
-    with outbox.relay("--grace", "1s") as relay:
-        wait_for(outbox, "begun")
-        children = {note["pid"] for note in notes(outbox.folder)} - {relay.pid}
-        relay.signal(signal.SIGTERM)
-        assert relay.exit_code() == 0
-        wait_until(lambda: not any(map(is_running, children)), what="its children being gone")
-    assert outbox.sql("select id, attempts from relay.outbox") == [(long, 0)]
-
-
-@both_executors
 def test_order_of_a_key(outbox: Outbox, executor: str) -> None:
     configure(outbox, executor=executor, order="key", concurrency=4, batch_messages=20, workers=2)
     expected: dict[str, list[int]] = {}

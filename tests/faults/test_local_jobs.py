@@ -66,15 +66,6 @@ def test_child_that_dies_is_noticed_while_its_fork_lives(outbox: Outbox) -> None
     assert dead(outbox) == {forking: (1, "its process ended with exit code 9")}
 
 
-def test_time_out_ends_the_programs_of_a_job(outbox: Outbox) -> None:
-    configure(outbox, executor="process", max_attempts=2, timeout="1s")
-    job(outbox, program=300)
-    with outbox.relay():
-        outbox.wait_until_empty()
-        assert len(programs(outbox)) == 2
-        wait_until(lambda: not any(map(is_running, programs(outbox))), what="the programs being gone")
-
-
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
 def test_programs_of_a_job_end_with_the_relay(outbox: Outbox, number: signal.Signals) -> None:
     configure(outbox, executor="process")

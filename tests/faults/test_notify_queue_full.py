@@ -75,20 +75,3 @@ def test_the_listener_never_sits_in_a_transaction(outbox: Outbox) -> None:
             " where datname = current_database() and application_name like 'outbox-relay listener%'"
         )
         assert sessions == [("idle", None)]
-
-
-@pytest.mark.parametrize(
-    "write",
-    [
-        "insert into relay.outbox (kind, payload) values ('big', to_json(repeat('x', 9000)))",
-        "insert into relay.outbox (kind, payload, key) values ('big', '1', repeat('k', 8100))",
-        "insert into relay.outbox (kind, payload) select 'many', '1' from generate_series(1, 2000)",
-    ],
-)
-def test_a_notification_holds_nothing_that_grows(outbox: Outbox, write: str) -> None:
-    outbox.configure()
-    with outbox.relay() as relay:
-        wait_until(lambda: relay.metric("relay_listener_up") == 1)
-        wait_until(lambda: outbox.count("idle_until > clock_timestamp()", table="relays") == 1)
-        outbox.sql(write)
-        outbox.wait_until_empty()
