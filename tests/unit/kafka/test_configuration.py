@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
+from importlib import import_module
 
 import pytest
 from confluent_kafka.schema_registry import RegisteredSchema, SchemaRegistryClient
@@ -73,6 +74,10 @@ def test_mistake_is_named(keys, text):
 )
 def test_missing_extra_is_named_with_its_install_command(monkeypatch, keys, library, extra):
     load(None, environment(**keys))
+    import_module("sinks.kafka.schema_registry.patterns")
+    for name in ("_keywords", "_legacy_keywords", "_utils"):  # A second import of `patterns` replaces their `re`.
+        module = import_module(f"jsonschema.{name}")
+        monkeypatch.setattr(module, "re", module.re)
     for name in ("encoder", "avro", "protobuf", "protobuf_schema", "json_schema", "patterns"):
         monkeypatch.delitem(sys.modules, f"sinks.kafka.schema_registry.{name}", raising=False)
         monkeypatch.delattr(f"sinks.kafka.schema_registry.{name}", raising=False)
