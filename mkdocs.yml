@@ -36,9 +36,7 @@ nav:
       - Concepts: start/concepts.md
       - Examples: start/examples.md
       - An existing application: start/existing-application.md
-      - Tasks to Celery: start/tasks-to-celery.md
       - Events to Kafka: start/events-to-kafka.md
-      - From the table to Kafka: start/table-to-kafka.md
       - Guarantees: start/guarantees.md
       - Alternatives: start/alternatives.md
   - Python jobs:
@@ -87,7 +85,7 @@ nav:
       - Large payloads: guides/large-payloads.md
       - Erase messages: guides/erase.md
       - Idempotent consumers: guides/idempotent-consumers.md
-      - Take over an outbox: guides/existing-outbox.md
+      - The capture trigger: guides/capture-trigger.md
       - Compare the records: guides/compare.md
       - Replace Debezium: guides/debezium.md
       - Take over from Eventuate Tram or Watermill: guides/outbox-recipes.md
@@ -106,12 +104,10 @@ nav:
       - Upgrades: operations/upgrading.md
       - Backup and restore: operations/backup-restore.md
   - Migrating:
-      - Overview: migrating/overview.md
       - Migrate off a table queue: migrating/tutorial.md
       - Cut-over and rollback: migrating/cutover.md
       - Ramp: migrating/ramp.md
       - Libraries:
-          - Custom table: migrating/libraries/table.md
           - Delayed Job: migrating/libraries/delayed_job.md
           - GoodJob: migrating/libraries/good_job.md
           - Que: migrating/libraries/que.md
@@ -130,6 +126,7 @@ nav:
   - Reference:
       - Commands: reference/cli.md
       - Configuration: reference/configuration.md
+      - Table settings: reference/table.md
       - Python API: reference/python.md
       - Input formats and limits: reference/input.md
       - Metrics: reference/metrics.md

@@ -90,22 +90,22 @@ def _is_draft(table_plan: Plan) -> bool:
 def _capture_lines(table_plan: Plan) -> list[str]:
     if (capture := table_plan.capture) is None:
         return []
-    guide = "relay docs guides/existing-outbox.md"
+    sequence_guide = "relay docs reference/table.md#add-a-sequence-column"
     cause = "No column records the order of writing, so polling can reorder a key's events."
     if capture.obstacles:
-        remedy = f"Add a sequence column instead: {guide}#add-a-sequence-column"
+        remedy = f"Add a sequence column instead: {sequence_guide}"
         return [f"{cause} The trigger relay.capture() does not fit:", *capture.obstacles, remedy]
     compare = ["relay", "compare", table_plan.table, *(f"--column={argument}" for argument in capture.arguments)]
     return [
         f"{cause} Recommended: the trigger relay.capture(), instead of an adoption.",
         *capture.cautions,
-        f"Configure only the sink and routes to it, and follow {guide}#switch-to-the-capture-trigger",
+        "Configure only the sink and routes to it, and follow relay docs guides/capture-trigger.md",
         f"With Kafka, check the records first: {shlex.join(compare)}",
         "The switch, while the sink is paused:",
         *(f"  {line}" for line in capture.sql.splitlines()),
         "The rollback. Keep the poller stopped until the sink is empty:",
         *(f"  {line}" for line in capture.rollback.splitlines()),
-        f"The rest of this plan is for the alternative, an adoption: {guide}#add-a-sequence-column",
+        f"The rest of this plan is for the alternative, an adoption: {sequence_guide}",
     ]
 
 

@@ -4,6 +4,9 @@ from typing import Final
 
 ALIASES: Final = {
     # Pages that were merged into others.
+    "guides/existing-outbox": "start/bridge",
+    "migrating/libraries/table": "reference/table",
+    "migrating/overview": "migrating/tutorial",
     "migrating/verify": "migrating/cutover#verify-that-no-job-was-lost",
     "operations/docker": "operations/deploy#docker",
     "operations/gitops": "operations/kubernetes#argo-cd-and-flux",
@@ -19,6 +22,8 @@ ALIASES: Final = {
     "start/first-relay": "operations/monitoring",
     "start/job-promises": "jobs/promises",
     "start/python-jobs": "jobs/writing",
+    "start/table-to-kafka": "jobs/brokers#move-jobs-from-the-table-to-a-broker",
+    "start/tasks-to-celery": "writing/celery#quick-start",
     "writing/fastapi-and-flask": "writing/python#fastapi-and-flask",
     "writing/go": "writing/other-languages#go",
     "writing/java": "writing/other-languages#java",
@@ -27,16 +32,29 @@ ALIASES: Final = {
     # Names that once matched exactly one page.
     "django": "writing/django",
     "kafka": "sinks/kafka",
-    "migrating": "migrating/overview",
-    "migrating/table": "migrating/libraries/table",
+    "migrating": "migrating/tutorial",
+    "migrating/table": "reference/table",
     "python": "writing/python",
     "sinks": "index#sinks",
     "sqs": "sinks/sqs",
     # Words that people try during an incident.
     "rollback": "migrating/cutover#undo-the-cut-over-roll-back",
     "undo": "migrating/cutover#undo-the-cut-over-roll-back",
-    # Sections whose heading has changed or gone.
+    # Sections that have moved, or whose heading has changed or gone.
+    "guides/existing-outbox#add-a-sequence-column": "reference/table#add-a-sequence-column",
+    "guides/existing-outbox#adopt-the-table": "start/bridge#events-to-kafka",
+    "guides/existing-outbox#compare-the-records": "guides/compare",
+    "guides/existing-outbox#if-the-relay-already-polls-the-table": (
+        "guides/capture-trigger#if-the-relay-already-polls-the-table"
+    ),
+    "guides/existing-outbox#large-objects": "reference/table#large-objects",
+    "guides/existing-outbox#roll-back": "guides/capture-trigger#roll-back",
+    "guides/existing-outbox#rows-that-cannot-be-sent": "reference/table#rows-that-cannot-be-sent",
+    "guides/existing-outbox#switch-to-the-capture-trigger": "guides/capture-trigger",
+    "guides/existing-outbox#the-order-of-polled-rows": "reference/table#the-order-of-polled-rows",
+    "guides/existing-outbox#watch-the-table": "guides/capture-trigger#watch-the-table",
     "guides/large-payloads#encryption": "guides/large-payloads#the-bucket",
+    "migrating/cutover#cut-over-step-by-step": "migrating/tutorial",
     "migrating/cutover#find-remaining-clients-of-the-old-table": (
         "migrating/cutover#find-remaining-clients-of-the-native-table"
     ),
@@ -45,12 +63,21 @@ ALIASES: Final = {
     "migrating/libraries/solid_queue#head-start-in-solid-queue": (
         "migrating/libraries/solid_queue#what-changes-after-solid-queue"
     ),
-    "migrating/overview#inventory": "migrating/overview#plan-a-migration",
     "migrating/libraries/table#bridge-the-table-permanently": "start/bridge",
-    "migrating/overview#privileges-on-the-source-table": "migrating/overview#privileges-on-the-native-table",
-    "migrating/overview#throttling-while-legacy-workers-run": "migrating/overview#throttling-while-native-workers-run",
+    "migrating/libraries/table#what-changes-for-your-table": "reference/table#how-your-workers-must-claim",
+    "migrating/overview#configure-an-adoption": "reference/table#describe-the-table",
+    "migrating/overview#how-a-job-moves": "migrating/cutover#how-a-job-moves",
+    "migrating/overview#inventory": "reference/table#describe-the-table",
+    "migrating/overview#migrate-the-table-during-a-cut-over": "migrating/cutover#migrate-the-table-during-a-cut-over",
+    "migrating/overview#plan-a-migration": "reference/table#describe-the-table",
+    "migrating/overview#privileges-on-the-native-table": "reference/table#privileges-and-triggers",
+    "migrating/overview#privileges-on-the-source-table": "reference/table#privileges-and-triggers",
+    "migrating/overview#skipped-jobs": "migrating/cutover#skipped-jobs",
+    "migrating/overview#throttling-while-legacy-workers-run": "migrating/cutover#throttling-while-native-workers-run",
+    "migrating/overview#throttling-while-native-workers-run": "migrating/cutover#throttling-while-native-workers-run",
     "migrating/verify#the-ledger": "migrating/cutover#verify-that-no-job-was-lost",
     "operations/deploy#a-relay-cannot-serve-one-of-its-sinks": "operations/troubleshooting#relaysinknotserved",
+    "operations/deploy#ecs-and-other-platforms-without-configuration-files": "operations/deploy#run-without-volumes",
     "operations/docker#the-docker-image": "operations/deploy#docker",
     "operations/kubernetes#extra-objects": "operations/kubernetes#flux",
     "operations/vacuum#a-publication-is-created-while-relays-run": (
@@ -69,7 +96,9 @@ ALIASES: Final = {
     "sinks/sqs#fifo-ordering-and-throughput": "sinks/sqs#duplicates-and-order",
     "sinks/sqs#iam-permissions": "sinks/sqs#permissions",
     "sinks/sqs#sqs-message-format": "sinks/sqs#what-arrives",
+    "start/bridge#use-a-restricted-role": "reference/table#privileges-and-triggers",
+    "start/tasks-to-celery#1-send-the-task-in-a-transaction": "writing/python#fastapi-and-flask",
     "writing/celery#3-configure-the-relay": "writing/celery#quick-start",
     "writing/fastapi-and-flask#flask": "writing/python#fastapi-and-flask",
 }
-"""Maps each alias to the current `PAGE` or `PAGE#ANCHOR`. A section that keeps its heading needs no entry."""
+"""Maps each alias to the current `PAGE` or `PAGE#ANCHOR`. A section that moves with its page needs no entry."""

@@ -33,7 +33,7 @@ keys have already moved into the outbox.
 class AdoptKeys(Frozen):
     """An adoption moves the jobs in another library's jobs table (the *native table*) to a sink. That library's
     existing workers are also called *native workers*. A *skipped* job stays in the native table. See
-    docs/migrating/overview.md.
+    docs/reference/table.md.
 
     Every adoption has these settings. Its other settings depend on its `library`.
     """
@@ -51,15 +51,7 @@ class AdoptKeys(Frozen):
     sink: str | None = None
     """The sink that gets the jobs. By default, the routes choose. An adoption with a cut-over requires this setting."""
     ahead: Count = Field(default_factory=lambda: AHEAD_WITH_WORKERS)
-    """The number of this adoption's jobs in the outbox at which a sink's buffer is full. If you set it, the relay fills
-    the buffer up to this number, even during an outage. A table with several sinks is read until all are full.
-
-    By default, the size follows the rule in docs/start/bridge.md. It is at most 100,000 with `native_workers = "none"`,
-    and otherwise at most 1,000.
-
-    Scheduled jobs do not count. Jobs that wait for a retry, a key, a destination or a hold count only while existing
-    workers can run the others: at a rollout percentage below 100%, or if they `"remain"`.
-    """
+    """A fixed number of rows for the buffer. By default, its size varies: see docs/reference/table.md."""
     scheduled: Literal["due", "now"] = "due"
     """When a scheduled job moves: when it is due, or at once. Either way, the job keeps its time."""
     otherwise: Literal["leave", "raw"] = "leave"
@@ -70,8 +62,8 @@ class AdoptKeys(Frozen):
     stay_if: tuple[Identifier, ...] = ()
     """Columns of the jobs table. A job with a value in any of them is skipped."""
     native_workers: Literal["stop", "remain", "none"] = "stop"
-    """Whether the existing workers stop or remain after the cut-over. `"none"` is for an outbox, which feeds the relay
-    permanently: see docs/guides/existing-outbox.md.
+    """Whether the existing workers stop or remain after the cut-over. `"none"` is for a bridge: see
+    docs/start/bridge.md.
 
     If they remain, skipped jobs do not block `relay cutover finish`. With `"remain"` and `"none"`, the gates `quiet`
     and `deployed` are off.

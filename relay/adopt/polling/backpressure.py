@@ -1,8 +1,8 @@
 """Decides how many rows a mover may add to the outbox.
 
 A row that stays in its table can still be cancelled or rescheduled, so a sink's *buffer* in the outbox is kept small.
-But rows move in the table's order, so a sink that must choose among them needs a large buffer. docs/start/bridge.md
-states the rule.
+But rows move in the table's order, so a sink that must choose among them needs a large buffer. The rule is in
+docs/reference/table.md#the-buffer.
 
 Messages that wait for a key, a destination, a hold or a retry do not count, unless native workers can run the rows that
 stay behind.

@@ -14,7 +14,7 @@ from relay.adopt.libraries.custom_table.options import TableOptions, columns_of
 from relay.adopt.library import identifier
 from relay.basics.statements import statement
 
-GUIDE: Final = "relay docs guides/existing-outbox.md#large-objects"
+GUIDE: Final = "relay docs reference/table.md#large-objects"
 
 
 def has_large_objects(conn: psycopg.Connection[Any], table: tuple[str, str], column: Column) -> bool:

@@ -58,7 +58,7 @@ def find_write_order(definition: Definition, options: TableOptions) -> WriteOrde
     return WriteOrder(
         order,
         f"a key's rows move by {', '.join(map(_text, order))}, which can differ from the order of writing: "
-        f"{'; '.join(reasons)}. {remedy}: see relay docs guides/existing-outbox.md",
+        f"{'; '.join(reasons)}. {remedy}: see relay docs reference/table.md#the-order-of-polled-rows",
     )
 
 

@@ -8,7 +8,7 @@ from typing import Final
 from relay.adopt.libraries.custom_table import vocabulary as words
 from relay.adopt.planning.drafts.draft import Draft
 
-GUIDE: Final = "relay docs guides/existing-outbox.md"
+GUIDE: Final = "relay docs start/bridge.md"
 SENDS_BY_ITSELF: Final = (
     "Does the application also send these events by itself, right after the commit? Turn that off before a relay "
     "takes the table, or most events arrive twice."
