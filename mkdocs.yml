@@ -36,7 +36,6 @@ nav:
       - Concepts: start/concepts.md
       - Examples: start/examples.md
       - An existing application: start/existing-application.md
-      - Events to Kafka: start/events-to-kafka.md
       - Guarantees: start/guarantees.md
       - Alternatives: start/alternatives.md
   - Python jobs:

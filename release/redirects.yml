@@ -2,6 +2,9 @@
 plugins:
   redirects:
     redirect_maps:
+      guides/existing-outbox.md: start/bridge.md
+      migrating/libraries/table.md: reference/table.md
+      migrating/overview.md: migrating/tutorial.md
       migrating/verify.md: migrating/cutover.md
       operations/docker.md: operations/deploy.md
       operations/gitops.md: operations/kubernetes.md
@@ -14,9 +17,12 @@ plugins:
       sinks/consuming.md: jobs/brokers.md
       sinks/local.md: jobs/workers.md
       sinks/sns.md: sinks/sqs.md
+      start/events-to-kafka.md: sinks/kafka.md
       start/first-relay.md: operations/monitoring.md
       start/job-promises.md: jobs/promises.md
       start/python-jobs.md: jobs/writing.md
+      start/table-to-kafka.md: jobs/brokers.md
+      start/tasks-to-celery.md: writing/celery.md
       writing/fastapi-and-flask.md: writing/python.md
       writing/go.md: writing/other-languages.md
       writing/java.md: writing/other-languages.md
@@ -24,24 +30,44 @@ plugins:
       writing/typescript.md: writing/other-languages.md
       django.md: writing/django.md
       kafka.md: sinks/kafka.md
-      migrating.md: migrating/overview.md
-      migrating/table.md: migrating/libraries/table.md
+      migrating.md: migrating/tutorial.md
+      migrating/table.md: reference/table.md
       python.md: writing/python.md
       sinks.md: index.md
       sqs.md: sinks/sqs.md
       rollback.md: migrating/cutover.md
       undo.md: migrating/cutover.md
+      guides/existing-outbox.md#add-a-sequence-column: reference/table.md#add-a-sequence-column
+      guides/existing-outbox.md#adopt-the-table: start/bridge.md#events-to-kafka
+      guides/existing-outbox.md#compare-the-records: guides/compare.md
+      guides/existing-outbox.md#if-the-relay-already-polls-the-table: guides/capture-trigger.md#if-the-relay-already-polls-the-table
+      guides/existing-outbox.md#large-objects: reference/table.md#large-objects
+      guides/existing-outbox.md#roll-back: guides/capture-trigger.md#roll-back
+      guides/existing-outbox.md#rows-that-cannot-be-sent: reference/table.md#rows-that-cannot-be-sent
+      guides/existing-outbox.md#switch-to-the-capture-trigger: guides/capture-trigger.md
+      guides/existing-outbox.md#the-order-of-polled-rows: reference/table.md#the-order-of-polled-rows
+      guides/existing-outbox.md#watch-the-table: guides/capture-trigger.md#watch-the-table
       guides/large-payloads.md#encryption: guides/large-payloads.md#the-bucket
+      migrating/cutover.md#cut-over-step-by-step: migrating/tutorial.md
       migrating/cutover.md#find-remaining-clients-of-the-old-table: migrating/cutover.md#find-remaining-clients-of-the-native-table
       migrating/cutover.md#roll-back-a-migration: migrating/cutover.md#undo-the-cut-over-roll-back
       migrating/libraries/oban.md#head-start-in-oban: migrating/libraries/oban.md#what-changes-after-oban
       migrating/libraries/solid_queue.md#head-start-in-solid-queue: migrating/libraries/solid_queue.md#what-changes-after-solid-queue
-      migrating/overview.md#inventory: migrating/overview.md#plan-a-migration
       migrating/libraries/table.md#bridge-the-table-permanently: start/bridge.md
-      migrating/overview.md#privileges-on-the-source-table: migrating/overview.md#privileges-on-the-native-table
-      migrating/overview.md#throttling-while-legacy-workers-run: migrating/overview.md#throttling-while-native-workers-run
+      migrating/libraries/table.md#what-changes-for-your-table: reference/table.md#how-your-workers-must-claim
+      migrating/overview.md#configure-an-adoption: reference/table.md#describe-the-table
+      migrating/overview.md#how-a-job-moves: migrating/cutover.md#how-a-job-moves
+      migrating/overview.md#inventory: reference/table.md#describe-the-table
+      migrating/overview.md#migrate-the-table-during-a-cut-over: migrating/cutover.md#migrate-the-table-during-a-cut-over
+      migrating/overview.md#plan-a-migration: reference/table.md#describe-the-table
+      migrating/overview.md#privileges-on-the-native-table: reference/table.md#privileges-and-triggers
+      migrating/overview.md#privileges-on-the-source-table: reference/table.md#privileges-and-triggers
+      migrating/overview.md#skipped-jobs: migrating/cutover.md#skipped-jobs
+      migrating/overview.md#throttling-while-legacy-workers-run: migrating/cutover.md#throttling-while-native-workers-run
+      migrating/overview.md#throttling-while-native-workers-run: migrating/cutover.md#throttling-while-native-workers-run
       migrating/verify.md#the-ledger: migrating/cutover.md#verify-that-no-job-was-lost
       operations/deploy.md#a-relay-cannot-serve-one-of-its-sinks: operations/troubleshooting.md#relaysinknotserved
+      operations/deploy.md#ecs-and-other-platforms-without-configuration-files: operations/deploy.md#run-without-volumes
       operations/docker.md#the-docker-image: operations/deploy.md#docker
       operations/kubernetes.md#extra-objects: operations/kubernetes.md#flux
       operations/vacuum.md#a-publication-is-created-while-relays-run: operations/vacuum.md#logical-replication-and-publications
@@ -58,5 +84,7 @@ plugins:
       sinks/sqs.md#fifo-ordering-and-throughput: sinks/sqs.md#duplicates-and-order
       sinks/sqs.md#iam-permissions: sinks/sqs.md#permissions
       sinks/sqs.md#sqs-message-format: sinks/sqs.md#what-arrives
+      start/bridge.md#use-a-restricted-role: reference/table.md#privileges-and-triggers
+      start/tasks-to-celery.md#1-send-the-task-in-a-transaction: writing/python.md#fastapi-and-flask
       writing/celery.md#3-configure-the-relay: writing/celery.md#quick-start
       writing/fastapi-and-flask.md#flask: writing/python.md#fastapi-and-flask

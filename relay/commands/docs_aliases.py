@@ -19,6 +19,7 @@ ALIASES: Final = {
     "sinks/consuming": "jobs/brokers",
     "sinks/local": "jobs/workers",
     "sinks/sns": "sinks/sqs#amazon-sns",
+    "start/events-to-kafka": "sinks/kafka",
     "start/first-relay": "operations/monitoring",
     "start/job-promises": "jobs/promises",
     "start/python-jobs": "jobs/writing",

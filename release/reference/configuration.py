@@ -15,7 +15,7 @@ from release.reference._keys import SECTIONS, VARIANTS, Form, Key, Model, form_o
 
 Row = tuple[str, ...]
 
-SHORT_TEXT: Final = 64
+SHORT_TEXT: Final = 40
 """A description with fewer characters is quicker to read again than to look up."""
 
 
@@ -72,7 +72,8 @@ def _section(level: int, title: str, model: Model, path: str, shown: dict[Row, s
 
 def _row(key: Key, title: str | None) -> Row:
     default = "required" if key.required else "–" if key.default is None else f"`{json.dumps(key.default)}`"
-    return f"`{key.name}`", _link(key.form.words, title) if title else key.form.words, default, linked(key.description)
+    words = re.sub(r"string(s?) of up to 63 characters", r"name\1", key.form.words)
+    return f"`{key.name}`", _link(words, title) if title else words, default, linked(key.description)
 
 
 def _path(path: str, form: Form) -> str:

@@ -95,6 +95,8 @@ def _signature(found: Any) -> str:
             parts.append(_STARS[one.kind] + one.name)
         elif one.name not in ("self", "cls"):
             parts.append(_typed(one.name, one.annotation, one.default))
+    if found.docstring and re.match(r"The form of `\w+` for an async", found.docstring.value):
+        parts = ["…"]  # They are the parameters of the synchronous form.
     # The last overload is the most general one.
     returns = str((found.overloads or [found])[-1].returns)
     returns = returns.replace("Pending[", "Awaitable[").replace("Ids", "list[UUID | None]")

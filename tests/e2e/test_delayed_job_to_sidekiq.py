@@ -8,7 +8,6 @@ objects, which must stay.
 from __future__ import annotations
 
 import json
-import re
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -20,6 +19,7 @@ import pytest
 import redis
 
 from tests.harness.facts import Facts
+from tests.harness.library_pages import set_up
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 from tests.servers.delayed_job import Shop, every_delayed_job, shop_at
@@ -27,8 +27,6 @@ from tests.servers.redis import RedisServer
 
 pytestmark = [every_delayed_job, pytest.mark.timeout(240)]
 
-PAGE = (Path(__file__).parents[2] / "docs" / "migrating" / "libraries" / "delayed_job.md").read_text()
-BLOCKS = dict(re.findall(r"^```(\w+)\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL))
 MAX_RUN_TIME = 12
 QUEUES = ("default", "mail")
 
@@ -49,23 +47,17 @@ def shop(suite: str, outbox: Outbox, redis_server: Callable[[str], RedisServer])
 @pytest.fixture
 def adopted(outbox: Outbox, shop: Shop, tmp_path: Path) -> Iterator[Outbox]:
     """The page's configuration and commands, at this test's pace. Relays have a role of their own."""
-    config = tmp_path / "relay.toml"
-    config.write_text(BLOCKS["toml"])
-    outbox.environment = {
-        "RELAY_CONFIG": str(config),
+    name = set_up("delayed_job", outbox, tmp_path, "--sidekiq", shop.url)
+    outbox.environment |= {
         "RELAY_DATABASE": json.dumps({"url": outbox.url, "timeout": "5s"}),
-        "REDIS_URL": shop.url,
         "RELAY_SINKS__DELAYED_JOBS__LEASE": "4s",
         "RELAY_SINKS__DELAYED_JOBS__SEND_TIMEOUT": "2s",
         "RELAY_ADOPT__DELAYED_JOBS__AHEAD": "20",
         "RELAY_ADOPT__DELAYED_JOBS__BATCH_MESSAGES": "10",
         "RELAY_ADOPT__DELAYED_JOBS__MAX_RUN_TIME": f"{MAX_RUN_TIME}s",
-        "RELAY_LOG": json.dumps({"format": "json"}),
     }
-    outbox.sql(outbox.run_relay("adopt", "plan", "delayed_jobs", "--sql").stdout)
-    for command in ("apply", "cutover set delayed_jobs 100"):
-        done = outbox.run_relay(*command.split())
-        assert done.returncode == 0, done.stderr
+    done = outbox.run_relay("cutover", "set", name, "100")
+    assert done.returncode == 0, done.stderr
     role = f"relay_{outbox.url.rpartition('_')[2]}"
     outbox.sql(f"create role {role} login in role relay_worker")
     own = {"url": outbox.url.replace("postgres@", f"{role}@"), "timeout": "5s"}

@@ -15,7 +15,7 @@ import psycopg
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
-from relay import migrate, publish_many
+from relay import first_delivery, migrate, publish_many
 from sinks.local import Message
 from tests.harness.command import Command
 from tests.servers.base import wait_until
@@ -84,6 +84,16 @@ def test_kafka(kafka, relay_database_url, billing, tmp_path):
     assert balances(billing) == [10] * MESSAGES
 
 
+def handle_message(conn, sqs, queue_url, message):
+    """The guide's Kafka consumer, with the changes that it describes for SQS."""
+    message_id = message["MessageAttributes"]["message_id"]["StringValue"]
+    with conn.transaction(), first_delivery(conn, "billing", message_id) as first:
+        if first:
+            payment = json.loads(message["Body"])
+            conn.execute("update accounts set balance = balance + %(amount)s where id = %(account)s", payment)
+    sqs.delete_message(QueueUrl=queue_url, ReceiptHandle=message["ReceiptHandle"])
+
+
 @pytest.mark.long
 def test_sqs(elasticmq, relay_database_url, billing, tmp_path):
     queue, sqs = elasticmq.new_queue(), elasticmq.boto()
@@ -96,13 +106,13 @@ def test_sqs(elasticmq, relay_database_url, billing, tmp_path):
 
     def handle_some():
         for message in receive(MaxNumberOfMessages=10):
-            HANDLERS["handle_message"](billing, sqs, queue, message)
+            handle_message(billing, sqs, queue, message)
             handled.append(message["MessageId"])
         return len(handled) == 2 * MESSAGES
 
     (first,) = receive(VisibilityTimeout=0)
     with suppress(Crash):
-        HANDLERS["handle_message"](billing, Mock(delete_message=Mock(side_effect=Crash)), queue, first)
+        handle_message(billing, Mock(delete_message=Mock(side_effect=Crash)), queue, first)
     assert sum(balances(billing)) == 10
     wait_until(handle_some, interval=0, what="the messages")
     assert first["MessageId"] in handled

@@ -114,7 +114,9 @@ def test_the_commands_of_the_migration_guide_need_no_other_extra(tmp_path, app, 
     with autocommit(database_url) as conn:
         conn.execute((ROOT / "examples/leave-a-table-queue/jobs.sql").read_bytes())
         (app / "relay.toml").write_text(installation.run("relay", ["adopt", "plan", "--toml"], cwd=app, **env).stdout)
-        pages = "".join(page.read_text() for page in sorted(ROOT.glob("docs/migrating/*.md")))
+        pages = "".join(
+            page.read_text() for page in [ROOT / "docs/reference/table.md", *sorted(ROOT.glob("docs/migrating/*.md"))]
+        )
         shown = dict.fromkeys(re.findall(r"relay ((?:adopt|cutover) \w+|verify|doctor|audit|status)\b", pages))
         assert len(shown) > 12
         for command in ("migrate", "apply", "adopt list", *shown):

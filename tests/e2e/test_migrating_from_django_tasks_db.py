@@ -18,14 +18,14 @@ def test_tasks_run_unchanged(site, outbox, role, redis_url, tmp_path):  # noqa: 
     site.settings = {**SETTINGS, "INSTALLED_APPS": [*SETTINGS["INSTALLED_APPS"], "relay.django"]}
     site.manage("migrate")
     task_id = site.run("-c", ENQUEUE).stdout.strip()
-    follow("django_tasks_db", outbox, tmp_path, redis_url)
+    name = follow("django_tasks_db", outbox, tmp_path, redis_url)
     with (
         site.celery_worker(redis_url, "--concurrency=1", "--queues=celery,mail"),
         outbox.relay(url=outbox.url.replace("postgres@", f"{role}@")),
     ):
         wait_until(lambda: len(site.notes()) == 4, timeout=90)
         outbox.wait_until_empty()
-        verified = outbox.run_relay("verify", "jobs")
+        verified = outbox.run_relay("verify", name)
     assert in_order(site.notes()) == expected_notes(task_id)
     assert verified.returncode == 0, verified.stdout + verified.stderr
     assert outbox.sql(f"select args_kwargs ->> 'args' from {TABLE} where status <> 'SUCCESSFUL'") == [('["later"]',)]

@@ -33,8 +33,8 @@ def test_tasks_of_a_table_run_unchanged(
         }
         for task_id, given in options.items():
             app.send_task("app.send", task_id=task_id, connection=connection, **given)
-    follow("celery", outbox, tmp_path, redis_url)
-    counted = outbox.run_relay("adopt", "inventory", "jobs", "--json")
+    name = follow("celery", outbox, tmp_path, redis_url)
+    counted = outbox.run_relay("adopt", "inventory", name, "--json")
     assert (counted.returncode, "a pickle is never loaded" in counted.stdout) == (3, True)
     with celery_worker(redis_url), outbox.relay(url=outbox.url.replace("postgres@", f"{role}@")):
         wait_until(lambda: len(ran(redis_client)) == 4, timeout=60)

@@ -1,12 +1,8 @@
-"""The pages of the libraries that are not Ruby's, and of a table of one's own, followed as they stand: their rights,
-configuration and commands are enough to move jobs. (`test_migrating_pages.py` follows those of Ruby's.)
-"""
+"""The pages of the libraries that are not Ruby's, and a custom table, followed until their jobs have moved."""
 
 from __future__ import annotations
 
 import json
-import re
-import tomllib
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +10,6 @@ import psycopg
 import pytest
 import redis
 
-from relay.config.registry import load_library
 from tests.harness.libraries.bullmq import BullMqSide
 from tests.harness.libraries.graphile_worker import GraphileWorker13Side, GraphileWorkerSide
 from tests.harness.libraries.oban import ObanSide
@@ -23,14 +18,34 @@ from tests.harness.libraries.pgmq import DeletingPgmqSide
 from tests.harness.libraries.pgqueuer import PgQueuerSide
 from tests.harness.libraries.procrastinate import ProcrastinateSide
 from tests.harness.libraries.river import RiverSide
-from tests.harness.library_pages import PAGES, follow, role
+from tests.harness.library_pages import follow, role
 from tests.harness.outbox import Outbox
 from tests.harness.redis_sinks import jobs
 from tests.servers.base import wait_until
 
 __all__ = ["role"]  # fixtures
 
-STEPS = re.findall(r"^\$ relay (.*)$", (PAGES.parent / "cutover.md").read_text(), re.MULTILINE)
+CUSTOM_TABLE = """
+    create table jobs (tenant_id integer, number bigint, primary key (tenant_id, number), payload jsonb not null,
+                       available_at bigint not null, status text not null, attempts integer not null,
+                       max_attempts integer not null default 5, finished_at timestamptz)
+"""
+CUSTOM_SETTINGS = {
+    "library": "table",
+    "table": "jobs",
+    "sink": "jobs",
+    "id": ["tenant_id", "number"],
+    "kind": {"sql": "payload ->> 'task'"},
+    "body": {"sql": "jsonb_build_array(tenant_id) || (payload -> 'arguments')"},
+    "run_at": {"sql": "to_timestamp(available_at)"},
+    "attempts": "attempts",
+    "max_attempts": "max_attempts",
+    "state": "status",
+    "waiting": ["new", "retry"],
+    "running": ["running"],
+    "where": "attempts < max_attempts",
+    "done": {"status": "done", "finished_at": "now()"},
+}
 
 
 class UnprefixedPgQueuerSide(PgQueuerSide):
@@ -49,25 +64,6 @@ TABLES: dict[str, Any] = {
 }
 
 
-@pytest.mark.parametrize("name", [*TABLES, "celery", "django_tasks_db", "table"])
-def test_page_has_a_way_back_and_the_privileges_of_its_library(name: str) -> None:
-    text = (PAGES / f"{name}.md").read_text()
-    commands = re.findall(r"^\$ relay (.*)$", text, re.MULTILINE)
-    assert commands[0] == f"adopt plan {name}".removesuffix(" table")
-    assert "cutover rollback jobs" in STEPS
-    config = tomllib.loads(text.partition("```toml\n")[2].partition("```")[0])
-    assert "jobs" in config["cutover"]
-    library, keys = load_library(name), config["adopt"]["jobs"]
-    options = library.Options.model_validate({key: keys[key] for key in keys.keys() & library.Options.model_fields})
-    needed = library.at(None, keys.get("table"), None, options).privileges()
-    granted = {
-        table: privileges
-        for privileges, tables in re.findall(r"^grant (?!usage)(.+) on (.+) to relay_worker;$", text, re.MULTILINE)
-        for table in tables.split(", ")
-    }
-    assert granted == {".".join(table).removeprefix("public."): privileges for table, privileges in needed.items()}
-
-
 @pytest.mark.parametrize("library", TABLES)
 @pytest.mark.one_case
 def test_page_can_be_followed(
@@ -79,16 +75,16 @@ def test_page_can_be_followed(
         tables.add(conn, 30)
         tables.add(conn, 5, attempts=2)
         tables.add(conn, 5, due_in=3600)
-    follow(library, outbox, tmp_path, redis_url)
+    name = follow(library, outbox, tmp_path, redis_url)
     url = outbox.url.replace("postgres@", f"{role}@")
-    counted = outbox.run_relay("adopt", "inventory", "jobs", "--json", RELAY_DATABASE=json.dumps({"url": url}))
+    counted = outbox.run_relay("adopt", "inventory", name, "--json", RELAY_DATABASE=json.dumps({"url": url}))
     assert counted.returncode == 0, counted.stderr
     rows = json.loads(counted.stdout)["counts"]
-    assert [sum(row[name] for row in rows) for name in ("due", "scheduled", "retrying")] == [35, 5, 5]
+    assert [sum(row[state] for row in rows) for state in ("due", "scheduled", "retrying")] == [35, 5, 5]
     with outbox.relay(url=url):
         wait_until(lambda: redis_client.xlen(tables.kinds[0]) == 35)
         status = json.loads(outbox.run_relay("status", "--json").stdout)
-        assert [one["adoptions"]["jobs"]["waits"] for one in status["relays"]] == [None]
+        assert [one["adoptions"][name]["waits"] for one in status["relays"]] == [None]
     entries: Any = [fields for _, fields in redis_client.xrange(tables.kinds[0]) or ()]
     assert len({fields[b"header:native_id"] for fields in entries}) == 35
     assert outbox.count() == 0
@@ -108,10 +104,15 @@ def test_cutover_finds_the_tables_of_an_older_release(outbox: Outbox) -> None:
     assert outbox.sql("select count(*) from graphile_worker.jobs") == [(3,)]
 
 
-def test_page_of_a_table_can_be_followed(
-    outbox: Outbox, role: str, redis_url: str, redis_client: redis.Redis, tmp_path: Path
+def test_a_custom_table_moves_with_a_composite_id_and_expressions(
+    outbox: Outbox, role: str, redis_url: str, redis_client: redis.Redis
 ) -> None:
-    follow("table", outbox, tmp_path, redis_url)
+    outbox.sql(CUSTOM_TABLE)
+    outbox.sql("grant select, insert, update, delete on jobs to relay_worker")
+    sinks = {"jobs": {"type": "sidekiq", "url": redis_url, "naming": "PascalCase"}}
+    outbox.configure(sinks, adopt={"jobs": CUSTOM_SETTINGS}, cutover={"jobs": {"auto_start": True}})
+    done = outbox.run_relay("cutover", "set", "jobs", "100")
+    assert done.returncode == 0, done.stderr
     outbox.sql(
         "insert into jobs (tenant_id, number, payload, status, attempts, available_at)"
         " select n % 2, n / 2, jsonb_build_object('task', 'send_receipt', 'arguments', jsonb_build_array(n)),"

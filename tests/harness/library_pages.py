@@ -22,23 +22,34 @@ def role(outbox: Outbox) -> Iterator[str]:
     outbox.sql(f"drop role {name}")
 
 
-def follow(page: str, outbox: Outbox, folder: Path, redis_url: str) -> None:
-    """Everything that a page says to let all jobs move, but `relay run`."""
-    text = (PAGES / f"{page}.md").read_text()
-    blocks: dict[str, list[str]] = {}
-    for language, block in re.findall(r"^```(\w+)\n(.*?)^```$", text, re.MULTILINE | re.DOTALL):
-        blocks.setdefault(language, []).append(block)
-    for block in blocks["sql"]:
-        for statement in filter(str.strip, block.split(";")):
-            outbox.sql(statement)
-    config = folder / "relay.toml"
-    config.write_text(blocks["toml"][0])
+def init_options(page: str) -> list[str]:
+    """The options that a page gives to `relay init`."""
+    (options,) = re.findall(r"`(--table [^`]+)`", (PAGES / f"{page}.md").read_text())
+    return options.split()
+
+
+def set_up(page: str, outbox: Outbox, folder: Path, *sink_options: str) -> str:
+    """Run `relay init` as the page says, and return the migration's name."""
     outbox.environment = {
-        "RELAY_CONFIG": str(config),
+        "RELAY_CONFIG": str(folder / "relay.toml"),
         "RELAY_DATABASE": json.dumps({"url": outbox.url}),
-        "RELAY_SINKS__JOBS__URL": redis_url,
         "RELAY_LOG": json.dumps({"format": "json"}),
     }
-    for command in ("apply", "cutover start jobs", "cutover set jobs 100"):
-        done = outbox.run_relay(*command.split())
-        assert done.returncode == 0, done.stderr
+    options = [word for word in init_options(page) if word != "URL"]
+    done = outbox.run_relay("init", *options, *sink_options, "--yes", "--json")
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)["adoption"]
+
+
+def follow(page: str, outbox: Outbox, folder: Path, redis_url: str) -> str:
+    """Let all jobs move to Redis Streams, or to Celery if the page says so. Return the migration's name."""
+    if "--celery" in init_options(page):
+        name = set_up(page, outbox, folder, redis_url)
+    else:
+        (folder / "relay.toml").write_text(
+            f'[sinks.jobs]\ntype = "redis-stream"\nurl = "{redis_url}"\nstream = "{{kind}}"\n'
+        )
+        name = set_up(page, outbox, folder, "--sink", "jobs")
+    done = outbox.run_relay("cutover", "set", name, "100")
+    assert done.returncode == 0, done.stderr
+    return name

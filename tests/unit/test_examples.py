@@ -6,7 +6,7 @@ from importlib import import_module
 
 import pytest
 
-from tests.harness.examples import BLOCK, EXAMPLES, ROOT, commands, files
+from tests.harness.examples import BLOCK, EXAMPLES, ROOT, files
 from tests.harness.markdown import LINK, leads_somewhere, prose
 
 IN_CI = {
@@ -17,6 +17,7 @@ IN_CI = {
     "python-jobs": "e2e.test_python_jobs:test_the_example_runs_its_job",
 }
 LONG = {
+    "bridge-to-sidekiq": "e2e.test_tutorials:test_sidekiq_runs_the_due_row_of_a_bridged_table",
     "django-celery": "e2e.test_django_page:test_quick_start",
     "events-to-kafka": "e2e.test_tutorials:test_the_topic_gets_the_committed_event",
     "go": "e2e.test_framework_pages:test_go",
@@ -29,11 +30,6 @@ LONG = {
     "table-to-kafka": "e2e.test_tutorials:test_jobs_move_to_kafka_and_a_second_service_replays_them",
     "typescript-drizzle": "e2e.test_framework_pages:test_drizzle",
     "typescript-prisma": "e2e.test_framework_pages:test_prisma",
-}
-TUTORIALS = {
-    "start/events-to-kafka.md": "events-to-kafka",
-    "start/table-to-kafka.md": "table-to-kafka",
-    "start/tasks-to-celery.md": "fastapi-and-flask",
 }
 
 
@@ -54,13 +50,6 @@ def test_the_links_of_the_readmes_lead_somewhere():
     links = [(readme, link) for readme in readmes for link in LINK.findall(prose(readme))]
     assert links
     assert [one for one in links if not leads_somewhere(*one)] == []
-
-
-@pytest.mark.parametrize(("page", "name"), TUTORIALS.items())
-def test_a_tutorial_has_the_commands_of_its_example(page, name):
-    tutorial, readme = (ROOT / "docs" / page).read_text(), (EXAMPLES / name / "README.md").read_text()
-    assert dict(BLOCK.findall(readme))["sh"] in tutorial
-    assert commands(tutorial) == [command for command in commands(readme) if command != "pytest"]
 
 
 def test_a_block_that_names_a_file_is_an_excerpt_of_it():

@@ -13,10 +13,10 @@ from tests.harness.command import Command
 from tests.harness.examples import BLOCK, ROOT
 from tests.servers.base import autocommit, wait_until
 
-CONFIGURATION, *_ = [
-    text
-    for language, text in BLOCK.findall((ROOT / "docs/guides/existing-outbox.md").read_text())
-    if language == "toml"
+(CONFIGURATION,) = [
+    f'{text}created_at = "created_at"\n'
+    for _, text in BLOCK.findall((ROOT / "docs/reference/table.md").read_text())
+    if "[adopt.outbox]" in text
 ]
 TABLE = """
     create table outbox (id bigserial primary key, topic text, aggregate_id text, payload json,

@@ -17,6 +17,7 @@ from tests.servers.sidekiq import sidekiq_at
 
 pytestmark = pytest.mark.timeout(600)
 
+REFERENCE = "reference/table.md"
 KEYS = 20
 TABLE = """
     create table outbox (id uuid primary key, topic text not null, aggregate_id text not null, payload jsonb not null,
@@ -33,7 +34,7 @@ POLL = """
 """
 
 
-def blocks(heading, page="guides/existing-outbox.md"):
+def blocks(heading, page="guides/capture-trigger.md"):
     sections = re.split(r"(?m)^#+ ", (ROOT / "docs" / page).read_text(encoding="utf-8"))
     (section,) = (text for text in sections if text.startswith(f"{heading}\n"))
     return dict(BLOCK.findall(section))
@@ -135,48 +136,49 @@ def test_a_uuid_outbox_is_adopted_in_order_with_a_sequence_column(shop, kafka):
     app.write(KEYS)
     app.poll()
     file = shop.value("select pg_relation_filenode('outbox')")
-    for statement in blocks("Add a sequence column")["sql"].splitlines():
+    for statement in blocks("Add a sequence column", REFERENCE)["sql"].splitlines():
         shop.sql(statement)
     assert shop.value("select pg_relation_filenode('outbox')") == file, "the table was not rewritten"
     app.write(5 * KEYS)
-    configuration = blocks("Adopt the table")["toml"].replace("localhost:9092", kafka.bootstrap)
-    shop.owner.configure(f'{configuration}order = ["seq", "created_at", "id"]')
+    configuration = blocks("The order of polled rows", REFERENCE)["toml"].replace("localhost:9092", kafka.bootstrap)
+    shop.owner.configure(f'{configuration}order = ["seq", "id"]')
     shop.sql(shop.owner("adopt", "plan", "outbox", "--sql"))
     shop.owner("apply")
     shop.relay("run", "--drain")
     app.assert_once_and_in_order()
 
 
+def create_jobs_table(shop, redis_url):
+    """Create the table of the bridge's guide, and return the reference's settings for it."""
+    shop.create(blocks("Jobs to Sidekiq", "start/bridge.md")["sql"])
+    shop.sql("grant select, insert, update, delete on jobs to relay_worker")
+    return blocks("Describe the table", REFERENCE)["toml"].replace("redis://localhost:6379/0", redis_url)
+
+
 def test_a_jobs_table_reaches_sidekiq(shop):
-    page = blocks("Describe the table", "migrating/libraries/table.md")
-    shop.create(page["sql"])
-    shop.app.execute("""
-        insert into jobs select 1, n, jsonb_build_object('task', 'note', 'arguments', array[n]),
-                                extract(epoch from now()) + case when n > 50 then 86400 else -1 end
-          from generate_series(1, 51) n
-    """)
     with run_redis("redis:7.0") as redis, sidekiq_at("8.1", redis.url) as sidekiq, redis.client() as client:
-        shop.owner.configure(page["toml"].replace("redis://localhost:6379/0", redis.url))
-        shop.start(100)
+        shop.owner.configure(create_jobs_table(shop, redis.url))
+        shop.app.execute("""
+            insert into jobs select n, case n when 52 then 'NightlyReport' else 'Note' end, '[7]',
+                                    now() + interval '1 day' * (n = 51)::int
+              from generate_series(1, 52) n
+        """)
+        shop.owner("apply", "--setup")
         with sidekiq.running(), running_relay(shop):
             wait_until(lambda: client.llen("notes") >= 50, timeout=60)
-        assert sorted(json.loads(one)["args"] for one in client.lrange("notes", 0, -1)) == [
-            [1, n] for n in range(1, 51)
-        ]
-    assert shop.sql("select number from jobs where status <> 'done'") == [(51,)]
+        arguments = sorted(json.loads(one)["args"] for one in client.lrange("notes", 0, -1))
+    assert arguments == [[n, 7] for n in range(1, 51)]
+    assert shop.sql("select id from jobs where finished_at is null order by id") == [(51,), (52,)]
 
 
 @pytest.mark.parametrize("with_cutover", [True, False])
 def test_a_jobs_table_is_bridged_permanently(shop, redis_url, redis_client, with_cutover):
     def insert_and_wait(number):
-        job = json.dumps({"task": "note", "arguments": [number]})
-        shop.app.execute("insert into jobs values (1, %s, %s, 0)", [number, job])
+        shop.app.execute("insert into jobs values (%s, 'Note', '[7]')", [number])
         wait_until(lambda: redis_client.llen("queue:default") == number)
 
-    page = blocks("Describe the table", "migrating/libraries/table.md")
-    shop.create(page["sql"])
-    adoption = page["toml"].replace("redis://localhost:6379/0", redis_url).partition("[cutover.jobs]")[0]
-    bridge = adoption + 'native_workers = "none"\n'
+    bridge = create_jobs_table(shop, redis_url)
+    adoption = bridge.replace('native_workers = "none"\n', "")
     if with_cutover:
         cutover = '[cutover.jobs.gates]\nverified = "0s"\n'
         shop.owner.configure(adoption + cutover)
@@ -190,6 +192,6 @@ def test_a_jobs_table_is_bridged_permanently(shop, redis_url, redis_client, with
         if with_cutover:
             shop.owner("cutover", "finish", "jobs", "--ignore-workers")
         insert_and_wait(2)
-    assert [json.loads(one)["args"] for one in redis_client.lrange("queue:default", 0, -1)] == [[1, 2], [1, 1]]
-    assert shop.sql("select distinct status from jobs") == [("done",)]
+    assert [json.loads(one)["args"] for one in redis_client.lrange("queue:default", 0, -1)] == [[2, 7], [1, 7]]
+    assert shop.sql("select id from jobs where finished_at is null") == []
     assert shop.sql("select tgname from pg_trigger where tgrelid = 'jobs'::regclass") == []
