@@ -1,5 +1,6 @@
-"""The examples of the tutorials for Celery and Kafka, run as their READMEs say."""
+"""The examples for Sidekiq, Celery and Kafka, run as their READMEs say."""
 
+import os
 import re
 from uuid import uuid4
 
@@ -8,9 +9,26 @@ import pytest
 
 from tests.harness.examples import REDIS_URL, Example
 from tests.servers.base import wait_until
-from tests.servers.postgres import new_database
+from tests.servers.postgres import DEFAULT_VERSION, find_programs, new_database
+from tests.servers.redis import run_redis
+from tests.servers.sidekiq import sidekiq_at
 
 pytestmark = pytest.mark.timeout(300)
+
+
+@pytest.mark.long
+def test_sidekiq_runs_the_due_row_of_a_bridged_table(database_url, tmp_path):
+    with run_redis("redis:7.0") as redis, sidekiq_at("8.1", redis.url) as sidekiq, redis.client() as client:
+        example = Example("bridge-to-sidekiq", tmp_path, RELAY_DATABASE_URL=database_url, REDIS_URL=redis.url)
+        example.env["PATH"] += f"{os.pathsep}{find_programs(DEFAULT_VERSION)}"
+        with (sidekiq.root / sidekiq.files.lstrip("/") / "workers.rb").open("a") as workers:
+            workers.write((example.folder / "workers.rb").read_text())
+        *deliver, show_waiting = example.commands
+        with sidekiq.running():
+            example.run(*deliver)
+            wait_until(lambda: client.llen("receipts") and not client.llen("queue:default"))
+        assert client.lrange("receipts", 0, -1) == [b"42"]
+    assert example.run(show_waiting) == "[43]\n"
 
 
 def test_a_worker_runs_the_committed_task(database_url, redis_url, redis_client, tmp_path):
