@@ -59,7 +59,7 @@ def test_page_can_be_followed(
 
     url = outbox.url.replace("postgres@", f"{role}@")
     outbox.environment["RELAY_DATABASE"] = json.dumps({"url": url})
-    follow(f"cutover start {name}", f"cutover rollback {name} --yes", f"cutover set {name} 100")
+    follow(f"cutover rollback {name} --yes", f"cutover set {name} 100")
     with outbox.relay(url=url):
         wait_until(lambda: len(jobs(redis_client)) == 30 and len(jobs(redis_client, "mail")) == 5)
         outbox.wait_until_empty()

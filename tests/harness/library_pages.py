@@ -36,7 +36,7 @@ def set_up(page: str, outbox: Outbox, folder: Path, *sink_options: str) -> str:
         "RELAY_LOG": json.dumps({"format": "json"}),
     }
     options = [word for word in init_options(page) if word != "URL"]
-    done = outbox.run_relay("init", *options, *sink_options, "--yes", "--json")
+    done = outbox.run_relay("init", "--url", outbox.url, *options, *sink_options, "--yes", "--json")
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout)["adoption"]
 
