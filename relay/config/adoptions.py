@@ -31,8 +31,8 @@ keys have already moved into the outbox.
 
 
 class AdoptKeys(Frozen):
-    """An adoption moves the jobs in another library's jobs table (the *native table*) to a sink. That library's
-    existing workers are also called *native workers*. A *skipped* job stays in the native table. See
+    """An adoption moves the jobs in one of your tables to a sink, as a bridge or in a migration. The table's
+    existing workers are also called *native workers*. A *skipped* job stays in the table. See
     docs/reference/table.md.
 
     Every adoption has these settings. Its other settings depend on its `library`.
@@ -57,7 +57,7 @@ class AdoptKeys(Frozen):
     otherwise: Literal["leave", "raw"] = "leave"
     """What happens to a job that cannot be translated for the sink.
 
-    `"leave"` skips it, and `"raw"` sends its body unchanged, as bytes.
+    `"leave"` skips it, and `"raw"` sends its body unchanged, as bytes. In a bridge, `"leave"` makes it a dead message.
     """
     stay_if: tuple[Identifier, ...] = ()
     """Columns of the jobs table. A job with a value in any of them is skipped."""
@@ -105,7 +105,9 @@ class Gates(Frozen):
     horizon: Seconds = 0.0
     """The gate fails if a scheduled job in the jobs table is due within this period. 0 turns this gate off."""
     lag: Seconds = 0.0
-    """The maximum time that a due job may have been waiting in the jobs table. With 0, any due job fails the gate."""
+    """The maximum time that a due job may have been waiting in the jobs table. With 0, any due job fails the gate,
+    except that `native_workers = "none"` then allows one minute.
+    """
     deployed: bool = True
     """If true, every client of the jobs table must have reconnected since the rollout percentage last changed."""
 
