@@ -65,9 +65,8 @@ def apply_variables(options: Globals, init: Callable[..., None], *, has_consent:
             raise UsageError(f"{file} was written without these values: {names}. {advice}")
         # Earlier releases kept no record, and their containers must keep delivering.
         print_notice(f"Warning: the relay uses {file} as it is, without writing these into it: {names}. {advice}")
-    elif new_names:
-        names = ", ".join(PREFIX + name for name in ("TABLE", *ANSWERS, *BROKERS) if variable(name))
-        print_notice(f"Warning: {file} was edited, and takes precedence where it differs from {names}. {advice}")
+    elif new_names and answers:
+        print_notice(f"Warning: {file} was edited, and takes precedence over {answers}. {advice}")
     return has_consent
 
 

@@ -225,7 +225,6 @@ def test_a_containers_init_applies_a_variable_and_a_later_edit_is_reported(conta
     file.write_text(file.read_text().replace('"mail"', '"edited"'))
     result = container("run --drain", SET="sink.queue=mail")
     assert (result.returncode, result.stderr, len(jobs(redis_client, "edited"))) == (0, Facts("OUTBOX_RELAY_SET"), 20)
-    assert container("run --drain").stderr == Facts("edited ... OUTBOX_RELAY_TABLE ... OUTBOX_RELAY_SIDEKIQ")
 
 
 def test_an_invalid_section_stops_no_other_table_in_any_process(new_team, config, redis_client):
