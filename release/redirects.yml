@@ -88,3 +88,39 @@ plugins:
       start/tasks-to-celery.md#1-send-the-task-in-a-transaction: writing/python.md#fastapi-and-flask
       writing/celery.md#3-configure-the-relay: writing/celery.md#quick-start
       writing/fastapi-and-flask.md#flask: writing/python.md#fastapi-and-flask
+      guides/existing-outbox.md#take-over-an-existing-outbox: start/bridge.md
+      guides/existing-outbox.md#1-prepare: guides/capture-trigger.md#1-prepare
+      guides/existing-outbox.md#2-create-the-triggers: guides/capture-trigger.md#2-create-the-triggers
+      guides/existing-outbox.md#3-let-the-poller-finish: guides/capture-trigger.md#3-let-the-poller-finish
+      internals/test-suite.md#additional-benchmarks: reference/benchmarks.md#other-benchmarks
+      migrating/libraries/bullmq.md#configuration-for-bullmq: migrating/libraries/bullmq.md
+      migrating/libraries/celery.md#configuration-for-celery: migrating/libraries/celery.md
+      migrating/libraries/django_tasks_db.md#configuration-for-django-tasks-db: migrating/libraries/django_tasks_db.md
+      migrating/libraries/good_job.md#configuration-for-goodjob: migrating/libraries/good_job.md
+      migrating/libraries/graphile_worker.md#configuration-for-graphile-worker: migrating/libraries/graphile_worker.md
+      migrating/libraries/oban.md#configuration-for-oban: migrating/libraries/oban.md
+      migrating/libraries/pgboss.md#configuration-for-pg-boss: migrating/libraries/pgboss.md
+      migrating/libraries/pgmq.md#configuration-for-pgmq: migrating/libraries/pgmq.md
+      migrating/libraries/pgqueuer.md#configuration-for-pgqueuer: migrating/libraries/pgqueuer.md
+      migrating/libraries/procrastinate.md#configuration-for-procrastinate: migrating/libraries/procrastinate.md
+      migrating/libraries/que.md#configuration-for-que: migrating/libraries/que.md
+      migrating/libraries/queue_classic.md#configuration-for-queue-classic: migrating/libraries/queue_classic.md
+      migrating/libraries/river.md#configuration-for-river: migrating/libraries/river.md
+      migrating/libraries/solid_queue.md#configuration-for-solid-queue: migrating/libraries/solid_queue.md
+      migrating/libraries/table.md#migrate-a-custom-jobs-table: reference/table.md
+      migrating/overview.md#migrating-from-a-table-queue: migrating/tutorial.md
+      start/events-to-kafka.md#tutorial-events-to-kafka: sinks/kafka.md
+      start/events-to-kafka.md#1-write-the-event: sinks/kafka.md
+      start/events-to-kafka.md#2-configure-the-relay: sinks/kafka.md
+      start/events-to-kafka.md#3-deliver-the-event-and-read-it: sinks/kafka.md
+      start/events-to-kafka.md#next-steps: sinks/kafka.md
+      start/table-to-kafka.md#tutorial-outgrow-the-table-and-keep-the-handlers: jobs/brokers.md#move-jobs-from-the-table-to-a-broker
+      start/table-to-kafka.md#1-run-jobs-from-the-table: jobs/brokers.md#move-jobs-from-the-table-to-a-broker
+      start/table-to-kafka.md#2-move-half-of-the-orders-to-kafka: jobs/brokers.md#move-jobs-from-the-table-to-a-broker
+      start/table-to-kafka.md#3-move-all-of-them: jobs/brokers.md#move-jobs-from-the-table-to-a-broker
+      start/table-to-kafka.md#4-subscribe-a-second-service: jobs/brokers.md#move-jobs-from-the-table-to-a-broker
+      start/table-to-kafka.md#5-replay-yesterday: jobs/brokers.md#move-jobs-from-the-table-to-a-broker
+      start/table-to-kafka.md#next-steps: jobs/brokers.md#move-jobs-from-the-table-to-a-broker
+      start/tasks-to-celery.md#tutorial-tasks-to-celery: writing/celery.md#quick-start
+      start/tasks-to-celery.md#2-configure-the-relay: writing/celery.md#quick-start
+      start/tasks-to-celery.md#3-place-two-orders-and-deliver-the-task: writing/celery.md#quick-start

@@ -170,8 +170,8 @@ class Adoptions:
             *self._config_problems,
             *(name for name, mover in self._movers.items() if mover.last_round.outcome is Outcome.FAILED),
         ]
-        if reasons := [f'adoption "{name}": {self.waits()[name]}' for name in failed_names]:
-            raise ActionRequired(f"the queue is drained, but not every adoption could move: {'; '.join(reasons)}")
+        if reasons := [f"[adopt.{name}]: {self.waits()[name]}" for name in failed_names]:
+            raise ActionRequired(f"the queue is drained, but not every table could be read: {'; '.join(reasons)}")
 
     def is_idle(self, unserved_sinks: Collection[str]) -> bool:
         """Return whether every mover has no row to move, needs an operator, or waits for a sink that is not served."""

@@ -204,6 +204,8 @@ def _warn_if_ignored(option: str, *, needs: str, has_flag: bool) -> None:
 
 
 def _print(snapshot: Status, lags: Mapping[str, SourceStats], table_lines: Sequence[str]) -> None:
+    from relay.telemetry.source_tables import reports_bridge
+
     if sys.stdout.isatty():
         print_table(*_narrow_table(snapshot.sinks))
         _print_lines(*_reason_lines(snapshot.sinks))
@@ -241,9 +243,7 @@ def _print(snapshot: Status, lags: Mapping[str, SourceStats], table_lines: Seque
             f"relay {relay.worker}, {relay.version or '?'}, for {age(relay.up_seconds)}, serves {served_sinks}{waits}"
         )
         for name, adoption in relay.adoptions.items():
-            _print_lines(
-                f"  {'bridge' if adoption.get('is_bridge') else 'adoption'} {name}: {_adoption_line(adoption)}"
-            )
+            _print_lines(f"  {'bridge' if reports_bridge(adoption) else 'adoption'} {name}: {_adoption_line(adoption)}")
     _print_lines(*(warning.text for warning in snapshot.version_warnings))
     if not any(sink.known for sink in snapshot.sinks):
         _print_lines("no sinks: relay apply writes the configured sinks to the database")
@@ -300,7 +300,7 @@ def _adoption_line(report: dict[str, Any]) -> str:
     """Format a relay's report of one adoption (see `RelayStatus.adoptions`) as a line."""
     if "moved" not in report:
         return str(report["waits"])
-    parts = [f"{counted(report['moved'], 'row' if report.get('is_bridge') else 'job')} moved from {report['table']}"]
+    parts = [f"{counted(report['moved'], 'row')} moved from {report['table']}"]
     if rate := report.get("shared_rate"):
         parts.append(f"may move up to {counted(rate, 'job')} per second while existing workers run (shared_rate)")
     parts += [

@@ -153,8 +153,8 @@ class AdoptionSettings(AdoptKeys):
 
     @property
     def is_bridge(self) -> bool:
-        """True if the table has neither another reader nor a configured cut-over."""
-        return self.native_workers == "none" and self.cutover is None
+        """True if the relay is meant to be the table's only reader, permanently."""
+        return self.native_workers == "none"
 
     @property
     def title(self) -> str:

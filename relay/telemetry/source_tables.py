@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 import shlex
-from collections.abc import Iterator, Sequence
-from typing import Final, Self
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final, Self
 
 from pydantic import BaseModel
 
@@ -76,8 +76,8 @@ class SourceTable(BaseModel):
     """The schema and the table."""
     adoption: str | None = None
     """None if the table feeds the relay by the capture trigger."""
-    is_bridge: bool = False
-    """True if a running relay or the reader's configuration shows that the adoption is a bridge."""
+    is_bridge: bool | None = None
+    """True if the relay is the table's only reader. None unless a running relay or the configuration tells."""
     sink: str | None = None
     """None if the routes choose."""
     backlog: int | None = None
@@ -119,6 +119,8 @@ class SourceTable(BaseModel):
     def fed_by(self) -> str:
         if self.adoption is None:
             return "trigger"
+        if self.is_bridge is None:
+            return f"[adopt.{self.adoption}]"
         return f'{"bridge" if self.is_bridge else "adoption"} "{self.adoption}"'
 
     @property
@@ -237,6 +239,11 @@ def read_triggered(database: Database) -> Iterator[SourceTable]:
         )
 
 
+def reports_bridge(report: Mapping[str, Any]) -> bool:
+    """Return whether a relay's report of an adoption describes a bridge."""
+    return report.get("native_workers") == "none"
+
+
 def _table_from_reports(name: str, adoption: str, sink: str | None, is_paused: bool, reports_json: str) -> SourceTable:
     if not (reports := json.loads(reports_json)):
         return SourceTable.without_relay(name, adoption, sink, is_paused)
@@ -254,7 +261,7 @@ def _table_from_reports(name: str, adoption: str, sink: str | None, is_paused: b
     elif relays := [Polling(**report["polling"]) for report in reports if report.get("polling")]:
         counts["polling"] = Polling.total(relays)
     is_paused = is_paused or best_report.get("share") == 0
-    problem, is_bridge = best_report.get("waits"), any(report.get("is_bridge") for report in reports)
+    problem, is_bridge = best_report.get("waits"), any(map(reports_bridge, reports))
     return SourceTable(
         name=name, adoption=adoption, is_bridge=is_bridge, sink=sink, is_paused=is_paused, problem=problem, **counts
     )

@@ -62,7 +62,7 @@ class OwnerNeeded(ActionRequired):
 
 def is_configured_bridge(adoption: AdoptionSettings) -> bool:
     """Return whether the adoption reads a custom table, and has neither another reader nor a cut-over."""
-    return isinstance(adoption.adapter, Table) and adoption.is_bridge
+    return isinstance(adoption.adapter, Table) and adoption.is_bridge and adoption.cutover is None
 
 
 def owner_script(steps: Sequence[Step]) -> str:

@@ -235,6 +235,7 @@ def current_source_tables(database: Database, settings: BaseSettings, *, thoroug
     for adoption in adoptions:
         name = ".".join(adoption.adapter.table)
         if counted_table := _count_table(database, adoption, tables.get((name, adoption.name)), thorough=thorough):
+            counted_table.is_bridge = adoption.is_bridge
             tables[name, adoption.name] = counted_table
     return sorted(tables.values(), key=lambda table: (table.name, table.adoption or ""))
 
@@ -257,7 +258,6 @@ def _count_table(
     table = reported_table or SourceTable.without_relay(
         f"{schema}.{name}", adoption.name, adoption.sink, is_paused or not share
     )
-    table.is_bridge = adoption.is_bridge and share == 100
     # At 100%, the user was told to stop the existing workers.
     if was_complete and share < 100:
         with suppress(RelayError):

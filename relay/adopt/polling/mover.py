@@ -124,7 +124,6 @@ class Mover:
             "moved": self.moved,
             "share": self.mode.share,
             "native_workers": self.adoption.native_workers,
-            "is_bridge": self.adoption.is_bridge and not self.mode.may_return,
             "staying": self.poller.skip_list.counts(),
             "waits": self.last_round.problem,
             **self.rollout.shown(),

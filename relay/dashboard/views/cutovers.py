@@ -21,6 +21,7 @@ from relay.dashboard.queries import BoundedDatabase, Panel
 from relay.dashboard.site import Visit
 from relay.dashboard.views.overview import MIN_RANGE_S, cutovers_panel, stats_panel
 from relay.dashboard.views.system import relays_panel
+from relay.telemetry.source_tables import reports_bridge
 
 
 def cutovers(visit: Visit) -> Response:
@@ -45,7 +46,7 @@ def cutovers(visit: Visit) -> Response:
         if adoption and state and not state["finished_at"]:
             costly = visit.site.costly_gates[name].latest()
             gates = {"quick": quick_gates(visit.reader, adoption, state["share"]), "costly": costly}
-        is_bridge = adoption.is_bridge if adoption else any(report.get("is_bridge") for report in reports)
+        is_bridge = adoption.is_bridge and not adoption.cutover if adoption else any(map(reports_bridge, reports))
         adoptions.append(
             {"name": name, "place": metadata, "state": state, "reports": reports, "is_bridge": is_bridge}
             | {"counts": counts, "details": details, "gates": gates}
