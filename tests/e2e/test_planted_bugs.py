@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 def run_with(changes, file, name):
     """Run the cases of a test in the core tier, in a copy of the project with these changes. Return the output."""
     with patched(changes) as copy:
-        for part in ("tests", "benchmarks", "release"):
+        for part in ("tests", "benchmarks", "release", "docs"):
             shutil.copytree(ROOT / part, copy / part, ignore=shutil.ignore_patterns("__pycache__"))
         shutil.copy(ROOT / "pyproject.toml", copy)
         alone = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
