@@ -6,9 +6,9 @@ from contextlib import closing
 
 import pytest
 
-from relay.admin import lags
 from relay.config.load import load_base
 from relay.database.connection import Database
+from relay.python_jobs import lags
 from tests.harness.consuming import BROKERS, Shop, new_broker
 from tests.harness.facts import Facts
 from tests.servers.base import LOCALHOST, wait_until

@@ -9,7 +9,7 @@ import pytest
 from relay.admin import messages, running
 from relay.admin.messages import CANCEL, Filters
 from relay.database.connection import Database
-from relay.delivery import running as reports
+from relay.python_jobs import running as reports
 from sinks.base import DELIVERED, Reject, Retry
 from sinks.contract.concurrency import Capacity
 from sinks.testing import message
