@@ -14,6 +14,7 @@ from relay.adopt.inventory.report import read_skipped
 from relay.adopt.polling.backpressure import SinkHealth
 from relay.adopt.polling.mover import Mover
 from relay.adopt.polling.rounds import Outcome
+from relay.config.adoptions import describes_bridge
 from relay.config.settings import Settings
 from relay.database.connection import Database
 from relay.database.scans import NO_FLOORS
@@ -65,7 +66,7 @@ class Adoptions:
     ) -> None:
         self._config_problems = settings.broken_adoptions
         self._has_invalid_bridge = not only and any(
-            settings.sources.at("adopt", name, "native_workers") == "none" for name in settings.broken_adoptions
+            describes_bridge(settings.sources.at("adopt", name)) for name in settings.broken_adoptions
         )
         self._new_database = database
         self._wait = wait
@@ -192,7 +193,7 @@ class Adoptions:
 
     def can_poll(self) -> bool | None:
         """Return False if every bridge has needed an operator since the start, and None while that is unknown."""
-        bridges = [mover for mover in self._movers.values() if mover.adoption.native_workers == "none"]
+        bridges = [mover for mover in self._movers.values() if mover.adoption.is_bridge]
         candidates = [mover for mover in bridges if mover.has_polled or mover.last_round.outcome is not Outcome.FAILED]
         if not candidates:
             return not (bridges or self._has_invalid_bridge)

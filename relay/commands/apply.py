@@ -158,7 +158,7 @@ def _warn_of_jobs(settings: Settings) -> None:
     for finding in examine_jobs(settings):
         print_notice(f"Warning: {describe(finding)}")
     for name, adoption in settings.adopt.items():
-        if adoption.cutover is None and adoption.native_workers == "none":
+        if adoption.cutover is None and adoption.is_bridge:
             print_notice(f'Warning: relay run will send all waiting rows of "{name}", so no other producer must run')
         elif adoption.cutover is None:
             print_notice(

@@ -21,10 +21,11 @@ from relay.adopt.bridge.draft import SINK_PREFIX, STATE_LISTS, BridgeDraft
 from relay.adopt.bridge.install import OwnerNeeded, Setup, needs_migration, pending_steps, table_steps
 from relay.adopt.cutover import faults, head_start
 from relay.adopt.cutover.new_workers import next_destinations
+from relay.adopt.cutover.stages import runs_as_bridge
 from relay.adopt.cutover.steps import read_state, start
 from relay.adopt.inventory.report import read_inventory
 from relay.adopt.libraries.table import Table
-from relay.adopt.planning.plan import Planner, Relation, is_bridge
+from relay.adopt.planning.plan import Planner, Relation
 from relay.adopt.planning.toml_text import escaped, toml_value
 from relay.basics.statements import statement
 from relay.commands import Globals, migration
@@ -143,7 +144,7 @@ class BridgeSetup:
     def _revise(self, database: Database, settings: Settings, adoption: AdoptionSettings) -> str:
         """Return the file's text with any new answers. Nothing is inferred again, because the rows have changed."""
         name, sink, sources = adoption.name, adoption.sink, settings.sources.copy()
-        if not (sink and (adoption.cutover if self.migrates else is_bridge(database, adoption))):
+        if not (sink and (adoption.cutover if self.migrates else runs_as_bridge(database, adoption))):
             raise UsageError(
                 f"[adopt.{name}] already reads this table, but not as a "
                 f"{'migration' if self.migrates else 'bridge'} to one sink: "

@@ -58,7 +58,7 @@ def start(options: Globals, name: str, as_json: bool) -> None:
         for caution in (*adoption.adapter.cautions(), *head_start.questions(adoption)):
             print_notice(f"warning: {caution}")
     step = f"existing workers run every job. Next: relay cutover set {name} 10"
-    if adoption.native_workers == "none":
+    if adoption.is_bridge:
         step = f"relays send no rows yet. Stop the table's old reader, and then run: relay cutover set {name} 100"
     text = f'the cut-over "{name}" has started: {step}'
     print_result(text, {"adoption": name, "share": 0}, as_json=as_json)
@@ -224,7 +224,8 @@ def finish(options: Globals, name: str, ignore_workers: bool, as_json: bool) -> 
         if jobs := stranded.count_still_reserved(database, name):
             raise CheckFailed(f"the cut-over is finished, but there are {stranded.still_reserved_message(name, jobs)}")
     text = f'the cut-over "{name}" is finished. Keep the relay and [adopt.{name}] while its table has or gets jobs'
-    text += ". Keep an existing worker for the jobs that stay" * (adoption.native_workers == "remain")
+    if adoption.workers_remain:
+        text += ". Keep an existing worker for the jobs that stay"
     print_result(text, {"adoption": name, "finished": True}, as_json=as_json)
 
 
@@ -332,14 +333,14 @@ def _change_share(options: Globals, name: str, share: int, step: str, result_tex
         steps.start_if_automatic(database, adoption, print_notice)
         log_entry = steps.set_share(database, name, share, step=step)
         print_result(result_text, {"adoption": name, "share": share}, as_json=as_json)
-        if adoption.native_workers == "none" and 0 < share < 100:
+        if adoption.is_bridge and 0 < share < 100:
             print_notice(f"warning: {partial_share_warning(name, share)}")
         after_share_change(database, adoption, log_entry, print_notice, with_head_start=share > 0, keep_reserving=False)
         # Stopping a cut-over must not wait for the broker.
         concerns = _check_new_workers(options, database, adoption) if share else []
     for concern in concerns:
         print_notice(one_line(f"warning: {concern.text}"))
-    if adoption.native_workers != "none" and not as_json:
+    if not adoption.is_bridge and not as_json:
         click.echo(f"next: {'check the new workers. Then ' * bool(concerns)}{_next_step(adoption, share)}")
 
 

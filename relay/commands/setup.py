@@ -13,7 +13,7 @@ from typing import Any, Final
 import click
 
 from relay.admin.audit import acting
-from relay.adopt.bridge.install import OwnerNeeded, Setup, is_configured_bridge, needs_migration, owner_script
+from relay.adopt.bridge.install import OwnerNeeded, Setup, gets_bridge_steps, needs_migration, owner_script
 from relay.commands import Globals
 from relay.commands.connection import MIGRATION_TIMEOUT_S, open_database
 from relay.commands.output import print_notice
@@ -55,7 +55,9 @@ def set_up_for_run(options: Globals, *, retries: bool) -> threading.Thread:
     settings = load(options.config, os.environ, brokers=False, stored=True, all_adoptions=False)
     with setup_database(options, settings) as database:
         setup = Setup(database, settings, [*settings.adopt.values()], _log_notice)
-        setup.policy_adoptions = [adoption.name for adoption in setup.adoptions if is_configured_bridge(adoption)]
+        setup.policy_adoptions = [
+            adoption.name for adoption in setup.adoptions if gets_bridge_steps(database, adoption)
+        ]
         setup.install_schema()
         setup.grant()
         setup.add_sinks()

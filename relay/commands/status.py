@@ -204,7 +204,7 @@ def _warn_if_ignored(option: str, *, needs: str, has_flag: bool) -> None:
 
 
 def _print(snapshot: Status, lags: Mapping[str, SourceStats], table_lines: Sequence[str]) -> None:
-    from relay.telemetry.source_tables import reports_bridge
+    from relay.config.adoptions import describes_bridge
 
     if sys.stdout.isatty():
         print_table(*_narrow_table(snapshot.sinks))
@@ -243,7 +243,8 @@ def _print(snapshot: Status, lags: Mapping[str, SourceStats], table_lines: Seque
             f"relay {relay.worker}, {relay.version or '?'}, for {age(relay.up_seconds)}, serves {served_sinks}{waits}"
         )
         for name, adoption in relay.adoptions.items():
-            _print_lines(f"  {'bridge' if reports_bridge(adoption) else 'adoption'} {name}: {_adoption_line(adoption)}")
+            label = "bridge" if describes_bridge(adoption) else "adoption"
+            _print_lines(f"  {label} {name}: {_adoption_line(adoption)}")
     _print_lines(*(warning.text for warning in snapshot.version_warnings))
     if not any(sink.known for sink in snapshot.sinks):
         _print_lines("no sinks: relay apply writes the configured sinks to the database")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, cast
 
 from pydantic import BaseModel, Field, SerializeAsAny
@@ -28,6 +29,11 @@ AHEAD_WITHOUT_WORKERS: Final = 100_000
 """The default of `ahead` for an outbox. It is large, because a sink can get past a slow key only if messages of other
 keys have already moved into the outbox.
 """
+
+
+def describes_bridge(keys: Mapping[str, Any]) -> bool:
+    """Return whether an adoption's settings, or a relay's report of them, make the relay the table's only reader."""
+    return keys.get("native_workers") == "none"
 
 
 class AdoptKeys(Frozen):
@@ -154,7 +160,17 @@ class AdoptionSettings(AdoptKeys):
     @property
     def is_bridge(self) -> bool:
         """True if the relay is meant to be the table's only reader, permanently."""
-        return self.native_workers == "none"
+        return describes_bridge(vars(self))
+
+    @property
+    def workers_stop(self) -> bool:
+        """True if the table has native workers, which are meant to stop once relays take all jobs."""
+        return self.native_workers == "stop"
+
+    @property
+    def workers_remain(self) -> bool:
+        """True if native workers keep running the jobs that stay in the table."""
+        return self.native_workers == "remain"
 
     @property
     def title(self) -> str:
@@ -180,7 +196,7 @@ class AdoptionSettings(AdoptKeys):
 
     def has_native_workers(self, share: int) -> bool:
         """Return whether, at this share, native workers are meant to run the jobs that relays leave in the table."""
-        return share < 100 or self.native_workers == "remain"
+        return share < 100 or self.workers_remain
 
 
 def read_adoption(sources: Sources, name: str) -> AdoptionSettings | None:
@@ -226,7 +242,7 @@ def read_adoption(sources: Sources, name: str) -> AdoptionSettings | None:
         sources.warn(path, 'sent rows are deleted, because done is not set. If that is intended, set done = "delete"')
     values = keys.model_dump(by_alias=True, exclude_unset=True)
     values["has_default_ahead"] = "ahead" not in values
-    if keys.native_workers == "none":
+    if describes_bridge(values):
         values.setdefault("ahead", AHEAD_WITHOUT_WORKERS)
     return AdoptionSettings(**values, name=name, options=options, at=adapter, cutover=cutover)
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from relay.admin.apply_plan import difference
 from relay.admin.drift import drift_problems
-from relay.adopt.bridge.install import is_configured_bridge
+from relay.adopt.bridge.install import gets_bridge_steps
 from relay.adopt.cutover import faults
 from relay.adopt.inventory.backlog import current_source_tables
 from relay.adopt.inventory.report import kind_warnings, read_kinds, read_unknown
@@ -58,7 +58,7 @@ def adopted_tables(database: Database, settings: Settings) -> Iterator[Finding]:
                 continue
             for index in missing_indexes(table):
                 warning = f"its table lacks an index: {index}"
-                command = SETUP_COMMAND if is_configured_bridge(adoption) else f"relay adopt plan {name}"
+                command = SETUP_COMMAND if gets_bridge_steps(database, adoption) else f"relay adopt plan {name}"
                 yield KINDS["adoption_unindexed"].found(f"{adoption.title}: {warning}", command)
             if table.message_id_warning:
                 yield KINDS["adoption_serial_ids"].found(f"{adoption.title}: {table.message_id_warning}")
@@ -92,7 +92,7 @@ def cutovers(database: Database, settings: Settings) -> Iterator[Finding]:
 
 def source_tables(database: Database, settings: Settings, earlier_findings: Sequence[Finding]) -> Iterator[Finding]:
     """Yield a finding for each table that is late or has stopped, unless an earlier finding has the cause."""
-    bridges = [adoption.name for adoption in settings.adopt.values() if is_configured_bridge(adoption)]
+    bridges = [adoption.name for adoption in settings.adopt.values() if gets_bridge_steps(database, adoption)]
     for table in current_source_tables(database, settings, thorough=True):
         if (fault := table.fault(LATE_S)) and not (
             table.problem and any(table.problem in finding.what for finding in earlier_findings)

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import json
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final, Self
+from collections.abc import Iterator, Sequence
+from typing import Final, Self
 
 from pydantic import BaseModel
 
 from relay.basics.statements import statement
+from relay.config.adoptions import describes_bridge
 from relay.database.connection import Database
 from relay.runtime.terminal import counted
 
@@ -239,11 +240,6 @@ def read_triggered(database: Database) -> Iterator[SourceTable]:
         )
 
 
-def reports_bridge(report: Mapping[str, Any]) -> bool:
-    """Return whether a relay's report of an adoption describes a bridge."""
-    return report.get("native_workers") == "none"
-
-
 def _table_from_reports(name: str, adoption: str, sink: str | None, is_paused: bool, reports_json: str) -> SourceTable:
     if not (reports := json.loads(reports_json)):
         return SourceTable.without_relay(name, adoption, sink, is_paused)
@@ -261,7 +257,7 @@ def _table_from_reports(name: str, adoption: str, sink: str | None, is_paused: b
     elif relays := [Polling(**report["polling"]) for report in reports if report.get("polling")]:
         counts["polling"] = Polling.total(relays)
     is_paused = is_paused or best_report.get("share") == 0
-    problem, is_bridge = best_report.get("waits"), any(map(reports_bridge, reports))
+    problem, is_bridge = best_report.get("waits"), any(map(describes_bridge, reports))
     return SourceTable(
         name=name, adoption=adoption, is_bridge=is_bridge, sink=sink, is_paused=is_paused, problem=problem, **counts
     )

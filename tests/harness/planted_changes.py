@@ -31,7 +31,7 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
         ("relay/adopt/polling/backpressure.py", "with_parked=has_workers", "with_parked=False")
     ],
     "a cut-over takes no rows during an outage": [
-        ("relay/adopt/polling/backpressure.py", "return is_bridge and ", "return ")
+        ("relay/adopt/polling/backpressure.py", "return spares_table and ", "return ")
     ],
     "a share of no shards": [("relay/claims/shard_share.py", "max(1, nonempty_shards", "max(0, nonempty_shards")],
     "suspects stop all claims": [

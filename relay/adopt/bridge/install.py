@@ -18,6 +18,7 @@ from psycopg.sql import SQL, Identifier
 from relay.admin import apply
 from relay.admin.apply_plan import difference
 from relay.adopt.cutover import head_start
+from relay.adopt.cutover.stages import runs_as_bridge
 from relay.adopt.cutover.steps import read_state
 from relay.adopt.libraries import table_checks
 from relay.adopt.libraries.custom_table.indexes import needed_indexes
@@ -60,9 +61,9 @@ class OwnerNeeded(ActionRequired):
         self.steps = steps
 
 
-def is_configured_bridge(adoption: AdoptionSettings) -> bool:
-    """Return whether the adoption reads a custom table, and has neither another reader nor a cut-over."""
-    return isinstance(adoption.adapter, Table) and adoption.is_bridge and adoption.cutover is None
+def gets_bridge_steps(database: Database, adoption: AdoptionSettings) -> bool:
+    """Return whether the setup gives the adoption's table an index and the wake trigger. A library has its own."""
+    return isinstance(adoption.adapter, Table) and runs_as_bridge(database, adoption)
 
 
 def owner_script(steps: Sequence[Step]) -> str:
@@ -104,7 +105,7 @@ def pending_steps(database: Database, adoption: AdoptionSettings) -> list[Step]:
         conn.execute(statement("adopt/inventory/report/begin"))
         if problems := table_checks.problems(conn, table, may_be_hidden=True):
             raise ActionRequired(f"{adoption.title}: {'; '.join(problems)}")
-    if not (isinstance(table, Table) and is_configured_bridge(adoption)):
+    if not (isinstance(table, Table) and gets_bridge_steps(database, adoption)):
         return _migration_grants(database, adoption)
     steps = table_steps(database, table.table, deletes=not table.options.changes)
     for index in needed_indexes(table):

@@ -62,8 +62,9 @@ def share_gate(share: int) -> Gate:
 
 def native_gates(adoption: AdoptionSettings, native: list[KindCount], skipped: list[Skipped]) -> Iterator[Gate]:
     """Yield the gate `native`, and `skipped` if it fails. The arguments are as for `check_gates`."""
-    workers_remain, lag = adoption.native_workers == "remain", adoption.gates.lag
-    if adoption.native_workers == "none":
+    workers_remain = adoption.workers_remain
+    lag = adoption.gates.lag
+    if adoption.is_bridge:
         lag = lag or OUTBOX_LAG_S
     yield _native_gate(native, lag, sum(group.due for group in skipped), workers_remain=workers_remain)
     if skipped and not workers_remain:
@@ -104,7 +105,7 @@ def horizon_gates(database: Database, adoption: AdoptionSettings) -> Iterator[Ga
 
 def recorded_gates(database: Database, adoption: AdoptionSettings) -> Iterator[Gate]:
     """Yield the gates `verified`, `quiet` and `deployed` if they are enabled. They read only recorded data."""
-    params, stays_in_use = {"adoption": adoption.name}, adoption.native_workers != "stop"
+    params, stays_in_use = {"adoption": adoption.name}, not adoption.workers_stop
     gates = adoption.gates
     for name, required_s, label in (
         ("verified", gates.verified, "relay verify, which the finish runs for you, has covered"),

@@ -255,7 +255,7 @@ def turn_on(
     if was_reserving and not _is_reserving(adoption, _read_trigger(database, adoption)):
         on_notice('new jobs are no longer reserved, because head_start_by does not choose "reservation" or allow it')
         _return_reserved(database, adoption)
-    if method is None and (adoption.head_start or adoption.native_workers != "none"):
+    if method is None and (adoption.head_start or not adoption.is_bridge):
         on_notice(one_line(f"warning: {no_head_start_warning(adoption)}"))
     for privileges in missing_privileges:
         text = privileges.worker_warning() if method == "condition" else privileges.warning("head start")

@@ -42,7 +42,7 @@ class Throttle:
         """True if no native workers run. False if they do, or if that is unknown."""
         self._name = adoption.name
         self._shared_rate = adoption.shared_rate or None
-        self._has_workers = adoption.native_workers != "none"
+        self._has_workers = not adoption.is_bridge
         self._small_batch = _small_batch(adoption)
         self._names = {"schema": schema, "table": table, "native": f"{schema}.{table}"}
         self._relations: list[int] = []

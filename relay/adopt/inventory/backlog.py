@@ -102,7 +102,7 @@ def search_table(
     Raises:
         RelayError: the table cannot be read, or is too large for `only_if_small`.
     """
-    if adoption.native_workers != "none" or share < 100 or not isinstance(adoption.adapter, Table):
+    if not adoption.is_bridge or share < 100 or not isinstance(adoption.adapter, Table):
         return None
     with database.transaction() as conn:
         conn.execute(statement("adopt/inventory/report/begin"))
@@ -162,7 +162,7 @@ class BacklogWatch:
             database,
             adoption,
             # Without another reader, the rows outside the share become late too.
-            100 if adoption.native_workers == "none" else share,
+            100 if adoption.is_bridge else share,
             self._mover.poller.skip_list.current_ids() if has_workers else (),
             list(self._first_seen_at),
             # The mover shares the adapter, and checks it every few seconds.
@@ -264,7 +264,7 @@ def _count_table(
             table.returned_rows, table.returned_seconds, *_ = count_backlog(database, adoption, 100)
     if not share:
         return table if table.returned_rows else None
-    if adoption.native_workers == "none" and share < 100:
+    if adoption.is_bridge and share < 100:
         with suppress(RelayError):
             if (full_backlog := count_backlog(database, adoption, 100)).rows:
                 return _with_count(table, full_backlog, partial_share_warning(adoption.name, share))

@@ -137,7 +137,7 @@ def read_inventory(
         is_custom_cutover = adoption.cutover is not None and isinstance(library, Table)
         has_trigger = is_custom_cutover and adoption.head_start and library.options.head_start_by != "condition"
         definer_notes = definer_warnings(conn, library.table, library.options.head_start_by) if has_trigger else []
-        is_outbox = adoption.native_workers == "none" and isinstance(library, Table) and library.failing is None
+        is_outbox = adoption.is_bridge and isinstance(library, Table) and library.failing is None
         abandoned = find_abandoned(conn, adoption) if is_outbox else None
         warnings = exhausted_warnings(conn, adoption)
     jobs = [job for page in pages for job in page]

@@ -14,7 +14,7 @@ from psycopg.sql import SQL, Identifier
 
 from relay.adopt.cutover import claim_condition, head_start
 from relay.adopt.cutover.producers import MissingPrivileges
-from relay.adopt.cutover.steps import read_state
+from relay.adopt.cutover.stages import runs_as_bridge
 from relay.adopt.inventory.obstacles import relation_problem
 from relay.adopt.inventory.report import read_inventory
 from relay.adopt.inventory.row_counts import passed_over_question, read_progress
@@ -300,7 +300,7 @@ class Planner:
 
     def _existing_plan(self, adoption: AdoptionSettings) -> Plan:
         name = adoption.name
-        if is_bridge(self._database, adoption):
+        if runs_as_bridge(self._database, adoption):
             plan = self._plan(adoption.model_copy(update={"cutover": None}))
             plan.existing.append(f"[adopt.{name}] bridges this table permanently. See relay docs start/bridge.md")
             return plan
@@ -330,7 +330,7 @@ class Planner:
             plan.waiting = sum(count.due + count.scheduled for count in inventory.counts)
             plan.queues = sorted({count.queue for count in inventory.counts if count.queue is not None})
         grant_warnings = self._add_grants(plan, adoption)
-        if adoption.native_workers == "none":
+        if adoption.is_bridge:
             wake = SQL(statement("adopt/polling/transfer/wake_trigger").strip()).format(jobs=Identifier(*library.table))
             plan.changes.append(f"A new row waits up to 2 s for an idle relay, unless you run: {wake.as_string()};")
         if isinstance(library, Table) and not plan.problem:
@@ -351,7 +351,7 @@ class Planner:
         warning = find_write_order(definition, library.options).warning
         if metadata.is_captured:
             plan.warning = IS_CAPTURED
-        elif warning and adoption.native_workers == "none" and not find_counters(definition, library.options):
+        elif warning and adoption.is_bridge and not find_counters(definition, library.options):
             # If the plan has a problem, its settings may be wrong, so no trigger is derived from them.
             with self._database.transaction() as conn:
                 plan.capture = None if plan.problem else plan_capture(conn, adoption, definition, metadata)
@@ -407,17 +407,6 @@ class Planner:
         plan.configuration = "\n".join(sections)
 
 
-def is_bridge(database: Database, adoption: AdoptionSettings) -> bool:
-    """Return whether the relay is the table's only reader, and no cut-over is planned or running."""
-    if adoption.native_workers != "none":
-        return False
-    # The schema need not exist yet.
-    with suppress(ActionRequired):
-        if state := read_state(database, adoption.name):
-            return state.finished_at is not None
-    return adoption.cutover is None
-
-
 def _explain_head_start(conn: psycopg.Connection[Any], plan: Plan, adoption: AdoptionSettings) -> None:
     """Add to `plan` the changes that a custom table's head start requires of the application."""
     method, library = head_start.method_of(adoption), adoption.adapter
@@ -452,7 +441,7 @@ def _build_adoption(
 
 def _is_compared(adoption: AdoptionSettings) -> bool:
     """Return whether the table is a Kafka outbox, which is checked with `relay compare` and switched in one step."""
-    return adoption.native_workers == "none" and adoption.adapter.place.sink_type == "kafka"
+    return adoption.is_bridge and adoption.adapter.place.sink_type == "kafka"
 
 
 def _cutover_keys(adoption: AdoptionSettings) -> dict[str, Any]:
@@ -477,11 +466,11 @@ def _commands(adoption: AdoptionSettings) -> Iterator[str]:
     if _is_compared(adoption):
         # A producer that reads the WAL, or keeps its own position, would also send the relays' share.
         yield from (f"relay compare {name}", "# Stop the present producer.")
-    elif adoption.native_workers == "none":
+    elif adoption.is_bridge:
         yield "# Stop the present producer."
     else:
         yield from (f"relay cutover set {name} 10", f"relay cutover status {name}")
     yield f"relay cutover set {name} 100"
-    if adoption.native_workers == "stop":
+    if adoption.workers_stop:
         yield "# Stop your existing workers."
     yield from (f"relay verify {name}", f"relay cutover finish {name}")

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 from relay.adopt.inventory.report import Inventory
 from relay.adopt.library import Library
 from relay.adopt.planning.toml_text import section
+from relay.config.adoptions import describes_bridge
 from relay.config.registry import PlugInError, load_sink
 from relay.config.settings import SinkKeys, SinkSettings
 from relay.config.sources import Sources
@@ -69,9 +70,8 @@ def for_custom_table(keys: Mapping[str, Any], requested_type: str | None, existi
             and a stream for jobs that are bytes.
     """
     unsuitable_types = JSON_SINKS if keys.get("otherwise") == "raw" else ()
-    default_type = (
-        "kafka" if keys.get("native_workers") == "none" else "redis-stream" if unsuitable_types else "sidekiq"
-    )
+    type_for_jobs = "redis-stream" if unsuitable_types else "sidekiq"
+    default_type = "kafka" if describes_bridge(keys) else type_for_jobs
     configured_types = [
         str(sink.get("type")) for _, sink in _sinks(existing) if sink.get("type") not in unsuitable_types
     ]

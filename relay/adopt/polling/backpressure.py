@@ -125,8 +125,10 @@ class Backpressure:
         if buffer.is_paused:
             return True
         # During a migration, the gates and the ramp watch the buffer, and a rollback returns its jobs.
-        is_bridge = not mode.may_return or self._adoption.native_workers == "none"
-        return is_bridge and self._adoption.has_default_ahead and self._health(buffer.sink) is SinkHealth.DISCONNECTED
+        spares_table = not mode.may_return or self._adoption.is_bridge
+        return (
+            spares_table and self._adoption.has_default_ahead and self._health(buffer.sink) is SinkHealth.DISCONNECTED
+        )
 
     def _limit(self, buffer: Buffer) -> int:
         adoption = self._adoption

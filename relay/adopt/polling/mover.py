@@ -158,8 +158,8 @@ class Mover:
         if row.share is None and not share:
             self._reporter.log_not_started()
         # Skipping a job for workers that will stop would let the later jobs of its key overtake it for good.
-        workers = self.adoption.native_workers
-        is_outbox = share == 100 and (workers == "none" or (workers == "stop" and self.poller.keeps_order))
+        must_not_skip = self.adoption.workers_stop and self.poller.keeps_order
+        is_outbox = share == 100 and (self.adoption.is_bridge or must_not_skip)
         return State(MoveMode(share, row.may_return, row.shadow, is_outbox), row.is_paused, row.has_turn, row.version)
 
     def _move_batch(self) -> Round:

@@ -47,11 +47,11 @@ class Reporter:
             return
         adoption = self._adoption
         row = {"table": ".".join(adoption.adapter.table), "adoption": adoption.name, "sink": adoption.sink}
-        is_permanent = adoption.native_workers == "none"
+        params = {**row, "is_permanent": adoption.is_bridge}
         # Manually granted privileges may not cover relay.source_tables. The statistics report that problem, and rows
         # must move regardless.
         with suppress(ActionRequired):
-            self._database.run(statement("admin/source_tables/note_adoption"), {**row, "is_permanent": is_permanent})
+            self._database.run(statement("admin/source_tables/note_adoption"), params)
         self._is_registered = True
         self._transfer.log_risks(self._sinks)
 

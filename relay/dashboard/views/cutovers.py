@@ -14,14 +14,13 @@ from relay.adopt.cutover import faults, head_start
 from relay.adopt.cutover.samples import PlotPoint, read_plot_points
 from relay.adopt.cutover.status import STEPS
 from relay.basics.statements import statement
-from relay.config.adoptions import AdoptionSettings
+from relay.config.adoptions import AdoptionSettings, describes_bridge
 from relay.dashboard.gates import quick_gates
 from relay.dashboard.plots import SHARE_PLOT, SIDES_PLOTS, Plot, plots
 from relay.dashboard.queries import BoundedDatabase, Panel
 from relay.dashboard.site import Visit
 from relay.dashboard.views.overview import MIN_RANGE_S, cutovers_panel, stats_panel
 from relay.dashboard.views.system import relays_panel
-from relay.telemetry.source_tables import reports_bridge
 
 
 def cutovers(visit: Visit) -> Response:
@@ -46,7 +45,7 @@ def cutovers(visit: Visit) -> Response:
         if adoption and state and not state["finished_at"]:
             costly = visit.site.costly_gates[name].latest()
             gates = {"quick": quick_gates(visit.reader, adoption, state["share"]), "costly": costly}
-        is_bridge = adoption.is_bridge and not adoption.cutover if adoption else any(map(reports_bridge, reports))
+        is_bridge = adoption.is_bridge and not adoption.cutover if adoption else any(map(describes_bridge, reports))
         adoptions.append(
             {"name": name, "place": metadata, "state": state, "reports": reports, "is_bridge": is_bridge}
             | {"counts": counts, "details": details, "gates": gates}
