@@ -74,11 +74,19 @@ def forget(database: Database, table: str) -> str:
     # A name with capitals is stored with quotes for a trigger, and without them for an adoption.
     if len({name.replace('"', "") for name in matches}) != 1:
         raise UsageError(f'expected one source table ({nearest(table, matches or watched_tables)}), got "{table}"')
-    deleted_rows = [
-        audit.change(database, statement("admin/source_tables/forget"), {"table": name}) for name in matches
-    ]
+    deleted_rows = [_delete_registrations(database, name) for name in matches]
     if not any(deleted_rows):
         raise ActionRequired(
             f"{matches[0]} is still in use: drop its trigger, or restart the relays without its adoption"
         )
     return matches[0]
+
+
+def _delete_registrations(database: Database, table: str) -> int:
+    with database.transaction() as conn:
+        rows = conn.execute(statement("admin/source_tables/forget"), {"table": table}).fetchall()
+        # A later bridge of the table reuses its sink, which may still have messages.
+        sinks = [sink for _, sink in rows if sink]
+        details = {"source_table": table, "former_sink": sinks[0]} if sinks else {}
+        audit.record(conn, len(rows), **details)
+    return len(rows)

@@ -178,8 +178,9 @@ class RelayStatus(NamedTuple):
     """The reason, by sink name, for each configured sink that this relay does not serve now."""
     adoptions: dict[str, dict[str, Any]]
     """The report of each adoption by name: `library`, `table`, `sink`; `moved` (jobs since the start); `staying`
-    (skipped jobs, as `kind`, `reason` and `jobs`); `waits` (the reason why it moves nothing now, or None); and
-    `backlog` and `oldest_seconds` (the last count of its table's due rows, if there is one).
+    (skipped jobs, as `kind`, `reason` and `jobs`); `waits` (the reason why it moves nothing now, or None);
+    `has_failed` (that reason needs an operator); and `backlog` and `oldest_seconds` (the last count of its table's due
+    rows, if there is one).
     """
     schema_version: int | None = None
     """The newest schema that its release knows. None for a release before 1.0."""

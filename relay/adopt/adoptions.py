@@ -14,7 +14,6 @@ from relay.adopt.inventory.report import read_skipped
 from relay.adopt.polling.backpressure import SinkHealth
 from relay.adopt.polling.mover import Mover
 from relay.adopt.polling.rounds import Outcome
-from relay.config.adoptions import describes_bridge
 from relay.config.settings import Settings
 from relay.database.connection import Database
 from relay.database.scans import NO_FLOORS
@@ -29,7 +28,7 @@ MIN_COUNT_INTERVAL_S: Final = 60.0
 BLOCKED_COUNT_INTERVAL_S: Final = 2.0
 """Seconds between the counts with which `relay run --drain` checks a table whose sink takes no rows."""
 TRIAL_ROUNDS: Final = 8
-"""The number of rounds after which a bridge counts as ready, although its sink has not let it poll yet."""
+"""The number of rounds after which an adoption counts as working, although it waits for a sink or a lock."""
 COUNT_TIME_FRACTION: Final = 0.01
 """The largest fraction of the time that counting skipped jobs and sampling cut-overs may take."""
 
@@ -65,9 +64,9 @@ class Adoptions:
         health: Callable[[str], SinkHealth] = lambda _: SinkHealth.WORKING,
     ) -> None:
         self._config_problems = settings.broken_adoptions
-        self._has_invalid_bridge = not only and any(
-            describes_bridge(settings.sources.at("adopt", name)) for name in settings.broken_adoptions
-        )
+        self._served_invalid_names = [
+            name for name in settings.broken_adoptions if not only or settings.sources.at("adopt", name, "sink") in only
+        ]
         self._new_database = database
         self._wait = wait
         self._sinks = settings.sinks
@@ -191,13 +190,10 @@ class Adoptions:
         with closing(self._new_database("drain count", brief=True)) as database:
             return all(_has_no_rows(database, mover) for mover in blocked)
 
-    def can_poll(self) -> bool | None:
-        """Return False if every bridge has needed an operator since the start, and None while that is unknown."""
-        bridges = [mover for mover in self._movers.values() if mover.adoption.is_bridge]
-        candidates = [mover for mover in bridges if mover.has_polled or mover.last_round.outcome is not Outcome.FAILED]
-        if not candidates:
-            return not (bridges or self._has_invalid_bridge)
-        return any(mover.has_polled or mover.blocked_rounds > TRIAL_ROUNDS for mover in candidates) or None
+    def trials(self) -> dict[str, bool | None]:
+        """Return whether each served adoption works: False if it has only failed, and None while that is unknown."""
+        invalid_adoptions = dict.fromkeys(self._served_invalid_names, False)
+        return {**invalid_adoptions, **{name: _trial_of(mover) for name, mover in self._movers.items()}}
 
     def waits(self) -> Mapping[str, str | None]:
         """Return, by adoption name, the reason why no jobs move, or None if nothing prevents it."""
@@ -211,6 +207,14 @@ class Adoptions:
             **invalid_adoptions,
             **{name: {**mover.shown(), **self._backlogs[name].shown()} for name, mover in self._movers.items()},
         }
+
+
+def _trial_of(mover: Mover) -> bool | None:
+    if mover.has_polled:
+        return True
+    if mover.last_round.outcome is Outcome.FAILED:
+        return False
+    return True if mover.blocked_rounds > TRIAL_ROUNDS else None
 
 
 def _has_no_rows(database: Database, mover: Mover) -> bool:

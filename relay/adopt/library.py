@@ -387,6 +387,15 @@ class Library:
         """
         return ("finish",)
 
+    def locked_first(self) -> Sequence[str]:
+        """Return the placeholders of the tables that a move must lock for writing before it plans its statements.
+
+        Each transaction first plans the statements of `finishing`, to take their table locks before it reads. Name the
+        tables for which that is not enough: those that one of these statements reads and a later one writes, and those
+        that a trigger or a foreign key writes. Otherwise an application's migration can lose a deadlock to the relay.
+        """
+        return ()
+
     def check(self, found: Mapping[tuple[str, str], Mapping[str, str]]) -> list[str]:
         """Return an error text for each missing table, missing column and wrong type, compared with `expected`.
 

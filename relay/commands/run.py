@@ -56,7 +56,7 @@ def run(
     once. With --drain, the exit code is 1 after a failure or a signal.
     """
     from relay.commands.container import apply_variables
-    from relay.commands.init import set_up_table
+    from relay.commands.init_table import set_up_table
     from relay.config import dashboard, watchdog
     from relay.config.settings import MAX_PROCESSES
     from relay.process.first_process import leave_first_process

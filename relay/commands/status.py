@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 import sys
 import time
@@ -99,7 +100,7 @@ def status(
         if watch:
             _watch(database, settings, interval, sinks)
             return
-        tables = _tables_for_sinks(_source_tables(database, settings), sinks)
+        tables = _tables_for_sinks(_source_tables(database, settings, max_age if check else math.inf), sinks)
         snapshot, backlogs = _read(database, sinks, tables)
         lags = read_lags(database, settings, [sink.name for sink in snapshot.sinks])
         check_problems = [problem for problem in find_problems(database) if _concerns(problem, sinks)] if check else []
@@ -180,12 +181,12 @@ def _tables_for_sinks(tables: Sequence[SourceTable], sinks: Sequence[str]) -> li
     return [table for table in tables if not sinks or table.sink in (None, *sinks)]
 
 
-def _source_tables(database: Database, settings: BaseSettings) -> list[SourceTable]:
+def _source_tables(database: Database, settings: BaseSettings, max_age: float = math.inf) -> list[SourceTable]:
     if settings.sources.at("adopt"):
         # Imported here because the adapters of job libraries take long to load.
         from relay.adopt.inventory.backlog import current_source_tables
 
-        return current_source_tables(database, settings)
+        return current_source_tables(database, settings, max_age=max_age)
     from relay.telemetry.source_tables import read_source_tables
 
     return read_source_tables(database)

@@ -79,7 +79,8 @@ def verify(
         state = steps.running_state(database, name)
         table_faults = [] if refusals else faults.of_table(database, adoption, state.share, has_shadow=state.shadow)
         warnings += [fault.text() for fault in (*stranded.find(database, name, adoption), *table_faults)]
-        tables = [table for table in current_source_tables(database, options.base()) if table.adoption == name]
+        all_tables = current_source_tables(database, options.base(), max_age=max_age)
+        tables = [table for table in all_tables if table.adoption == name]
         warnings += filter(None, (table.fault(max_age) for table in tables if not refusals))
     if as_json:
         findings = [finding._asdict() for finding in report.findings]

@@ -247,6 +247,19 @@ def read_adoption(sources: Sources, name: str) -> AdoptionSettings | None:
     return AdoptionSettings(**values, name=name, options=options, at=adapter, cutover=cutover)
 
 
+def warn_of_ineffective_ahead(sources: Sources, adoptions: Mapping[str, AdoptionSettings]) -> None:
+    """Warn of each `ahead` that cannot limit its table, whose next rows may always be for a sink that has room."""
+    routed_sinks = {str(route.get("sink")) for route in sources.at("routes") or ()}
+    for name, adoption in adoptions.items():
+        is_routed_to_several = adoption.sink is None and len(routed_sinks) > 1
+        if is_routed_to_several and not (adoption.has_default_ahead or adoption.workers_remain):
+            sources.warn(
+                ("adopt", name, "ahead"),
+                "this has no effect while any routed sink has room, so all rows can leave the table. To limit them, "
+                "use one adoption per sink, each with its own sink and kinds",
+            )
+
+
 def default_adoption(library: str) -> AdoptionSettings:
     """Return an adoption of `library` with the default value for every key.
 

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from relay.config.adoptions import AdoptKeys, CutoverSettings, read_adoption
+from relay.config.adoptions import AdoptKeys, CutoverSettings, read_adoption, warn_of_ineffective_ahead
 from relay.config.consume import is_consumed, ordered_consumers, with_source
 from relay.config.dashboard import DashboardSettings, read_dashboard
 from relay.config.env import ROUTES_FORM
@@ -113,6 +113,7 @@ def load(
     settings = Settings.model_validate(sources.checked(fields))
     for name, key, text in objections(settings):
         sources.warn(("schedules", name, key), text)
+    warn_of_ineffective_ahead(sources, settings.adopt)
     return settings
 
 
@@ -129,6 +130,7 @@ def load_usable(config: Path | None, env: Mapping[str, str]) -> Settings:
     sources.checked(fields)
     fields["sinks"], fields["broken"] = _read_tables(sources, "sinks", _read_sink)
     fields["adopt"], fields["broken_adoptions"] = _read_tables(sources, "adopt", read_adoption)
+    warn_of_ineffective_ahead(sources, fields["adopt"])
     return Settings(**fields, routes=())
 
 

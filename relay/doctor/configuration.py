@@ -93,7 +93,7 @@ def cutovers(database: Database, settings: Settings) -> Iterator[Finding]:
 def source_tables(database: Database, settings: Settings, earlier_findings: Sequence[Finding]) -> Iterator[Finding]:
     """Yield a finding for each table that is late or has stopped, unless an earlier finding has the cause."""
     bridges = [adoption.name for adoption in settings.adopt.values() if gets_bridge_steps(database, adoption)]
-    for table in current_source_tables(database, settings, thorough=True):
+    for table in current_source_tables(database, settings, thorough=True, max_age=LATE_S):
         if (fault := table.fault(LATE_S)) and not (
             table.problem and any(table.problem in finding.what for finding in earlier_findings)
         ):

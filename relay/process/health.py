@@ -15,6 +15,7 @@ from relay.telemetry.http import HealthResult
 from sinks.runtime.executors import VitalThread
 from sinks.runtime.hosting.watcher import WATCHER
 
+READY: Final = "ready"
 READY_STATES: Final = ("ok", "paused", "waiting")
 """The sink states that count as ready. They include waiting for another relay, because a rolling update stops the old
 relay only after the new relay is ready.
@@ -40,8 +41,8 @@ class Health:
         """The threads that belong to no sink."""
         self.outage: Callable[[], str | None] = lambda: None
         """Returns why the database is unreachable, for sinks that have no worker to notice that."""
-        self.can_poll: Callable[[], bool | None] = lambda: True
-        """Returns False if no bridge has worked since the start, and None until that is known."""
+        self.table_state: Callable[[], str] = lambda: READY
+        """Returns `READY`, `STARTING`, or the reason why the adopted tables keep the relay from being ready."""
         context.metrics.stuck.set_function(lambda: len(self.live().detail["stuck"]))
         context.metrics.ready.set_function(lambda: self.ready().good)
 
@@ -90,12 +91,12 @@ class Health:
         elif False in import_results:
             # A failed import is also fixed by replacing the relay, and must halt a rolling update.
             state = "jobs cannot be imported"
-        elif (can_poll := self.can_poll()) is False:
-            state = "no bridged table can be read"
         else:
-            state = "starting" if None in (*import_results, can_poll) else "ready"
+            state = self.table_state()
+        if state == READY and None in import_results:
+            state = STARTING
         return HealthResult(
-            state == "ready", {"state": state, "sinks": {name: health._asdict() for name, health in sinks.items()}}
+            state == READY, {"state": state, "sinks": {name: health._asdict() for name, health in sinks.items()}}
         )
 
     def _could_open(self, sink: SinkState) -> bool | None:

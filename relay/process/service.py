@@ -28,7 +28,6 @@ from prometheus_client import CollectorRegistry
 
 from relay.admin.bottlenecks import diagnose
 from relay.adopt.adoptions import Adoptions
-from relay.adopt.polling.backpressure import SinkHealth
 from relay.claims.claim import LostClaim
 from relay.config.settings import Settings
 from relay.database.schema import check_version
@@ -46,8 +45,10 @@ from relay.process.memory import warn_of_small_container
 from relay.process.parent_shell import warn_of_parent_shell
 from relay.process.processes import ABORT_SIGNAL, EXIT_TIMEOUT_S, STOP_SIGNALS, Parent, ParentLink, Report
 from relay.process.registration import Registrar
+from relay.process.sink_health import sink_health
 from relay.process.stop_plan import StopPlan, plan_stop
 from relay.process.supervisor import Supervisor
+from relay.process.table_readiness import TableReadiness
 from relay.process.watches import Watches
 from relay.process.worker import new_queue
 from relay.python_jobs.interface import RunningJobs, describe, examine_jobs
@@ -138,9 +139,11 @@ class Service:
         self._wake = self._watches.wake_all
         context = self._context
         floors = lambda: context.floors()  # noqa: E731, PLW0108 - maintenance replaces that function when it starts
+        health_of_sink = partial(sink_health, context, self._supervisor)
         self._adoptions = Adoptions(
-            settings, context.database, context.shutdown.wait, self._wake, only, floors, self._sink_health
+            settings, context.database, context.shutdown.wait, self._wake, only, floors, health_of_sink
         )
+        self._table_readiness = TableReadiness(context, self._adoptions, only)
         self._shutdown = self._context.shutdown
         self._signals: queue.SimpleQueue[int | None] = queue.SimpleQueue()
         """The stop signals that were received. The handlers of other signals add None, because `SimpleQueue.get` can
@@ -157,7 +160,7 @@ class Service:
         self._unserved_sinks: list[str] = []
         """The sinks that the last check of `drain` left out, each with the reason why it cannot be served."""
         self._health = health = Health(self._context, self._supervisor, self._parent.children)
-        health.can_poll = self._adoptions.can_poll
+        health.table_state = self._table_readiness.state
         address, origin = settings.http.chosen_address(http, os.environ)
         serves_http = address and not self._parent_link
         self._http = (
@@ -206,15 +209,6 @@ class Service:
                 raise ActionRequired(f"not served, and so not drained: {'; '.join(self._unserved_sinks)}")
         if self._is_drained:
             self._adoptions.refuse_failed()
-
-    def _sink_health(self, name: str) -> SinkHealth:
-        if not self._supervisor.began:
-            return SinkHealth.DISCONNECTED
-        if (sink := self._context.sinks.get(name)) is None or name not in self._supervisor.workers_by_sink():
-            return SinkHealth.WORKING
-        if sink.circuit.reason is None and sink.could_open is not None:
-            return SinkHealth.WORKING
-        return SinkHealth.REFUSING if sink.could_open else SinkHealth.DISCONNECTED
 
     def _registry(self) -> CollectorRegistry:
         """Return the metrics that `/metrics` serves: this process's, combined with those of its children."""
@@ -315,7 +309,8 @@ class Service:
             wake=self._wake,
             channel=self._listener.channel if self._listener else None,
         )
-        maintenance = Maintenance(context, self._database, supervisor, registrar, self._watches, (drift, meter))
+        more_jobs = (self._table_readiness, drift, meter)
+        maintenance = Maintenance(context, self._database, supervisor, registrar, self._watches, more_jobs)
         self._health.outage = lambda: maintenance.outage
         self._maintenance_thread = self._start_thread("maintenance", maintenance.run)
         for name, run in self._adoptions.threads():

@@ -84,6 +84,10 @@ class SinkState:
         """
         self.wait_reason: str | None = STARTING
         """Why the sink is not served: `STARTING`, `unfit_reason`, or a conflict with another relay. Otherwise None."""
+        self.is_stored = False
+        """True if the sink was in the database when `unfit_reason` was determined."""
+        self.has_conflict = False
+        """True while another relay delivers the sink to a different destination."""
         self.paused: str | None = None
         """The reason why the sink is paused in the database, if it is."""
         self.is_outdated = False
@@ -211,6 +215,10 @@ class Supervisor:
     def workers_by_sink(self) -> dict[str, Sequence[Worker]]:
         return {sink.name: group.workers for sink in self.sinks if (group := sink.group) is not None}
 
+    def sink_state(self, name: str) -> SinkState | None:
+        """Return the state of a sink; None if this relay is not meant to serve it."""
+        return self._sinks.get(name)
+
     def is_in_database(self, name: str) -> bool:
         """Return whether `relay.sinks` had a sink of this name at the last `reconcile`."""
         return name in (self._known_shards or ())
@@ -299,7 +307,8 @@ class Supervisor:
                 if sink.settings
                 else None
             )
-            sink.paused = stored_sinks[sink.name].paused if sink.name in stored_sinks else None
+            sink.is_stored = sink.name in stored_sinks
+            sink.paused = stored_sinks[sink.name].paused if sink.is_stored else None
             if sink.group is not None:
                 sink.group.is_paused = sink.paused is not None
         # Register before reading the other registrations. If two relays start at once, at least one then sees the
@@ -311,6 +320,7 @@ class Supervisor:
             reason = sink.unfit_reason or find_conflict(
                 sink, registered_since.get(sink.name), self._context.relay_name, peers
             )
+            sink.has_conflict = reason is not None and not sink.unfit_reason
             self._set_reason(sink, reason)
             have_workers_ended = self._stop(sink) or have_workers_ended
             self._start(sink, stored_sinks.get(sink.name))

@@ -104,6 +104,8 @@ class SourceTable(BaseModel):
     """The number of due rows, if a cut-over has gone back from 100%, so that the existing workers must run again."""
     returned_seconds: float | None = None
     """The seconds for which the oldest of those rows has been due."""
+    workers_idle_seconds: float | None = None
+    """The seconds since existing workers were last seen to take a row. None if they have not been."""
     notice: str | None = None
     """The next step for a table whose cut-over is configured, but was never started. This is not an error."""
 
@@ -152,14 +154,21 @@ class SourceTable(BaseModel):
         reasons = "; ".join(f"{reason}: {count:,}" for reason, count in counts.items())
         return reasons and f"{counted(sum(counts.values()), 'row')} neither done nor waiting ({reasons})"
 
+    def lacks_workers(self, max_age: float) -> bool:
+        """Return whether the returned rows are late, and have not moved in the last `max_age` seconds either."""
+        are_late = (self.returned_seconds or 0.0) > max_age
+        are_moving = self.workers_idle_seconds is not None and self.workers_idle_seconds <= max_age
+        return are_late and not are_moving
+
     def fault(self, max_age: float) -> str | None:
         """Return a line for an operator if the table has stopped, or a row has been due for over `max_age` seconds."""
         rows = f"; due: {self.backlog_text}" if self.backlog else ""
         if self.problem:
             return f"{self.title} does not feed the relay{rows}: {self.reasons}"
-        if (self.returned_seconds or 0.0) > max_age:
+        if self.lacks_workers(max_age):
             late_rows = f"{counted(self.returned_rows, 'row')} due, the oldest for {self.returned_seconds:,.0f} seconds"
-            return f"{self.title} has {late_rows}. The cut-over is no longer at 100%, so start your existing workers"
+            remedy = "The cut-over is no longer at 100%, so start your existing workers"
+            return f"{self.title} has {late_rows}, and none was seen to move. {remedy}"
         if self.abandoned:
             return f"{self.title}: {self.abandoned}"
         if not self.is_paused and (self.oldest_seconds or 0.0) > max_age:
@@ -256,6 +265,8 @@ def _table_from_reports(name: str, adoption: str, sink: str | None, is_paused: b
         counts["count_age_seconds"] = None
     elif relays := [Polling(**report["polling"]) for report in reports if report.get("polling")]:
         counts["polling"] = Polling.total(relays)
+    idle_seconds = [report["workers_idle_seconds"] for report in reports if "workers_idle_seconds" in report]
+    counts["workers_idle_seconds"] = min(idle_seconds, default=None)
     is_paused = is_paused or best_report.get("share") == 0
     problem, is_bridge = best_report.get("waits"), any(map(describes_bridge, reports))
     return SourceTable(

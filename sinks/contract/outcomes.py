@@ -12,6 +12,8 @@ LONGEST_TRACEBACK: Final = 8000
 """The maximum number of characters that are stored of a traceback."""
 MISFIT: Final = "the payload does not fit the arguments"
 """The prefix of a `Defer`'s reason if the message waits for another version of its job. This is not an outage."""
+NO_CONNECTION: Final = "no connection"
+"""The words in an outage's reason by which a sink that connects for each call says that connecting failed."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 
 import aiohttp
 
+from sinks.contract.outcomes import NO_CONNECTION
 from sinks.shared.tls_hints import TlsHints
 
 LONGEST_RETRY_AFTER_S: Final = 3600.0
@@ -88,7 +89,7 @@ def failure_of_error(error: Exception, timeout: float) -> Failure:
     """Classify a request without a response. `timeout` is its time limit in seconds."""
     if isinstance(error, aiohttp.ClientConnectorError):
         target = " to the proxy" if isinstance(error, aiohttp.ClientProxyConnectionError) else ""
-        return Failure(Cause.ENDPOINT, f"no connection{target}: {describe(error.__cause__ or error)}")
+        return Failure(Cause.ENDPOINT, f"{NO_CONNECTION}{target}: {describe(error.__cause__ or error)}")
     if isinstance(error, aiohttp.ClientHttpProxyError):
         return Failure(Cause.ENDPOINT, f"the proxy answered HTTP {error.status}")
     if isinstance(error, TimeoutError):

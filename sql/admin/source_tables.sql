@@ -76,7 +76,7 @@ delete from relay.source_tables s
  where s.name = %(table)s
    and case when s.adoption = '' then not exists (select from relay.triggered_tables t where t.name = s.name)
             else not exists (select from relay.live_relays r where r.adoptions -> s.adoption ->> 'table' = s.name) end
-returning s.adoption
+returning s.adoption, s.sink
 
 -- name: wrong_columns
 -- Capture triggers with a wrong argument, or whose table lacks a column. The rules are those of relay.capture().

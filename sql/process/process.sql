@@ -36,6 +36,14 @@ select s.name, r.worker, s.report ->> 'destination', (s.report ->> 'since')::flo
    and r.seen_at > clock_timestamp() - interval '30 seconds'
    and s.report ->> 'destination' is not null
 
+-- name: adoptions_of_others
+-- The adoptions whose tables another relay reads, or only waits to read. Releases up to 1.19 do not report `has_failed`.
+select distinct a.name
+  from relay.relays r
+ cross join lateral jsonb_each(r.adoptions) as a (name, report)
+ where r.worker <> %(worker)s and {process/process/is_live}
+   and (a.report ->> 'waits' is null or a.report -> 'has_failed' = 'false')
+
 -- name: is_live
 -- Whether the row `r` of relay.relays is live, as in the view relay.live_relays. Frequent statements avoid the view, because it reads all
 -- sessions of the server. A migration cannot replace the view, because that would deadlock with polling relays.

@@ -15,6 +15,7 @@ from psycopg.sql import SQL, Composable, Composed, Identifier
 from relay.adopt.libraries.custom_table.delay_column import DelayColumn
 from relay.adopt.libraries.custom_table.fragments import literal
 from relay.adopt.libraries.table import Table
+from relay.adopt.libraries.table_locks import update_of, write_lock_script
 from relay.adopt.library import identifier
 from relay.adopt.polling.transfer import JOB_ERRORS
 from relay.basics.statements import statement
@@ -112,6 +113,7 @@ def _restore(conn: psycopg.Connection[Any], table: Table, notes: list[_Note]) ->
     params = {**table.values(), "name": column.name, "ids": ids, "originals": original_times, "delayed": delayed_times}
     locked_jobs, waiting_ctids, waiting_keys = [], [], set()
     with conn.transaction():
+        conn.execute(write_lock_script(conn, table, [update_of(table, column.name)], {}), prepare=False)
         for note_number, key, relation, job_ctid in conn.execute(_sql("lock_jobs", **names), params).fetchall():
             if job_ctid is None or (key is not None and key in waiting_keys):
                 waiting_ctids.append(note_ctids[note_number - 1])

@@ -12,6 +12,7 @@ from relay.adopt.cutover.shadow import has_trigger
 from relay.adopt.cutover.steps import CutoverState
 from relay.adopt.cutover.throttle import record_native_use
 from relay.adopt.inventory.report import KindCount
+from relay.adopt.libraries.table_locks import begin_reading
 from relay.adopt.polling.skipped import Skipped
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
@@ -140,7 +141,7 @@ def _native_gate(counts: list[KindCount], lag: float, skipped: int, *, workers_r
 def _count_due_within(database: Database, adoption: AdoptionSettings, seconds: float) -> int:
     params = {**adoption.adapter.values(), **adoption.filters, "limit": None, "copying": False, "horizon": seconds}
     with database.transaction() as conn:
-        conn.execute(statement("adopt/inventory/report/begin"))
+        begin_reading(conn, adoption.adapter)
         query = SQL(statement("adopt/cutover/gates/horizon")).format(sample=adoption.adapter.statement("sample"))
         ((jobs,),) = conn.execute(query, params)
     return int(jobs)

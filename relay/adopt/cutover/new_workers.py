@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from relay.adopt.inventory.examples import examples
 from relay.adopt.libraries import table_checks
+from relay.adopt.libraries.table_locks import begin_reading
 from relay.adopt.polling.skipped import sampled
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
@@ -95,7 +96,7 @@ def next_destinations(database: Database, adoption: AdoptionSettings, sink: Sink
     """Return the destinations of the jobs that are next in the table."""
     rows = {}
     with suppress(ActionRequired), database.transaction() as conn:  # The status reports a table that cannot be read.
-        conn.execute(statement("adopt/inventory/report/begin"))
+        begin_reading(conn, adoption.adapter)
         table_checks.check(conn, adoption, thorough=False)
         rows = {(row["queue"], row["kind"]): row for page in sampled(conn, adoption, SAMPLE_JOBS) for row in page}
     jobs = (job for row in rows.values() for job in examples(adoption, sink, [row], payload=False))

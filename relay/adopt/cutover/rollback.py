@@ -19,6 +19,7 @@ from psycopg.sql import SQL, Composable, Composed
 
 from relay.admin import reshard
 from relay.adopt.cutover.saved_rows import Origin, UnclearColumns, kept_versions, read_shapes
+from relay.adopt.libraries.table_locks import update_of, wait_briefly, write_lock_script
 from relay.adopt.library import Library, identifier
 from relay.adopt.polling.rows import COMMA, Column, saved_columns
 from relay.adopt.polling.transfer import JOB_ERRORS
@@ -153,8 +154,8 @@ def _restore_pages(
         if not version or conn.execute(statement("adopt/cutover/rollback/halted"), pages).fetchall() != version:
             raise _sink_changed_error(pages["sink"])
         ctids = [ctid for (ctid,) in conn.execute(statement("adopt/cutover/rollback/returning"), pages)]
+        wait_briefly(conn)
         if ctids and adoption.adapter.has("lock"):
-            conn.execute(statement("adopt/cutover/rollback/brief_wait"))
             conn.execute(adoption.adapter.statement("lock"), {})
         results = [
             restore_accepted(conn, adoption.adapter, ctids[start : start + JOBS_PER_RESTORE])
@@ -204,7 +205,9 @@ def restore(conn: psycopg.Connection[Any], library: Library, ctids: Sequence[str
         UnclearColumns: the table's columns have changed, and a value could end up in the wrong one, or in none.
         ActionRequired: a trigger, a rule or row security of the table dropped a job.
     """
-    columns, restored_count = saved_columns(conn, library), 0
+    columns = saved_columns(conn, library)
+    _lock_for_restore(conn, library, columns)
+    restored_count = 0
     for shape in read_shapes(conn, library, ctids, origin):
         if shape.unclear:
             raise UnclearColumns(shape.unclear)
@@ -212,6 +215,14 @@ def restore(conn: psycopg.Connection[Any], library: Library, ctids: Sequence[str
         gone = SQL(statement(f"{origin.topic}/gone")).format(native=native)
         restored_count += _restore(conn, library, restore_statement(library, shape.columns(columns), gone), shape.ctids)
     return restored_count
+
+
+def _lock_for_restore(conn: psycopg.Connection[Any], library: Library, columns: Sequence[Column]) -> None:
+    writes = [update_of(library, column.name) for column in _updated_columns(library, columns)[:1]]
+    if library.has("restored"):
+        writes.append(library.statement("restored"))
+    no_jobs: dict[str, list[str]] = {"ids": [], "their_kinds": [], "their_queues": []}
+    conn.execute(write_lock_script(conn, library, writes, no_jobs), prepare=False)
 
 
 def _restore(conn: psycopg.Connection[Any], library: Library, query: Composed, ctids: list[str]) -> int:
@@ -238,9 +249,7 @@ def _restore(conn: psycopg.Connection[Any], library: Library, query: Composed, c
 def restore_statement(library: Library, saved: Sequence[Column], gone: Composable) -> Composed:
     """Return the statement that writes the `saved` columns of the rows of the CTE `gone` back to the native table."""
     columns = [column for column in saved if column.is_written]
-    updated_columns = [column for column in columns if column.can_change]
-    # Updating the id can take a stronger lock, so the id is set only if there is no other column to set.
-    updated_columns = [column for column in updated_columns if column.name not in library.identity()] or updated_columns
+    updated_columns = _updated_columns(library, saved)
     if not updated_columns:
         raise psycopg.DataError("the saved row has no column to restore")
     id_conditions = [
@@ -256,3 +265,10 @@ def restore_statement(library: Library, saved: Sequence[Column], gone: Composabl
         ),
         same=SQL(" and ").join(id_conditions),
     )
+
+
+def _updated_columns(library: Library, saved: Sequence[Column]) -> list[Column]:
+    """Return the columns that are set when a job is restored in a row that its library has kept."""
+    columns = [column for column in saved if column.is_written and column.can_change]
+    # Updating the id can take a stronger lock, so the id is set only if there is no other column to set.
+    return [column for column in columns if column.name not in library.identity()] or columns

@@ -61,6 +61,7 @@ class CutoverRollout:
         limit = min(self._poller.size.limit(is_alone=self._throttle.is_alone), capacity)
         if mode.shadow:
             return shadow.copy(conn, self._adoption, limit, mode)
+        self._poller.transfer.lock_for_writing(conn)
         self._refuse_running_workers(conn)
         if not state.has_turn:
             return None
@@ -91,6 +92,7 @@ class CutoverRollout:
         self._head_start.withdraw()
         with self._database.transaction() as conn:
             conn.execute(statement("adopt/polling/transfer/begin"), {"adoption": self._adoption.name})
+            self._poller.transfer.lock_for_writing(conn)
             self._detect_workers(conn)
             while self._delays.end_late(conn, 0).notes:
                 pass
@@ -151,6 +153,7 @@ class CutoverRollout:
     def _release_late_jobs(self, conn: psycopg.Connection[Any]) -> None:
         self.has_delayed_jobs = False
         if self._has_hidden_jobs(conn):
+            self._poller.transfer.lock_for_writing(conn)
             self._reservations.return_late(conn, self._state.mode)
             if self._delays.end_late(conn, self._state.mode.share).jobs:
                 self._throttle.note_move(conn)

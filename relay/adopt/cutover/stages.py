@@ -32,6 +32,13 @@ def has_active_cutover(database: Database, adoption: AdoptionSettings) -> bool:
     return adoption.cutover.auto_start if state is None else state.finished_at is None
 
 
+def with_auto_start(adoption: AdoptionSettings) -> AdoptionSettings:
+    """Return the settings under which to prepare the table for a cut-over that the caller is about to start."""
+    if adoption.cutover is None:
+        return adoption
+    return adoption.model_copy(update={"cutover": adoption.cutover.model_copy(update={"auto_start": True})})
+
+
 def _state_of(database: Database, adoption: AdoptionSettings) -> CutoverState | None:
     with suppress(ActionRequired):
         return read_state(database, adoption.name)

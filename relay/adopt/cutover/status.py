@@ -24,6 +24,7 @@ from relay.adopt.cutover.steps import CutoverState, add_details, not_started, re
 from relay.adopt.cutover.stranded import Fault
 from relay.adopt.cutover.throttle import record_native_use
 from relay.adopt.inventory.report import KindCount, read_overview
+from relay.adopt.libraries.table_locks import begin_reading
 from relay.adopt.polling.skipped import SAMPLE, Skipped
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
@@ -281,6 +282,7 @@ def find_leaks(database: Database, adoption: AdoptionSettings) -> Leaks:
         )
     ]
     with database.transaction() as conn:
+        begin_reading(conn, library)
         worker_rows = conn.execute(library.statement("workers"), library.values()) if library.has("workers") else ()
         workers = [name for name, _ in worker_rows]
     ((inserted_at,),) = database.query(statement("adopt/cutover/status/inserted"), params) or [(None,)]

@@ -17,8 +17,8 @@ from relay.adopt.cutover.throttle import FIRST_VERSION_WITH_STATS_FLUSH
 from relay.adopt.inventory import obstacles
 from relay.adopt.libraries import table_checks
 from relay.adopt.polling.conversion import MoveMode
-from relay.adopt.polling.table_transfer import move
-from relay.adopt.polling.transfer import JOB_ERRORS, UNFINISHABLE, FinishRefused, error_summary
+from relay.adopt.polling.table_transfer import new_transfer
+from relay.adopt.polling.transfer import JOB_ERRORS, UNFINISHABLE, FinishRefused, Selection, error_summary
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
@@ -92,6 +92,9 @@ def _rehearse(database: Database, adoption: AdoptionSettings, on_warning: Notice
         obstacles.require_real_table(conn, adoption.adapter)
         table_checks.check(conn, adoption)
         refuse_missing_grants(conn, adoption)
+    # The checks have taken read locks, so the writes need a transaction of their own.
+    with naming_missing_grants(database, adoption), database.transaction() as conn:
+        conn.execute(statement("adopt/polling/transfer/begin"), params)
         if conn.info.server_version >= FIRST_VERSION_WITH_STATS_FLUSH:
             conn.execute(statement("adopt/cutover/steps/flush_statistics"))
         _rehearse_moves(conn, adoption, on_warning)
@@ -107,8 +110,10 @@ def _rehearse(database: Database, adoption: AdoptionSettings, on_warning: Notice
 def _rehearse_moves(conn: psycopg.Connection[Any], adoption: AdoptionSettings, on_warning: NoticeCallback) -> None:
     # Idle native workers take due jobs at once, so the rehearsal also uses scheduled jobs.
     trial_adoption = adoption.model_copy(update={"scheduled": "now"})
+    transfer = new_transfer(trial_adoption, None, may_combine=False)
+    transfer.lock_for_writing(conn)
     try:
-        batch = move(conn, trial_adoption, REHEARSED_JOBS, (), MoveMode(may_return=True), rehearse=True)
+        batch = transfer.move(conn, Selection(REHEARSED_JOBS), MoveMode(may_return=True), rehearse=True)
     except FinishRefused as error:
         raise ActionRequired(f"the database refuses to finish a batch: {error}") from error
     refused_jobs = [job for job in batch.skipped if job.reason.startswith(UNFINISHABLE)]

@@ -29,6 +29,10 @@ _FINAL_STATES: Final = [
     *("true", "skipped", "ignored", "expired", "archived"),
 ]
 _LOCK: Final = re.compile(r"(?<!b)lock|(?<!re)lease|claim|^owner|worker|poller")
+_LOCK_HOLDER: Final = re.compile(rf"(?:{_LOCK.pattern})(?:e?d)?(?:by)?(?:id|name|host|pid|uuid|token)?$")
+"""Matches a column that names the one who holds a row, such as `worker_id`, and not a group, such as `worker_pool`."""
+_CONSTANT: Final = re.compile(r"'\w(?:[^']|'')*'|-?\b[1-9]\d*")
+"""Matches a text or a number, unless it is empty or zero."""
 _FALSE: Final[Composable] = SQL("false")
 
 
@@ -108,17 +112,32 @@ def _lock_columns(table: Table, source: Source) -> list[str]:
     """Return the columns of a condition if all of them are lock markers, such as `locked_by`; else an empty list."""
     options = table.options
     columns = sorted(columns_of(source) & table.installed.get(table.table, {}).keys())
-    # A condition such as `worker_pool = 'mail'` selects a value, whereas a lock must be unset.
-    is_filter = isinstance(source, Expression) and bool(re.search(r"'\w|\b[1-9]", source.sql))
     are_locks = all(
-        (words.meaning_of_mark(column) == "running" or (_LOCK.search(words.plain(column)) and not is_filter))
-        and options.changes.get(column, NULL) in (NULL, False)
-        for column in columns
+        _tests_lock(table, source, column) and options.changes.get(column, NULL) in (NULL, False) for column in columns
     )
     # A lease or another time-dependent condition expires by itself, so it cannot leave a row locked forever.
     return (
         columns if are_locks and source not in (options.state, options.locked_until) and not can_change(source) else []
     )
+
+
+def _tests_lock(table: Table, source: Source, column: str) -> bool:
+    """Return whether a condition asks that the column, as a lock, is unset."""
+    name = words.plain(column)
+    if words.meaning_of_mark(column) == "running":
+        return True
+    values = _constants_in(source.sql) if isinstance(source, Expression) else set()
+    if not values:
+        return bool(_LOCK.search(name))
+    # A value usually selects a part of the rows. But the default of a lock's holder, such as 'none', stands for nobody.
+    definition = table.definition.columns.get(column) if table.definition else None
+    default = definition.default if definition else None
+    return bool(_LOCK_HOLDER.search(name)) and values <= _constants_in(default or "")
+
+
+def _constants_in(sql: str) -> set[str]:
+    # PostgreSQL prints a negative default in quotes.
+    return {constant.strip("'") for constant in _CONSTANT.findall(sql)}
 
 
 def _sql(name: str, /, **parts: Composable) -> Composed:

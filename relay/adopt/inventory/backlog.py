@@ -18,6 +18,7 @@ from relay.adopt.libraries import table_checks
 from relay.adopt.libraries.custom_table.fragments import AND
 from relay.adopt.libraries.custom_table.indexes import needed_indexes
 from relay.adopt.libraries.table import Table
+from relay.adopt.libraries.table_locks import begin_reading
 from relay.adopt.polling.mover import Mover
 from relay.adopt.polling.reporter import not_started_notice
 from relay.adopt.polling.rounds import Outcome
@@ -42,6 +43,11 @@ SEARCH_TIME_FRACTION: Final = 0.0005
 """The largest fraction of a relay's time for counting excluded rows, and for searches that find no abandoned rows."""
 MAX_TRACKED: Final = 100
 """The maximum number of rows whose age a relay tracks by id, in a table without timestamps."""
+MAX_WATCHED: Final = 100
+"""The number of rows that are watched to see whether native workers take any."""
+WATCH_S: Final = 5.0
+WATCH_INTERVAL_S: Final = 0.5
+"""The seconds for which a check watches those rows before it fails, and the seconds between its counts."""
 
 
 class Backlog(NamedTuple):
@@ -54,6 +60,9 @@ class Backlog(NamedTuple):
     last_id: str | None
     tracked_ids: list[str]
     """The ids of the tracked rows that are still due."""
+    native_ids: list[str]
+    """The ids of the first due rows that relays leave to native workers."""
+    has_watched_row_left: bool
 
 
 def count_backlog(
@@ -63,17 +72,19 @@ def count_backlog(
     left_out: Sequence[str] = (),
     tracked: Sequence[str | None] = (),
     *,
+    watched: Sequence[str] = (),
     is_checked: bool = False,
 ) -> Backlog:
     """Count the adoption's backlog, without the ids `left_out`. Raises `ActionRequired` if the table cannot be read.
 
     Args:
         tracked: the ids of rows to look for.
+        watched: the `native_ids` of an earlier count.
         is_checked: the adapter is known to match its tables.
     """
     adapter, overrides = adoption.adapter, {}
     with database.transaction() as conn:
-        conn.execute(statement("adopt/inventory/report/begin"))
+        begin_reading(conn, adoption.adapter)
         if not is_checked:
             table_checks.check(conn, adoption, thorough=False)
         if isinstance(adapter, Table):
@@ -85,6 +96,7 @@ def count_backlog(
         query = SQL(statement("adopt/inventory/report/backlog")).format(sample=adapter.statement("sample", **overrides))
         params = {"limit": MOST_COUNTED, "share": share, "left_out": list(left_out), "tracked": list(tracked)}
         params |= {"copying": False, "scheduled": False, "head_start": 0}
+        params |= {"watched": list(watched), "most_watched": MAX_WATCHED}
         (row,) = conn.execute(query, {**adapter.values(), **adoption.filters, **params})
     return Backlog(*row)
 
@@ -105,7 +117,7 @@ def search_table(
     if not adoption.is_bridge or share < 100 or not isinstance(adoption.adapter, Table):
         return None
     with database.transaction() as conn:
-        conn.execute(statement("adopt/inventory/report/begin"))
+        begin_reading(conn, adoption.adapter)
         if only_if_small and not is_small(conn, adoption.adapter):
             raise ActionRequired("the table is too large for a quick search")
         return search(conn, adoption)
@@ -133,6 +145,9 @@ class BacklogWatch:
         self._moved, self._round_seconds = mover.moved, dict(mover.round_seconds)
         self._first_seen_at: dict[str | None, float] = {}
         """The monotonic time at which a count first saw each row that has no timestamp, by id."""
+        self._native_ids: list[str] = []
+        self._native_row_left_at: float | None = None
+        """The monotonic time at which a count last saw that native workers had taken a row."""
         self._abandoned: Abandoned | None = None
         self._excluded_rows: dict[str, int] | None = None
         self._search_timer, self._excluded_timer = Interval(0.0), Interval(0.0)
@@ -144,6 +159,8 @@ class BacklogWatch:
         started = time.monotonic()
         try:
             self._report = self._new_report(database, share) if share else {}
+            if self._mover.mode.may_return and not share:
+                self._note_native_rows(count_backlog(database, self._adoption, 0, watched=self._native_ids))
         except RelayError:  # If the table cannot be read, the mover logs the reason.
             self._report = {}
         # Base the interval on the faster of the last two counts, so that one slow count does not delay the next.
@@ -165,9 +182,11 @@ class BacklogWatch:
             100 if adoption.is_bridge else share,
             self._mover.poller.skip_list.current_ids() if has_workers else (),
             list(self._first_seen_at),
+            watched=self._native_ids,
             # The mover shares the adapter, and checks it every few seconds.
             is_checked=bool(self._report) and not self._mover.last_round.problem,
         )
+        self._note_native_rows(backlog)
         # All statements exclude the rows for which an expression fails, so the timestamps of those rows are unknown.
         unreadable_ids = [] if has_workers else adoption.adapter.waiting_left_out()
         # Abandoned rows count as due, so that they grow old and raise the alert for a late table.
@@ -186,6 +205,11 @@ class BacklogWatch:
             "is_capped": backlog.is_capped or abandoned_count >= MOST_COUNTED,
             "polling": polling.model_dump() if backlog.rows else None,
         }
+
+    def _note_native_rows(self, backlog: Backlog) -> None:
+        self._native_ids = backlog.native_ids if self._mover.mode.share < 100 else []
+        if backlog.has_watched_row_left:
+            self._native_row_left_at = time.monotonic()
 
     def _measure_polling(self, first_id: str | None, elapsed_s: float) -> Polling:
         """Return what the mover has done since the previous count."""
@@ -217,31 +241,43 @@ class BacklogWatch:
         """Return the fields of the adoption's report. Any thread may call this."""
         report, abandoned = self._report, self._abandoned
         counts = report and {**report, "count_age_seconds": round(time.monotonic() - self._counted_at, 3)}
+        if self._native_row_left_at is not None:
+            counts = {**counts, "workers_idle_seconds": round(time.monotonic() - self._native_row_left_at, 3)}
         if self._excluded_rows is not None:
             counts = {**counts, "excluded_rows": self._excluded_rows}
         return {**counts, "abandoned": abandoned.text, "abandoned_rows": abandoned.rows} if abandoned else counts
 
 
-def current_source_tables(database: Database, settings: BaseSettings, *, thorough: bool = False) -> list[SourceTable]:
+def current_source_tables(
+    database: Database, settings: BaseSettings, *, thorough: bool = False, max_age: float = math.inf
+) -> list[SourceTable]:
     """Return the source tables that the database knows, and those of this configuration.
 
     The configured tables are counted now if this role may read them, so the result does not need a running relay.
 
     Args:
         thorough: also search large tables for rows that are never sent, instead of using the relays' last result.
+        max_age: the value that the caller will pass to `SourceTable.fault`. If native workers seem to have stopped for
+            longer, their rows are watched for a few seconds.
     """
     tables = {(table.name, table.adoption): table for table in read_source_tables(database)}
     adoptions, _ = configured_adoptions(settings.sources)  # Relays report the invalid ones.
     for adoption in adoptions:
         name = ".".join(adoption.adapter.table)
-        if counted_table := _count_table(database, adoption, tables.get((name, adoption.name)), thorough=thorough):
+        reported_table = tables.get((name, adoption.name))
+        if counted_table := _count_table(database, adoption, reported_table, thorough=thorough, max_age=max_age):
             counted_table.is_bridge = adoption.is_bridge
             tables[name, adoption.name] = counted_table
     return sorted(tables.values(), key=lambda table: (table.name, table.adoption or ""))
 
 
 def _count_table(
-    database: Database, adoption: AdoptionSettings, reported_table: SourceTable | None, *, thorough: bool
+    database: Database,
+    adoption: AdoptionSettings,
+    reported_table: SourceTable | None,
+    *,
+    thorough: bool,
+    max_age: float,
 ) -> SourceTable | None:
     """Return the adoption's table with a count of its backlog; None if relays are not meant to take its rows."""
     schema, name = adoption.adapter.table
@@ -262,6 +298,8 @@ def _count_table(
     if was_complete and share < 100:
         with suppress(RelayError):
             table.returned_rows, table.returned_seconds, *_ = count_backlog(database, adoption, 100)
+            if table.lacks_workers(max_age) and _workers_take_rows(database, adoption, share):
+                table.workers_idle_seconds = 0.0
     if not share:
         return table if table.returned_rows else None
     if adoption.is_bridge and share < 100:
@@ -284,6 +322,17 @@ def _count_table(
         table.excluded_rows = search_table(count_excluded, database, adoption, share, only_if_small=not thorough)
     # As with the outbox, a missing relay is a problem only while rows are due.
     return _with_count(table, backlog, table.problem if backlog.rows or has_relays else None)
+
+
+def _workers_take_rows(database: Database, adoption: AdoptionSettings, share: int) -> bool:
+    """Return whether one of the first rows outside the share leaves the queue within `WATCH_S`."""
+    watched_ids = count_backlog(database, adoption, share).native_ids
+    deadline = time.monotonic() + WATCH_S
+    while watched_ids and time.monotonic() < deadline:
+        time.sleep(WATCH_INTERVAL_S)
+        if count_backlog(database, adoption, share, watched=watched_ids, is_checked=True).has_watched_row_left:
+            return True
+    return False
 
 
 def _with_count(table: SourceTable, backlog: Backlog, problem: str | None) -> SourceTable:

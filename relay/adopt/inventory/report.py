@@ -25,6 +25,7 @@ from relay.adopt.libraries import table_checks
 from relay.adopt.libraries.custom_table.unsent_columns import dropped_headers_warning
 from relay.adopt.libraries.ruby.base import RubyLibrary
 from relay.adopt.libraries.table import Table
+from relay.adopt.libraries.table_locks import begin_reading
 from relay.adopt.library import Library
 from relay.adopt.polling.reading import LenientText
 from relay.adopt.polling.skipped import SAMPLE, Skipped, list_skipped, sampled
@@ -270,7 +271,7 @@ def _read_version(conn: psycopg.Connection[Any], library: Library) -> str | None
 
 
 def _begin_and_check(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> None:
-    conn.execute(statement("adopt/inventory/report/begin"))
+    begin_reading(conn, adoption.adapter)
     table_checks.check(conn, adoption)
 
 

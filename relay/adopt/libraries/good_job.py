@@ -150,6 +150,9 @@ class GoodJob(ActiveJobLibrary):
         executions = {self.relations()["executions"]: "select, insert, delete"} if self.types("executions") else {}
         return {**super().privileges(), **executions}
 
+    def locked_first(self) -> Sequence[str]:
+        return ("jobs",)
+
     def finishing(self) -> Sequence[str]:
         executions_step, jobs_step = (
             ("execution", "finish") if self.options.preserve_job_records else ("delete_executions", "delete")

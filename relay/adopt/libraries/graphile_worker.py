@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, ClassVar
 
 from psycopg.sql import Composable, Composed
@@ -116,6 +116,10 @@ class GraphileWorker(Library):
     def statement(self, name: str, **instead: Composable) -> Composed:
         has_variant = self._layout is TABLES_0_13 and name in ("take", "sample", "inventory", "skipped")
         return super().statement(f"{name}_by_name" if has_variant else name, **instead)
+
+    def locked_first(self) -> Sequence[str]:
+        # In 0.13, a trigger on the jobs updates their queues.
+        return ("jobs", "queues") if self._layout is TABLES_0_13 else ()
 
     def has(self, name: str) -> bool:
         has_tasks = self._layout is not TABLES_0_13

@@ -79,6 +79,9 @@ class PgQueuer(Library):
         schema = self.place.schema or self.schema
         return {name: (schema, self.options.prefix + table) for name, table in self.tables.items()}
 
+    def locked_first(self) -> Sequence[str]:
+        return ("jobs",)
+
     def finishing(self) -> Sequence[str]:
         return ("start", "finish")
 

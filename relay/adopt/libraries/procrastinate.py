@@ -71,6 +71,10 @@ class Procrastinate(Library):
     def names(self) -> Mapping[str, Composable]:
         return with_parts(self, super().names(), "reason")
 
+    def locked_first(self) -> Sequence[str]:
+        # A trigger writes the events.
+        return ("jobs", "events")
+
     def finishing(self) -> Sequence[str]:
         return ("start", "delete" if self.options.delete_finished else "finish")
 

@@ -104,5 +104,9 @@ class SolidQueue(ActiveJobLibrary):
         executions = (self.relations()[name] for name in ("ready", "scheduled"))
         return {**super().privileges(), **dict.fromkeys(executions, "select, insert, update, delete")}
 
+    def locked_first(self) -> Sequence[str]:
+        # Deleting a job deletes its execution through a foreign key.
+        return ("jobs", "ready", "scheduled")
+
     def finishing(self) -> Sequence[str]:
         return ("finish" if self.options.preserve_finished_jobs else "delete",)

@@ -32,8 +32,12 @@ CLAIMS_BUFFERED: Final = 3
 """A small buffer also holds the current claims and the next two of the same size, so that no worker waits."""
 BATCHES_BUFFERED: Final = 4
 """The unclaimed messages of a small buffer have at most about this many times `batch_bytes`."""
+BATCHES_BUFFERED_FOR_KEYS: Final = 64
+"""The same limit for the large buffer of a sink that makes one call at a time for each key."""
+CONFIRMATION_S: Final = 2.0
+"""Seconds for which a large buffer stays small while no send has shown whether the broker can be reached."""
 GROWTH_INTERVAL_S: Final = 30.0
-"""Seconds after which a small buffer grows by its original size, again and again, while its sink refuses everything."""
+"""Seconds after which a buffer grows by the size of a small one, again and again, while its sink refuses everything."""
 MAX_OTHERS: Final = 10_000
 """The maximum number of other writers' messages that a count reads in one shard. In one sink it is ten times that."""
 COUNT_INTERVAL_S: Final = 1.0
@@ -45,10 +49,18 @@ PAUSE_PER_ROW_S: Final = 3e-5
 class SinkHealth(Enum):
     WORKING = auto()
     """Also for a sink that only other relays serve."""
+    UNCONFIRMED = auto()
+    """No fault is known, but no send has succeeded in the last `CONFIRMATION_S`."""
     REFUSING = auto()
     """Sends fail. The messages may be the cause, so the sink needs others to try."""
+    UNREACHABLE = auto()
+    """Sends fail to connect. Only another send can show a recovery, so the sink needs some messages."""
     DISCONNECTED = auto()
     """This relay cannot connect to the broker, or has not done so yet."""
+    STARTING = auto()
+    """This relay does not know yet whether the sink is `CONFLICTING`."""
+    CONFLICTING = auto()
+    """Another relay sends the sink's messages to a different destination, and would do so with this relay's rows."""
 
 
 class Buffer(NamedTuple):
@@ -74,6 +86,23 @@ class RecentPeak:
             self._expiry.restart()
 
 
+class Duration:
+    """The time for which a condition has held without a break."""
+
+    def __init__(self) -> None:
+        self._since: float | None = None
+
+    def update(self, *, holds: bool) -> None:
+        if not holds:
+            self._since = None
+        elif self._since is None:
+            self._since = time.monotonic()
+
+    @property
+    def seconds(self) -> float:
+        return 0.0 if self._since is None else time.monotonic() - self._since
+
+
 class Backpressure:
     """Counts an adoption's messages in the outbox from time to time, and adds the rows moved since then.
 
@@ -93,8 +122,10 @@ class Backpressure:
         self._poller = poller
         self._health = health
         self._floors = floors
-        self._large_buffer_sinks = {sink.name for sink in sinks if _needs_large_buffer(sink)}
-        self._refusing_since: float | None = None
+        self._fair_sinks = {sink.name for sink in sinks if sink.fair_by}
+        self._key_bound_sinks = {sink.name for sink in sinks if _makes_one_call_per_key(sink)}
+        self._refusing = Duration()
+        self._unconfirmed = Duration()
         self._buffers: list[Buffer] = []
         self._claimed = defaultdict[str, RecentPeak](RecentPeak)
         self._added = 0
@@ -108,14 +139,26 @@ class Backpressure:
         has_workers = self._adoption.has_native_workers(mode.share)
         if self._is_count_due():
             self._count(conn, with_parked=has_workers)
-        is_refusing = any(self._health(buffer.sink) is SinkHealth.REFUSING for buffer in self._buffers)
-        self._refusing_since = (self._refusing_since or time.monotonic()) if is_refusing else None
+        states = {self._health(buffer.sink) for buffer in self._buffers}
+        # The next rows of a routed table may be for any of its sinks.
+        if states & {SinkHealth.STARTING, SinkHealth.CONFLICTING}:
+            return 0
+        has_messages = self._buffered + self._added > 0
+        self._refusing.update(holds=SinkHealth.REFUSING in states)
+        self._unconfirmed.update(holds=has_messages and SinkHealth.UNCONFIRMED in states)
         limits = {buffer: 0 if self._is_down(buffer, mode) else self._limit(buffer) for buffer in self._buffers}
         if has_workers:
             return max(0, max(limits.values(), default=BUFFER_MESSAGES) - self._added - self._buffered)
         # With several sinks, the next row may be for the one that has room, and the added rows may be for another.
         free = max((limit - buffer.messages for buffer, limit in limits.items()), default=BUFFER_MESSAGES)
         return max(0, free if len(limits) > 1 else free - self._added)
+
+    def conflict(self) -> str | None:
+        """Return why no rows may move, if the cause is another relay's destination for a sink."""
+        for buffer in self._buffers:
+            if self._health(buffer.sink) is SinkHealth.CONFLICTING:
+                return f'rows stay in their table while another relay sends sink "{buffer.sink}" to another destination'
+        return None
 
     @property
     def _buffered(self) -> int:
@@ -126,21 +169,37 @@ class Backpressure:
             return True
         # During a migration, the gates and the ramp watch the buffer, and a rollback returns its jobs.
         spares_table = not mode.may_return or self._adoption.is_bridge
-        return (
-            spares_table and self._adoption.has_default_ahead and self._health(buffer.sink) is SinkHealth.DISCONNECTED
-        )
+        is_disconnected = self._health(buffer.sink) is SinkHealth.DISCONNECTED
+        return spares_table and self._adoption.has_default_ahead and is_disconnected
 
     def _limit(self, buffer: Buffer) -> int:
-        adoption = self._adoption
-        if not adoption.has_default_ahead or len(self._buffers) > 1 or buffer.sink in self._large_buffer_sinks:
-            return adoption.ahead
-        limit = min(
+        """Return the number of messages that the buffer may hold."""
+        ahead = self._adoption.ahead
+        if not self._adoption.has_default_ahead:
+            return ahead
+        health = self._health(buffer.sink)
+        small_size = min(
             BUFFER_MESSAGES + CLAIMS_BUFFERED * self._claimed[buffer.sink].value,
-            buffer.claimed + BATCHES_BUFFERED * self._poller.size.rows_per_batch_bytes,
+            self._rows_in(buffer, BATCHES_BUFFERED),
         )
-        if self._refusing_since is not None:
-            limit *= 1 + int((time.monotonic() - self._refusing_since) / GROWTH_INTERVAL_S)
-        return min(limit, adoption.ahead)
+        if health is SinkHealth.UNREACHABLE:
+            size = small_size
+        elif len(self._buffers) > 1:
+            size = ahead
+        elif health is SinkHealth.UNCONFIRMED and self._unconfirmed.seconds < CONFIRMATION_S:
+            size = small_size
+        elif buffer.sink in self._fair_sinks:
+            size = ahead
+        elif buffer.sink in self._key_bound_sinks:
+            size = self._rows_in(buffer, BATCHES_BUFFERED_FOR_KEYS)
+        else:
+            size = small_size
+        growth = small_size * int(self._refusing.seconds / GROWTH_INTERVAL_S)
+        return min(size + growth, ahead)
+
+    def _rows_in(self, buffer: Buffer, batches: int) -> int:
+        """Return the size of a buffer whose unclaimed messages have this many times `batch_bytes`."""
+        return buffer.claimed + batches * self._poller.size.rows_per_batch_bytes
 
     def _is_count_due(self) -> bool:
         limit = min(map(self._limit, self._buffers), default=0)
@@ -165,6 +224,5 @@ class Backpressure:
         return conn.execute(statement(f"adopt/polling/backpressure/{name}"), params).fetchall()
 
 
-def _needs_large_buffer(sink: SinkSettings) -> bool:
-    """Return whether the sink takes turns among groups, or makes one call at a time for each key."""
-    return bool(sink.fair_by) or (sink.ordered and issubclass(sink.sink_class, Concurrent))
+def _makes_one_call_per_key(sink: SinkSettings) -> bool:
+    return sink.ordered and issubclass(sink.sink_class, Concurrent)

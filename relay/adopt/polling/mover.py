@@ -72,6 +72,7 @@ class Mover:
         self.has_polled = False
         """True once a poll has succeeded."""
         self.blocked_rounds = 0
+        """The number of rounds since the start, or since the last failure, unless a poll has succeeded."""
         self.moved = 0
         """The number of rows that this mover has moved."""
         self.round_seconds = dict.fromkeys(Outcome, 0.0)
@@ -111,7 +112,8 @@ class Mover:
         self._reporter.log_problem(result.problem)
         self.round_seconds[result.outcome] += time.monotonic() - started
         self.has_polled |= result.outcome in (Outcome.MOVED, Outcome.IDLE)
-        self.blocked_rounds += result.outcome is not Outcome.FAILED and not self.has_polled
+        if not self.has_polled:
+            self.blocked_rounds = 0 if result.outcome is Outcome.FAILED else self.blocked_rounds + 1
         self.last_round = result
         return result
 
@@ -126,32 +128,41 @@ class Mover:
             "native_workers": self.adoption.native_workers,
             "staying": self.poller.skip_list.counts(),
             "waits": self.last_round.problem,
+            "has_failed": self.last_round.outcome is Outcome.FAILED,
             **self.rollout.shown(),
         }
 
     def _transaction(self) -> Batch | None:
         """Move one batch in one transaction. Return None if no row may move now."""
-        with self._database.transaction() as conn:
-            if (state := self._begin(conn)) is None:
-                self.knows_mode = False
-                return None
-            self.mode, self.knows_mode = state.mode, True
-            capacity = 0 if state.is_paused else self._backpressure.remaining_capacity(conn, state.mode)
-            return self.rollout.run_batch(conn, state, capacity)
+        # A check of the tables ends its transaction, because a batch must not begin with read locks on them.
+        for was_just_checked in (False, True):
+            with self._database.transaction() as conn:
+                if (row := self._begin(conn)) is None:
+                    self.knows_mode = False
+                    return None
+                # With outdated column types, some rows would fail, and would then be skipped and overtaken.
+                version = (self._database.connections, row.columns)
+                if not self.poller.needs_check(version, was_just_checked=was_just_checked):
+                    return self._run_batch(conn, self._state_of(row))
+                self.poller.check_tables(conn, version)
+        return None
 
-    def _begin(self, conn: psycopg.Connection[Any]) -> State | None:
-        """Take the adoption's locks, and read its state. Return None while an operator changes the share."""
+    def _run_batch(self, conn: psycopg.Connection[Any], state: State) -> Batch | None:
+        self.mode, self.knows_mode = state.mode, True
+        capacity = 0 if state.is_paused else self._backpressure.remaining_capacity(conn, state.mode)
+        return self.rollout.run_batch(conn, state, capacity)
+
+    def _begin(self, conn: psycopg.Connection[Any]) -> Any:
+        """Take the adoption's locks, and return the row with its state; None while an operator changes the share."""
         schema, table = self.adoption.adapter.table
         params = {"sink": self.adoption.sink, "adoption": self.adoption.name, "schema": schema, "table": table}
         ((has_lock, *_),) = conn.execute(statement("adopt/polling/transfer/begin"), params)
         if not has_lock:
             return None
         (row,) = conn.cursor(row_factory=namedtuple_row).execute(statement("adopt/polling/transfer/state"), params)
-        return self._state_of(conn, row)
+        return row
 
-    def _state_of(self, conn: psycopg.Connection[Any], row: Any) -> State:
-        # A statement with outdated column types would fail for some rows, which would then be skipped and overtaken.
-        self.poller.check_tables(conn, (self._database.connections, row.columns))
+    def _state_of(self, row: Any) -> State:
         if not row.has_sink:
             raise ActionRequired(f'sink "{self.adoption.sink}" is not in the database; {RUN_SETUP}')
         share = self._default_share if row.share is None else row.share
@@ -184,7 +195,7 @@ class Mover:
                 raise
             return Round(Outcome.ROLLED_BACK, self._pauses.after_blocked())
         if batch is None:
-            return Round(Outcome.BLOCKED, self._pauses.after_blocked())
+            return Round(Outcome.BLOCKED, self._pauses.after_blocked(), self._backpressure.conflict())
         return self._after_commit(batch, time.monotonic() - started)
 
     def _after_commit(self, batch: Batch, took_s: float) -> Round:
@@ -207,7 +218,11 @@ class Mover:
             # A row that is small on disk can be huge as text.
             self.poller.size.shrink()
         outcome = Outcome.FAILED if isinstance(error, ActionRequired) else Outcome.UNAVAILABLE
-        return Round(outcome, self._pauses.after_errors.next(), table_checks.explain(error, self.adoption.adapter))
+        pause_s = self._pauses.after_errors.next()
+        if isinstance(error.__cause__, psycopg.errors.LockNotAvailable):
+            # The database is healthy, and rows should move soon after the application's migration has ended.
+            pause_s = min(pause_s, MAX_IDLE_PAUSE_S)
+        return Round(outcome, pause_s, table_checks.explain(error, self.adoption.adapter))
 
     def _sleep_after(self, result: Round) -> bool:
         """Wait until the next round is due. Return True if the process is stopping."""

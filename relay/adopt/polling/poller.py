@@ -8,12 +8,12 @@ from typing import Any, Final
 import psycopg
 
 from relay.adopt.libraries import table_checks
+from relay.adopt.libraries.table_locks import begin_reading
 from relay.adopt.polling.conversion import MoveMode
 from relay.adopt.polling.pacing import BatchSize, Sleep
 from relay.adopt.polling.reading import SkippedJob
 from relay.adopt.polling.skipped import SkipList
 from relay.adopt.polling.transfer import Batch, FinishRefused, Selection, Transfer
-from relay.basics.statements import statement
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.runtime.timers import Interval
@@ -54,13 +54,16 @@ class Poller:
         self._table_check = Interval(TABLE_CHECK_INTERVAL_S)
         self._lock_search = Interval(LOCK_SEARCH_INTERVAL_S)
 
+    def needs_check(self, version: Hashable, *, was_just_checked: bool) -> bool:
+        """Return whether `check_tables` is due, as it is periodically and whenever `version` has changed."""
+        return version != self._checked_version or (self._table_check.is_due() and not was_just_checked)
+
     def check_tables(self, conn: psycopg.Connection[Any], version: Hashable) -> None:
-        """Adapt the statements to the tables, periodically and whenever `version` has changed."""
-        if version != self._checked_version or self._table_check.is_due():
-            table_checks.check(conn, self.transfer.adoption, thorough=False)
-            self._checked_version = version
-            self._table_check.restart()
-            self.transfer.forget_statements()
+        """Adapt the statements to the tables. This takes read locks, so the transaction must not poll afterwards."""
+        table_checks.check(conn, self.transfer.adoption, thorough=False)
+        self._checked_version = version
+        self._table_check.restart()
+        self.transfer.forget_statements()
 
     def poll(
         self, conn: psycopg.Connection[Any], limit: int, mode: MoveMode, *, is_alone: bool, generation: Hashable
@@ -111,7 +114,7 @@ class Poller:
     def skip_failing_rows(self, database: Database) -> bool:
         """Skip the rows whose values have made a statement fail. Return False if a retry would fail again."""
         with database.transaction() as conn:
-            conn.execute(statement("adopt/inventory/report/begin"))
+            begin_reading(conn, self._adapter)
             reasons = self._adapter.leave_out_failing_rows(conn)
         self.skip_list.report([SkippedJob(job_id, "", reason) for job_id, reason in (reasons or {}).items()])
         return reasons is not None

@@ -93,7 +93,7 @@ class TableTransfer(Transfer):
         return with_byte_limit(take, names)
 
     def _write_and_finish(self, conn: psycopg.Connection[Any], moves: list[Move], mode: MoveMode) -> list[SkippedJob]:
-        if self._table.has_side_effects or not (self._may_combine and self._stepwise.is_due()):
+        if self._finishes_separately() or not self._stepwise.is_due():
             return super()._write_and_finish(conn, moves, mode)
         final_clause = self._cached(conn, "ending", self._finish_clause)
         try:
@@ -104,6 +104,9 @@ class TableTransfer(Transfer):
             self._stepwise.restart()
             raise BatchRefused
         return []
+
+    def _finishes_separately(self) -> bool:
+        return self._table.has_side_effects or not self._may_combine
 
     def _finish_clause(self) -> Composed:
         """Return the last part of the insert, which finishes the jobs."""

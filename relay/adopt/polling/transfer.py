@@ -13,6 +13,7 @@ from psycopg import errors as pg
 from psycopg.sql import SQL, Composable, Composed
 
 from relay.adopt.jobs import Job
+from relay.adopt.libraries.table_locks import is_partitioned_by_id, write_lock_script
 from relay.adopt.polling.conversion import Move, MoveMode, message_headers, plan_move, skip
 from relay.adopt.polling.limits import SinkLimits
 from relay.adopt.polling.reading import SkippedJob, jobs_of, read_rows, take_params, with_byte_limit
@@ -106,6 +107,13 @@ class Transfer:
         self.adoption = adoption
         self.limits = limits
         self._statements: dict[Hashable, SQL] = {}
+        self._lock_script: bytes | None = None
+
+    def lock_for_writing(self, conn: psycopg.Connection[Any]) -> None:
+        """Take the table locks with which `move` finishes jobs. Call this before the transaction reads the tables."""
+        if self._lock_script is None:
+            self._lock_script = self._new_lock_script(conn)
+        conn.execute(self._lock_script, prepare=False)
 
     def move(
         self, conn: psycopg.Connection[Any], selection: Selection, mode: MoveMode, *, rehearse: bool = False
@@ -167,6 +175,19 @@ class Transfer:
     def forget_statements(self) -> None:
         """Clear the cache of composed statements. Call this after the adapter's tables were checked."""
         self._statements.clear()
+        self._lock_script = None
+
+    def _new_lock_script(self, conn: psycopg.Connection[Any]) -> bytes:
+        adapter = self.adoption.adapter
+        # Such statements lock only the partitions of their jobs. Locking all would make rows wait for work on old ones.
+        if self._finishes_separately() and is_partitioned_by_id(conn, adapter):
+            return write_lock_script(conn, adapter, [], {}, tables=[adapter.table])
+        writes = [adapter.statement(name, **self._overrides()) for name in adapter.finishing()]
+        return write_lock_script(conn, adapter, writes, {"ids": []})
+
+    def _finishes_separately(self) -> bool:
+        """Return whether jobs are usually finished by statements of their own, whose planner knows the jobs' ids."""
+        return True
 
     def _take(
         self, conn: psycopg.Connection[Any], selection: Selection, mode: MoveMode

@@ -9,6 +9,7 @@ refuses them, `searches.py` tries other messages.
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from itertools import count
@@ -36,6 +37,8 @@ class Circuit:
         self._backoff = Backoff(FIRST_PROBE_S, MAX_PROBE_INTERVAL_S)
         self.reason: str | None = None
         """The error that opened the circuit; None while it is closed."""
+        self.worked_at = -math.inf
+        """The `time.monotonic()` of the last success."""
         self.probe_messages = PROBE_MESSAGES
         """The size of a probe. It is smaller while the broker takes only a few messages at a time."""
         self.refused_probes = count()
@@ -122,6 +125,7 @@ class Circuit:
         True if that ends an outage that was logged.
         """
         with self._lock:
+            self.worked_at = time.monotonic()
             if self._limit is None:
                 return False
             should_log, self._is_outage_logged = self._is_outage_logged, False

@@ -19,6 +19,7 @@ from botocore import exceptions as boto
 from botocore.parsers import ResponseParserError
 
 from sinks.base import Defer, Outcome, Reject, Retry
+from sinks.contract.outcomes import NO_CONNECTION
 from sinks.shared.tls_hints import TlsHints
 
 _OUR_CALLS = {
@@ -166,11 +167,12 @@ def aws_errors() -> Iterator[None]:
     except _NO_CREDENTIALS as error:
         raise Refused("NoCredentials", str(error)) from error
     except (boto.SSLError, boto.ProxyConnectionError) as error:
-        raise (Unanswered if _is_broken_connection(error) else NotSent)(
-            _TLS_HINTS.explain(describe(str(error)))
-        ) from error
+        reason = _TLS_HINTS.explain(describe(str(error)))
+        if _is_broken_connection(error):
+            raise Unanswered(reason) from error
+        raise NotSent(f"{NO_CONNECTION}: {reason}") from error
     except _NOT_SENT as error:
-        raise NotSent(describe(str(error))) from error
+        raise NotSent(describe(NO_CONNECTION, str(error))) from error
     except ResponseParserError as error:
         # Omit the error's text. It quotes the response, and an error page may in turn quote the payload.
         raise Unanswered(FOREIGN_RESPONSE) from error

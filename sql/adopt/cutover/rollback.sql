@@ -20,10 +20,6 @@ select o.ctid::text
  order by o.id
    for update
 
--- name: brief_wait
--- The timeout is short, because producers queue behind any session that waits for a table lock.
-select set_config('lock_timeout', '200ms', true)
-
 -- name: shapes
 -- Groups messages by the columns that the native table had when they moved, and by the layout of that table.
 select array(select json_object_keys(o.native)), o.native ->> 'tableoid', array_agg(o.ctid::text)

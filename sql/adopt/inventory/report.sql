@@ -35,15 +35,18 @@ select set_config('enable_sort', 'off', true), set_config('jit', 'off', true)
 
 -- name: backlog
 -- The fields of `Backlog`. It wraps the library's `sample`, whose bodies are not read.
-select count(*) filter (where c.is_due),
-       case when bool_or(c.is_due) then max(c.age) filter (where c.is_due) else 0 end::float8,
+select count(*) filter (where c.is_shared),
+       case when bool_or(c.is_shared) then max(c.age) filter (where c.is_shared) else 0 end::float8,
        count(*) >= %(limit)s,
-       (array_agg(c.id) filter (where c.is_due))[1],
-       (array_agg(c.id) filter (where c.is_due))[count(*) filter (where c.is_due)],
-       coalesce(array_agg(c.id) filter (where c.is_due and c.id = any (%(tracked)s::text[])), array[]::text[])
+       (array_agg(c.id) filter (where c.is_shared))[1],
+       (array_agg(c.id) filter (where c.is_shared))[count(*) filter (where c.is_shared)],
+       coalesce(array_agg(c.id) filter (where c.is_shared and c.id = any (%(tracked)s::text[])), array[]::text[]),
+       coalesce((array_agg(c.id) filter (where c.is_due and not c.is_shared))[:%(most_watched)s::integer], array[]::text[]),
+       count(*) filter (where c.is_due and c.id = any (%(watched)s::text[])) < cardinality(%(watched)s::text[])
   from (select s.id, coalesce(case when s.run_at > 'epoch' then date_part('epoch', now() - least(s.run_at, now())) end, s.age) as age,
+               s.run_at is null or s.run_at <= now() as is_due,
                (s.run_at is null or s.run_at <= now()) and s.id <> all (%(left_out)s::text[])
-               and (%(share)s = 100 or relay.bucket_of(s.key, s.id, null) < %(share)s) as is_due
+               and (%(share)s = 100 or relay.bucket_of(s.key, s.id, null) < %(share)s) as is_shared
           from (
 {sample}
 ) s offset 0) c

@@ -2,8 +2,9 @@
 
 -- name: begin
 -- Takes the cut-over's lock in shared mode. A change of share waits for this lock, so no batch uses the old share afterwards. The
--- lock timeout is short, because other sessions would queue behind a waiting relay. Time formats are fixed, so that the library's
--- triggers do not depend on the settings of the role or the database. relay.moving disables the trigger that reserves jobs.
+-- lock timeout is short, because other sessions would queue behind a waiting relay, and a migration could lose a deadlock to it.
+-- Time formats are fixed, so that the library's triggers do not depend on the settings of the role or the database. relay.moving
+-- disables the trigger that reserves jobs.
 select pg_try_advisory_xact_lock_shared(hashtext('relay cutover of ' || %(adoption)s), 0) as is_free,
        set_config('relay.moving', 'on', true),
        set_config('lock_timeout', '200ms', true), set_config('TimeZone', 'UTC', true), set_config('DateStyle', 'ISO', true),

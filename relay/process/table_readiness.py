@@ -1,0 +1,77 @@
+"""The part of `/readyz` that concerns adopted tables.
+
+A rolling update replaces the old relays once a new one is ready. A relay is therefore not ready while it has never been
+able to read a table that another relay does read. A table that nobody reads, such as one that the application's next
+migration creates, stops no update, unless this relay would have nothing else to do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from relay.adopt.adoptions import Adoptions
+from relay.basics.statements import statement
+from relay.config.adoptions import describes_bridge
+from relay.config.settings import Settings
+from relay.maintenance.job import MaintenanceJob, Result
+from relay.process.context import Context
+from relay.process.health import READY
+from relay.process.supervisor import STARTING
+
+
+class TableReadiness(MaintenanceJob):
+    """Looks up the adoptions that other relays read, as long as one of this relay's has not worked.
+
+    Args:
+        only: the names of the sinks that this process serves; empty: all.
+    """
+
+    name = "table_readiness"
+    interval_s = 2.0
+
+    def __init__(self, context: Context, adoptions: Adoptions, only: Collection[str]) -> None:
+        super().__init__(context.maintenance)
+        self._context = context
+        self._adoptions = adoptions
+        self._has_only_bridges = _has_only_bridges(context.settings, adoptions.trials(), only)
+        self._read_by_others: set[str] | None = None
+
+    def run(self) -> Result:
+        trials = self._adoptions.trials().values()
+        if all(trials):
+            return Result()
+        rows = self.database.query(
+            statement("process/process/adoptions_of_others"), {"worker": self._context.relay_name}
+        )
+        self._read_by_others = {name for (name,) in rows}
+        # An application can name a sink in its insert, which no configuration shows.
+        if not (rows or any(trials)) and self._context.metrics.delivered():
+            self._has_only_bridges = False
+        return Result()
+
+    def state(self) -> str:
+        """Return `READY`, `STARTING`, or the reason why the relay is not ready. Any thread may call this."""
+        trials = self._adoptions.trials()
+        if all(trials.values()):
+            return READY
+        if self._has_only_bridges and not any(trials.values()):
+            return STARTING if None in trials.values() else "no bridged table can be read"
+        if self._read_by_others is None:
+            return STARTING
+        shared_trials = [trial for name, trial in trials.items() if name in self._read_by_others]
+        if False in shared_trials:
+            return "a table that another relay reads cannot be read"
+        return STARTING if None in shared_trials else READY
+
+
+def _has_only_bridges(settings: Settings, adoption_names: Collection[str], only: Collection[str]) -> bool:
+    """Return whether, according to the configuration, every message of the served sinks comes from a bridge."""
+    sources = settings.sources
+    if only and not any(name in settings.adopt for name in adoption_names):
+        return False
+    sections = [sources.at("adopt", name) for name in adoption_names]
+    served_sinks = {*(only or settings.shards)}
+    bridged_sinks = {str(section.get("sink")) for section in sections}
+    routed_sinks = {str(route.get("sink")) for route in sources.at("routes") or ()}
+    has_other_messages = served_sinks - bridged_sinks or served_sinks & routed_sinks or sources.at("schedules")
+    return all(map(describes_bridge, sections)) and not has_other_messages

@@ -1,0 +1,155 @@
+"""The application's migrations may wait for the relay, but never lose a deadlock to it."""
+
+from contextlib import closing, suppress
+
+import psycopg
+import pytest
+
+from relay.adopt.cutover import head_start, steps
+from relay.adopt.cutover.recovery import recover
+from relay.adopt.testing.mover import SteppedMover
+from relay.config.load import load
+from relay.database.connection import Database
+from relay.errors import DatabaseUnavailable
+from tests.harness.table_migration import migrate_during
+from tests.integration.adopt.deploys.application import KEPT, KEYS, TABLE
+from tests.integration.adopt.own_table.conftest import SINK, drain
+from tests.servers.base import wait_until
+
+BRIDGE = """
+[adopt.jobs]
+library = "table"
+table = "jobs"
+sink = "main"
+native_workers = "none"
+kind_is = "Note"
+empty = ["sent_at"]
+done = { sent_at = "now()" }
+"""
+COLUMNS = "id bigserial, tenant int not null default 1, payload json default '[]', sent_at timestamptz"
+PLAIN = f"create table jobs ({COLUMNS}, primary key (id))"
+PARTITIONED = f"""
+create table jobs ({COLUMNS}) partition by range ({{}});
+create table jobs_old partition of jobs for values from (minvalue) to (0);
+create table jobs_new partition of jobs for values from (0) to (maxvalue)
+"""
+ADD = "insert into jobs select from generate_series(1, {})"
+COUNTED_UPDATES = """
+create table updates (); grant insert on updates to relay_worker;
+create function note_update() returns trigger language plpgsql
+as 'begin insert into updates default values; return null; end';
+create trigger counted before update on jobs execute function note_update()
+"""
+
+
+def bridge(shop, create):
+    """Return a mover whose role has only a column grant for its update."""
+    shop.sql(f"{create}; grant select, update (sent_at) on jobs to relay_worker")
+    shop.owner.configure(SINK + BRIDGE)
+    shop.owner("apply")
+    return shop.mover()
+
+
+def retried(work):
+    def succeeds():
+        with suppress(DatabaseUnavailable):
+            work()
+            return True
+
+    return lambda: wait_until(succeeds)
+
+
+@pytest.mark.parametrize("is_check_due", [False, True])
+@pytest.mark.parametrize(
+    ("create", "table"),
+    [
+        (PLAIN, "jobs"),
+        (f"{PLAIN}; {COUNTED_UPDATES}", "jobs"),
+        (PARTITIONED.format("tenant"), "jobs"),
+        (f"{PARTITIONED.format('id')}; {COUNTED_UPDATES}", "jobs"),
+        (PARTITIONED.format("id"), "jobs_new"),
+        (f"{PARTITIONED.format('tenant')}; {COUNTED_UPDATES}", "jobs_new"),
+    ],
+    ids=["plain", "trigger", "parent", "parent with a trigger", "partition", "partition with a trigger"],
+)
+def test_a_poll_waits_for_a_migration(shop, monkeypatch, create, table, is_check_due):
+    monkeypatch.setattr("relay.adopt.polling.poller.TABLE_CHECK_INTERVAL_S", 0.0 if is_check_due else 3600.0)
+    mover = bridge(shop, create)
+    shop.sql(ADD.format(3))
+    assert migrate_during(shop.url, table, lambda: wait_until(lambda: mover.run_round() and mover.moved == 3))
+
+
+def test_taking_the_lock_fires_no_trigger(shop):
+    mover = bridge(shop, f"{PLAIN}; {COUNTED_UPDATES}")
+    assert shop.value("select count(*) from updates") == 0
+    shop.sql(ADD.format(3))
+    drain(mover)
+    assert (mover.moved, shop.value("select count(*) from updates")) == (3, 1)
+
+
+def test_an_index_on_a_partition_that_the_update_leaves_out_stops_no_rows(shop):
+    mover = bridge(shop, f"{PARTITIONED.format('id')}; {COUNTED_UPDATES}")
+    shop.sql(ADD.format(3))
+    with psycopg.connect(shop.url) as migration:
+        migration.execute("create index on jobs_old (tenant)")
+        drain(mover)
+    assert mover.moved == 3
+
+
+def test_migrations_succeed_beside_a_running_relay_with_a_backlog(shop):
+    bridge(shop, PLAIN).database.close()
+    shop.sql(f"create index on jobs (id) where sent_at is null; {ADD.format(30_000)}")
+    shop.owner.configure(f"{SINK}{BRIDGE}batch_messages = 200")
+
+    def sent():
+        return shop.value("select count(sent_at) from jobs")
+
+    with shop.relay.start("run", "--drain") as relay:
+        for number in range(10):
+            before = sent()
+            wait_until(lambda before=before: sent() > before or before == 30_000)
+            shop.sql(f"begin; create index on jobs (tenant); alter table jobs add extra{number} int; commit")
+        relay.communicate(timeout=200)
+    assert (relay.returncode, sent()) == (0, 30_000)
+
+
+def test_the_rehearsal_of_a_cutover_waits_for_a_migration(shop):
+    shop.create(f"{TABLE}; insert into jobs (payload) values ('[]')")
+    shop.describe(KEYS + KEPT)
+    shop.owner("apply")
+    adoption = load(shop.folder / "relay.toml", {"RELAY_DATABASE_URL": shop.url}).adopt["jobs"]
+    with closing(Database(shop.url, brief=True)) as database:
+        assert migrate_during(shop.url, "jobs", retried(lambda: steps.start(database, adoption)))
+
+
+@pytest.mark.parametrize("by", ["delay", "reservation"])
+@pytest.mark.parametrize("step", ["move", "release", "leave", "turn off"])
+def test_the_end_of_a_head_start_waits_for_a_migration(app, by, step):
+    app.begin(by, KEPT)
+    app.add(3)
+    mover: SteppedMover = app.mover
+
+    def has_hidden_jobs():
+        return app.reserved() + app.value("select count(*) from relay.delayed_jobs")
+
+    def run_rounds():
+        wait_until(lambda: mover.run_round() and not has_hidden_jobs())
+
+    def leave():
+        mover.rollout._head_start.on = True
+        mover.leave()
+
+    def turn_off():
+        if by == "reservation":
+            recover(mover.database, mover.adoption, [], {})
+        else:
+            head_start.turn_off(mover.database, mover.adoption, print)
+
+    assert has_hidden_jobs() == 3
+    if step == "release":
+        app.sql("update relay.cutovers set share = 0")
+    if step == "turn off":
+        app.sql('drop function "relay_head_start_jobs" cascade')
+    work = {"move": run_rounds, "release": run_rounds, "leave": retried(leave), "turn off": retried(turn_off)}[step]
+    assert migrate_during(app.shop.url, "jobs", work)
+    assert has_hidden_jobs() == 0
