@@ -202,8 +202,14 @@ def _add_shared_parts(command: click.Command, words: str) -> None:
     epilog='Run "relay COMMAND --help" for the options and examples of a command.',
 )
 @click.version_option(package_name="outbox-relay", message="%(prog)s %(version)s")
-def cli() -> None:
-    pass
+@click.pass_context
+def cli(ctx: click.Context) -> None:
+    # The image's entrypoint sets this variable. Commands that a job starts must not inherit it.
+    precedes_run = os.environ.pop("OUTBOX_RELAY_BEFORE_RUN", None)
+    if precedes_run and ctx.invoked_subcommand not in ("init", "run"):
+        from relay.commands.container_script import try_setup
+
+        try_setup(ctx.ensure_object(Globals))
 
 
 class Failure(NamedTuple):

@@ -79,13 +79,9 @@ def apply(
     from relay.admin import apply as apply_admin
     from relay.admin import restore, source_tables
     from relay.admin.apply_plan import difference
-    from relay.commands.setup import migrate_for_apply, set_up_tables, warn_of_missing_steps
+    from relay.commands.setup import set_up_tables, warn_of_missing_steps
 
-    # Django's checks and test databases run this command on machines that lack the variables of production.
-    settings = options.settings(brokers=False, stored="OUTBOX_RELAY_DJANGO_TRIAL" not in os.environ)
-    _warn_of_jobs(settings)
-    if setup and not dry_run:
-        migrate_for_apply(settings)
+    settings = _prepare(options, setup=setup, dry_run=dry_run)
     with database_of(options, "relay apply") as (database, _), _skipping_replaced(as_json, dry_run):
         changes = difference(database.query, settings)
         try:
@@ -143,6 +139,21 @@ def apply(
         _show(changes, as_json, losses, left_behind, repaired=repaired, rerouted=rerouted, unrouted=unrouted)
         if as_json:
             print_json({**(options.document or {}), **setup_fields})
+
+
+def _prepare(options: Globals, *, setup: bool, dry_run: bool) -> Settings:
+    """Return the configuration, after the steps that must precede applying it."""
+    from relay.commands.container_script import set_up_if_new
+    from relay.commands.setup import migrate_for_apply
+
+    if not dry_run:
+        set_up_if_new(options)
+    # Django's checks and test databases run this command on machines that lack the variables of production.
+    settings = options.settings(brokers=False, stored="OUTBOX_RELAY_DJANGO_TRIAL" not in os.environ)
+    _warn_of_jobs(settings)
+    if setup and not dry_run:
+        migrate_for_apply(settings)
+    return settings
 
 
 def _warn_of_connections(database: Database, settings: Settings) -> None:

@@ -7,9 +7,7 @@ import os
 import shlex
 import sys
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from dataclasses import asdict, dataclass
-from functools import partial
 from typing import Any, Final
 
 import click
@@ -19,9 +17,11 @@ from relay.adopt.bridge.answers import confirm_rows
 from relay.adopt.bridge.config_file import ConfigFile, locked
 from relay.adopt.bridge.draft import SINK_PREFIX, STATE_LISTS, BridgeDraft
 from relay.adopt.bridge.install import OwnerNeeded, Setup, needs_migration, pending_steps, table_steps
+from relay.adopt.bridge.names import Names, choose_names
+from relay.adopt.bridge.poller_sql import without_outer_quotes
 from relay.adopt.cutover import faults, head_start
 from relay.adopt.cutover.new_workers import next_destinations
-from relay.adopt.cutover.stages import runs_as_bridge
+from relay.adopt.cutover.stages import runs_as_bridge, with_auto_start
 from relay.adopt.cutover.steps import read_state, start
 from relay.adopt.inventory.report import read_inventory
 from relay.adopt.libraries.table import Table
@@ -104,8 +104,10 @@ class BridgeSetup:
                     revise = self._revise if isinstance(adoption.adapter, Table) else self._revise_library
                     name, text = adoption.name, revise(database, settings, adoption)
                 else:
-                    keys, name = planner.library_keys(table), self._choose_name(database, planner, table)
-                    text = self._create(database, settings, table, name, keys)
+                    keys = planner.library_keys(table)
+                    names = self._choose_names(database, planner, table)
+                    name, text = names.adoption, self._create(database, settings, table, names, keys)
+                    self._report_former_sink(names, text)
                 self._install(database, name, text)
                 if self.dry_run or not self.installs:
                     return
@@ -119,18 +121,23 @@ class BridgeSetup:
         self._print(*next_steps.format(file=path, run=run + restart, step=step).splitlines())
 
     def _create(
-        self, database: Database, existing: Settings, table: Relation, name: str, library_keys: Mapping[str, Any] | None
+        self,
+        database: Database,
+        existing: Settings,
+        table: Relation,
+        names: Names,
+        library_keys: Mapping[str, Any] | None,
     ) -> str:
         """Return the file's text with a new, confirmed bridge or migration."""
         sink = self._sink_keys(existing)
+        name = names.adoption
         # The draft infers states and formats from the rows, so the role must be able to read them.
         if database.query(statement("adopt/bridge/may_read"), {"schema": table[0], "table": table[1]}) != [(True,)]:
             raise OwnerNeeded(table_steps(database, table))
         if library_keys:
             own_sink = {} if self.sink_name else migration.sink_for(library_keys["library"], sink)
-            keys, own_sink = migration.with_answers(
-                {**library_keys, "sink": self.sink_name or name}, own_sink, self.answers
-            )
+            keys, own_sink = migration.with_answers({**library_keys, "sink": None}, own_sink, self.answers)
+            keys["sink"] = keys.get("sink") or self.sink_name or names.sink(own_sink)
             return self._checked_library(database, name, self._file.with_migration(name, keys, own_sink))
         draft = BridgeDraft(database, table, sink, owns_sink=not self.sink_name)
         # The inference depends on the sink's format.
@@ -138,7 +145,11 @@ class BridgeSetup:
             if setting.startswith(SINK_PREFIX):
                 draft.answer(setting, value)
         draft.infer(self.answers.get("key"))
-        text_of = partial(self._file.with_bridge, name=name, sink=self.sink_name or name, migrates=self.migrates)
+
+        def text_of(version: BridgeDraft) -> str:
+            sink_name = self.sink_name or names.sink(version.sink)
+            return self._file.with_bridge(version, name, sink_name, migrates=self.migrates)
+
         return self._confirmed_text(self._with_options(draft, self.answers), name, text_of, is_new=True)
 
     def _revise(self, database: Database, settings: Settings, adoption: AdoptionSettings) -> str:
@@ -221,7 +232,7 @@ class BridgeSetup:
         with before.revised() as draft:
             for fact, source in self.facts.items():
                 try:
-                    fact.answer(draft, source)
+                    fact.answer(draft, without_outer_quotes(source, draft.definition.columns))
                 except UsageError as error:
                     raise UsageError(f"{fact.option}: {error}") from error
             for setting, value in answers.items():
@@ -287,28 +298,26 @@ class BridgeSetup:
             f"{options}. If the guesses are right, pass --accept {','.join(questions)}"
         )
 
-    def _choose_name(self, database: Database, planner: Planner, table: Relation) -> str:
-        """Return a name for the adoption and its sink. Raises `UsageError` if the table must not get a new bridge."""
-        qualified_name = ".".join(table)
-        used_names, previous_name = [], None
-        with suppress(ActionRequired):  # The schema need not exist yet.
-            ((used_names, previous_name),) = database.query(statement("adopt/bridge/known"), {"table": qualified_name})
-        if previous_name and not self.force:
-            raise UsageError(
-                f"a relay has read {qualified_name} with [adopt.{previous_name}], which {self._file.path} lacks. "
-                "Use that configuration, "
-                f"because a new draft could differ. To start again, run: "
-                f"relay adopt forget {shlex.quote(qualified_name)}"
-            )
-        previous_name = previous_name or self._file.former_name(table)
-        if unconfigured_names := [name for name in used_names if planner.free_name(name) == name != previous_name]:
+    def _choose_names(self, database: Database, planner: Planner, table: Relation) -> Names:
+        names = choose_names(database, planner, self._file, table, force=self.force)
+        if names.unconfigured:
             print_notice(
-                f"Warning: this database also has {', '.join(unconfigured_names)}, which {self._file.path} lacks. "
-                "A database has one "
-                "configuration, so add the bridge to that file with --config FILE"
+                f"Warning: this database also has {', '.join(names.unconfigured)}, which {self._file.path} lacks. "
+                "A database has one configuration, so add the bridge to that file with --config FILE"
             )
-        # The relays of another configuration would deliver a sink of the same name to their own broker.
-        return previous_name or planner.free_name(qualified_name.removeprefix("public.").replace(".", "-"), used_names)
+        return names
+
+    def _report_former_sink(self, names: Names, text: str) -> None:
+        if names.former_sink is None:
+            return
+        former_name = names.former_sink.name
+        if parse_toml(text)["adopt"][names.adoption]["sink"] == former_name:
+            print_notice(f'The table keeps its former sink "{former_name}", so any messages there go to this broker.')
+        else:
+            print_notice(
+                f'Warning: nothing serves the table\'s former sink "{former_name}". If it still has messages, '
+                "see: relay messages move --help"
+            )
 
     def _sink_keys(self, existing: Settings) -> dict[str, Any]:
         if self.sink_name is None:
@@ -326,7 +335,8 @@ class BridgeSetup:
     def _install(self, database: Database, name: str, text: str) -> None:
         """Write the file and prepare the database, if the user agrees."""
         file, settings = self._file, self._file.load(text, load)
-        adoption, is_changed = settings.adopt[name], text != file.text
+        adoption = with_auto_start(settings.adopt[name])
+        is_changed = text != file.text
         schema = ['the schema "relay" of this release, as relay migrate installs it'] * needs_migration(database)
         steps = pending_steps(database, adoption) if is_changed or not self.has_consent else []
         if is_changed or (not self.has_consent and (schema or any(step.is_automatic for step in steps))):

@@ -6,11 +6,13 @@ import hashlib
 import os
 import sys
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
+
+import click
 
 from relay.commands import Globals
 from relay.commands.output import print_notice
@@ -27,9 +29,22 @@ HINT: Final = (
 
 
 def variable(name: str) -> str:
-    # The file refers to a broker's variable, so that it holds no password.
+    """Return the text for the option that a variable stands for; empty if the variable is unset or blank."""
     value = os.environ.get(PREFIX + name, "")
-    return f"${{{PREFIX}{name}}}" if value and name in BROKERS else value
+    if value.strip() in ("", '""', "''"):
+        return ""
+    # The file refers to a broker's variable, so that it holds no password.
+    return f"${{{PREFIX}{name}}}" if name in BROKERS else value
+
+
+def has_consent() -> bool:
+    """Return whether `OUTBOX_RELAY_SETUP` is true, for a command without the option that it stands for."""
+    from relay.config.interpolation import variable_text
+
+    try:
+        return bool(click.BOOL(variable_text(os.environ, f"{PREFIX}SETUP")))
+    except click.BadParameter:
+        return False
 
 
 def init_options() -> dict[str, Any]:
@@ -56,7 +71,8 @@ def apply_variables(options: Globals, init: Callable[..., None], *, has_consent:
     applied = record.read_text().split() if record.exists() else []
     new_names = [name for name, digest in _digests(file).items() if digest not in applied]
     if not file.exists() or (has_consent and new_names):
-        _init(partial(init, options), file, has_consent=has_consent)
+        with reporting_changes(options):
+            _init(partial(init, options), file, has_consent=has_consent)
         record_variables(options)
         return True
     advice = f"Set {PREFIX}SETUP=true to apply them. To preview them, give the container the command: init --dry-run"
@@ -68,6 +84,21 @@ def apply_variables(options: Globals, init: Callable[..., None], *, has_consent:
     elif new_names and answers:
         print_notice(f"Warning: {file} was edited, and takes precedence over {answers}. {advice}")
     return has_consent
+
+
+@contextmanager
+def reporting_changes(options: Globals) -> Iterator[None]:
+    """Warn of each setting in the configuration file that the block replaces, because it may have been an edit."""
+    from relay.adopt.bridge.config_file import describe_replaced, read_settings
+    from relay.config.sources import config_file
+
+    file = config_file(options.config, os.environ).absolute()
+    settings_before = read_settings(file)
+    try:
+        yield
+    finally:
+        for change in describe_replaced(settings_before, read_settings(file)):
+            print_notice(f"Warning: the variables have replaced a setting of {file}: {change}")
 
 
 def record_variables(options: Globals) -> None:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 import os
+from contextlib import nullcontext
 from importlib import resources
 from typing import Any
 
 import click
 
 from relay.commands import Globals, container
+from relay.commands.init_table import set_up_table
 from relay.commands.options import single_option
 from relay.commands.output import print_result
 from relay.errors import UsageError
@@ -88,7 +90,8 @@ def init(
     if table is not None:
         if jobs or applies:
             raise UsageError("expected --table without --jobs and --apply; to install without asking, pass --yes")
-        set_up_table(context.obj, table, url, force, **bridge_options)
+        with container.reporting_changes(context.obj) if applies_variables else nullcontext():
+            set_up_table(context.obj, table, url, force, **bridge_options)
         if applies_variables:
             container.record_variables(context.obj)
         return
@@ -112,69 +115,6 @@ def init(
         context.invoke(apply, as_json=as_json)
     text = f"Wrote and applied {file}. Next: relay run" if applies else NEXT_STEPS.format(file=file)
     print_result(text, {"file": file}, as_json=as_json)
-
-
-def set_up_table(
-    options: Globals,
-    table: str,
-    url: str | None = None,
-    force: bool = False,
-    *,
-    sidekiq: str | None,
-    kafka: str | None,
-    where: str | None,
-    done: str | None,
-    send: tuple[str, ...],
-    answers: tuple[str, ...],
-    accept: tuple[str, ...],
-    no_payload: bool,
-    celery: str | None = None,
-    sink: str | None = None,
-    yes: bool = False,
-    migrates: bool = False,
-    dry_run: bool = False,
-    installs: bool = True,
-) -> None:
-    from relay.adopt.bridge.answers import parse_setting
-    from relay.adopt.planning.plan_sinks import CUSTOM_TABLE_SINKS
-    from relay.commands.bridge import BridgeSetup
-    from relay.commands.bridge_facts import FACTS
-
-    if len([*filter(None, (sidekiq, kafka, celery, sink))]) > 1:
-        raise UsageError("expected one of --sidekiq, --kafka, --celery and --sink, got several")
-    new_sink: dict[str, Any] = {}
-    if sidekiq:
-        new_sink = {"type": "sidekiq", "url": sidekiq.strip(), **CUSTOM_TABLE_SINKS["sidekiq"]}
-    elif celery:
-        new_sink = {"type": "celery", "url": celery.strip()}
-    elif kafka and kafka.startswith(("redis://", "rediss://")):
-        raise UsageError("--kafka: expected HOST:PORT, got the URL of Redis; for Sidekiq, use --sidekiq")
-    elif kafka:
-        new_sink = {"type": "kafka", "client": {"bootstrap.servers": kafka.strip().replace("kafka://", "")}}
-    accepted = {name for names in accept for name in names.replace(",", " ").split()}
-    # A container passes several answers in one environment variable, one per line.
-    settings = dict(parse_setting(line) for text in answers for line in text.splitlines() if line.strip())
-    facts = {
-        fact: source
-        for fact, source in zip(FACTS, (where, done, "\n, ".join(filter(None, send))), strict=True)
-        if source
-    }
-    BridgeSetup(
-        options,
-        table.strip(),
-        url,
-        new_sink,
-        sink,
-        facts,
-        settings,
-        accepted,
-        yes,
-        not no_payload,
-        force,
-        migrates=migrates,
-        dry_run=dry_run,
-        installs=installs,
-    ).run()
 
 
 def _starter(jobs: tuple[str, ...], url: str | None) -> str:

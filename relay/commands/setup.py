@@ -21,6 +21,7 @@ from relay.config.load import load
 from relay.config.settings import BaseSettings, Settings
 from relay.database import schema
 from relay.database.connection import Database
+from relay.database.locks import NoticeCallback
 from relay.errors import RUN_SETUP, RelayError
 from relay.runtime.log import log
 
@@ -46,21 +47,27 @@ def set_up_tables(options: Globals, settings: Settings) -> dict[str, Any]:
         return {"owner_sql": report_remaining(setup), "table_problems": setup.problems}
 
 
-def set_up_for_run(options: Globals, *, retries: bool) -> threading.Thread:
-    """Take the steps that delivery needs, and return the thread that takes the others.
-
-    Args:
-        retries: that thread waits for long transactions and for missing tables.
-    """
+def set_up_for_delivery(options: Globals, on_notice: NoticeCallback) -> Setup:
+    """Take the steps without which nothing is delivered, and return the setup that can take the others."""
     settings = load(options.config, os.environ, brokers=False, stored=True, all_adoptions=False)
     with setup_database(options, settings) as database:
-        setup = Setup(database, settings, [*settings.adopt.values()], _log_notice)
+        setup = Setup(database, settings, [*settings.adopt.values()], on_notice)
         setup.policy_adoptions = [
             adoption.name for adoption in setup.adoptions if gets_bridge_steps(database, adoption)
         ]
         setup.install_schema()
         setup.grant()
         setup.add_sinks()
+    return setup
+
+
+def set_up_for_run(options: Globals, *, retries: bool) -> threading.Thread:
+    """Take the steps that delivery needs, and return the thread that takes the others.
+
+    Args:
+        retries: that thread waits for long transactions and for missing tables.
+    """
+    setup = set_up_for_delivery(options, _log_notice)
     thread = threading.Thread(target=_finish, args=(setup, retries), name="setup", daemon=True)
     thread.start()
     return thread

@@ -16,13 +16,35 @@ and not exists (select from pg_policy p cross join unnest(p.polroles) r (id)
                  where p.polrelid = t.oid and p.polpermissive and pg_get_expr(p.polqual, p.polrelid) = 'true'
                    and case when r.id = 0 then true else pg_has_role(r.id, 'usage') end)
 
+-- name: column_grantees
+-- The relays' roles that have a grant on single columns of the table t.
+select g.grantee as id
+  from pg_attribute a cross join aclexplode(a.attacl) g
+ where a.attrelid = t.oid and not a.attisdropped and g.privilege_type in ('SELECT', 'UPDATE')
+   and case when g.grantee <> 0 then pg_has_role(g.grantee, to_regrole('relay_worker')::oid, 'usage') end
+
+-- name: may_move
+-- Whether the role r may read the rows of the table t, and finish them. Locking a row needs UPDATE on any column.
+coalesce(has_any_column_privilege(r.id, t.oid, 'update') and (not %(deletes)s or has_table_privilege(r.id, t.oid, 'delete')), false)
+and not exists (select from pg_attribute a
+                 where a.attrelid = t.oid and a.attnum > 0 and not a.attisdropped
+                   and (not has_column_privilege(r.id, t.oid, a.attnum, 'select')
+                        or a.attname = any (%(changed)s::name[]) and not has_column_privilege(r.id, t.oid, a.attnum, 'update')))
+
 -- name: steps
 -- The fields of `Step`. A grant is required if this role lacks the privilege. The table's owner also grants it to relay_worker,
--- so that relays can use a restricted role. Locking a row needs UPDATE, even if the row is then deleted.
+-- so that relays can use a restricted role. If the owner has chosen to grant single columns, only what is missing is added.
 with t as ({adopt/bridge/table}), worker_access as (
-  select array['select', 'update'] || case when %(deletes)s then array['delete'] end as privileges,
+  select case when %(deletes)s then 'select, update, delete'
+              when exists ({adopt/bridge/column_grantees})
+              then format('select, update (%%s)', (select string_agg(quote_ident(c), ', ') from unnest(%(changed)s::text[]) c))
+              else 'select, update' end as privileges,
          to_regrole('relay_worker')::oid as worker,
-         (select n.oid from pg_namespace n where n.nspname = 'relay') as relay_schema
+         (select n.oid from pg_namespace n where n.nspname = 'relay') as relay_schema,
+         exists (select from (select to_regrole('relay_worker')::oid union ({adopt/bridge/column_grantees})) r (id)
+                  where {adopt/bridge/may_move}) as worker_may_move,
+         exists (select from (select oid from pg_roles where rolname = current_user) r (id) where {adopt/bridge/may_move}) as may_move
+    from t
 ), steps as (
   select s.*
     from t, worker_access w,
@@ -30,7 +52,7 @@ with t as ({adopt/bridge/table}), worker_access as (
          lateral (values
            (1, format('grant relay_worker to %%I;', current_user), false, false,
             pg_has_role(w.worker, 'usage') is not true
-            and not (has_table_privilege(t.oid, 'update')
+            and not (has_any_column_privilege(t.oid, 'update')
                      and coalesce((select has_table_privilege(c.oid, 'insert') from pg_class c
                                     where c.relnamespace = w.relay_schema and c.relname = 'claims'),
                                   has_database_privilege(current_database(), 'create')))),
@@ -38,9 +60,8 @@ with t as ({adopt/bridge/table}), worker_access as (
             may_grant and not coalesce(has_schema_privilege(w.worker, t.relnamespace, 'usage'),
                                        has_schema_privilege('public', t.relnamespace, 'usage')),
             not has_schema_privilege(t.relnamespace, 'usage')),
-           (3, format('grant %%s on %%s to relay_worker;', array_to_string(w.privileges, ', '), t.name), t.is_owner,
-            may_grant and exists (select from unnest(w.privileges) p where has_table_privilege(w.worker, t.oid, p) is not true),
-            exists (select from unnest(w.privileges) p where not has_table_privilege(t.oid, p))),
+           (3, format('grant %%s on %%s to relay_worker;', w.privileges, t.name), t.is_owner,
+            may_grant and not w.worker_may_move, not w.may_move),
            (4, format('create policy relay_worker on %%s to relay_worker using (true);', t.name), t.is_owner,
             may_grant and t.relrowsecurity and not exists (select from pg_policy p where p.polrelid = t.oid and p.polname = 'relay_worker'),
             {adopt/bridge/is_filtered}),
@@ -55,20 +76,47 @@ with t as ({adopt/bridge/table}), worker_access as (
 select sql, is_required, is_allowed, ordinal < 5 as is_grant from steps where is_useful or is_required order by ordinal
 
 -- name: index
--- Returns whether this role may build the index now, and whether the index is valid (null if the index does not exist). A build
--- continues after its relay has exited, and its index is invalid until it ends.
-select t.is_owner and not exists (select from pg_stat_progress_create_index p where p.relid = t.oid and p.datname = current_database()),
-       (select i.indisvalid from pg_index i join pg_class c on c.oid = i.indexrelid
-         where i.indrelid = t.oid and c.relname = %(index)s::name)
+-- Returns whether this role owns the table, whether the index is valid (null if it does not exist), and whether another session
+-- is building an index of the table or dropping this one. A build continues after its relay has exited. The progress view hides
+-- the table of another role's build, so the locks tell.
+select t.is_owner, x.indisvalid,
+       exists (select from pg_locks l
+                where l.database = (select d.oid from pg_database d where d.datname = current_database())
+                  and l.mode = 'ShareUpdateExclusiveLock'
+                  and (l.relation = x.indexrelid
+                       or l.relation = t.oid and l.pid in (select p.pid from pg_stat_progress_create_index p)))
   from ({adopt/bridge/table}) t
+  left join (pg_index x join pg_class c on c.oid = x.indexrelid) on x.indrelid = t.oid and c.relname = %(index)s::name
 
 -- name: roles
-select t.is_owner, to_regrole('relay_worker') is not null, has_table_privilege(to_regrole('relay_worker')::oid, t.oid, 'select')
+select t.is_owner, to_regrole('relay_worker') is not null, has_table_privilege(to_regrole('relay_worker')::oid, t.oid, 'select'),
+       exists ({adopt/bridge/column_grantees})
   from ({adopt/bridge/table}) t
 
 -- name: try_lock
--- The lock expires, because the build may need this session's place in a pool. By then, `index` sees the build.
+select pg_try_advisory_lock(hashtext('relay setup'), 0)
+
+-- name: try_pooled_lock
+-- The lock expires, because the build may need this session's place in the pool. By then, `index` sees the build.
 select pg_try_advisory_xact_lock(hashtext('relay setup'), 0), set_config('idle_in_transaction_session_timeout', '5s', true)
+
+-- name: older_transactions
+-- The open transactions that a concurrent build would wait for: those that write to the table, and those with a snapshot.
+-- These columns of pg_stat_activity are visible to every role. Autovacuum has no user.
+select distinct l.virtualtransaction
+  from ({adopt/bridge/table}) t
+ cross join pg_database d
+ cross join pg_locks l
+  left join pg_stat_activity a on a.pid = l.pid
+ where d.datname = current_database() and l.pid is distinct from pg_backend_pid() and (l.pid is null or a.usesysid is not null)
+   and (l.database = d.oid and l.relation = t.oid and l.mode not in ('AccessShareLock', 'RowShareLock')
+        or a.datid = d.oid and a.backend_xmin is not null and not exists (select from pg_stat_progress_vacuum v where v.pid = l.pid))
+
+-- name: is_awaited
+-- Whether a session other than autovacuum or a setup waits for a table lock of this process.
+select exists (select from pg_locks l join pg_stat_activity a on a.pid = l.pid
+                where l.locktype = 'relation' and not l.granted and a.usesysid is not null and a.application_name <> 'relay setup'
+                  and %(pid)s = any (pg_blocking_pids(l.pid)))
 
 -- name: limit_waits
 select set_config('lock_timeout', %(timeout)s, false), set_config('statement_timeout', '0', false)
@@ -82,9 +130,22 @@ lock table {table} in share update exclusive mode
 drop index concurrently if exists {index}
 
 -- name: known
--- The names that are in use in this database, and the adoption that has read this table before, if any.
-select array(select s.name from relay.sinks s union select c.adoption from relay.cutovers c union select t.adoption from relay.source_tables t),
+-- The names of this database's sinks and of its adoptions, and the adoption that has read this table before, if any.
+select array(select s.name from relay.sinks s),
+       array(select c.adoption from relay.cutovers c union select t.adoption from relay.source_tables t),
        (select min(t.adoption) from relay.source_tables t where t.name = %(table)s and t.adoption <> '')
+
+-- name: former_sink
+-- The sink that the table has fed last, and whether it is ordered. `relay adopt forget` notes that sink in the audit log. There is
+-- no row if the sink may belong to another configuration, whose messages must not reach a different broker.
+select s.name, s.shards > 0
+  from relay.sinks s
+ where s.name = coalesce((select min(t.sink) from relay.source_tables t where t.name = %(table)s and t.adoption <> ''),
+                         (select a.filter ->> 'former_sink' from relay.audit a
+                           where a.filter ->> 'source_table' = %(table)s order by a.id desc limit 1))
+   and not exists (select from relay.routes r where r.sink = s.name)
+   and not exists (select from relay.source_tables t where t.sink = s.name and t.name <> %(table)s)
+   and not exists (select from relay.live_relays r where r.sinks ? s.name)
 
 -- name: plan
 -- Checks a statement without running it.

@@ -17,7 +17,9 @@ from tomlkit.items import InlineTable, Table
 from relay.adopt.bridge.draft import BridgeDraft
 from relay.adopt.planning.drafts.drafting import KEY_ORDER
 from relay.adopt.planning.toml_text import escaped, section, toml_value
+from relay.config.key_paths import MISSING, find
 from relay.config.load import load_base
+from relay.config.masking import mask_value
 from relay.config.settings import BaseSettings
 from relay.config.sources import MAX_FILE_MIB, Sources
 from relay.config.text import BadText, encoding_of, parse_toml, read_text
@@ -44,8 +46,8 @@ class ConfigFile:
 
     def former_name(self, table: tuple[str, str]) -> str | None:
         """Return the name of the table's adoption in a file that is being overwritten, and that may be invalid."""
-        with suppress(OSError, BadText, AttributeError):
-            for name, keys in parse_toml(read_text(self.path, MAX_FILE_MIB)).get("adopt", {}).items():
+        with suppress(AttributeError):
+            for name, keys in read_settings(self.path).get("adopt", {}).items():
                 if (keys.get("schema", "public"), keys.get("table")) == table:
                     return str(name)
         return None
@@ -70,7 +72,7 @@ class ConfigFile:
     def with_migration(self, name: str, keys: Mapping[str, Any], new_sink: Mapping[str, Any]) -> str:
         """Return the file's text with a new adoption, its cut-over, and its sink unless `new_sink` is empty."""
         sections = [
-            section(f"sinks.{name}", new_sink) if new_sink else "",
+            section(f"sinks.{keys['sink']}", new_sink) if new_sink else "",
             section(f"adopt.{name}", escaped(keys)),
             section(f"cutover.{name}", {"auto_start": True}),
             section(f"cutover.{name}.gates", GATES, GATE_COMMENTS),
@@ -117,6 +119,24 @@ class ConfigFile:
             self.path.write_text(text, encoding, newline="\r\n" if "\r\n" in data.decode(encoding) else "\n")
         except OSError as error:
             raise UsageError(f"{self.path}: cannot write the file: {error.strerror}") from error
+
+
+def read_settings(path: Path) -> dict[str, Any]:
+    """Return the settings as a file has them; none if it is missing or cannot be parsed."""
+    with suppress(OSError, BadText):
+        return parse_toml(read_text(path, MAX_FILE_MIB))
+    return {}
+
+
+def describe_replaced(before: Mapping[str, Any], after: Mapping[str, Any]) -> Iterator[str]:
+    """Yield a line for each changed setting of the sinks and adoptions that two results of `read_settings` share."""
+    for path, new_value in _differences(before, after):
+        if find(before, path[:2]) is MISSING:
+            continue
+        old_value = find(before, path)
+        old_text = "not set" if old_value is MISSING else toml_value(mask_value(path, old_value))
+        new_text = "not set" if new_value is None else toml_value(mask_value(path, new_value))
+        yield f"{'.'.join(path)} was {old_text}, and is now {new_text}"
 
 
 def _replace(table: Any, key: str, value: Any) -> None:

@@ -5,20 +5,19 @@ The setup only adds objects, is idempotent, and may run in several processes at 
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 import psycopg
 from psycopg.sql import SQL, Identifier
 
 from relay.admin import apply
 from relay.admin.apply_plan import difference
+from relay.adopt.bridge.index_build import LOCK_WAIT_S, IndexBuild
 from relay.adopt.cutover import head_start
-from relay.adopt.cutover.stages import runs_as_bridge
+from relay.adopt.cutover.stages import has_active_cutover, runs_as_bridge
 from relay.adopt.cutover.steps import read_state
 from relay.adopt.libraries import table_checks
 from relay.adopt.libraries.custom_table.indexes import needed_indexes
@@ -27,14 +26,10 @@ from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import Settings
 from relay.database import schema
-from relay.database.concurrent import POLL_S, only_builder
+from relay.database.concurrent import only_builder
 from relay.database.connection import Database
-from relay.database.failures import translated
 from relay.database.locks import LOCK_TIME_LIMIT_S, NoticeCallback, retry_for_locks
-from relay.errors import ActionRequired, DatabaseUnavailable, RelayError, SchemaMismatch
-
-LOCK_WAIT_S: Final = 10.0
-"""Seconds for which a step waits for the application's transactions, unless the setup is patient."""
+from relay.errors import ActionRequired, RelayError, SchemaMismatch
 
 
 class Step(NamedTuple):
@@ -92,9 +87,9 @@ def needs_migration(database: Database) -> bool:
     return False
 
 
-def table_steps(database: Database, table: tuple[str, str], *, deletes: bool = True) -> list[Step]:
-    """Return the missing grants and the wake trigger. `deletes` is False if sent rows stay in the table."""
-    parameters = {"schema": table[0], "table": table[1], "deletes": deletes}
+def table_steps(database: Database, table: tuple[str, str], changed_columns: Sequence[str] = ()) -> list[Step]:
+    """Return the missing grants and the wake trigger. Without `changed_columns`, sent rows are deleted."""
+    parameters = {"schema": table[0], "table": table[1], "deletes": not changed_columns, "changed": [*changed_columns]}
     return [Step(*row) for row in database.query(statement("adopt/bridge/steps"), parameters)]
 
 
@@ -107,18 +102,21 @@ def pending_steps(database: Database, adoption: AdoptionSettings) -> list[Step]:
             raise ActionRequired(f"{adoption.title}: {'; '.join(problems)}")
     if not (isinstance(table, Table) and gets_bridge_steps(database, adoption)):
         return _migration_grants(database, adoption)
-    steps = table_steps(database, table.table, deletes=not table.options.changes)
+    steps = table_steps(database, table.table, list(table.options.changes))
     for index in needed_indexes(table):
         parameters = {"schema": table.table[0], "table": table.table[1], "index": index.name}
-        ((may_build, is_valid),) = database.query(statement("adopt/bridge/index"), parameters)
+        ((is_owner, is_valid, is_building),) = database.query(statement("adopt/bridge/index"), parameters)
+        if is_valid or (is_valid is False and is_building):
+            continue
         drop = (
             statement("adopt/bridge/drop_index")
             .strip()
             .format(index=Identifier(table.table[0], index.name).as_string())
         )
         # An interrupted build leaves an invalid index behind.
-        statements = [] if is_valid else [index.named_sql] if is_valid is None else [f"{drop};", index.named_sql]
-        steps += [Step(sql, False, may_build and not table.is_partitioned, is_concurrent=True) for sql in statements]
+        statements = [index.named_sql] if is_valid is None else [f"{drop};", index.named_sql]
+        is_automatic = is_owner and not is_building and not table.is_partitioned
+        steps += [Step(sql, False, is_automatic, is_concurrent=True) for sql in statements]
     return steps
 
 
@@ -126,9 +124,13 @@ def _migration_grants(database: Database, adoption: AdoptionSettings) -> list[St
     """Return the missing grants that let relays move and return jobs, and that give new jobs their head start."""
     adapter = adoption.adapter
     parameters = dict(zip(("schema", "table"), adapter.table, strict=True))
-    ((is_owner, has_worker_role, worker_reads),) = database.query(statement("adopt/bridge/roles"), parameters)
+    (roles,) = database.query(statement("adopt/bridge/roles"), parameters)
+    is_owner, has_worker_role, worker_reads, has_column_grants = roles
+    # In both cases, the owner has chosen the grants, and those for a rollback are not needed.
     if worker_reads and adoption.cutover is None:
-        return []  # The owner has chosen the grants, and those for a rollback are not needed.
+        return []
+    if has_column_grants and not has_active_cutover(database, adoption):
+        return []
     with database.transaction() as conn:
         is_lacking = dict(table_checks.grants(conn, adapter))
         worker_lacks = dict(table_checks.grants(conn, adapter, "relay_worker")) if has_worker_role else {}
@@ -195,16 +197,19 @@ class Setup:
             steps = [step for step in self._steps_of(adoption) if step.is_automatic and not step.is_grant]
             self._run(adoption, [step for step in steps if not step.is_concurrent], is_patient=is_patient)
             if any(step.is_concurrent for step in steps):
-                with closing(new_database()) as guard, _only_setup(guard, waits=is_patient) as has_turn:
-                    builds = [step for step in self._steps_of(adoption) if step.is_concurrent and has_turn]
-                    self._run(adoption, builds, is_patient=is_patient)
+                pending = partial(self._index_statements, adoption)
+                table = adoption.adapter.table
+                IndexBuild(self.database, new_database, table, pending, self.on_notice, is_patient).run()
+
+    def _index_statements(self, adoption: AdoptionSettings) -> list[str]:
+        return [step.sql for step in self._steps_of(adoption) if step.is_concurrent and step.is_automatic]
 
     def _needs_head_start(self, adoption: AdoptionSettings) -> bool:
-        if not adoption.cutover or adoption.name in self.problems:
+        if adoption.name in self.problems or not has_active_cutover(self.database, adoption):
             return False
         state = read_state(self.database, adoption.name)
         # A rollback removes the trigger, and a deployment must not bring it back.
-        return state is None or (state.share > 0 and state.finished_at is None)
+        return state is None or state.share > 0
 
     def remaining_steps(self) -> list[Step]:
         return list(dict.fromkeys(step for adoption in self.adoptions for step in self._steps_of(adoption)))
@@ -225,57 +230,23 @@ class Setup:
         table, time_limit_s = adoption.adapter.table, LOCK_TIME_LIMIT_S if is_patient else LOCK_WAIT_S
         for step in (step for step in steps if step.is_automatic):
             try:
-                if step.is_concurrent:
-                    self.on_notice(f"This waits for older transactions, but does not block writers: {step.sql}")
-                    _build(self.database, step, 0 if is_patient else LOCK_WAIT_S)
-                else:
-                    work = partial(_execute, self.database, table, step)
-                    retry_for_locks(work, self.database, self.on_notice, time_limit_s, schema=table[0])
-                    self.on_notice(f"done: {step.sql}")
+                work = partial(_execute, self.database, table, step)
+                retry_for_locks(work, self.database, self.on_notice, time_limit_s, schema=table[0])
+                self.on_notice(f"done: {step.sql}")
             except RelayError as error:
                 # The step stays pending, so the caller reports it.
                 self.on_notice(f"Warning: {error}")
 
 
-@contextmanager
-def _only_setup(guard: Database, *, waits: bool) -> Iterator[bool]:
-    """Yield whether no other setup starts a build. The lock is a transaction's, so it works behind a pooler too."""
-    has_ended = False
-    while not has_ended:
-        try:
-            with guard.transaction() as conn:
-                # A prepared statement, or waiting for the lock, would hold a snapshot, for which a build waits.
-                ((has_lock, _),) = conn.execute(statement("adopt/bridge/try_lock"), prepare=False)
-                if has_lock or not waits:
-                    yield has_lock
-                    has_ended = True
-        except DatabaseUnavailable:
-            if not has_ended:  # Otherwise the lock has merely expired.
-                raise
-        time.sleep(POLL_S)
-
-
-def _build(database: Database, step: Step, lock_timeout_s: float) -> None:
-    conn = database.connection()
-    if lock_timeout_s and database.pooled and database.query(statement("database/migrate/long_transactions")):
-        raise ActionRequired("the index was not built, because it would wait for a long transaction")
-    try:
-        if not database.pooled:  # The setting would leak to the pooler's other clients.
-            conn.execute(statement("adopt/bridge/limit_waits"), {"timeout": f"{lock_timeout_s:g}s"})
-        conn.execute(step.sql.encode(conn.info.encoding), prepare=False)
-    except psycopg.Error as error:
-        raise translated(error, "owner") from error
-    finally:
-        database.close()
-
-
 def _execute(database: Database, table: tuple[str, str], step: Step) -> None:
+    if not step.is_grant:
+        # This lock is released first, because a migration would lose a deadlock to a wait for a stronger one.
+        with database.transaction() as conn:
+            lock = SQL(statement("adopt/bridge/interrupt_autovacuum")).format(table=Identifier(*table))
+            conn.execute(lock, prepare=False)
     with database.transaction() as conn:
         if step.is_grant:  # Concurrent grants on one table fail.
             conn.execute(statement("database/migrate/lock_migrations"))
-        else:
-            lock = SQL(statement("adopt/bridge/interrupt_autovacuum")).format(table=Identifier(*table))
-            conn.execute(lock, prepare=False)
         conn.execute(statement("admin/apply/begin"))
         conn.execute(step.sql.encode(conn.info.encoding), prepare=False)
 

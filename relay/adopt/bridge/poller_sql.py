@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
+from itertools import pairwise
+from typing import Final
 
 from relay.adopt.libraries.sql_text import (
     code_tokens,
@@ -14,6 +17,36 @@ from relay.adopt.libraries.sql_text import (
     without_qualifier,
 )
 from relay.errors import UsageError
+
+_FOLLOWERS_OF_QUOTES: Final = ("", *".,:;()[]=<>!~+-*/|&@?#%^")
+"""The characters that SQL can have directly after a closing quote."""
+
+
+def without_outer_quotes(source: str, columns: Collection[str] = ()) -> str:
+    """Remove the quotes around a whole answer, which `docker --env-file` keeps.
+
+    SQL that merely begins and ends with a quote is returned as it is, and so is the quoted name of one of `columns`.
+    """
+    text = source.strip()
+    quote = text[:1]
+    if len(text) < 2 or quote not in ("'", '"') or not text.endswith(quote):
+        return source
+    tokens = code_tokens(text)
+    is_sql = name_of(text) in columns if len(tokens) == 1 else not _has_stray_quote(text)
+    if is_sql:
+        return source
+    return text[1:-1].replace('\\"', '"') if quote == '"' else text[1:-1]
+
+
+def _has_stray_quote(source: str) -> bool:
+    """Return whether a quote is unmatched, or ends right before a word, as happens if quotes are nested."""
+    for token, next_token in pairwise([*code_tokens(source), ""]):
+        if token in ("'", '"'):
+            return True
+        is_quoted = token[0] in ("'", '"')
+        if is_quoted and next_token[:1] not in _FOLLOWERS_OF_QUOTES and token + next_token in source:
+            return True
+    return False
 
 
 def clauses(source: str, relation: tuple[str, str], default_keyword: str, *keywords: str) -> dict[str, str]:

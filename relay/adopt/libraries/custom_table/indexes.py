@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import zlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from psycopg.sql import Identifier
 
@@ -14,6 +15,9 @@ from relay.adopt.libraries.custom_table.readable import source_sql, state_condit
 from relay.adopt.libraries.sql_text import names_in, terms_of
 from relay.adopt.libraries.table import Table
 from relay.basics.statements import statement
+from relay.runtime.terminal import one_line
+
+_NULL_TEST: Final = re.compile(r"(?i)\S+ is (not )?null")
 
 
 class NeededIndex(NamedTuple):
@@ -49,8 +53,17 @@ def needed_indexes(table: Table) -> Iterator[NeededIndex]:
             ),
             where=f" where {' and '.join(conditions)}" if conditions else "",
         )  # fmt: skip
-        caution = " It blocks writes, unless you first index each partition concurrently." * table.is_partitioned
-        return NeededIndex(f"{create};  -- Finds the {rows}.{caution}", f"relay_poll_{zlib.crc32(create.encode()):08x}")
+        remarks = [f"Finds the {rows}."]
+        if table.is_partitioned:
+            remarks.append("It blocks writes, unless you first index each partition concurrently.")
+        if columns := _compared_columns(definition, conditions):
+            remarks.append(
+                f"A migration that changes the type of {' or '.join(columns)} must drop it first, or may fail with "
+                '"operator does not exist".'
+            )
+        return NeededIndex(
+            f"{create};  -- {one_line(' '.join(remarks))}", f"relay_poll_{zlib.crc32(create.encode()):08x}"
+        )
 
     waiting_conditions = _waiting_conditions(definition, options) if options.changes else {}
     # If the first sort key is an expression, such as a cast, no column index provides that order. Any index on the
@@ -68,6 +81,12 @@ def needed_indexes(table: Table) -> Iterator[NeededIndex]:
             yield index_of("running rows", order, [state_condition(definition, state, running)])
     elif options.key and not running and isinstance(lease, str) and lease not in leading_columns:
         yield index_of("leased rows", {lease: False}, [f"{source_sql(definition, lease)} is not null"])
+
+
+def _compared_columns(definition: Definition, conditions: Sequence[str]) -> list[str]:
+    """Return the columns whose type an index's predicate depends on. A test for null suits every type."""
+    comparisons = [condition for condition in conditions if not _NULL_TEST.fullmatch(condition)]
+    return [name for name in definition.columns if name in names_in(" ".join(comparisons))]
 
 
 def _waiting_conditions(definition: Definition, options: TableOptions) -> dict[Source, str]:

@@ -1,13 +1,17 @@
 """A team with a database that has never seen the relay."""
 
 import json
+import os
 import re
+import tempfile
 import tomllib
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
 from uuid import uuid4
 
 import pytest
 import redis
+import requests
 from psycopg.conninfo import make_conninfo
 
 from tests.harness.command import Command
@@ -22,6 +26,20 @@ PAGE = {text.partition("\n")[0]: dict(BLOCK.findall(text)) for text in SECTIONS}
 JOBS = PAGE["Jobs to Sidekiq"]["sql"]
 ADD_JOBS = "insert into jobs (job_class, args) select 'Note', jsonb_build_array(n) from generate_series(1, 20) n"
 MIGRATION_WORDS = re.compile(r"(?i)cut-?over|percent|head.start|rollout|rollback|\bshare\b")
+
+ADOPTION = """
+[adopt.{0}]
+library = "table"
+table = "{0}"
+sink = "jobs"
+kind = "job_class"
+body = "args"
+run_at = "run_at"
+empty = ["finished_at"]
+done = {{ finished_at = "now()" }}
+native_workers = "none"
+"""
+INSTALLED = (["relay_wake"], [True])
 
 
 class Team:
@@ -79,6 +97,12 @@ def running(relay, *arguments, **env):
         print(*process.communicate(timeout=60))
 
 
+def health(port, path="readyz"):
+    with suppress(requests.ConnectionError):
+        response = requests.get(f"http://127.0.0.1:{port}/{path}", timeout=20)
+        return None if "starting" in response.text else response.status_code
+
+
 @pytest.fixture
 def new_team(database_url, tmp_path):
     with ExitStack() as stack:
@@ -113,3 +137,34 @@ def notes(real_sidekiq):
 @pytest.fixture
 def sidekiq(redis_url, redis_client):
     return "--sidekiq", redis_url
+
+
+@pytest.fixture
+def config(redis_url, redis_client):
+    return f'[sinks.jobs]\ntype = "sidekiq"\nurl = "{redis_url}"\n{ADOPTION.format("jobs")}'
+
+
+@pytest.fixture
+def volume(tmp_path):
+    """A container's empty volume: a folder on a mounted file system."""
+    if not os.path.ismount("/dev/shm"):
+        # Without such a file system, as on macOS, an existing file shows that the folder is kept.
+        (tmp_path / "relay.toml").touch()
+        yield tmp_path
+        return
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as folder:
+        yield Path(folder)
+
+
+@pytest.fixture
+def container(team, volume, redis_url, redis_client):
+    """Runs a command with a container's variables and its volume."""
+    team.sql(JOBS + ADD_JOBS)
+
+    def run(command, **variables):
+        variables = {"TABLE": "jobs", "SIDEKIQ": redis_url, **variables}
+        env = {f"OUTBOX_RELAY_{name}": value for name, value in variables.items()}
+        return team.relay.run(*command.split(), RELAY_CONFIG=f'"{volume}/relay.toml"', **env)
+
+    run.volume = volume
+    return run

@@ -1,45 +1,17 @@
 """One setup prepares a database for a configuration, whichever command, container or chart runs it."""
 
-import tempfile
-from contextlib import ExitStack, suppress
-from pathlib import Path
+from contextlib import ExitStack
 
 import psycopg
 import pytest
-import requests
 
 from tests.harness.facts import Facts
 from tests.harness.redis_sinks import jobs
-from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS, running
+from tests.integration.adopt.bridge.conftest import ADD_JOBS, ADOPTION, INSTALLED, JOBS, health, running
 from tests.kubernetes.helm import Helm
 from tests.servers.base import free_port, wait_until
 from tests.servers.pgbouncer import run_pgbouncer
 from tests.servers.proxy import FaultProxy
-
-ADOPTION = """
-[adopt.{0}]
-library = "table"
-table = "{0}"
-sink = "jobs"
-kind = "job_class"
-body = "args"
-run_at = "run_at"
-empty = ["finished_at"]
-done = {{ finished_at = "now()" }}
-native_workers = "none"
-"""
-INSTALLED = (["relay_wake"], [True])
-
-
-@pytest.fixture
-def config(redis_url, redis_client):
-    return f'[sinks.jobs]\ntype = "sidekiq"\nurl = "{redis_url}"\n{ADOPTION.format("jobs")}'
-
-
-def health(port, path="readyz"):
-    with suppress(requests.ConnectionError):
-        response = requests.get(f"http://127.0.0.1:{port}/{path}", timeout=20)
-        return None if "starting" in response.text else response.status_code
 
 
 def test_the_charts_commands_deliver_a_bridged_table_on_a_new_database(new_team, config, redis_client):
@@ -165,21 +137,6 @@ def test_replicas_behind_a_pooler_build_the_index_once(team, config, pool_size):
         logs = "".join(relay.communicate(timeout=100)[1] for relay in relays)
     assert ([relay.returncode for relay in relays], team.installed()) == ([0, 0, 0], INSTALLED)
     assert ("drop index" in logs, "deadlock" in logs) == (False, False)
-
-
-@pytest.fixture
-def container(team, redis_url, redis_client):
-    """Runs a command with a container's variables. Its volume is a folder on a mounted file system."""
-    team.sql(JOBS + ADD_JOBS)
-    with tempfile.TemporaryDirectory(dir="/dev/shm") as volume:
-
-        def run(command, **variables):
-            variables = {"TABLE": "jobs", "SIDEKIQ": redis_url, **variables}
-            env = {f"OUTBOX_RELAY_{name}": value for name, value in variables.items()}
-            return team.relay.run(*command.split(), RELAY_CONFIG=f'"{volume}/relay.toml"', **env)
-
-        run.volume = Path(volume)
-        yield run
 
 
 def test_a_false_setup_variable_is_no_consent(team, config):

@@ -1,0 +1,76 @@
+"""Chooses the names of a new adoption and its sink."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from relay.adopt.bridge.config_file import ConfigFile
+from relay.adopt.planning.plan import Planner, Relation
+from relay.basics.statements import statement
+from relay.database.connection import Database
+from relay.errors import ActionRequired, UsageError
+
+
+class FormerSink(NamedTuple):
+    """A sink that the table has fed, and that nothing serves any more. It may still have the table's messages."""
+
+    name: str
+    is_ordered: bool
+
+
+class Names(NamedTuple):
+    adoption: str
+    new_sink: str
+    former_sink: FormerSink | None
+    unconfigured: list[str]
+    """The database's other sinks and adoptions that the file lacks."""
+
+    def sink(self, settings: Mapping[str, Any]) -> str:
+        """Return the name for a sink with these settings. No relay could serve the former sink with another order."""
+        is_ordered = settings.get("order") == "key"
+        if self.former_sink and self.former_sink.is_ordered == is_ordered:
+            return self.former_sink.name
+        return self.new_sink
+
+
+def choose_names(database: Database, planner: Planner, file: ConfigFile, table: Relation, *, force: bool) -> Names:
+    """Return the names for a new adoption of `table`. Raises `UsageError` if the table must not get one."""
+    qualified_name = ".".join(table)
+    sinks, adoptions, previous_name = [], [], None
+    with suppress(ActionRequired):  # The schema need not exist yet.
+        ((sinks, adoptions, previous_name),) = database.query(
+            statement("adopt/bridge/known"), {"table": qualified_name}
+        )
+    if previous_name and not force:
+        raise UsageError(
+            f"a relay has read {qualified_name} with [adopt.{previous_name}], which {file.path} lacks. "
+            "Use that configuration, because a new draft could differ. To start again, run: "
+            f"relay adopt forget {shlex.quote(qualified_name)}"
+        )
+    previous_name = previous_name or file.former_name(table)
+    former_sink = _former_sink(database, planner, qualified_name) if sinks else None
+    # The relays of another configuration would deliver a sink of the same name to their own broker.
+    other_sinks = [name for name in sinks if former_sink is None or name != former_sink.name]
+    other_names = sorted({*other_sinks, *adoptions})
+    stem = qualified_name.removeprefix("public.").replace(".", "-")
+    return Names(
+        adoption=previous_name or planner.free_name(stem, other_names),
+        new_sink=previous_name or planner.free_name(stem, [*sinks, *adoptions]),
+        former_sink=former_sink,
+        unconfigured=[name for name in other_names if _is_free(planner, name) and name != previous_name],
+    )
+
+
+def _former_sink(database: Database, planner: Planner, table_name: str) -> FormerSink | None:
+    with suppress(ActionRequired):  # A role with manual grants may not be allowed to read the audit log.
+        for name, is_ordered in database.query(statement("adopt/bridge/former_sink"), {"table": table_name}):
+            if _is_free(planner, name):
+                return FormerSink(name, is_ordered)
+    return None
+
+
+def _is_free(planner: Planner, name: str) -> bool:
+    return planner.free_name(name) == name

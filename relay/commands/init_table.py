@@ -1,0 +1,70 @@
+"""Reads the options of `relay init --table`, which a container passes as variables."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from relay.commands import Globals
+from relay.errors import UsageError
+
+
+def set_up_table(
+    options: Globals,
+    table: str,
+    url: str | None = None,
+    force: bool = False,
+    *,
+    sidekiq: str | None,
+    kafka: str | None,
+    where: str | None,
+    done: str | None,
+    send: tuple[str, ...],
+    answers: tuple[str, ...],
+    accept: tuple[str, ...],
+    no_payload: bool,
+    celery: str | None = None,
+    sink: str | None = None,
+    yes: bool = False,
+    migrates: bool = False,
+    dry_run: bool = False,
+    installs: bool = True,
+) -> None:
+    from relay.adopt.bridge.answers import parse_setting
+    from relay.adopt.bridge.poller_sql import without_outer_quotes
+    from relay.adopt.planning.plan_sinks import CUSTOM_TABLE_SINKS
+    from relay.commands.bridge import BridgeSetup
+    from relay.commands.bridge_facts import FACTS
+
+    if len([*filter(None, (sidekiq, kafka, celery, sink))]) > 1:
+        raise UsageError("expected one of --sidekiq, --kafka, --celery and --sink, got several")
+    new_sink: dict[str, Any] = {}
+    if sidekiq:
+        new_sink = {"type": "sidekiq", "url": sidekiq.strip(), **CUSTOM_TABLE_SINKS["sidekiq"]}
+    elif celery:
+        new_sink = {"type": "celery", "url": celery.strip()}
+    elif kafka and kafka.startswith(("redis://", "rediss://")):
+        raise UsageError("--kafka: expected HOST:PORT, got the URL of Redis; for Sidekiq, use --sidekiq")
+    elif kafka:
+        new_sink = {"type": "kafka", "client": {"bootstrap.servers": kafka.strip().replace("kafka://", "")}}
+    accepted = {name for names in map(without_outer_quotes, accept) for name in names.replace(",", " ").split()}
+    # A container passes several answers in one environment variable, one per line.
+    lines = [line for text in map(without_outer_quotes, answers) for line in text.splitlines()]
+    settings = dict(parse_setting(without_outer_quotes(line)) for line in lines if line.strip())
+    message = "\n, ".join(filter(None, send))
+    facts = {fact: source for fact, source in zip(FACTS, (where, done, message), strict=True) if source}
+    BridgeSetup(
+        options,
+        without_outer_quotes(table).strip(),
+        url,
+        new_sink,
+        sink,
+        facts,
+        settings,
+        accepted,
+        yes,
+        not no_payload,
+        force,
+        migrates=migrates,
+        dry_run=dry_run,
+        installs=installs,
+    ).run()

@@ -1,0 +1,81 @@
+"""`relay status --check` fails for rows that nobody will send or run, and only for those."""
+
+from concurrent.futures import ThreadPoolExecutor
+from threading import Event
+
+import pytest
+
+from tests.harness.facts import Facts
+from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS, running
+from tests.servers.base import autocommit, wait_until
+
+RUN_ONE_JOB = "update jobs set finished_at = now() where id = (select min(id) from jobs where finished_at is null)"
+
+
+@pytest.fixture
+def rolled_back(team, config):
+    """A cut-over that has gone back from 100%, and a backlog of ten minutes."""
+    team.sql(JOBS)
+    team.relay.configure(config.replace('native_workers = "none"', "[cutover.jobs]"))
+    for step in ("apply", "cutover start jobs", "cutover set jobs 100", "cutover rollback jobs --yes"):
+        team.relay(*step.split())
+    team.sql(f"{ADD_JOBS.replace('20', '2000')}; update jobs set run_at = now() - interval '10 min'")
+
+
+@pytest.mark.usefixtures("rolled_back")
+def test_old_workers_that_are_behind_pass_the_check(team):
+    has_ended = Event()
+
+    def work():
+        with autocommit(team.url) as conn:
+            while not has_ended.wait(0.2):
+                conn.execute(RUN_ONE_JOB)
+
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(work)
+        try:
+            team.relay("status", "--check")
+            assert "source_table_late" not in team.findings()
+        finally:
+            has_ended.set()
+
+
+@pytest.mark.usefixtures("rolled_back")
+def test_a_relay_remembers_slow_workers_for_as_long_as_the_check_asks(team):
+    def has_seen_a_job_run():
+        team.sql(RUN_ONE_JOB)
+        return team.sql("select 1 from relay.live_relays where adoptions -> 'jobs' ? 'workers_idle_seconds'")
+
+    with running(team.relay, "run"):
+        wait_until(has_seen_a_job_run, timeout=120, interval=1)
+        team.relay("status", "--check", "--max-age", "5m")
+        assert team.relay.run("status", "--check", "--max-age", "1ms").stderr == Facts("start ... workers")
+
+
+@pytest.mark.usefixtures("rolled_back")
+def test_rows_that_only_relays_take_do_not_count_as_those_of_the_old_workers(team, redis_client):
+    team.relay("cutover", "set", "jobs", "50")
+    with running(team.relay, "run", RELAY_ADOPT__JOBS__SHARED_RATE="20"):
+        wait_until(lambda: redis_client.llen("queue:default"))
+        assert team.relay.run("status", "--check").stderr == Facts("start ... workers")
+
+
+@pytest.mark.parametrize(
+    ("column", "condition", "other_value", "exit_code"),
+    [
+        ("worker_id text default 'none'", "worker_id = 'none'", "'pod-1'", 3),
+        ('"ownerId" int default -1', '"ownerId" = -1', "7", 3),
+        ("worker varchar(20) default 'free'", "worker in ('free')", "'pod-1'", 3),
+        ("worker_pool text default 'mail'", "worker_pool = 'mail'", "'reports'", 0),
+        ("worker_id int", "worker_id = 3", "4", 0),
+    ],
+)
+def test_the_default_of_a_lock_is_no_filter(team, config, column, condition, other_value, exit_code):
+    name = condition.split()[0]
+    team.sql(f"{JOBS} alter table jobs add {column}")
+    team.sql(
+        f"insert into jobs (job_class, args, run_at, {name}) values ('A', '[]', now() - interval '2 d', {other_value})"
+    )
+    team.relay.configure(f"{config}where = '''{condition} '''")
+    team.relay("apply")
+    assert team.relay.run("status", "--check").returncode == exit_code

@@ -1,0 +1,190 @@
+"""A rolling update ends unless it would break a working table, and no relay sends rows to another's broker."""
+
+import json
+from contextlib import ExitStack, contextmanager
+
+import psycopg
+import pytest
+import redis
+import requests
+
+from tests.harness.command import Command
+from tests.harness.facts import Facts
+from tests.harness.redis_sinks import jobs
+from tests.integration.adopt.bridge.conftest import ADD_JOBS, ADOPTION, JOBS, health, running
+from tests.servers.base import free_port, wait_until
+
+ROUTE = '[[routes]]\nkind = "*"\nsink = "jobs"\n'
+EVENTS = '[sinks.events]\ntype = "memory"\n'
+MAILS = "create table mails (like jobs including all)"
+UNSENT = "select count(*) from jobs where finished_at is null"
+
+
+class Pod:
+    def __init__(self, team, relay, port, stop):
+        self.team, self.relay, self.port, self.stop = team, relay, port, stop
+
+    def wait_for(self, status):
+        """Wait until the start is over. Kubernetes acts on the first answer, so that one must be right."""
+        answers = []
+        wait_until(lambda: answers.append(health(self.port)) or answers[-1], interval=0.02)
+        assert answers[-1] == status, requests.get(f"http://127.0.0.1:{self.port}/readyz", timeout=20).text
+        return self
+
+
+@contextmanager
+def pod(team, config, *options, url=None):
+    """A relay with its own configuration file."""
+    port = free_port()
+    folder = team.file.parent / str(port)
+    folder.mkdir()
+    relay = Command(url or team.url, folder)
+    relay.configure(config)
+    with ExitStack() as stack:
+        stack.enter_context(running(relay, "run", "--http", f"127.0.0.1:{port}", *options))
+        yield Pod(team, relay, port, stack.close)
+
+
+def deploy(team, config):
+    team.relay.configure(config)
+    team.relay("apply", "--yes")
+
+
+def reasons(team):
+    reports = "select report ->> 'waits' from relay.live_relays, jsonb_each(adoptions) a (name, report)"
+    return [reason for (reason,) in team.sql(reports) if reason]
+
+
+@pytest.fixture
+def other_redis(redis_url):
+    """The URL of another Redis database, and its client."""
+    url = f"{redis_url.removesuffix('/0')}/5"
+    with redis.Redis.from_url(url) as client:
+        yield url, client
+
+
+@pytest.mark.parametrize("variant", ["bridge", "ahead", "routed", "cut-over"])
+def test_a_relay_takes_no_rows_for_a_sink_that_goes_elsewhere(
+    team, config, redis_url, redis_client, other_redis, variant
+):
+    team.sql(JOBS + ADD_JOBS)
+    url, client = other_redis
+    first_config = config.partition("[adopt")[0] + ROUTE
+    second_config = {
+        "bridge": config,
+        "ahead": config + "ahead = 50\n",
+        "routed": config.replace('sink = "jobs"\n', ""),
+        "cut-over": config.replace('native_workers = "none"', "[cutover.jobs]"),
+    }[variant].replace(redis_url, url) + ROUTE
+    deploy(team, second_config)
+    if variant == "cut-over":
+        team.relay("cutover", "start", "jobs")
+        team.relay("cutover", "set", "jobs", "100")
+    with pod(team, first_config) as first:
+        first.wait_for(200)
+        with pod(team, second_config) as second:
+            second.wait_for(200)
+            wait_until(lambda: reasons(team))
+            assert team.relay("status") == Facts('rows stay ... "jobs" ... another destination')
+            assert (team.sql(UNSENT), team.sql("table relay.outbox")) == ([(20,)], [])
+            first.stop()
+            wait_until(lambda: len(jobs(client)) == 20)
+    assert jobs(redis_client) == []
+
+
+def test_an_update_to_a_new_broker_address_ends_and_loses_no_row(team, config, redis_url, redis_client, other_redis):
+    team.sql(JOBS)
+    url, client = other_redis
+    deploy(team, config)
+    with pod(team, config) as old:
+        old.wait_for(200)
+        with pod(team, config.replace(redis_url, url)) as new:
+            new.wait_for(200)
+            team.sql(ADD_JOBS)
+            wait_until(lambda: len(jobs(redis_client)) == 20)
+            old.stop()
+            team.sql(ADD_JOBS)
+            wait_until(lambda: len(jobs(client)) == 20)
+
+
+def test_rows_move_for_a_sink_that_only_another_relay_can_serve(team, config, redis_url, redis_client):
+    team.sql(JOBS + ADD_JOBS)
+    deploy(team, config + EVENTS)
+    with pod(team, config.partition("[adopt")[0]), pod(team, config.replace(redis_url, "${UNSET_URL}") + EVENTS):
+        wait_until(lambda: len(jobs(redis_client)) == 20)
+
+
+@pytest.mark.parametrize("options", [(), ("--sink", "jobs")], ids=["all sinks", "one sink"])
+@pytest.mark.parametrize(
+    "mistake",
+    [('table = "mails"', 'table = "mials"'), ('table = "mails"', 'table = "mails"\nbodyy = 1')],
+    ids=["table", "key"],
+)
+def test_a_revision_that_breaks_one_of_two_bridges_is_not_ready(team, config, mistake, options):
+    team.sql(JOBS + MAILS)
+    config += ADOPTION.format("mails") + ROUTE
+    deploy(team, config)
+    with pod(team, config) as old:
+        old.wait_for(200)
+        with pod(team, config.replace(*mistake), *options) as new:
+            new.wait_for(503)
+            old.stop()
+            wait_until(lambda: health(new.port) == 200, what="readiness once there is nothing to protect")
+
+
+def test_a_revision_that_could_not_finish_a_row_is_not_ready_although_the_table_is_empty(team, config):
+    team.sql(f"{JOBS} grant select, update (run_at) on jobs to relay_worker")
+    deploy(team, config + ROUTE)
+    with pod(team, config + ROUTE) as old:
+        old.wait_for(200)
+        with pod(team, config + ROUTE, url=team.new_role("in role relay_worker")[1].url) as new:
+            new.wait_for(503)
+
+
+@pytest.mark.parametrize("other_messages", [ROUTE, EVENTS], ids=["route", "sink"])
+def test_an_update_ends_although_its_only_bridged_table_does_not_exist_yet(team, config, redis_client, other_messages):
+    deploy(team, config + other_messages)
+    with pod(team, config.partition("[adopt")[0] + other_messages) as old:
+        old.wait_for(200)
+        with pod(team, config + other_messages) as first, pod(team, config + other_messages) as second:
+            wait_until(lambda: (health(first.port), health(second.port)) == (200, 200))
+            old.stop()
+            team.sql(JOBS + ADD_JOBS)
+            wait_until(lambda: len(jobs(redis_client)) == 20)
+
+
+def test_a_relay_that_delivers_messages_addressed_to_its_sink_does_not_wait_for_its_table(team, config):
+    deploy(team, config)
+    team.sql("insert into relay.outbox (sink, kind, payload) values ('jobs', 'SendReceipt', '[42]')")
+    with pod(team, config) as new:
+        wait_until(lambda: health(new.port) == 200)
+
+
+@pytest.mark.parametrize("revision", ["removed adoption", "one sink", "locked table", "paused sink"])
+def test_an_update_ends_although_the_new_relay_does_not_read_a_table(team, config, revision):
+    team.sql(JOBS + MAILS)
+    whole_config = config + ADOPTION.format("mails") + EVENTS
+    new_config, options = {
+        "removed adoption": (config + EVENTS, ()),
+        "one sink": (whole_config.replace('table = "mails"', 'table = "mials"'), ("--sink", "events")),
+    }.get(revision, (whole_config, ()))
+    deploy(team, whole_config)
+    with pod(team, whole_config) as old, psycopg.connect(team.url) as migration:
+        old.wait_for(200)
+        if revision == "locked table":
+            migration.execute("lock table mails")
+        if revision == "paused sink":
+            team.relay("pause", "jobs", "--reason", "a test")
+        with pod(team, new_config, *options) as new:
+            new.wait_for(200)
+
+
+@pytest.mark.parametrize(("waits", "status"), [(None, 503), ("expected a table", 200)])
+def test_the_report_of_an_earlier_release_shows_whether_it_reads_the_table(team, config, waits, status):
+    deploy(team, config + ROUTE)
+    team.conn.execute(
+        "insert into relay.relays (worker, host, sinks, adoptions) values ('old', 'old', '{}', %s)",
+        [json.dumps({"jobs": {"table": "public.jobs", "waits": waits}})],
+    )
+    with pod(team, config + ROUTE) as new:
+        new.wait_for(status)
