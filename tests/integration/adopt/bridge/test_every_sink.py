@@ -4,6 +4,7 @@ import json
 import os
 from base64 import b64decode
 from contextlib import closing, suppress
+from functools import partial
 from importlib.metadata import distribution
 from itertools import count
 
@@ -17,6 +18,7 @@ from relay.config.load import load
 from relay.database.connection import Database
 from tests.harness.redis_sinks import bullmq_jobs, jobs, tasks
 from tests.integration.adopt.own_table.shapes import SHAPES
+from tests.servers.base import wait_until
 
 pytestmark = pytest.mark.system
 
@@ -126,8 +128,12 @@ def test_each_value_arrives_or_its_column_is_listed(team, request, name):
             team.relay.configure(ConfigFile(team.file, None, overwrite=False).with_bridge(draft, adoption, "main"))
         settings = load(team.file, {**os.environ, "RELAY_DATABASE_URL": team.url})
         for adoption, columns in marks.items():
-            review = review_bridge(database, settings.adopt[adoption], settings.sinks["main"], payload=True)
-            assert review.due == 1
+            read_review = partial(
+                review_bridge, database, settings.adopt[adoption], settings.sinks["main"], payload=True
+            )
+            # A column in whole seconds rounds the time of the insert up.
+            wait_until(lambda read=read_review: read().due == 1)
+            review = read_review()
             assert not review.refused or "bytes" in adoption
             unsent = columns if review.refused else review.unsent_columns
             promised |= {(adoption, column): mark for column, mark in columns.items() if column not in unsent}
