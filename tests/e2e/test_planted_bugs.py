@@ -17,9 +17,10 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 def run_with(changes, file, name):
     """Run the cases of a test in the core tier, in a copy of the project with these changes. Return the output."""
     with patched(changes) as copy:
-        for part in ("tests", "benchmarks", "release", "docs"):
+        for part in ("tests", "benchmarks", "release", "docs", "docker"):
             shutil.copytree(ROOT / part, copy / part, ignore=shutil.ignore_patterns("__pycache__"))
-        shutil.copy(ROOT / "pyproject.toml", copy)
+        for part in ("pyproject.toml", "README.md"):
+            shutil.copy(ROOT / part, copy)
         alone = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
         argv = [sys.executable, "-m", "pytest", "-qx", "-m", "core", f"tests/{file}::{name}"]
         environment = alone | {"PYTHONPATH": str(copy)}

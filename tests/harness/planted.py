@@ -102,6 +102,25 @@ TESTS = {
         "integration/adopt/outboxes/test_polling.py",
         "test_only_a_migration_takes_rows_while_its_broker_is_down",
     ),
+    **dict.fromkeys(
+        ("a null due time counts as due", "an or loses its parentheses"),
+        ("integration/adopt/bridge/test_uses.py", "test_a_bridge_sends_the_rows_that_the_pollers_query_selects"),
+    ),
+    **dict.fromkeys(
+        ("any processed job excuses an unread queue", "a deployment restores the trigger after a rollback"),
+        (
+            "integration/adopt/bridge/test_uses.py",
+            "test_a_migration_moves_goes_back_and_finishes_once_its_queue_is_read",
+        ),
+    ),
+    "a container ignores a changed answer": (
+        "integration/adopt/bridge/test_uses.py",
+        "test_a_container_sets_a_bridge_up_and_follows_a_changed_answer",
+    ),
+    "a poll upgrades its table lock": (
+        "integration/adopt/deploys/test_deadlocks.py",
+        "test_a_poll_waits_for_a_migration",
+    ),
     "a share of no shards": (
         "integration/order/test_sharing.py",
         "test_a_hot_key_keeps_flowing_with_more_workers_than_busy_shards",

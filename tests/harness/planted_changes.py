@@ -33,6 +33,20 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
     "a cut-over takes no rows during an outage": [
         ("relay/adopt/polling/backpressure.py", "return spares_table and ", "return ")
     ],
+    "a null due time counts as due": [
+        ("relay/adopt/bridge/answers.py", 'other_terms.append(f"{time} is not null")', "pass")
+    ],
+    "an or loses its parentheses": [("relay/adopt/libraries/sql_text.py", 'f"({term})" if', "term if")],
+    "any processed job excuses an unread queue": [
+        ("sinks/redis/sidekiq_workers.py", "is_scaled_down = not processes and ", "is_scaled_down = ")
+    ],
+    "a deployment restores the trigger after a rollback": [
+        ("relay/adopt/bridge/install.py", "state is None or state.share > 0", "True")
+    ],
+    "a container ignores a changed answer": [("relay/commands/container.py", " or (has_consent and new_names)", "")],
+    "a poll upgrades its table lock": [
+        ("relay/adopt/polling/transfer.py", "conn.execute(self._lock_script, prepare=False)", "pass")
+    ],
     "a share of no shards": [("relay/claims/shard_share.py", "max(1, nonempty_shards", "max(0, nonempty_shards")],
     "suspects stop all claims": [
         ("relay/delivery/suspects.py", "active_claim.received_at > self._quiet_until + START_WITHIN_S", "True")

@@ -21,6 +21,7 @@ CORE = (
     "unit/",
     # Bridges and cut-overs.
     *_files("integration/adopt", "bridge_basics"),
+    *_files("integration/adopt/bridge", "uses"),
     "integration/adopt/bridge/test_init.py::test_the_example_is_the_job_that_arrives",
     "integration/adopt/bridge/test_answers.py::test_a_typo_loses_no_answer",
     "integration/adopt/bridge/test_rows.py::test_rows_that_contradict_a_guess_need_an_answer",
