@@ -247,11 +247,15 @@ def read_adoption(sources: Sources, name: str) -> AdoptionSettings | None:
     return AdoptionSettings(**values, name=name, options=options, at=adapter, cutover=cutover)
 
 
+def routed_sinks(sources: Sources) -> set[str]:
+    """Return the sinks that the configured routes name. A relay's `Settings.routes` is empty, so it cannot tell."""
+    return {str(route.get("sink")) for route in sources.at("routes") or ()}
+
+
 def warn_of_ineffective_ahead(sources: Sources, adoptions: Mapping[str, AdoptionSettings]) -> None:
     """Warn of each `ahead` that cannot limit its table, whose next rows may always be for a sink that has room."""
-    routed_sinks = {str(route.get("sink")) for route in sources.at("routes") or ()}
     for name, adoption in adoptions.items():
-        is_routed_to_several = adoption.sink is None and len(routed_sinks) > 1
+        is_routed_to_several = adoption.sink is None and len(routed_sinks(sources)) > 1
         if is_routed_to_several and not (adoption.has_default_ahead or adoption.workers_remain):
             sources.warn(
                 ("adopt", name, "ahead"),

@@ -11,7 +11,7 @@ from collections.abc import Collection
 
 from relay.adopt.adoptions import Adoptions
 from relay.basics.statements import statement
-from relay.config.adoptions import describes_bridge
+from relay.config.adoptions import describes_bridge, routed_sinks
 from relay.config.settings import Settings
 from relay.maintenance.job import MaintenanceJob, Result
 from relay.process.context import Context
@@ -72,6 +72,6 @@ def _has_only_bridges(settings: Settings, adoption_names: Collection[str], only:
     sections = [sources.at("adopt", name) for name in adoption_names]
     served_sinks = {*(only or settings.shards)}
     bridged_sinks = {str(section.get("sink")) for section in sections}
-    routed_sinks = {str(route.get("sink")) for route in sources.at("routes") or ()}
-    has_other_messages = served_sinks - bridged_sinks or served_sinks & routed_sinks or sources.at("schedules")
-    return all(map(describes_bridge, sections)) and not has_other_messages
+    if served_sinks - bridged_sinks or served_sinks & routed_sinks(sources) or sources.at("schedules"):
+        return False
+    return all(map(describes_bridge, sections))

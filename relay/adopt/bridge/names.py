@@ -36,32 +36,44 @@ class Names(NamedTuple):
         return self.new_sink
 
 
+class _KnownNames(NamedTuple):
+    sinks: list[str]
+    adoptions: list[str]
+    previous_adoption: str | None
+    """The adoption with which a relay has read the table before."""
+
+
 def choose_names(database: Database, planner: Planner, file: ConfigFile, table: Relation, *, force: bool) -> Names:
     """Return the names for a new adoption of `table`. Raises `UsageError` if the table must not get one."""
     qualified_name = ".".join(table)
-    sinks, adoptions, previous_name = [], [], None
-    with suppress(ActionRequired):  # The schema need not exist yet.
-        ((sinks, adoptions, previous_name),) = database.query(
-            statement("adopt/bridge/known"), {"table": qualified_name}
-        )
-    if previous_name and not force:
+    known = _known_names(database, qualified_name)
+    if known.previous_adoption and not force:
         raise UsageError(
-            f"a relay has read {qualified_name} with [adopt.{previous_name}], which {file.path} lacks. "
+            f"a relay has read {qualified_name} with [adopt.{known.previous_adoption}], which {file.path} lacks. "
             "Use that configuration, because a new draft could differ. To start again, run: "
             f"relay adopt forget {shlex.quote(qualified_name)}"
         )
-    previous_name = previous_name or file.former_name(table)
-    former_sink = _former_sink(database, planner, qualified_name) if sinks else None
+    previous_name = known.previous_adoption or file.former_name(table)
+    former_sink = _former_sink(database, planner, qualified_name) if known.sinks else None
     # The relays of another configuration would deliver a sink of the same name to their own broker.
-    other_sinks = [name for name in sinks if former_sink is None or name != former_sink.name]
-    other_names = sorted({*other_sinks, *adoptions})
+    other_sinks = set(known.sinks)
+    if former_sink:
+        other_sinks.discard(former_sink.name)
+    other_names = {*other_sinks, *known.adoptions}
+    unconfigured = sorted(name for name in other_names - {previous_name} if _is_free(planner, name))
+    if previous_name:
+        return Names(previous_name, previous_name, former_sink, unconfigured)
     stem = qualified_name.removeprefix("public.").replace(".", "-")
-    return Names(
-        adoption=previous_name or planner.free_name(stem, other_names),
-        new_sink=previous_name or planner.free_name(stem, [*sinks, *adoptions]),
-        former_sink=former_sink,
-        unconfigured=[name for name in other_names if _is_free(planner, name) and name != previous_name],
-    )
+    adoption = planner.free_name(stem, other_names)
+    new_sink = planner.free_name(stem, [*known.sinks, *known.adoptions])
+    return Names(adoption, new_sink, former_sink, unconfigured)
+
+
+def _known_names(database: Database, table_name: str) -> _KnownNames:
+    with suppress(ActionRequired):  # The schema need not exist yet.
+        (row,) = database.query(statement("adopt/bridge/known"), {"table": table_name})
+        return _KnownNames(*row)
+    return _KnownNames(sinks=[], adoptions=[], previous_adoption=None)
 
 
 def _former_sink(database: Database, planner: Planner, table_name: str) -> FormerSink | None:

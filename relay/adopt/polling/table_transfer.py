@@ -141,9 +141,7 @@ def move(
     skipped_ids: Sequence[str],
     mode: MoveMode = MOVE_ALL,
     limits: SinkLimits | None = None,
-    *,
-    rehearse: bool = False,
 ) -> Batch:
     """Transfer a single batch of any adapter outside the polling loop. See `Transfer.move`."""
     transfer = new_transfer(adoption, limits, may_combine=False)
-    return transfer.move(conn, Selection(limit, skipped_ids), mode, rehearse=rehearse)
+    return transfer.move(conn, Selection(limit, skipped_ids), mode)
