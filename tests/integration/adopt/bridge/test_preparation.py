@@ -164,5 +164,6 @@ def test_init_and_the_page_say_how_to_change_the_type_of_a_status(team, sidekiq,
     with pytest.raises(psycopg.errors.UndefinedFunction):
         team.sql(change)
     team.sql(f"{PAGE['Check your backups and migrations']['sql']}{change}; {ADD_JOBS}; update jobs set status = 'new'")
-    team.relay("run", "--setup", "--drain")
+    team.relay("init", "--table", "jobs", "--yes")
+    team.relay("run", "--drain")
     assert (team.installed(), len(jobs(redis_client))) == (INSTALLED, 20)
