@@ -121,6 +121,26 @@ TESTS = {
         "integration/adopt/deploys/test_deadlocks.py",
         "test_a_poll_waits_for_a_migration",
     ),
+    "a relay takes rows for another destination": (
+        "integration/adopt/bridge/test_rollouts.py",
+        "test_a_relay_takes_no_rows_for_a_sink_that_goes_elsewhere",
+    ),
+    "a broken bridge replaces a working one": (
+        "integration/adopt/bridge/test_rollouts.py",
+        "test_a_revision_that_could_not_finish_a_row_is_not_ready_although_the_table_is_empty",
+    ),
+    "a failed connection fills the large buffer": (
+        "integration/adopt/outboxes/test_limits.py",
+        "test_an_ordered_sink_that_refuses_connections_gets_only_a_small_buffer",
+    ),
+    "an index build does not give way": (
+        "integration/adopt/bridge/test_preparation.py",
+        "test_an_index_build_gives_way_to_a_migration_and_starts_again",
+    ),
+    "a new volume strands the former sink": (
+        "integration/adopt/bridge/test_container.py",
+        "test_a_new_volume_takes_over_the_pending_messages_of_a_lost_one",
+    ),
     "a share of no shards": (
         "integration/order/test_sharing.py",
         "test_a_hot_key_keeps_flowing_with_more_workers_than_busy_shards",

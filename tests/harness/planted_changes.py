@@ -47,6 +47,17 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
     "a poll upgrades its table lock": [
         ("relay/adopt/polling/transfer.py", "conn.execute(self._lock_script, prepare=False)", "pass")
     ],
+    "a relay takes rows for another destination": [
+        ("relay/adopt/polling/backpressure.py", "{SinkHealth.STARTING, SinkHealth.CONFLICTING}", "set()")
+    ],
+    "a broken bridge replaces a working one": [
+        ("relay/process/table_readiness.py", "if False in shared_trials:", "if False:")
+    ],
+    "a failed connection fills the large buffer": [
+        ("relay/process/sink_health.py", "if NO_CONNECTION in str(outage) else", "if False else")
+    ],
+    "an index build does not give way": [("relay/adopt/bridge/index_build.py", "conn.cancel_safe()", "pass")],
+    "a new volume strands the former sink": [("relay/admin/source_tables.py", ", **details)", ")")],
     "a share of no shards": [("relay/claims/shard_share.py", "max(1, nonempty_shards", "max(0, nonempty_shards")],
     "suspects stop all claims": [
         ("relay/delivery/suspects.py", "active_claim.received_at > self._quiet_until + START_WITHIN_S", "True")
