@@ -34,8 +34,8 @@ COMMITS = {
     42: "2d82842",
     43: "fd8538b",
     45: "8377b74",
-    46: "2e33635",
-    47: "9407c4d",
+    46: "59b81bc",
+    47: "6581db7",
 }
 """The commit of each release, by its schema version."""
 PREVIOUS = max(COMMITS)
