@@ -205,11 +205,8 @@ def _add_shared_parts(command: click.Command, words: str) -> None:
 @click.pass_context
 def cli(ctx: click.Context) -> None:
     # The image's entrypoint sets this variable. Commands that a job starts must not inherit it.
-    precedes_run = os.environ.pop("OUTBOX_RELAY_BEFORE_RUN", None)
-    if precedes_run and ctx.invoked_subcommand not in ("init", "run"):
-        from relay.commands.container_script import try_setup
-
-        try_setup(ctx.ensure_object(Globals))
+    if os.environ.pop("OUTBOX_RELAY_BEFORE_RUN", None):
+        ctx.ensure_object(Globals).command_before_run = ctx.invoked_subcommand
 
 
 class Failure(NamedTuple):

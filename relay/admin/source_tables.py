@@ -85,8 +85,9 @@ def forget(database: Database, table: str) -> str:
 def _delete_registrations(database: Database, table: str) -> int:
     with database.transaction() as conn:
         rows = conn.execute(statement("admin/source_tables/forget"), {"table": table}).fetchall()
-        # A later bridge of the table reuses its sink, which may still have messages.
-        sinks = [sink for _, sink in rows if sink]
+        # A later bridge of the table reuses its sink, which may still have messages. A sink with another name than the
+        # adoption was not created for the table, and may have other writers.
+        sinks = [sink for adoption, sink in rows if sink == adoption]
         details = {"source_table": table, "former_sink": sinks[0]} if sinks else {}
         audit.record(conn, len(rows), **details)
     return len(rows)

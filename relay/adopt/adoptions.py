@@ -202,7 +202,9 @@ class Adoptions:
 
     def shown(self) -> Mapping[str, Mapping[str, Any]]:
         """Return the fields that `relay status` shows, by adoption name."""
-        invalid_adoptions = {name: {"waits": "; ".join(problems)} for name, problems in self._config_problems.items()}
+        invalid_adoptions = {
+            name: {"waits": "; ".join(problems), "has_failed": True} for name, problems in self._config_problems.items()
+        }
         return {
             **invalid_adoptions,
             **{name: {**mover.shown(), **self._backlogs[name].shown()} for name, mover in self._movers.items()},

@@ -392,7 +392,8 @@ class Library:
 
         Each transaction first plans the statements of `finishing`, to take their table locks before it reads. Name the
         tables for which that is not enough: those that one of these statements reads and a later one writes, and those
-        that a trigger or a foreign key writes. Otherwise an application's migration can lose a deadlock to the relay.
+        that a trigger, a procedure or a foreign key writes. Otherwise an application's migration can lose a deadlock
+        to the relay.
         """
         return ()
 

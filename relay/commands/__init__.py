@@ -35,6 +35,16 @@ class Globals:
     """The warnings about the configuration that were printed."""
     first_env: dict[str, str] | None = None
     """The environment at the first call of `usable`. A relay's jobs may add variables, but not change these."""
+    command_before_run: str | None = None
+    """The command's name if it precedes `relay run` in a container's script, until it first loads its configuration."""
+
+    def prepare_loading(self) -> None:
+        """Set a container's bridge up if the command needs it. Call this before reading the configuration."""
+        if command := self.command_before_run:
+            from relay.commands.container_script import try_setup
+
+            self.command_before_run = None
+            try_setup(self, command)
 
     def base(self, *, warn: bool = True) -> BaseSettings:
         """Load `[database]`, `[log]`, `[http]` and each sink's number of shards, for a command that needs no broker.
@@ -48,6 +58,7 @@ class Globals:
         # Imported here because loading pydantic and psycopg would slow `--help` down.
         from relay.config.load import load_base
 
+        self.prepare_loading()
         settings = load_base(self.config, os.environ)
         if warn:
             self._warn(settings)
@@ -77,6 +88,7 @@ class Globals:
         """
         from relay.config.load import load
 
+        self.prepare_loading()
         settings = load(self.config, os.environ, brokers=brokers, stored=stored)
         self._warn(settings)
         return settings
@@ -91,5 +103,6 @@ class Globals:
         """
         from relay.config.load import load_usable
 
+        self.prepare_loading()
         self.first_env = self.first_env or dict(os.environ)
         return load_usable(self.config, ChainMap(self.first_env, os.environ))

@@ -75,6 +75,7 @@ def inventory(options: Globals, name: str, payload: bool, as_json: bool, databas
     from relay.config.load import load_usable
 
     env_overrides = {} if database_url is None else {"RELAY_DATABASE_URL": database_url}
+    options.prepare_loading()
     settings = load_usable(options.config, {**os.environ, **env_overrides})
     adoption = _adoption(settings, name)
     timeout = max(STATEMENT_TIMEOUT_S, settings.database.timeout)

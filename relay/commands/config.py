@@ -51,6 +51,7 @@ def show(options: Globals, as_json: bool) -> None:
     """Show every setting in effect and its origin. Secrets are masked."""
     from relay.config.effective import load_effective
 
+    options.prepare_loading()
     settings = load_effective(options.config, os.environ)
     if as_json:
         click.echo(json.dumps([setting._asdict() for setting in settings], indent=2, ensure_ascii=False, default=str))

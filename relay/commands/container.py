@@ -54,10 +54,13 @@ def init_options() -> dict[str, Any]:
     return {**texts, **lists, "no_payload": True}
 
 
-def apply_variables(options: Globals, init: Callable[..., None], *, has_consent: bool) -> bool:
+def apply_variables(options: Globals, init: Callable[..., None], *, has_consent: bool, may_wait: bool = True) -> bool:
     """Write the variables to the configuration file, or refuse them. Return whether the setup may run.
 
     A file beside the configuration records what was applied, so that a restart needs neither the table nor consent.
+
+    Args:
+        may_wait: with consent, wait until the database can be reached.
     """
     from relay.config.sources import config_file
 
@@ -72,7 +75,7 @@ def apply_variables(options: Globals, init: Callable[..., None], *, has_consent:
     new_names = [name for name, digest in _digests(file).items() if digest not in applied]
     if not file.exists() or (has_consent and new_names):
         with reporting_changes(options):
-            _init(partial(init, options), file, has_consent=has_consent)
+            _init(partial(init, options), file, has_consent=has_consent, may_wait=may_wait)
         record_variables(options)
         return True
     advice = f"Set {PREFIX}SETUP=true to apply them. To preview them, give the container the command: init --dry-run"
@@ -120,7 +123,7 @@ def _digests(file: Path) -> dict[str, str]:
     return {name: hashlib.sha256(name.encode() + value).hexdigest() for name, value in values.items()}
 
 
-def _init(init: Callable[..., None], file: Path, *, has_consent: bool) -> None:
+def _init(init: Callable[..., None], file: Path, *, has_consent: bool, may_wait: bool) -> None:
     # The draft depends on the rows that the table has now, so the next container must not draft it again.
     is_kept = file.exists() or any(map(os.path.ismount, file.resolve().parents[:-1]))
     if not is_kept and (has_consent or sys.stdin.isatty()):
@@ -129,7 +132,7 @@ def _init(init: Callable[..., None], file: Path, *, has_consent: bool) -> None:
         try:
             return init(**init_options(), yes=has_consent, installs=False)
         except DatabaseUnavailable as error:
-            if not has_consent:
+            if not (has_consent and may_wait):
                 raise
             print_notice(f"waiting for the database: {error}")
             time.sleep(RECONNECT_INTERVAL_S)

@@ -4,37 +4,64 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import redirect_stdout
+from contextlib import redirect_stdout, suppress
+
+import click
 
 from relay.commands import Globals, container
 from relay.commands.init_table import set_up_table
 from relay.commands.output import print_notice
-from relay.errors import RelayError
+from relay.errors import ConfigError, RelayError
 
 
 def set_up_if_new(options: Globals) -> None:
-    """Set the bridge up if its file is missing, so that `relay apply` does not apply an empty configuration."""
-    from relay.config.sources import config_file
+    """Set the bridge up if nothing is configured yet, so that `relay apply` does not apply an empty configuration."""
+    if container.variable("TABLE") and container.has_consent() and not _is_configured(options):
+        options.command_before_run = None
+        _set_up(options, may_wait=True)
 
-    if container.variable("TABLE") and container.has_consent() and not config_file(options.config, os.environ).exists():
-        _set_up(options)
 
-
-def try_setup(options: Globals) -> None:
+def try_setup(options: Globals, command: str) -> None:
     """Set the bridge up as `relay run` will. A failure is only a warning, as the script may remove its cause."""
-    if not container.has_consent():
+    if not (container.has_consent() and _needs_bridge(options, command)):
         return
     try:
-        _set_up(options)
+        _set_up(options, may_wait=False)
     except RelayError as error:
         print_notice(f"Warning: the bridge is not set up yet: {error}")
 
 
-def _set_up(options: Globals) -> None:
+def _needs_bridge(options: Globals, command: str) -> bool:
+    """Return whether the command needs the setup. Otherwise the script may still change the file or the table."""
+    from relay.config.interpolation import variable_text
+    from relay.config.sources import config_file
+
+    if command in ("init", "run") or click.get_current_context().params.get("dry_run"):
+        return False
+    if command in ("config", "migrate"):
+        # These need no schema, and a file only if they are given its path.
+        has_path = options.config is not None or bool(variable_text(os.environ, "RELAY_CONFIG"))
+        return has_path and not config_file(options.config, os.environ).exists()
+    return True
+
+
+def _is_configured(options: Globals) -> bool:
+    """Return whether the configuration file exists, or the environment supplies a configuration instead."""
+    from relay.config.load import load_base
+    from relay.config.sources import TEXT_VARIABLE, config_file
+
+    if config_file(options.config, os.environ).exists() or os.environ.get(TEXT_VARIABLE, "").strip():
+        return True
+    with suppress(ConfigError):
+        return bool(load_base(options.config, os.environ).shards)
+    return False
+
+
+def _set_up(options: Globals, *, may_wait: bool) -> None:
     from relay.commands.setup import set_up_for_delivery
 
     # The script may read the output of the command itself.
     own_options = Globals(config=options.config, debug=options.debug)
     with redirect_stdout(sys.stderr):
-        container.apply_variables(own_options, set_up_table, has_consent=True)
+        container.apply_variables(own_options, set_up_table, has_consent=True, may_wait=may_wait)
         set_up_for_delivery(own_options, print_notice)

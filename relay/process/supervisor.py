@@ -320,7 +320,7 @@ class Supervisor:
             reason = sink.unfit_reason or find_conflict(
                 sink, registered_since.get(sink.name), self._context.relay_name, peers
             )
-            sink.has_conflict = reason is not None and not sink.unfit_reason
+            sink.has_conflict = _is_sent_elsewhere(sink, peers) if sink.unfit_reason else reason is not None
             self._set_reason(sink, reason)
             have_workers_ended = self._stop(sink) or have_workers_ended
             self._start(sink, stored_sinks.get(sink.name))
@@ -521,6 +521,13 @@ def find_conflict(
                 " it waits until that relay has ended, or has the same configuration"
             )
     return None
+
+
+def _is_sent_elsewhere(sink: SinkState, peers: Collection[OtherRelay]) -> bool:
+    """Return whether another relay serves a sink that this one cannot, with a fingerprint that is known to differ."""
+    if sink.config_error:
+        return False
+    return any(peer.sink == sink.name and peer.waits is None and peer.destination != sink.destination for peer in peers)
 
 
 def _no_usable_sink(settings: Settings, errors: list[str]) -> UsageError:

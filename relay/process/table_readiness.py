@@ -33,6 +33,7 @@ class TableReadiness(MaintenanceJob):
         super().__init__(context.maintenance)
         self._context = context
         self._adoptions = adoptions
+        self._sink_names = list(only or context.settings.shards)
         self._has_only_bridges = _has_only_bridges(context.settings, adoptions.trials(), only)
         self._read_by_others: set[str] | None = None
 
@@ -44,10 +45,16 @@ class TableReadiness(MaintenanceJob):
             statement("process/process/adoptions_of_others"), {"worker": self._context.relay_name}
         )
         self._read_by_others = {name for (name,) in rows}
-        # An application can name a sink in its insert, which no configuration shows.
-        if not (rows or any(trials)) and self._context.metrics.delivered():
-            self._has_only_bridges = False
+        is_any_table_read = bool(rows) or any(trials)
+        if self._has_only_bridges and not is_any_table_read:
+            self._has_only_bridges = not self._has_other_messages()
         return Result()
+
+    def _has_other_messages(self) -> bool:
+        """Return whether the sinks, which no table feeds now, are in use. An application can name one in its insert."""
+        params = {"worker": self._context.relay_name, "sinks": self._sink_names}
+        ((is_served,),) = self.database.query(statement("process/process/is_served_without_tables"), params)
+        return bool(is_served or self._context.metrics.delivered())
 
     def state(self) -> str:
         """Return `READY`, `STARTING`, or the reason why the relay is not ready. Any thread may call this."""

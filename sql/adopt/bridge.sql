@@ -17,10 +17,10 @@ and not exists (select from pg_policy p cross join unnest(p.polroles) r (id)
                    and case when r.id = 0 then true else pg_has_role(r.id, 'usage') end)
 
 -- name: column_grantees
--- The relays' roles that have a grant on single columns of the table t.
+-- The relays' roles that may update single columns of the table t.
 select g.grantee as id
   from pg_attribute a cross join aclexplode(a.attacl) g
- where a.attrelid = t.oid and not a.attisdropped and g.privilege_type in ('SELECT', 'UPDATE')
+ where a.attrelid = t.oid and not a.attisdropped and g.privilege_type = 'UPDATE'
    and case when g.grantee <> 0 then pg_has_role(g.grantee, to_regrole('relay_worker')::oid, 'usage') end
 
 -- name: may_move
@@ -33,12 +33,12 @@ and not exists (select from pg_attribute a
 
 -- name: steps
 -- The fields of `Step`. A grant is required if this role lacks the privilege. The table's owner also grants it to relay_worker,
--- so that relays can use a restricted role. If the owner has chosen to grant single columns, only what is missing is added.
+-- so that relays can use a restricted role. If the owner has granted UPDATE on single columns, only missing ones are added.
 with t as ({adopt/bridge/table}), worker_access as (
-  select case when %(deletes)s then 'select, update, delete'
-              when exists ({adopt/bridge/column_grantees})
-              then format('select, update (%%s)', (select string_agg(quote_ident(c), ', ') from unnest(%(changed)s::text[]) c))
-              else 'select, update' end as privileges,
+  select case when not exists ({adopt/bridge/column_grantees})
+              then case when %(deletes)s then 'select, update, delete' else 'select, update' end
+              when %(deletes)s then 'select, delete'
+              else format('select, update (%%s)', (select string_agg(quote_ident(c), ', ') from unnest(%(changed)s::text[]) c)) end as privileges,
          to_regrole('relay_worker')::oid as worker,
          (select n.oid from pg_namespace n where n.nspname = 'relay') as relay_schema,
          exists (select from (select to_regrole('relay_worker')::oid union ({adopt/bridge/column_grantees})) r (id)
@@ -136,11 +136,12 @@ select array(select s.name from relay.sinks s),
        (select min(t.adoption) from relay.source_tables t where t.name = %(table)s and t.adoption <> '')
 
 -- name: former_sink
--- The sink that the table has fed last, and whether it is ordered. `relay adopt forget` notes that sink in the audit log. There is
--- no row if the sink may belong to another configuration, whose messages must not reach a different broker.
-select s.name, s.shards > 0
+-- The fields of `FormerSink`, for the sink that was created with the table's last adoption and has its name. `relay adopt forget`
+-- notes that sink in the audit log. There is no row if the sink may belong to another configuration, whose messages must not reach
+-- a different broker.
+select s.name, s.shards > 0, s.paused_at is not null
   from relay.sinks s
- where s.name = coalesce((select min(t.sink) from relay.source_tables t where t.name = %(table)s and t.adoption <> ''),
+ where s.name = coalesce((select min(t.sink) from relay.source_tables t where t.name = %(table)s and t.sink = t.adoption),
                          (select a.filter ->> 'former_sink' from relay.audit a
                            where a.filter ->> 'source_table' = %(table)s order by a.id desc limit 1))
    and not exists (select from relay.routes r where r.sink = s.name)

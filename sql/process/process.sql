@@ -37,12 +37,18 @@ select s.name, r.worker, s.report ->> 'destination', (s.report ->> 'since')::flo
    and s.report ->> 'destination' is not null
 
 -- name: adoptions_of_others
--- The adoptions whose tables another relay reads, or only waits to read. Releases up to 1.19 do not report `has_failed`.
+-- The adoptions whose tables another relay reads, or only waits to read. Releases up to 1.19 do not report `has_failed`, so
+-- the SQLSTATE of a lock timeout tells.
 select distinct a.name
   from relay.relays r
  cross join lateral jsonb_each(r.adoptions) as a (name, report)
  where r.worker <> %(worker)s and {process/process/is_live}
-   and (a.report ->> 'waits' is null or a.report -> 'has_failed' = 'false')
+   and (a.report ->> 'waits' is null or a.report -> 'has_failed' = 'false' or a.report ->> 'waits' like '%%(55P03)')
+
+-- name: is_served_without_tables
+-- Whether another relay has one of these sinks, and no adoption. The sink's messages then come from elsewhere.
+select exists (select from relay.relays r
+                where r.worker <> %(worker)s and {process/process/is_live} and r.adoptions = '{}' and r.sinks ?| %(sinks)s::text[])
 
 -- name: is_live
 -- Whether the row `r` of relay.relays is live, as in the view relay.live_relays. Frequent statements avoid the view, because it reads all

@@ -134,8 +134,10 @@ def describe_replaced(before: Mapping[str, Any], after: Mapping[str, Any]) -> It
         if find(before, path[:2]) is MISSING:
             continue
         old_value = find(before, path)
-        old_text = "not set" if old_value is MISSING else toml_value(mask_value(path, old_value))
-        new_text = "not set" if new_value is None else toml_value(mask_value(path, new_value))
+        # A section's name suggests no secret, and neither does an adoption's own setting, such as `key`.
+        names = path[3:] if path[0] == "adopt" else path[2:]
+        old_text = "not set" if old_value is MISSING else toml_value(mask_value(names, old_value))
+        new_text = "not set" if new_value is None else toml_value(mask_value(names, new_value))
         yield f"{'.'.join(path)} was {old_text}, and is now {new_text}"
 
 

@@ -19,6 +19,7 @@ class FormerSink(NamedTuple):
 
     name: str
     is_ordered: bool
+    is_paused: bool
 
 
 class Names(NamedTuple):
@@ -78,9 +79,10 @@ def _known_names(database: Database, table_name: str) -> _KnownNames:
 
 def _former_sink(database: Database, planner: Planner, table_name: str) -> FormerSink | None:
     with suppress(ActionRequired):  # A role with manual grants may not be allowed to read the audit log.
-        for name, is_ordered in database.query(statement("adopt/bridge/former_sink"), {"table": table_name}):
-            if _is_free(planner, name):
-                return FormerSink(name, is_ordered)
+        for row in database.query(statement("adopt/bridge/former_sink"), {"table": table_name}):
+            sink = FormerSink(*row)
+            if _is_free(planner, sink.name):
+                return sink
     return None
 
 

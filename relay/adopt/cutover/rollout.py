@@ -57,6 +57,9 @@ class CutoverRollout:
         if not (mode.share or mode.shadow):
             return Batch()
         if not capacity:
+            # A relay that waits for its sink counts as ready, so it must find out now whether it could move a row.
+            if not mode.shadow:
+                self._poller.transfer.check_privileges(conn)
             return None
         limit = min(self._poller.size.limit(is_alone=self._throttle.is_alone), capacity)
         if mode.shadow:

@@ -60,9 +60,12 @@ class Backlog(NamedTuple):
     last_id: str | None
     tracked_ids: list[str]
     """The ids of the tracked rows that are still due."""
+    native_rows: int
+    """The number of due rows that relays leave to native workers."""
     native_ids: list[str]
-    """The ids of the first due rows that relays leave to native workers."""
-    has_watched_row_left: bool
+    """The ids of the first of those rows."""
+    have_native_rows_moved: bool
+    """True if, since an earlier count, those rows have become fewer, or one of the first has left."""
 
 
 def count_backlog(
@@ -72,14 +75,14 @@ def count_backlog(
     left_out: Sequence[str] = (),
     tracked: Sequence[str | None] = (),
     *,
-    watched: Sequence[str] = (),
+    earlier: Backlog | None = None,
     is_checked: bool = False,
 ) -> Backlog:
     """Count the adoption's backlog, without the ids `left_out`. Raises `ActionRequired` if the table cannot be read.
 
     Args:
         tracked: the ids of rows to look for.
-        watched: the `native_ids` of an earlier count.
+        earlier: the count to compare with for `have_native_rows_moved`.
         is_checked: the adapter is known to match its tables.
     """
     adapter, overrides = adoption.adapter, {}
@@ -96,7 +99,9 @@ def count_backlog(
         query = SQL(statement("adopt/inventory/report/backlog")).format(sample=adapter.statement("sample", **overrides))
         params = {"limit": MOST_COUNTED, "share": share, "left_out": list(left_out), "tracked": list(tracked)}
         params |= {"copying": False, "scheduled": False, "head_start": 0}
-        params |= {"watched": list(watched), "most_watched": MAX_WATCHED}
+        params["most_watched"] = MAX_WATCHED
+        params["watched"] = earlier.native_ids if earlier else []
+        params["earlier_rows"] = earlier.native_rows if earlier else 0
         (row,) = conn.execute(query, {**adapter.values(), **adoption.filters, **params})
     return Backlog(*row)
 
@@ -145,7 +150,7 @@ class BacklogWatch:
         self._moved, self._round_seconds = mover.moved, dict(mover.round_seconds)
         self._first_seen_at: dict[str | None, float] = {}
         """The monotonic time at which a count first saw each row that has no timestamp, by id."""
-        self._native_ids: list[str] = []
+        self._last_native_count: Backlog | None = None
         self._native_row_left_at: float | None = None
         """The monotonic time at which a count last saw that native workers had taken a row."""
         self._abandoned: Abandoned | None = None
@@ -160,7 +165,7 @@ class BacklogWatch:
         try:
             self._report = self._new_report(database, share) if share else {}
             if self._mover.mode.may_return and not share:
-                self._note_native_rows(count_backlog(database, self._adoption, 0, watched=self._native_ids))
+                self._note_native_rows(count_backlog(database, self._adoption, 0, earlier=self._last_native_count))
         except RelayError:  # If the table cannot be read, the mover logs the reason.
             self._report = {}
         # Base the interval on the faster of the last two counts, so that one slow count does not delay the next.
@@ -182,7 +187,7 @@ class BacklogWatch:
             100 if adoption.is_bridge else share,
             self._mover.poller.skip_list.current_ids() if has_workers else (),
             list(self._first_seen_at),
-            watched=self._native_ids,
+            earlier=self._last_native_count,
             # The mover shares the adapter, and checks it every few seconds.
             is_checked=bool(self._report) and not self._mover.last_round.problem,
         )
@@ -207,8 +212,8 @@ class BacklogWatch:
         }
 
     def _note_native_rows(self, backlog: Backlog) -> None:
-        self._native_ids = backlog.native_ids if self._mover.mode.share < 100 else []
-        if backlog.has_watched_row_left:
+        self._last_native_count = backlog if self._mover.mode.share < 100 else None
+        if backlog.have_native_rows_moved:
             self._native_row_left_at = time.monotonic()
 
     def _measure_polling(self, first_id: str | None, elapsed_s: float) -> Polling:
@@ -325,12 +330,13 @@ def _count_table(
 
 
 def _workers_take_rows(database: Database, adoption: AdoptionSettings, share: int) -> bool:
-    """Return whether one of the first rows outside the share leaves the queue within `WATCH_S`."""
-    watched_ids = count_backlog(database, adoption, share).native_ids
+    """Return whether the rows outside the share are seen to move within `WATCH_S`."""
+    backlog = count_backlog(database, adoption, share)
     deadline = time.monotonic() + WATCH_S
-    while watched_ids and time.monotonic() < deadline:
+    while backlog.native_rows and time.monotonic() < deadline:
         time.sleep(WATCH_INTERVAL_S)
-        if count_backlog(database, adoption, share, watched=watched_ids, is_checked=True).has_watched_row_left:
+        backlog = count_backlog(database, adoption, share, earlier=backlog, is_checked=True)
+        if backlog.have_native_rows_moved:
             return True
     return False
 

@@ -19,6 +19,7 @@ from uuid import uuid4
 import psycopg
 from psycopg.sql import SQL, Composable, Composed, Identifier
 
+from relay.adopt.libraries.sql_text import code_tokens
 from relay.adopt.library import Library, identifier
 from relay.basics.statements import statement
 
@@ -53,7 +54,7 @@ def write_lock_script(
     # Behind a pooler, an interrupted script could leave its prepared statement to another client.
     name = Identifier(f"relay_lock_{uuid4().hex}")
     locks = [_sql("of_table", name=name, table=identifier(*table)) for table in first_tables]
-    locks += [_sql("of_statement", write=write) for write in writes]
+    locks += [_sql("of_statement", write=write) for write in writes if _can_be_planned(write.as_string(conn))]
     cursor = psycopg.ClientCursor(conn)
     statements = [
         cursor.mogrify(statement("adopt/polling/transfer/enter_schema"), {"schema": library.table[0]}),
@@ -73,6 +74,11 @@ def is_partitioned_by_id(conn: psycopg.Connection[Any], library: Library) -> boo
 def update_of(library: Library, column: str) -> Composed:
     """Return a statement for `write_lock_script` that stands for any update of this column of the main table."""
     return _sql("any_update", table=identifier(*library.table), column=identifier(column))
+
+
+def _can_be_planned(sql: str) -> bool:
+    """Return whether EXPLAIN accepts the statement. An adapter may also use others, such as CALL."""
+    return code_tokens(sql)[0].lower() in ("(", "with", "select", "insert", "update", "delete", "merge")
 
 
 def _sql(name: str, /, **parts: Composable) -> Composed:

@@ -141,7 +141,7 @@ class Backpressure:
             self._count(conn, with_parked=has_workers)
         states = {self._health(buffer.sink) for buffer in self._buffers}
         # The next rows of a routed table may be for any of its sinks.
-        if states & {SinkHealth.STARTING, SinkHealth.CONFLICTING}:
+        if SinkHealth.STARTING in states:
             return 0
         has_messages = self._buffered + self._added > 0
         self._refusing.update(holds=SinkHealth.REFUSING in states)
@@ -153,19 +153,20 @@ class Backpressure:
         free = max((limit - buffer.messages for buffer, limit in limits.items()), default=BUFFER_MESSAGES)
         return max(0, free if len(limits) > 1 else free - self._added)
 
-    def conflict(self) -> str | None:
-        """Return why no rows may move, if the cause is another relay's destination for a sink."""
-        for buffer in self._buffers:
-            if self._health(buffer.sink) is SinkHealth.CONFLICTING:
-                return f'rows stay in their table while another relay sends sink "{buffer.sink}" to another destination'
-        return None
+    def conflicting_sinks(self) -> tuple[str, ...]:
+        """Return the adoption's sinks that another relay sends to a different destination."""
+        return tuple(buffer.sink for buffer in self._buffers if self._health(buffer.sink) is SinkHealth.CONFLICTING)
+
+    @property
+    def sink_count(self) -> int:
+        return len(self._buffers)
 
     @property
     def _buffered(self) -> int:
         return sum(buffer.messages for buffer in self._buffers)
 
     def _is_down(self, buffer: Buffer, mode: MoveMode) -> bool:
-        if buffer.is_paused:
+        if buffer.is_paused or self._health(buffer.sink) is SinkHealth.CONFLICTING:
             return True
         # During a migration, the gates and the ramp watch the buffer, and a rollback returns its jobs.
         spares_table = not mode.may_return or self._adoption.is_bridge

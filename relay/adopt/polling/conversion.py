@@ -32,6 +32,8 @@ class MoveMode(NamedTuple):
     """True if the messages are shadow copies, and the jobs stay in their table."""
     is_outbox: bool = False
     """True if no native worker would run a skipped job."""
+    conflicting_sinks: tuple[str, ...] = ()
+    """The routed sinks that must get no message, because another relay would send it to a different destination."""
 
     @property
     def keeps_created_at(self) -> bool:

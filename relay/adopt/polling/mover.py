@@ -24,7 +24,7 @@ from relay.adopt.polling.poller import Overtaking, Poller
 from relay.adopt.polling.reporter import Reporter
 from relay.adopt.polling.rounds import Outcome, Rollout, Round, State, WorkersRunning
 from relay.adopt.polling.table_transfer import new_transfer
-from relay.adopt.polling.transfer import Batch, BatchRefused, FinishRefused
+from relay.adopt.polling.transfer import Batch, BatchRefused, FinishRefused, SinkConflict
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
@@ -109,7 +109,7 @@ class Mover:
             self._pauses.after_errors.reset()
         except RelayError as error:
             result = self._after_error(error)
-        self._reporter.log_problem(result.problem)
+        self._reporter.log_problem(None if result.is_expected else result.problem)
         self.round_seconds[result.outcome] += time.monotonic() - started
         self.has_polled |= result.outcome in (Outcome.MOVED, Outcome.IDLE)
         if not self.has_polled:
@@ -150,7 +150,8 @@ class Mover:
     def _run_batch(self, conn: psycopg.Connection[Any], state: State) -> Batch | None:
         self.mode, self.knows_mode = state.mode, True
         capacity = 0 if state.is_paused else self._backpressure.remaining_capacity(conn, state.mode)
-        return self.rollout.run_batch(conn, state, capacity)
+        mode = state.mode._replace(conflicting_sinks=self._backpressure.conflicting_sinks())
+        return self.rollout.run_batch(conn, state._replace(mode=mode), capacity)
 
     def _begin(self, conn: psycopg.Connection[Any]) -> Any:
         """Take the adoption's locks, and return the row with its state; None while an operator changes the share."""
@@ -190,13 +191,26 @@ class Mover:
             return Round(Outcome.ROLLED_BACK, MAX_IDLE_PAUSE_S, self.poller.skip_list.overflow_problem)
         except WorkersRunning as error:
             return Round(Outcome.BLOCKED, self._pauses.after_blocked(), str(error))
+        except SinkConflict as error:
+            return self._conflict_round(error.sink)
         except ActionRequired as error:
             if not (is_row_error(error.__cause__) and self.poller.skip_failing_rows(self._database)):
                 raise
             return Round(Outcome.ROLLED_BACK, self._pauses.after_blocked())
         if batch is None:
-            return Round(Outcome.BLOCKED, self._pauses.after_blocked(), self._backpressure.conflict())
+            return self._blocked_round()
         return self._after_commit(batch, time.monotonic() - started)
+
+    def _blocked_round(self) -> Round:
+        conflicting_sinks = self._backpressure.conflicting_sinks()
+        if conflicting_sinks and len(conflicting_sinks) == self._backpressure.sink_count:
+            return self._conflict_round(conflicting_sinks[0])
+        return Round(Outcome.BLOCKED, self._pauses.after_blocked())
+
+    def _conflict_round(self, sink: str) -> Round:
+        problem = f'rows stay in their table while another relay sends sink "{sink}" to another destination'
+        # This is no error during a rolling update, and the supervisor has logged a warning.
+        return Round(Outcome.BLOCKED, self._pauses.after_blocked(), problem, is_expected=True)
 
     def _after_commit(self, batch: Batch, took_s: float) -> Round:
         self.moved += batch.moved
@@ -221,6 +235,9 @@ class Mover:
         pause_s = self._pauses.after_errors.next()
         if isinstance(error.__cause__, psycopg.errors.LockNotAvailable):
             # The database is healthy, and rows should move soon after the application's migration has ended.
+            pause_s = min(pause_s, MAX_IDLE_PAUSE_S)
+        elif outcome is Outcome.FAILED and not self.has_polled:
+            # Once the table exists and another relay reads it, this relay is not ready until its own next attempt.
             pause_s = min(pause_s, MAX_IDLE_PAUSE_S)
         return Round(outcome, pause_s, table_checks.explain(error, self.adoption.adapter))
 

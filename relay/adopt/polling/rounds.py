@@ -48,6 +48,8 @@ class Round(NamedTuple):
     """The seconds to wait before the next round."""
     problem: str | None = None
     """The reason why no rows can move, for an operator."""
+    is_expected: bool = False
+    """True if the problem is not logged as an error."""
 
 
 class WorkersRunning(Exception):

@@ -84,6 +84,13 @@ class BatchRefused(Exception):
     """A batch could not be written and finished in one statement. Separate statements will show the cause."""
 
 
+class SinkConflict(Exception):
+    """A batch has a message for a sink that another relay sends to a different destination."""
+
+    def __init__(self, sink: str) -> None:
+        self.sink = sink
+
+
 class _Unrouted(Exception):
     """No route matches some of the messages."""
 
@@ -108,12 +115,19 @@ class Transfer:
         self.limits = limits
         self._statements: dict[Hashable, SQL] = {}
         self._lock_script: bytes | None = None
+        self._has_locked = False
 
     def lock_for_writing(self, conn: psycopg.Connection[Any]) -> None:
         """Take the table locks with which `move` finishes jobs. Call this before the transaction reads the tables."""
         if self._lock_script is None:
             self._lock_script = self._new_lock_script(conn)
         conn.execute(self._lock_script, prepare=False)
+        self._has_locked = True
+
+    def check_privileges(self, conn: psycopg.Connection[Any]) -> None:
+        """Plan the statements that finish jobs, unless that has succeeded before. Raises as a poll would."""
+        if not self._has_locked:
+            self.lock_for_writing(conn)
 
     def move(
         self, conn: psycopg.Connection[Any], selection: Selection, mode: MoveMode, *, rehearse: bool = False
@@ -125,6 +139,7 @@ class Transfer:
 
         Raises:
             psycopg.Error, FinishRefused, BatchRefused: a statement failed.
+            SinkConflict: a job is for one of `mode.conflicting_sinks`.
             ActionRequired: the adapter's statement did not finish one row for each job.
         """
         jobs, metadata = self._take(conn, selection, mode)
@@ -132,6 +147,8 @@ class Transfer:
         results = [plan_move(ids, self.adoption, job, metadata.get(job.id, UNREAD), mode, self.limits) for job in jobs]
         skipped = [result for result in results if isinstance(result, SkippedJob)]
         moves = [result for result in results if isinstance(result, Move)]
+        if mode.conflicting_sinks:
+            _refuse_routes_to(conn, mode.conflicting_sinks, moves)
         if rehearse and moves:
             refused = self._unfinishable(conn, [move.job for move in moves])
             skipped, moves = skipped + refused, _without(moves, refused)
@@ -301,6 +318,12 @@ class Transfer:
             text: Any = compose().as_string(conn)
             self._statements[key] = SQL(text)
         return self._statements[key]
+
+
+def _refuse_routes_to(conn: psycopg.Connection[Any], sinks: Sequence[str], moves: Sequence[Move]) -> None:
+    params = {"sinks": list(sinks), "kinds": list({move.content.kind for move in moves})}
+    if row := conn.execute(statement("adopt/polling/transfer/routed_sink"), params).fetchone():
+        raise SinkConflict(row[0])
 
 
 def _without(moves: list[Move], skipped: list[SkippedJob]) -> list[Move]:

@@ -41,8 +41,10 @@ select count(*) filter (where c.is_shared),
        (array_agg(c.id) filter (where c.is_shared))[1],
        (array_agg(c.id) filter (where c.is_shared))[count(*) filter (where c.is_shared)],
        coalesce(array_agg(c.id) filter (where c.is_shared and c.id = any (%(tracked)s::text[])), array[]::text[]),
+       count(*) filter (where c.is_due and not c.is_shared),
        coalesce((array_agg(c.id) filter (where c.is_due and not c.is_shared))[:%(most_watched)s::integer], array[]::text[]),
        count(*) filter (where c.is_due and c.id = any (%(watched)s::text[])) < cardinality(%(watched)s::text[])
+       or count(*) filter (where c.is_due and not c.is_shared) < %(earlier_rows)s and count(*) < %(limit)s
   from (select s.id, coalesce(case when s.run_at > 'epoch' then date_part('epoch', now() - least(s.run_at, now())) end, s.age) as age,
                s.run_at is null or s.run_at <= now() as is_due,
                (s.run_at is null or s.run_at <= now()) and s.id <> all (%(left_out)s::text[])

@@ -97,6 +97,13 @@ select set_config(s.name, 'lz4', true) from pg_settings s where s.name = 'defaul
 -- name: unrouted
 select i.message_id from inserted i where i.sink = 'unrouted'
 
+-- name: routed_sink
+-- One of these sinks to which a message of one of these kinds can be routed.
+select r.sink from relay.routes r
+ where r.sink = any (%(sinks)s::text[]) and exists (select from unnest(%(kinds)s::text[]) k (kind) where k.kind like r.kind_like)
+ order by r.sink
+ limit 1
+
 -- name: and_finish
 -- A `result` clause for `insert` that also finishes the jobs. Returns the number of changed rows, and how many of them still
 -- wait.

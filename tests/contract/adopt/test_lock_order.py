@@ -13,7 +13,8 @@ from tests.servers.base import autocommit, wait_until
 SIDES = {
     "bullmq.BullMq": {}, "celery.Celery": {}, "delayed_job.DelayedJob": {}, "good_job.GoodJob": {},
     "good_job.GoodJob deleting": {"preserve_job_records": False}, "graphile_worker.GraphileWorker": {},
-    "graphile_worker.GraphileWorker13": {}, "oban.Oban": {}, "pgboss.PgBoss": {}, "pgmq.PgmqArchives": {},
+    "graphile_worker.GraphileWorker13": {}, "oban.Oban": {}, "pgboss.PgBoss": {}, "pgboss.PgBoss9": {},
+    "pgboss.PgBoss10": {}, "pgmq.PgmqArchives": {},
     "pgqueuer.PgQueuer": {}, "procrastinate.Procrastinate": {}, "que.Que": {}, "queue_classic.QueueClassic": {},
     "river.River": {}, "solid_queue.SolidQueue": {},
     "solid_queue.SolidQueue deleting": {"preserve_finished_jobs": False}, "table.PlainTable": {},

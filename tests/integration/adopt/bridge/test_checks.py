@@ -23,13 +23,18 @@ def rolled_back(team, config):
 
 
 @pytest.mark.usefixtures("rolled_back")
-def test_old_workers_that_are_behind_pass_the_check(team):
+@pytest.mark.parametrize(
+    "step",
+    [f"{ADD_JOBS}; {RUN_ONE_JOB}", RUN_ONE_JOB.replace("min", "max")],
+    ids=["growing backlog", "newest first"],
+)
+def test_old_workers_that_are_behind_pass_the_check(team, step):
     has_ended = Event()
 
     def work():
         with autocommit(team.url) as conn:
             while not has_ended.wait(0.2):
-                conn.execute(RUN_ONE_JOB)
+                conn.execute(step)
 
     with ThreadPoolExecutor(1) as pool:
         pool.submit(work)
@@ -66,6 +71,7 @@ def test_rows_that_only_relays_take_do_not_count_as_those_of_the_old_workers(tea
         ("worker_id text default 'none'", "worker_id = 'none'", "'pod-1'", 3),
         ('"ownerId" int default -1', '"ownerId" = -1', "7", 3),
         ("worker varchar(20) default 'free'", "worker in ('free')", "'pod-1'", 3),
+        ("lock_state text default 'free'", "lock_state = 'free'", "'taken'", 3),
         ("worker_pool text default 'mail'", "worker_pool = 'mail'", "'reports'", 0),
         ("worker_id int", "worker_id = 3", "4", 0),
     ],

@@ -9,6 +9,7 @@ from tests.harness.entrypoint import run_entrypoint
 from tests.harness.facts import Facts
 from tests.harness.redis_sinks import jobs
 from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS
+from tests.servers.base import free_port
 
 PENDING = "insert into relay.outbox (sink, kind, payload) select '{}', 'Pending', '[]' from generate_series(1, 5)"
 
@@ -24,7 +25,13 @@ def lose_volume(container):
 
 @pytest.mark.parametrize(
     ("first_command", "has_entrypoint"),
-    [("apply", True), ("doctor", True), ("config check && relay status --json >status", True), ("apply", False)],
+    [
+        ("apply", True),
+        ("doctor", True),
+        ("config check && relay status --json >status", True),
+        ("config check --config relay.toml", True),
+        ("apply", False),
+    ],
 )
 def test_commands_can_precede_the_relay_on_a_new_volume(
     new_team, volume, redis_url, redis_client, first_command, has_entrypoint
@@ -37,12 +44,39 @@ def test_commands_can_precede_the_relay_on_a_new_volume(
     assert (result.returncode, len(jobs(redis_client))) == (0, 20), result.stderr
 
 
-def test_a_script_can_supply_the_database_after_its_first_command(team, volume, redis_url, redis_client):
+@pytest.mark.parametrize("first_url", ["", "postgresql://127.0.0.1:{port}/app"], ids=["none", "unreachable"])
+def test_a_script_can_supply_the_database_after_its_first_command(team, volume, redis_url, redis_client, first_url):
     team.sql(JOBS + ADD_JOBS)
-    script = f"relay docs bridge && export RELAY_DATABASE_URL={shlex.quote(team.url)} && exec relay run --drain"
+    script = f"relay status; export RELAY_DATABASE_URL={shlex.quote(team.url)} && exec relay run --drain"
     variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "OUTBOX_RELAY_SETUP": "true"}
+    if first_url:
+        variables["RELAY_DATABASE_URL"] = first_url.format(port=free_port())
     result = run_entrypoint(volume, ["sh", "-c", script], variables)
     assert (result.returncode, len(jobs(redis_client))) == (0, 20), result.stderr
+
+
+@pytest.mark.parametrize("first_command", ["migrate", "config check", "status --help", "apply --dry-run"])
+def test_a_command_that_needs_no_bridge_leaves_the_script_time_to_supply_the_file(
+    team, config, volume, redis_url, redis_client, first_command
+):
+    team.sql(JOBS + ADD_JOBS)
+    (volume / "seed").write_text(config + 'where = "id <> 7"\n')
+    script = f"relay {first_command}; test -s relay.toml || cp seed relay.toml; exec relay run --drain"
+    variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "OUTBOX_RELAY_SETUP": "true"}
+    result = run_entrypoint(volume, ["sh", "-c", script], variables | {"RELAY_DATABASE_URL": team.url})
+    assert (result.returncode, len(jobs(redis_client))) == (0, 19), result.stderr
+
+
+@pytest.mark.parametrize(
+    "configuration",
+    [{"RELAY_SINKS__EVENTS__TYPE": "memory"}, {"OUTBOX_RELAY_TOML": '[sinks.events]\ntype = "memory"'}],
+    ids=["overrides", "text"],
+)
+def test_a_hook_that_shares_the_variables_applies_its_own_configuration(team, redis_url, configuration):
+    team.sql(JOBS)
+    variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "OUTBOX_RELAY_SETUP": "true"}
+    team.relay("apply", **variables, **configuration)
+    assert team.sql("select name from relay.sinks where name in ('events', 'jobs')") == [("events",)]
 
 
 def test_a_script_can_give_its_consent_only_to_the_relay(new_team, volume, redis_url, redis_client):
@@ -83,6 +117,23 @@ def test_a_former_sink_is_left_alone_if_it_does_not_suit_the_new_bridge(team, co
     assert (list(settings_of(container)["sinks"]), len(jobs(redis_client))) == (["jobs-2"], 40)
 
 
+def test_a_shared_sink_that_the_table_has_fed_is_not_taken_over(team, config, container, redis_client):
+    team.relay.configure(config.replace("sinks.jobs", "sinks.events").replace('sink = "jobs"', 'sink = "events"'))
+    for command in ("run --setup --drain", "adopt forget jobs"):
+        team.relay(*command.split())
+    team.sql(PENDING.format("events"))
+    assert container("run --drain", SETUP="true").returncode == 0
+    assert (list(settings_of(container)["sinks"]), len(jobs(redis_client))) == (["jobs"], 20)
+
+
+def test_a_former_sink_that_is_paused_is_named_with_its_remedy(team, container):
+    assert container("run --drain", SETUP="true").returncode == 0
+    team.relay("pause", "jobs", "--reason", "a test")
+    lose_volume(container)
+    team.relay("adopt", "forget", "jobs")
+    assert container("init --yes").stderr == Facts("paused ... relay resume jobs")
+
+
 @pytest.mark.parametrize("quoted", ['"{}"', "'{}'", '"{}"\r'])
 def test_the_quotes_of_an_env_file_change_nothing(team, container, quoted):
     team.sql('alter table jobs add "isReady" bool default true')
@@ -119,3 +170,13 @@ def test_a_variable_that_undoes_an_edit_says_so_once(container, command):
     changed, repeated = (container(command, SETUP="true", WHERE="finished_at is null and id > 0") for _ in range(2))
     assert changed.stderr == Facts("Warning ... adopt.jobs.where ... id <> 7 ... id > 0")
     assert "adopt.jobs.where" not in restart.stderr + repeated.stderr
+
+
+def test_the_warning_shows_an_undone_edit_whatever_the_table_is_called(team, container):
+    team.sql("alter table jobs rename to passengers")
+    assert container("init --yes", TABLE="passengers").returncode == 0
+    file = container.volume / "relay.toml"
+    file.write_text(file.read_text() + 'where = "id <> 7"\nkey = "job_class"\n')
+    result = container("init --yes", TABLE="passengers", WHERE="finished_at is null", SET="key=id")
+    assert result.stderr == Facts("adopt.passengers.where ... id <> 7")
+    assert result.stderr == Facts("adopt.passengers.key ... job_class")

@@ -51,7 +51,8 @@ def test_replicas_build_a_slow_index_once(team, config, identity):
     first, second = (team.new_role(f"in role {owner}")[1] for _ in range(2))
     if identity == "set role":
         first = second = Command(make_conninfo(first.url, options=f"-c role={owner}"), first.folder)
-    waited = "select from pg_stat_activity where query like 'create index%' and query_start < now() - interval '7 s'"
+    sessions = "select from pg_stat_activity where datname = current_database()"
+    waited = f"{sessions} and query like 'create index%' and query_start < now() - interval '7 s'"
     with psycopg.connect(team.url) as report:
         report.execute(OLD_SNAPSHOT)
         with running(first, "run", "--setup"):
@@ -59,7 +60,7 @@ def test_replicas_build_a_slow_index_once(team, config, identity):
             index = team.sql("select oid from pg_class where relname like 'relay_poll%'")
             with running(second, "run", "--setup"):
                 wait_until(lambda: team.conn.execute(waited).rowcount)
-                assert team.sql("select count(*) from pg_stat_activity where query like 'drop index%'") == [(0,)]
+                assert team.conn.execute(f"{sessions} and query like 'drop index%'").rowcount == 0
                 report.rollback()
                 wait_until(lambda: team.installed() == INSTALLED)
     assert team.sql("select oid from pg_class where relname like 'relay_poll%'") == index
@@ -128,13 +129,21 @@ def test_the_hook_does_not_widen_a_column_grant(team, config, redis_client, use,
     assert (team.sql(PRIVILEGES), len(jobs(redis_client))) == (before, 20 if use in configs else 0)
 
 
-def test_a_column_grant_that_is_too_narrow_gets_only_the_missing_column(team, config, redis_client):
+@pytest.mark.parametrize("done", ['{ finished_at = "now()" }', '"delete"'], ids=["update", "delete"])
+def test_a_column_grant_that_is_too_narrow_gets_only_what_is_missing(team, config, redis_client, done):
     team.sql(f"{JOBS}{ADD_JOBS}; grant select, update (run_at) on jobs to relay_worker")
-    team.relay.configure(config)
+    team.relay.configure(re.sub("done = .*", f"done = {done}", config))
     team.relay("apply", "--setup")
     team.new_role("in role relay_worker")[1]("run", "--drain")
     assert len(jobs(redis_client)) == 20
     assert team.sql("select has_column_privilege('relay_worker', 'jobs', 'args', 'update')") == [(False,)]
+
+
+def test_a_column_grant_that_cannot_move_a_row_does_not_stop_the_grants_of_a_cutover(team, config):
+    team.sql(f"{JOBS} grant select (id) on jobs to relay_worker")
+    team.relay.configure(as_migration(config))
+    team.relay("apply", "--setup")
+    assert team.sql("select has_table_privilege('relay_worker', 'jobs', 'update')") == [(True,)]
 
 
 def test_the_trigger_waits_for_a_migration_that_has_written_to_the_table(team, config):

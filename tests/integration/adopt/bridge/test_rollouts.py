@@ -92,6 +92,59 @@ def test_a_relay_takes_no_rows_for_a_sink_that_goes_elsewhere(
     assert jobs(redis_client) == []
 
 
+@pytest.mark.parametrize("is_elsewhere", [True, False], ids=["another Redis", "the same Redis"])
+def test_a_sink_with_another_order_gets_rows_only_if_it_goes_to_the_same_broker(
+    team, config, redis_url, redis_client, other_redis, is_elsewhere
+):
+    team.sql(JOBS + ADD_JOBS)
+    config = config.replace('"sidekiq"', '"redis-stream"')
+    first_config = config.partition("[adopt")[0]
+    deploy(team, first_config)
+    url = other_redis[0] if is_elsewhere else redis_url
+    with pod(team, first_config) as first:
+        first.wait_for(200)
+        with pod(team, config.replace(f'"{redis_url}"', f'"{url}"\norder = "key"')):
+            wait_until(lambda: reasons(team) or team.sql(UNSENT) == [(0,)])
+            assert team.sql(UNSENT) == [(20 if is_elsewhere else 0,)]
+
+
+def test_a_routed_table_stops_only_at_a_row_for_a_sink_that_goes_elsewhere(
+    team, config, redis_url, redis_client, other_redis
+):
+    team.sql(JOBS + ADD_JOBS)
+    url, client = other_redis
+    audit = '[sinks.audit]\ntype = "sidekiq"\nurl = "{}"\n'
+    routes = ROUTE.replace("*", "Note") + '[[routes]]\nkind = "Audit*"\nsink = "audit"\n'
+    config = config.replace('sink = "jobs"\n', "") + routes + audit.format(url)
+    deploy(team, config)
+    with pod(team, audit.format(redis_url)) as first:
+        first.wait_for(200)
+        with pod(team, config):
+            wait_until(lambda: len(jobs(redis_client)) == 20)
+            team.sql(ADD_JOBS.replace("Note", "AuditLogin"))
+            wait_until(lambda: reasons(team))
+            assert (reasons(team), team.sql(UNSENT)) == ([Facts('"audit" ... another destination')], [(20,)])
+            first.stop()
+            wait_until(lambda: len(jobs(client)) == 20)
+    assert len(jobs(redis_client)) == 20
+
+
+def test_a_drain_waits_for_a_relay_with_another_address_and_logs_no_error(team, config, redis_url, other_redis):
+    team.sql(JOBS + ADD_JOBS)
+    url, client = other_redis
+    deploy(team, config.replace(redis_url, url))
+    with pod(team, config.partition("[adopt")[0]) as old:
+        old.wait_for(200)
+        with team.relay.start("run", "--drain") as drain:
+            try:
+                wait_until(lambda: reasons(team))
+            finally:
+                old.stop()
+            _, log = drain.communicate(timeout=60)
+    assert (drain.returncode, len(jobs(client))) == (0, 20)
+    assert ("sink_not_served" in log, "adoption_failed" in log) == (True, False)
+
+
 def test_an_update_to_a_new_broker_address_ends_and_loses_no_row(team, config, redis_url, redis_client, other_redis):
     team.sql(JOBS)
     url, client = other_redis
@@ -132,16 +185,24 @@ def test_a_revision_that_breaks_one_of_two_bridges_is_not_ready(team, config, mi
             wait_until(lambda: health(new.port) == 200, what="readiness once there is nothing to protect")
 
 
-def test_a_revision_that_could_not_finish_a_row_is_not_ready_although_the_table_is_empty(team, config):
+@pytest.mark.parametrize("obstacle", ["empty table", "new address", "paused sink"])
+def test_a_revision_that_could_not_finish_a_row_is_not_ready_although_it_takes_none(
+    team, config, redis_url, other_redis, obstacle
+):
     team.sql(f"{JOBS} grant select, update (run_at) on jobs to relay_worker")
-    deploy(team, config + ROUTE)
-    with pod(team, config + ROUTE) as old:
+    config += ROUTE
+    deploy(team, config)
+    with pod(team, config) as old:
         old.wait_for(200)
-        with pod(team, config + ROUTE, url=team.new_role("in role relay_worker")[1].url) as new:
+        if obstacle == "paused sink":
+            team.relay("pause", "jobs", "--reason", "a test")
+        if obstacle == "new address":
+            config = config.replace(redis_url, other_redis[0])
+        with pod(team, config, url=team.new_role("in role relay_worker")[1].url) as new:
             new.wait_for(503)
 
 
-@pytest.mark.parametrize("other_messages", [ROUTE, EVENTS], ids=["route", "sink"])
+@pytest.mark.parametrize("other_messages", [ROUTE, EVENTS, ""], ids=["route", "sink", "addressed to its sink"])
 def test_an_update_ends_although_its_only_bridged_table_does_not_exist_yet(team, config, redis_client, other_messages):
     deploy(team, config + other_messages)
     with pod(team, config.partition("[adopt")[0] + other_messages) as old:
@@ -179,7 +240,10 @@ def test_an_update_ends_although_the_new_relay_does_not_read_a_table(team, confi
             new.wait_for(200)
 
 
-@pytest.mark.parametrize(("waits", "status"), [(None, 503), ("expected a table", 200)])
+@pytest.mark.parametrize(
+    ("waits", "status"),
+    [(None, 503), ("canceling statement due to lock timeout (55P03)", 503), ("expected a table", 200)],
+)
 def test_the_report_of_an_earlier_release_shows_whether_it_reads_the_table(team, config, waits, status):
     deploy(team, config + ROUTE)
     team.conn.execute(

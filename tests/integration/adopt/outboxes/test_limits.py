@@ -61,7 +61,9 @@ def unreachable_sink(kind, port):
 def test_an_ordered_sink_that_refuses_connections_gets_only_a_small_buffer(outbox, table, kind):
     table.configure({"main": unreachable_sink(kind, free_port())})
     outbox.environment["AWS_EC2_METADATA_DISABLED"] = "true"
-    outbox.patch_relays("from relay.adopt.polling import backpressure; backpressure.GROWTH_INTERVAL_S = 1.0")
+    outbox.patch_relays(
+        "from relay.adopt.polling import backpressure as b; b.GROWTH_INTERVAL_S = 1.0; b.CONFIRMATION_S = 3600.0"
+    )
     table.write(20_000, keys=500)
     with outbox.relay():
         # The first count of the backlog comes long after the first failures.
