@@ -206,7 +206,10 @@ def _add_shared_parts(command: click.Command, words: str) -> None:
 def cli(ctx: click.Context) -> None:
     # The image's entrypoint sets this variable. Commands that a job starts must not inherit it.
     if os.environ.pop("OUTBOX_RELAY_BEFORE_RUN", None):
-        ctx.ensure_object(Globals).command_before_run = ctx.invoked_subcommand
+        from relay.commands.container_script import try_setup
+
+        options = ctx.ensure_object(Globals)
+        options.before_loading = partial(try_setup, options, str(ctx.invoked_subcommand))
 
 
 class Failure(NamedTuple):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from collections import ChainMap
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -35,16 +36,14 @@ class Globals:
     """The warnings about the configuration that were printed."""
     first_env: dict[str, str] | None = None
     """The environment at the first call of `usable`. A relay's jobs may add variables, but not change these."""
-    command_before_run: str | None = None
-    """The command's name if it precedes `relay run` in a container's script, until it first loads its configuration."""
+    before_loading: Callable[[], None] | None = None
+    """Runs once, before the command first reads its configuration."""
 
     def prepare_loading(self) -> None:
-        """Set a container's bridge up if the command needs it. Call this before reading the configuration."""
-        if command := self.command_before_run:
-            from relay.commands.container_script import try_setup
-
-            self.command_before_run = None
-            try_setup(self, command)
+        """Run `before_loading`. A command that bypasses the loaders below must call this itself."""
+        if prepare := self.before_loading:
+            self.before_loading = None
+            prepare()
 
     def base(self, *, warn: bool = True) -> BaseSettings:
         """Load `[database]`, `[log]`, `[http]` and each sink's number of shards, for a command that needs no broker.

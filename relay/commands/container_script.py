@@ -17,7 +17,7 @@ from relay.errors import ConfigError, RelayError
 def set_up_if_new(options: Globals) -> None:
     """Set the bridge up if nothing is configured yet, so that `relay apply` does not apply an empty configuration."""
     if container.variable("TABLE") and container.has_consent() and not _is_configured(options):
-        options.command_before_run = None
+        options.before_loading = None
         _set_up(options, may_wait=True)
 
 

@@ -76,17 +76,25 @@ with t as ({adopt/bridge/table}), worker_access as (
 select sql, is_required, is_allowed, ordinal < 5 as is_grant from steps where is_useful or is_required order by ordinal
 
 -- name: index
--- Returns whether this role owns the table, whether the index is valid (null if it does not exist), and whether another session
--- is building an index of the table or dropping this one. A build continues after its relay has exited. The progress view hides
--- the table of another role's build, so the locks tell.
+-- Returns whether this role owns the table, whether the index is valid (null if it does not exist), and whether another setup is
+-- building or dropping it. A build continues after its relay has exited. The progress view hides the table and the index of
+-- another role's build, so the locks and the session's name tell.
 select t.is_owner, x.indisvalid,
        exists (select from pg_locks l
+                 left join pg_stat_progress_create_index p on p.pid = l.pid
+                 left join pg_stat_activity a on a.pid = p.pid
                 where l.database = (select d.oid from pg_database d where d.datname = current_database())
                   and l.mode = 'ShareUpdateExclusiveLock'
-                  and (l.relation = x.indexrelid
-                       or l.relation = t.oid and l.pid in (select p.pid from pg_stat_progress_create_index p)))
+                  and (x.indexrelid in (l.relation, p.index_relid) or l.relation = t.oid and a.application_name = 'relay setup'))
   from ({adopt/bridge/table}) t
   left join (pg_index x join pg_class c on c.oid = x.indexrelid) on x.indrelid = t.oid and c.relname = %(index)s::name
+
+-- name: has_maintenance
+-- Whether a session other than autovacuum holds or awaits the lock that a concurrent build needs.
+select exists (select from ({adopt/bridge/table}) t
+                 join pg_locks l on l.relation = t.oid and l.mode = 'ShareUpdateExclusiveLock'
+                 join pg_stat_activity a on a.pid = l.pid
+                where a.datname = current_database() and a.usesysid is not null)
 
 -- name: roles
 select t.is_owner, to_regrole('relay_worker') is not null, has_table_privilege(to_regrole('relay_worker')::oid, t.oid, 'select'),
@@ -123,7 +131,8 @@ select set_config('lock_timeout', %(timeout)s, false), set_config('statement_tim
 
 -- name: interrupt_autovacuum
 -- Autovacuum yields only to a session that has waited for deadlock_timeout. Waiting for this lock blocks no reader or writer.
-select set_config('lock_timeout', (setting::integer + 2000)::text, true) from pg_settings where name = 'deadlock_timeout';
+-- But a migration's concurrent build may begin to wait for this session, and would lose a deadlock after twice that time.
+select set_config('lock_timeout', (setting::integer * 1.8)::bigint::text, true) from pg_settings where name = 'deadlock_timeout';
 lock table {table} in share update exclusive mode
 
 -- name: drop_index

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 import psycopg
 
@@ -33,6 +33,9 @@ MAX_ATTEMPTS: Final = 3
 
 class GaveWay(ActionRequired):
     """A statement was cancelled, because another session was waiting for the table."""
+
+    def __init__(self) -> None:
+        super().__init__("the index build has given way to a session that needs the table")
 
 
 @dataclass
@@ -68,15 +71,29 @@ class IndexBuild:
 
     def _wait_for_older_transactions(self) -> bool:
         """Return True once the transactions that are open now have ended, or False if the setup's patience has."""
-        params = {"schema": self.table[0], "table": self.table[1]}
-        query = statement("adopt/bridge/older_transactions")
+        transactions = set(self._query("older_transactions"))
+        return self._wait_until(lambda: transactions.isdisjoint(self._query("older_transactions")))
+
+    def _statements_once_free(self) -> list[str]:
+        """Wait for other maintenance of the table, and return the remaining statements; none if that takes too long.
+
+        A statement that waits for the table has a snapshot, for which a migration's concurrent build would wait.
+        """
+        is_free = self._wait_until(lambda: self._query("has_maintenance") == [(False,)])
+        return self.pending() if is_free else []
+
+    def _wait_until(self, condition: Callable[[], bool]) -> bool:
+        """Return True once the condition holds, or False if the setup's patience has ended."""
         time_limit = Interval(math.inf if self.is_patient else LOCK_WAIT_S)
         time_limit.restart()
-        transactions = set(self.database.query(query, params))
-        while transactions and not time_limit.is_due():
+        while not condition():
+            if time_limit.is_due():
+                return False
             time.sleep(POLL_S)
-            transactions &= set(self.database.query(query, params))
-        return not transactions
+        return True
+
+    def _query(self, name: str) -> list[tuple[Any, ...]]:
+        return self.database.query(statement(f"adopt/bridge/{name}"), {"schema": self.table[0], "table": self.table[1]})
 
     def _build(self, guard: Database) -> None:
         retries = MAX_ATTEMPTS - 1 if self.is_patient else 0
@@ -88,7 +105,7 @@ class IndexBuild:
         return self._run_pending(guard)
 
     def _run_pending(self, guard: Database) -> None:
-        for sql in self.pending():
+        for sql in self._statements_once_free():
             self.on_notice(f"This waits for older transactions, but does not block writers: {sql}")
             try:
                 self._execute(guard, sql, 0 if self.is_patient else LOCK_WAIT_S)
@@ -100,7 +117,7 @@ class IndexBuild:
     def _drop_invalid_indexes(self, guard: Database) -> None:
         # If this fails too, the statement stays pending, and the caller reports it.
         with suppress(RelayError):
-            for sql in self.pending():
+            for sql in self._statements_once_free():
                 if sql.startswith("drop "):
                     self._execute(guard, sql, LOCK_WAIT_S)
 
@@ -140,8 +157,10 @@ def _giving_way(conn: Connection, observer: Database) -> Iterator[None]:
         yield
     except psycopg.errors.QueryCanceled as error:
         if is_cancelled.is_set():
-            raise GaveWay("the index build has given way to a session that needs the table") from error
+            raise GaveWay from error
         raise
+    except psycopg.errors.DeadlockDetected as error:
+        raise GaveWay from error
     finally:
         has_ended.set()
         thread.join()

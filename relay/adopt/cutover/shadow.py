@@ -150,6 +150,9 @@ def _alter_trigger(database: Database, adoption: AdoptionSettings, verb: str) ->
     with database.transaction() as conn:
         conn.execute(statement("admin/apply/begin"))
         try:
+            if verb == "drop":
+                lock = SQL(statement("adopt/cutover/shadow/lock_for_drop"))
+                conn.execute(lock.format(jobs=Identifier(*adoption.adapter.table)))
             conn.execute(change)
         except pg.InsufficientPrivilege:
             raise ActionRequired(

@@ -31,7 +31,7 @@ from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.database.failures import is_row_error
 from relay.database.scans import NO_FLOORS
-from relay.errors import RUN_SETUP, ActionRequired, DatabaseTooSlow, RelayError
+from relay.errors import RUN_SETUP, ActionRequired, DatabaseTooSlow, DatabaseUnavailable, RelayError
 
 
 class Mover:
@@ -197,9 +197,23 @@ class Mover:
             if not (is_row_error(error.__cause__) and self.poller.skip_failing_rows(self._database)):
                 raise
             return Round(Outcome.ROLLED_BACK, self._pauses.after_blocked())
+        except DatabaseUnavailable as error:
+            # A poll waits even for a migration that only blocks writes. That is no problem while no row waits too.
+            if not (_is_lock_timeout(error) and self._is_table_idle()):
+                raise
+            batch = None
         if batch is None:
             return self._blocked_round()
         return self._after_commit(batch, time.monotonic() - started)
+
+    def _is_table_idle(self) -> bool:
+        """Return whether the table is known to have no row that may move."""
+        if not self.knows_mode:
+            return False
+        with suppress(RelayError), self._database.transaction() as conn:
+            self._begin(conn)
+            return not self.poller.transfer.has_jobs(conn, self.poller.skip_list.current_ids(), self.mode)
+        return False
 
     def _blocked_round(self) -> Round:
         conflicting_sinks = self._backpressure.conflicting_sinks()
@@ -233,7 +247,7 @@ class Mover:
             self.poller.size.shrink()
         outcome = Outcome.FAILED if isinstance(error, ActionRequired) else Outcome.UNAVAILABLE
         pause_s = self._pauses.after_errors.next()
-        if isinstance(error.__cause__, psycopg.errors.LockNotAvailable):
+        if _is_lock_timeout(error):
             # The database is healthy, and rows should move soon after the application's migration has ended.
             pause_s = min(pause_s, MAX_IDLE_PAUSE_S)
         elif outcome is Outcome.FAILED and not self.has_polled:
@@ -248,3 +262,7 @@ class Mover:
         if has_caught_up or (result.outcome in (Outcome.IDLE, Outcome.BLOCKED) and not result.problem):
             return self.sleep.until_rows(result.pause_s, self._pauses.idle_poll_s)
         return self.sleep.wait(result.pause_s)
+
+
+def _is_lock_timeout(error: RelayError) -> bool:
+    return isinstance(error.__cause__, psycopg.errors.LockNotAvailable)

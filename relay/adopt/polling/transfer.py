@@ -160,6 +160,11 @@ class Transfer:
         reserved, body_bytes = sum(move.job.reserved for move in moves), sum(len(move.job.body) for move in moves)
         return Batch(len(moves), reserved, skipped=skipped, body_bytes=body_bytes)
 
+    def has_jobs(self, conn: psycopg.Connection[Any], skipped_ids: Sequence[str], mode: MoveMode) -> bool:
+        """Return whether `move` would find a job. This locks a row, but no table for writing."""
+        jobs, _ = self._take(conn, Selection(1, skipped_ids), mode)
+        return bool(jobs)
+
     def write(self, conn: psycopg.Connection[Any], moves: list[Move], mode: MoveMode) -> list[SkippedJob]:
         """Insert the messages. Return the jobs that no route matches, or whose data the database refuses."""
 

@@ -62,5 +62,9 @@ insert into relay.moves (adoption, ids)
 select %(adoption)s, array_agg(deleted.id) from (table waiting union all select id from dead) deleted having count(*) > 0
 returning cardinality(ids)
 
+-- name: lock_for_drop
+-- DROP TRIGGER would hold a weak lock while it waits for this one, and a migration would lose a deadlock to it.
+lock table {jobs}
+
 -- name: drop
 drop trigger if exists {trigger} on {jobs}

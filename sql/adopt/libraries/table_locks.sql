@@ -18,7 +18,8 @@ select exists (select from pg_partitioned_table p
                 where n.nspname = %(schema)s and c.relname = %(table)s and array[a.attname] = %(id_columns)s::name[])
 
 -- name: any_update
-update {table} set {column} = default
+-- The column's default would need the privileges on its functions.
+update {table} t set {column} = t.{column}
 
 -- name: brief_wait
 -- Much less than deadlock_timeout, whose default is one second.

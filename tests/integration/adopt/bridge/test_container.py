@@ -180,3 +180,11 @@ def test_the_warning_shows_an_undone_edit_whatever_the_table_is_called(team, con
     result = container("init --yes", TABLE="passengers", WHERE="finished_at is null", SET="key=id")
     assert result.stderr == Facts("adopt.passengers.where ... id <> 7")
     assert result.stderr == Facts("adopt.passengers.key ... job_class")
+
+
+def test_the_warning_hides_the_password_of_a_replaced_url(container, redis_url):
+    assert container("init --yes").returncode == 0
+    file = container.volume / "relay.toml"
+    file.write_text(file.read_text().replace("${OUTBOX_RELAY_SIDEKIQ}", "redis://:hunter2@127.0.0.1:1"))
+    result = container("init --yes")
+    assert ("sinks.jobs.url" in result.stderr, "hunter2" in result.stderr) == (True, False)

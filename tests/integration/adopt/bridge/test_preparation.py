@@ -1,6 +1,7 @@
 """Preparing a table leaves nothing that does no work, and gives way to the application's migrations."""
 
 import re
+from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
@@ -11,7 +12,7 @@ from tests.harness.facts import Facts
 from tests.harness.redis_sinks import jobs
 from tests.harness.table_migration import migrate_during
 from tests.integration.adopt.bridge.conftest import ADD_JOBS, INSTALLED, JOBS, PAGE, running
-from tests.servers.base import wait_until
+from tests.servers.base import autocommit, wait_until
 
 HOOK = {"OUTBOX_RELAY_APPLY_SETUP": "true"}
 """The variable with which the chart's hook runs `relay apply`."""
@@ -20,11 +21,22 @@ select relacl::text, array(select attacl::text from pg_attribute where attrelid 
   from pg_class c where relname = 'jobs'
 """
 BUILDS = "select from pg_stat_progress_create_index where datname = current_database() and phase like 'waiting%'"
+WAITS = "select pid from pg_locks where relation = 'jobs'::regclass and not granted"
+WAKE_TRIGGER = "create trigger relay_wake after insert on jobs execute function relay.wake_adoption()"
+SETUP_WATCHES = (
+    "select from pg_stat_activity where datname = current_database() and query ~ 'holds or [a]waits the lock'"
+)
+"""Has a row while a setup waits for other maintenance of the table."""
 OLD_SNAPSHOT = "set transaction isolation level repeatable read; select from pg_class"
 
 
 def as_migration(config, cutover=""):
     return config.replace('native_workers = "none"', f"[cutover.jobs]\n{cutover}")
+
+
+def build_concurrently(team):
+    with autocommit(team.url) as migration:
+        migration.execute("create index concurrently by_class on jobs (job_class)")
 
 
 def wait_for_waiting_build(team):
@@ -162,6 +174,55 @@ def test_an_index_build_gives_way_to_a_migration_and_starts_again(team, config):
             wait_for_waiting_build(team)
             migration.execute("alter table jobs add tenant int")
             migration.commit()
+            wait_until(lambda: team.installed() == INSTALLED)
+
+
+def test_an_index_build_starts_again_after_a_migrations_concurrent_build(team, config):
+    team.sql(f"{JOBS} {WAKE_TRIGGER}")
+    team.relay.configure(config)
+    with ThreadPoolExecutor(1) as pool, psycopg.connect(team.url) as writer, psycopg.connect(team.url) as report:
+        writer.execute(ADD_JOBS)
+        with running(team.relay, "run", "--setup"):
+            wait_for_waiting_build(team)
+            migration = pool.submit(build_concurrently, team)
+            wait_until(lambda: team.sql("select to_regclass('by_class')") != [(None,)])
+            assert "drop index" in team.relay.json("apply", "--setup")["owner_sql"]
+            report.execute(OLD_SNAPSHOT)
+            writer.commit()
+            wait_until(lambda: team.conn.execute(SETUP_WATCHES).rowcount)
+            report.rollback()
+            migration.result()
+            wait_until(lambda: team.installed() == INSTALLED)
+
+
+def test_an_index_build_does_not_queue_behind_a_migrations_concurrent_build(team, config):
+    team.sql(f"{JOBS} {WAKE_TRIGGER}")
+    team.relay.configure(config)
+    with ThreadPoolExecutor(1) as pool, psycopg.connect(team.url) as maintenance:
+        maintenance.execute("analyze jobs")
+        migration = pool.submit(build_concurrently, team)
+        wait_until(lambda: team.sql(WAITS))
+        with running(team.relay, "run", "--setup"):
+            wait_until(lambda: team.conn.execute(SETUP_WATCHES).rowcount)
+            assert len(team.sql(WAITS)) == 1
+            maintenance.rollback()
+            migration.result()
+            wait_until(lambda: team.installed() == INSTALLED)
+
+
+def test_the_trigger_gives_way_to_a_migrations_concurrent_build(team, config):
+    team.sql(JOBS)
+    team.relay.configure(config)
+    with ThreadPoolExecutor(1) as pool, psycopg.connect(team.url) as writer:
+        writer.execute(ADD_JOBS)
+        migration = pool.submit(build_concurrently, team)
+        wait_for_waiting_build(team)
+        with running(team.relay, "run", "--setup"):
+            # The setup's own check for a deadlock has passed by then, so only the migration could lose one.
+            has_waited = f"{WAITS} and mode = 'ShareUpdateExclusiveLock' and waitstart < now() - interval '1.1 s'"
+            wait_until(lambda: team.sql(has_waited))
+            writer.commit()
+            migration.result()
             wait_until(lambda: team.installed() == INSTALLED)
 
 

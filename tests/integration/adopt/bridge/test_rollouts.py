@@ -241,14 +241,20 @@ def test_an_update_ends_although_the_new_relay_does_not_read_a_table(team, confi
 
 
 @pytest.mark.parametrize(
-    ("waits", "status"),
-    [(None, 503), ("canceling statement due to lock timeout (55P03)", 503), ("expected a table", 200)],
+    ("waits", "age", "status"),
+    [
+        (None, "0s", 503),
+        ("canceling statement due to lock timeout (55P03)", "0s", 503),
+        ("expected a table", "0s", 200),
+        (None, "1min", 200),
+    ],
 )
-def test_the_report_of_an_earlier_release_shows_whether_it_reads_the_table(team, config, waits, status):
+def test_the_report_of_an_earlier_release_shows_whether_it_reads_the_table(team, config, waits, age, status):
     deploy(team, config + ROUTE)
     team.conn.execute(
-        "insert into relay.relays (worker, host, sinks, adoptions) values ('old', 'old', '{}', %s)",
-        [json.dumps({"jobs": {"table": "public.jobs", "waits": waits}})],
+        "insert into relay.relays (worker, host, sinks, adoptions, seen_at)"
+        " values ('old', 'old', '{}', %s, now() - %s::interval)",
+        [json.dumps({"jobs": {"table": "public.jobs", "waits": waits}}), age],
     )
     with pod(team, config + ROUTE) as new:
         new.wait_for(status)

@@ -5,8 +5,9 @@ from contextlib import closing, suppress
 import psycopg
 import pytest
 
-from relay.adopt.cutover import head_start, steps
+from relay.adopt.cutover import head_start, shadow, steps
 from relay.adopt.cutover.recovery import recover
+from relay.adopt.polling.pacing import MAX_IDLE_PAUSE_S
 from relay.adopt.testing.mover import SteppedMover
 from relay.config.load import load
 from relay.database.connection import Database
@@ -50,6 +51,10 @@ def bridge(shop, create):
     return shop.mover()
 
 
+def adoption_of(shop):
+    return load(shop.folder / "relay.toml", {"RELAY_DATABASE_URL": shop.url}).adopt["jobs"]
+
+
 def retried(work):
     def succeeds():
         with suppress(DatabaseUnavailable):
@@ -77,6 +82,35 @@ def test_a_poll_waits_for_a_migration(shop, monkeypatch, create, table, is_check
     mover = bridge(shop, create)
     shop.sql(ADD.format(3))
     assert migrate_during(shop.url, table, lambda: wait_until(lambda: mover.run_round() and mover.moved == 3))
+
+
+def test_a_lock_against_writes_is_a_problem_only_while_rows_wait(shop):
+    mover = bridge(shop, PLAIN)
+    with psycopg.connect(shop.url) as migration:
+        migration.execute("lock table jobs in share mode")
+        assert mover.run_round().problem is None
+        migration.rollback()
+        shop.sql(ADD.format(3))
+        migration.execute("lock table jobs in share mode")
+        rounds = [mover.run_round() for _ in range(6)]
+    assert all(result.problem and result.pause_s <= MAX_IDLE_PAUSE_S for result in rounds)
+
+
+def test_a_missing_table_is_tried_again_soon_until_it_has_been_read(shop):
+    shop.owner.configure(SINK + BRIDGE)
+    shop.owner("apply")
+    with closing(Database(shop.url, brief=True)) as database:
+        mover = SteppedMover(adoption_of(shop), database, wait=bool)
+        rounds = [mover.run_round() for _ in range(6)]
+    assert all(result.problem and result.pause_s <= MAX_IDLE_PAUSE_S for result in rounds)
+
+
+def test_the_locks_follow_a_change_of_the_ids_type(shop):
+    mover = bridge(shop, PLAIN)
+    drain(mover)
+    shop.sql(f"{ADD.format(3)}; alter table jobs alter id type text")
+    drain(mover)
+    assert mover.moved == 3
 
 
 def test_taking_the_lock_fires_no_trigger(shop):
@@ -117,7 +151,7 @@ def test_the_rehearsal_of_a_cutover_waits_for_a_migration(shop):
     shop.create(f"{TABLE}; insert into jobs (payload) values ('[]')")
     shop.describe(KEYS + KEPT)
     shop.owner("apply")
-    adoption = load(shop.folder / "relay.toml", {"RELAY_DATABASE_URL": shop.url}).adopt["jobs"]
+    adoption = adoption_of(shop)
     with closing(Database(shop.url, brief=True)) as database:
         assert migrate_during(shop.url, "jobs", retried(lambda: steps.start(database, adoption)))
 
@@ -153,3 +187,29 @@ def test_the_end_of_a_head_start_waits_for_a_migration(app, by, step):
     work = {"move": run_rounds, "release": run_rounds, "leave": retried(leave), "turn off": retried(turn_off)}[step]
     assert migrate_during(app.shop.url, "jobs", work)
     assert has_hidden_jobs() == 0
+
+
+def test_the_end_of_shadow_copies_waits_for_a_migration(shop, monkeypatch):
+    monkeypatch.setattr("relay.database.locks.PAUSE_S", 0.05)
+    shop.create(TABLE)
+    shop.describe(KEYS + KEPT)
+    for command in ("apply", "cutover start jobs", "cutover shadow jobs"):
+        shop.owner(*command.split(), RELAY_CUTOVER__JOBS__SHADOW="marked")
+    adoption = adoption_of(shop)
+    with closing(Database(shop.url, brief=True)) as database:
+        assert migrate_during(shop.url, "jobs", lambda: shadow.turn_off(database, adoption, print))
+        assert not shadow.has_trigger(database, adoption)
+
+
+def test_the_locks_of_a_cutover_need_no_privilege_on_a_columns_default(app):
+    app.begin("delay", KEPT)
+    app.add(3)
+    app.sql(
+        "create function own(anyelement) returns anyelement stable language plpgsql as 'begin return $1; end';"
+        "revoke execute on function own from public;"
+        "alter table jobs alter run_at set default own(now()), alter kind set default own('a'::text)"
+    )
+    app.move()
+    assert len(app.shop.messages()) == 3
+    app.shop.relay("cutover", "rollback", "jobs", "--yes")
+    assert app.value("select count(*) from jobs where status = 'new'") == 3
