@@ -36,13 +36,14 @@ def _needs_bridge(options: Globals, command: str) -> bool:
     from relay.config.interpolation import variable_text
     from relay.config.sources import config_file
 
-    if command in ("init", "run") or click.get_current_context().params.get("dry_run"):
+    file = config_file(options.config, os.environ)
+    is_other_file = file.resolve() != config_file(None, os.environ).resolve()
+    if command in ("init", "run") or is_other_file:
         return False
-    if command in ("config", "migrate"):
-        # These need no schema, and a file only if they are given its path.
-        has_path = options.config is not None or bool(variable_text(os.environ, "RELAY_CONFIG"))
-        return has_path and not config_file(options.config, os.environ).exists()
-    return True
+    needs_schema = command not in ("config", "migrate") or click.get_current_context().params.get("check")
+    # Without a path, the file is optional.
+    has_path = options.config is not None or bool(variable_text(os.environ, "RELAY_CONFIG"))
+    return bool(needs_schema) or (has_path and not file.exists())
 
 
 def _is_configured(options: Globals) -> bool:

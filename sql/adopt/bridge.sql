@@ -33,12 +33,12 @@ and not exists (select from pg_attribute a
 
 -- name: steps
 -- The fields of `Step`. A grant is required if this role lacks the privilege. The table's owner also grants it to relay_worker,
--- so that relays can use a restricted role. If the owner has granted UPDATE on single columns, only missing ones are added.
+-- so that relays can use a restricted role. A grant on single columns is kept if it suffices, and otherwise gets those of `done`.
 with t as ({adopt/bridge/table}), worker_access as (
-  select case when not exists ({adopt/bridge/column_grantees})
-              then case when %(deletes)s then 'select, update, delete' else 'select, update' end
-              when %(deletes)s then 'select, delete'
-              else format('select, update (%%s)', (select string_agg(quote_ident(c), ', ') from unnest(%(changed)s::text[]) c)) end as privileges,
+  select case when %(deletes)s then 'select, update, delete'
+              when exists ({adopt/bridge/column_grantees})
+              then format('select, update (%%s)', (select string_agg(quote_ident(c), ', ') from unnest(%(changed)s::text[]) c))
+              else 'select, update' end as privileges,
          to_regrole('relay_worker')::oid as worker,
          (select n.oid from pg_namespace n where n.nspname = 'relay') as relay_schema,
          exists (select from (select to_regrole('relay_worker')::oid union ({adopt/bridge/column_grantees})) r (id)

@@ -79,8 +79,14 @@ class IndexBuild:
 
         A statement that waits for the table has a snapshot, for which a migration's concurrent build would wait.
         """
-        is_free = self._wait_until(lambda: self._query("has_maintenance") == [(False,)])
-        return self.pending() if is_free else []
+        if self._has_maintenance():
+            self.on_notice("The index waits until another session has finished indexing or vacuuming the table.")
+            if not self._wait_until(lambda: not self._has_maintenance()):
+                return []
+        return self.pending()
+
+    def _has_maintenance(self) -> bool:
+        return self._query("has_maintenance") == [(True,)]
 
     def _wait_until(self, condition: Callable[[], bool]) -> bool:
         """Return True once the condition holds, or False if the setup's patience has ended."""

@@ -29,6 +29,8 @@ COMPRESSED_FROM_BYTES: Final = 2000
 """The approximate size from which PostgreSQL compresses a payload."""
 LZ4_FROM_BYTES: Final = 2**17
 """The total size of compressed payloads in a batch above which switching to lz4 is worth a round trip."""
+EXAMINED_JOBS: Final = 1000
+"""The number of jobs that are read to tell whether a table that cannot be written has any to move."""
 UNFINISHABLE: Final = "the database refuses to finish it"
 """The prefix of the skip reason for a job that cannot be marked as done in its table."""
 
@@ -161,9 +163,17 @@ class Transfer:
         return Batch(len(moves), reserved, skipped=skipped, body_bytes=body_bytes)
 
     def has_jobs(self, conn: psycopg.Connection[Any], skipped_ids: Sequence[str], mode: MoveMode) -> bool:
-        """Return whether `move` would find a job. This locks a row, but no table for writing."""
-        jobs, _ = self._take(conn, Selection(1, skipped_ids), mode)
-        return bool(jobs)
+        """Return whether one of the first `EXAMINED_JOBS` could move. This takes only read locks."""
+        adoption = self.adoption
+        query = transfer_sql("has_jobs", sample=adoption.adapter.statement("sample"))
+        params = {
+            "limit": EXAMINED_JOBS,
+            "copying": False,
+            "moves_early": adoption.scheduled == "now",
+            "skipped_ids": list(skipped_ids),
+            "share": mode.share,
+        }
+        return conn.execute(query, {**adoption.adapter.values(), **adoption.filters, **params}).fetchone() == (True,)
 
     def write(self, conn: psycopg.Connection[Any], moves: list[Move], mode: MoveMode) -> list[SkippedJob]:
         """Insert the messages. Return the jobs that no route matches, or whose data the database refuses."""

@@ -58,6 +58,13 @@ select n.id, n.queue, n.kind,
   from numbered n
  order by n.ordinal
 
+-- name: has_jobs
+-- Wraps the library's `sample`. Its `take` could hold a read lock on the table while it waits for a stronger one.
+select exists (select from (
+{sample}
+) s where (%(moves_early)s or s.run_at is null or s.run_at <= now()) and s.id <> all (%(skipped_ids)s::text[])
+      and (%(share)s = 100 or relay.bucket_of(s.key, s.id, null) < %(share)s))
+
 -- name: insert
 -- Inserts the messages in order. `rows` holds a JSON array for each message, without its payload or body. A job keeps its attempt
 -- count. If its own limit is missing or used up, it gets the sink's max_attempts as additional attempts.

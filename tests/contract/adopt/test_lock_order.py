@@ -7,6 +7,7 @@ import pytest
 
 from relay.adopt.cutover import steps
 from relay.adopt.libraries.table_locks import begin_reading
+from relay.adopt.polling.conversion import MOVE_ALL
 from relay.database.connection import Database
 from tests.harness.table_migration import migrate_during
 from tests.servers.base import autocommit, wait_until
@@ -51,6 +52,12 @@ def test_no_lock_is_held_on_a_table_while_a_stronger_one_is_awaited(relay_databa
 
         def roll_back():
             assert steps.roll_back(database, side.adoption(), "main", on_notice=print, advance=print).back
+
+        with side.mover(url) as mover:
+            mover.run_round()
+            assert not mover.poller.transfer.has_jobs(conn, [], MOVE_ALL)
+            side.add(conn)
+            assert mover.poller.transfer.has_jobs(conn, [], MOVE_ALL)
 
         waits = []
         for (table,) in conn.execute(TABLES).fetchall():

@@ -72,6 +72,7 @@ def test_rows_that_only_relays_take_do_not_count_as_those_of_the_old_workers(tea
         ('"ownerId" int default -1', '"ownerId" = -1', "7", 3),
         ("worker varchar(20) default 'free'", "worker in ('free')", "'pod-1'", 3),
         ("lock_state text default 'free'", "lock_state = 'free'", "'taken'", 3),
+        ("claim_status text default 'open'", "claim_status = 'open'", "'withdrawn'", 0),
         ("worker_pool text default 'mail'", "worker_pool = 'mail'", "'reports'", 0),
         ("worker_id int", "worker_id = 3", "4", 0),
     ],

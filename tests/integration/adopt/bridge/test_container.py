@@ -30,6 +30,8 @@ def lose_volume(container):
         ("doctor", True),
         ("config check && relay status --json >status", True),
         ("config check --config relay.toml", True),
+        ("migrate --check", True),
+        ("apply --dry-run", True),
         ("apply", False),
     ],
 )
@@ -55,7 +57,7 @@ def test_a_script_can_supply_the_database_after_its_first_command(team, volume, 
     assert (result.returncode, len(jobs(redis_client))) == (0, 20), result.stderr
 
 
-@pytest.mark.parametrize("first_command", ["migrate", "config check", "status --help", "apply --dry-run"])
+@pytest.mark.parametrize("first_command", ["migrate", "config check", "status --help", "status --config seed"])
 def test_a_command_that_needs_no_bridge_leaves_the_script_time_to_supply_the_file(
     team, config, volume, redis_url, redis_client, first_command
 ):
@@ -77,6 +79,15 @@ def test_a_hook_that_shares_the_variables_applies_its_own_configuration(team, re
     variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "OUTBOX_RELAY_SETUP": "true"}
     team.relay("apply", **variables, **configuration)
     assert team.sql("select name from relay.sinks where name in ('events', 'jobs')") == [("events",)]
+
+
+def test_a_script_that_gives_the_relay_another_file_gets_one_bridge(team, volume, redis_url, redis_client):
+    team.sql(JOBS + ADD_JOBS)
+    variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "OUTBOX_RELAY_SETUP": "true"}
+    script = "relay status && exec relay run --drain --config own.toml"
+    result = run_entrypoint(volume, ["sh", "-c", script], variables | {"RELAY_DATABASE_URL": team.url})
+    assert (result.returncode, len(jobs(redis_client))) == (0, 20), result.stderr
+    assert team.sql("select name from relay.sinks") == [("jobs",)]
 
 
 def test_a_script_can_give_its_consent_only_to_the_relay(new_team, volume, redis_url, redis_client):

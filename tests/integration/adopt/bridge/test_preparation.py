@@ -141,10 +141,9 @@ def test_the_hook_does_not_widen_a_column_grant(team, config, redis_client, use,
     assert (team.sql(PRIVILEGES), len(jobs(redis_client))) == (before, 20 if use in configs else 0)
 
 
-@pytest.mark.parametrize("done", ['{ finished_at = "now()" }', '"delete"'], ids=["update", "delete"])
-def test_a_column_grant_that_is_too_narrow_gets_only_what_is_missing(team, config, redis_client, done):
+def test_a_column_grant_that_is_too_narrow_gets_only_the_missing_column(team, config, redis_client):
     team.sql(f"{JOBS}{ADD_JOBS}; grant select, update (run_at) on jobs to relay_worker")
-    team.relay.configure(re.sub("done = .*", f"done = {done}", config))
+    team.relay.configure(config)
     team.relay("apply", "--setup")
     team.new_role("in role relay_worker")[1]("run", "--drain")
     assert len(jobs(redis_client)) == 20

@@ -1,5 +1,6 @@
 """The application's migrations may wait for the relay, but never lose a deadlock to it."""
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 
 import psycopg
@@ -12,7 +13,7 @@ from relay.adopt.testing.mover import SteppedMover
 from relay.config.load import load
 from relay.database.connection import Database
 from relay.errors import DatabaseUnavailable
-from tests.harness.table_migration import migrate_during
+from tests.harness.table_migration import WAITERS, migrate_during
 from tests.integration.adopt.deploys.application import KEPT, KEYS, TABLE
 from tests.integration.adopt.own_table.conftest import SINK, drain
 from tests.servers.base import wait_until
@@ -43,10 +44,10 @@ create trigger counted before update on jobs execute function note_update()
 """
 
 
-def bridge(shop, create):
+def bridge(shop, create, settings=""):
     """Return a mover whose role has only a column grant for its update."""
     shop.sql(f"{create}; grant select, update (sent_at) on jobs to relay_worker")
-    shop.owner.configure(SINK + BRIDGE)
+    shop.owner.configure(SINK + BRIDGE + settings)
     shop.owner("apply")
     return shop.mover()
 
@@ -94,6 +95,22 @@ def test_a_lock_against_writes_is_a_problem_only_while_rows_wait(shop):
         migration.execute("lock table jobs in share mode")
         rounds = [mover.run_round() for _ in range(6)]
     assert all(result.problem and result.pause_s <= MAX_IDLE_PAUSE_S for result in rounds)
+
+
+@pytest.mark.parametrize("first_mode", ["share", "exclusive"])
+def test_looking_for_rows_after_a_lock_timeout_upgrades_no_lock(shop, first_mode):
+    mover = bridge(shop, PLAIN, 'key = "tenant"')
+    shop.sql(ADD.format(3))
+    with ThreadPoolExecutor(1) as pool, psycopg.connect(shop.url) as migration:
+        migration.execute(f"lock table jobs in {first_mode} mode")
+        rounds, held = pool.submit(lambda: [mover.run_round() for _ in range(3)]), []
+
+        def has_ended():
+            held.extend(modes for (modes,) in migration.execute(WAITERS, ["jobs"]) if modes)
+            return rounds.done()
+
+        wait_until(has_ended, interval=0.005)
+    assert (held, all(result.problem for result in rounds.result())) == ([], True)
 
 
 def test_a_missing_table_is_tried_again_soon_until_it_has_been_read(shop):
