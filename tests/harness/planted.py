@@ -125,9 +125,29 @@ TESTS = {
         "integration/adopt/bridge/test_rollouts.py",
         "test_a_relay_takes_no_rows_for_a_sink_that_goes_elsewhere",
     ),
+    "a routed table feeds another destination": (
+        "integration/adopt/bridge/test_rollouts.py",
+        "test_a_routed_table_stops_only_at_a_row_for_a_sink_that_goes_elsewhere",
+    ),
+    "another order hides a conflict": (
+        "integration/adopt/bridge/test_rollouts.py",
+        "test_a_sink_with_another_order_gets_rows_only_if_it_goes_to_the_same_broker",
+    ),
+    "a new bridge takes over a shared sink": (
+        "integration/adopt/bridge/test_container.py",
+        "test_a_shared_sink_that_the_table_has_fed_is_not_taken_over",
+    ),
+    "a lock needs the privilege on a default": (
+        "integration/adopt/deploys/test_deadlocks.py",
+        "test_the_locks_of_a_cutover_need_no_privilege_on_a_columns_default",
+    ),
+    "a replaced password is logged": (
+        "integration/adopt/bridge/test_container.py",
+        "test_the_warning_hides_the_password_of_a_replaced_url",
+    ),
     "a broken bridge replaces a working one": (
         "integration/adopt/bridge/test_rollouts.py",
-        "test_a_revision_that_could_not_finish_a_row_is_not_ready_although_the_table_is_empty",
+        "test_a_revision_that_could_not_finish_a_row_is_not_ready_although_it_takes_none",
     ),
     "a failed connection fills the large buffer": (
         "integration/adopt/outboxes/test_limits.py",

@@ -48,7 +48,23 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
         ("relay/adopt/polling/transfer.py", "conn.execute(self._lock_script, prepare=False)", "pass")
     ],
     "a relay takes rows for another destination": [
-        ("relay/adopt/polling/backpressure.py", "{SinkHealth.STARTING, SinkHealth.CONFLICTING}", "set()")
+        (
+            "relay/adopt/polling/backpressure.py",
+            "is_paused or self._health(buffer.sink) is SinkHealth.CONFLICTING",
+            "is_paused",
+        ),
+        ("relay/adopt/polling/transfer.py", "if mode.conflicting_sinks:", "if False:"),
+    ],
+    "a routed table feeds another destination": [
+        ("relay/adopt/polling/transfer.py", "if mode.conflicting_sinks:", "if False:")
+    ],
+    "another order hides a conflict": [
+        ("relay/process/supervisor.py", "_is_sent_elsewhere(sink, peers) if", "False if")
+    ],
+    "a new bridge takes over a shared sink": [("relay/admin/source_tables.py", "if sink == adoption", "if sink")],
+    "a lock needs the privilege on a default": [("sql/adopt/libraries/table_locks.sql", "= t.{column}", "= default")],
+    "a replaced password is logged": [
+        ("relay/adopt/bridge/config_file.py", "mask_value(names, old_value)", "old_value")
     ],
     "a broken bridge replaces a working one": [
         ("relay/process/table_readiness.py", "if False in shared_trials:", "if False:")
