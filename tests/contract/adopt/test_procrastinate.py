@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from typing import Any
 
-import procrastinate
 import psycopg
 
 from tests.contract.adopt.stand_in import Described
 from tests.harness.libraries.procrastinate import ProcrastinateSide
 
+PRINT_OWN_TASKS = """
+import procrastinate
+for _ in range(2):
+    print(*procrastinate.App(connector=procrastinate.PsycopgConnector()).tasks)
+"""
+"""Each further App of a process gives them longer names, until they exceed their column. Hence a new process."""
+
 
 class TestProcrastinate(ProcrastinateSide, Described):
     def test_its_own_tasks_stay(self, url: str, conn: psycopg.Connection[Any]) -> None:
-        # Each further App of a process gives them other names.
-        own = {name for _ in range(2) for name in procrastinate.App(connector=procrastinate.PsycopgConnector()).tasks}
+        own = set(subprocess.check_output([sys.executable, "-c", PRINT_OWN_TASKS], text=True).split())
         for name in [*own, "app.send"]:
             self.add(conn, kind=name)
         assert own
