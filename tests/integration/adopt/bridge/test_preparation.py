@@ -167,6 +167,8 @@ def test_the_trigger_waits_for_a_migration_that_has_written_to_the_table(team, c
 def test_an_index_build_gives_way_to_a_migration_and_starts_again(team, config):
     team.sql(JOBS)
     team.relay.configure(config)
+    # Otherwise the build could end by losing the deadlock itself, which depends on timing.
+    team.sql(f"alter database {team.conn.info.dbname} set deadlock_timeout = '1 h'")
     with psycopg.connect(team.url) as migration:
         migration.execute(f"set local deadlock_timeout = '10 s'; {OLD_SNAPSHOT}")
         with running(team.relay, "run", "--setup"):
