@@ -313,9 +313,10 @@ class BridgeSetup:
         former_name = names.former_sink.name
         if parse_toml(text)["adopt"][names.adoption]["sink"] == former_name:
             print_notice(f'The table keeps its former sink "{former_name}", so any messages there go to this broker.')
-            if names.former_sink.is_paused:
+            if (reason := names.former_sink.paused_reason) is not None:
                 print_notice(
-                    f"Warning: that sink is paused, so no row is sent until you run: relay resume {former_name}"
+                    f"Warning: no row is sent while that sink is paused ({one_line(reason)}). "
+                    f"If that reason no longer applies, run: relay resume {former_name}"
                 )
         else:
             print_notice(

@@ -148,7 +148,7 @@ select array(select s.name from relay.sinks s),
 -- The fields of `FormerSink`, for the sink that was created with the table's last adoption and has its name. `relay adopt forget`
 -- notes that sink in the audit log. There is no row if the sink may belong to another configuration, whose messages must not reach
 -- a different broker.
-select s.name, s.shards > 0, s.paused_at is not null
+select s.name, s.shards > 0, s.paused_reason
   from relay.sinks s
  where s.name = coalesce((select min(t.sink) from relay.source_tables t where t.name = %(table)s and t.sink = t.adoption),
                          (select a.filter ->> 'former_sink' from relay.audit a

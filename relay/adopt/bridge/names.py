@@ -19,7 +19,8 @@ class FormerSink(NamedTuple):
 
     name: str
     is_ordered: bool
-    is_paused: bool
+    paused_reason: str | None
+    """None if the sink is not paused."""
 
 
 class Names(NamedTuple):

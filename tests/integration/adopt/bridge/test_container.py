@@ -30,6 +30,8 @@ def lose_volume(container):
         ("doctor", True),
         ("config check && relay status --json >status", True),
         ("config check --config relay.toml", True),
+        ("config show --config relay.toml", True),
+        ("adopt inventory jobs", True),
         ("migrate --check", True),
         ("apply --dry-run", True),
         ("apply", False),
@@ -137,12 +139,12 @@ def test_a_shared_sink_that_the_table_has_fed_is_not_taken_over(team, config, co
     assert (list(settings_of(container)["sinks"]), len(jobs(redis_client))) == (["jobs"], 20)
 
 
-def test_a_former_sink_that_is_paused_is_named_with_its_remedy(team, container):
+def test_a_former_sink_that_is_paused_is_named_with_its_reason_and_remedy(team, container):
     assert container("run --drain", SETUP="true").returncode == 0
-    team.relay("pause", "jobs", "--reason", "a test")
+    team.relay("pause", "jobs", "--reason", "incident 42")
     lose_volume(container)
     team.relay("adopt", "forget", "jobs")
-    assert container("init --yes").stderr == Facts("paused ... relay resume jobs")
+    assert container("init --yes").stderr == Facts("paused ... incident 42 ... relay resume jobs")
 
 
 @pytest.mark.parametrize("quoted", ['"{}"', "'{}'", '"{}"\r'])
