@@ -161,6 +161,22 @@ TESTS = {
         "integration/adopt/bridge/test_container.py",
         "test_a_new_volume_takes_over_the_pending_messages_of_a_lost_one",
     ),
+    "a lock on an idle table fails the check": (
+        "integration/adopt/deploys/test_deadlocks.py",
+        "test_a_lock_against_writes_is_a_problem_only_while_rows_wait",
+    ),
+    "dropping a trigger upgrades its table lock": (
+        "integration/adopt/deploys/test_deadlocks.py",
+        "test_the_end_of_shadow_copies_waits_for_a_migration",
+    ),
+    "an index build queues behind a migration's": (
+        "integration/adopt/bridge/test_preparation.py",
+        "test_an_index_build_does_not_queue_behind_a_migrations_concurrent_build",
+    ),
+    "a lost deadlock ends an index build": (
+        "integration/adopt/bridge/test_preparation.py",
+        "test_an_index_build_that_loses_a_deadlock_starts_again",
+    ),
     "a share of no shards": (
         "integration/order/test_sharing.py",
         "test_a_hot_key_keeps_flowing_with_more_workers_than_busy_shards",

@@ -74,6 +74,18 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
     ],
     "an index build does not give way": [("relay/adopt/bridge/index_build.py", "conn.cancel_safe()", "pass")],
     "a new volume strands the former sink": [("relay/admin/source_tables.py", ", **details)", ")")],
+    "a lock on an idle table fails the check": [
+        ("relay/adopt/polling/mover.py", "and self._is_table_idle()", "and False")
+    ],
+    "dropping a trigger upgrades its table lock": [
+        ("relay/adopt/cutover/shadow.py", 'if verb == "drop":\n                lock', "if False:\n                lock")
+    ],
+    "an index build queues behind a migration's": [
+        ("relay/adopt/bridge/index_build.py", "if self._has_maintenance():", "if False:")
+    ],
+    "a lost deadlock ends an index build": [
+        ("relay/adopt/bridge/index_build.py", "except psycopg.errors.DeadlockDetected", "except ZeroDivisionError")
+    ],
     "a share of no shards": [("relay/claims/shard_share.py", "max(1, nonempty_shards", "max(0, nonempty_shards")],
     "suspects stop all claims": [
         ("relay/delivery/suspects.py", "active_claim.received_at > self._quiet_until + START_WITHIN_S", "True")

@@ -178,6 +178,24 @@ def test_an_index_build_gives_way_to_a_migration_and_starts_again(team, config):
             wait_until(lambda: team.installed() == INSTALLED)
 
 
+def test_an_index_build_that_loses_a_deadlock_starts_again(team, config):
+    team.sql(f"{JOBS} {WAKE_TRIGGER}")
+    team.relay.configure(config)
+    # The build does not give way to a session with this name, so it runs into the deadlock.
+    other_setup = psycopg.connect(team.url, application_name="relay setup")
+    with ThreadPoolExecutor(1) as pool, other_setup, psycopg.connect(team.url) as writer:
+        writer.execute(ADD_JOBS)
+        other_setup.execute(f"set local deadlock_timeout = '1 h'; {OLD_SNAPSHOT}")
+        with running(team.relay, "run", "--setup"):
+            wait_for_waiting_build(team)
+            change = pool.submit(other_setup.execute, "alter table jobs add tenant int")
+            wait_until(lambda: team.sql(f"{WAITS} and mode = 'AccessExclusiveLock'"))
+            writer.commit()
+            change.result()
+            other_setup.commit()
+            wait_until(lambda: team.installed() == INSTALLED)
+
+
 def test_an_index_build_starts_again_after_a_migrations_concurrent_build(team, config):
     team.sql(f"{JOBS} {WAKE_TRIGGER}")
     team.relay.configure(config)
