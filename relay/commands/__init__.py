@@ -18,6 +18,7 @@ import click
 from relay.runtime.terminal import shown
 
 if TYPE_CHECKING:
+    from relay.config.effective import Effective
     from relay.config.settings import BaseSettings, LogSettings, Settings
 
 
@@ -39,8 +40,7 @@ class Globals:
     before_loading: Callable[[], None] | None = None
     """Runs once, before the command first reads its configuration."""
 
-    def prepare_loading(self) -> None:
-        """Run `before_loading`. A command that bypasses the loaders below must call this itself."""
+    def _prepare_loading(self) -> None:
         if prepare := self.before_loading:
             self.before_loading = None
             prepare()
@@ -57,7 +57,7 @@ class Globals:
         # Imported here because loading pydantic and psycopg would slow `--help` down.
         from relay.config.load import load_base
 
-        self.prepare_loading()
+        self._prepare_loading()
         settings = load_base(self.config, os.environ)
         if warn:
             self._warn(settings)
@@ -87,21 +87,32 @@ class Globals:
         """
         from relay.config.load import load
 
-        self.prepare_loading()
+        self._prepare_loading()
         settings = load(self.config, os.environ, brokers=brokers, stored=stored)
         self._warn(settings)
         return settings
 
-    def usable(self) -> Settings:
+    def effective(self) -> list[Effective]:
+        """Load every setting in effect, with its origin. Raises `ConfigError` as `settings` does."""
+        from relay.config.effective import load_effective
+
+        self._prepare_loading()
+        return load_effective(self.config, os.environ)
+
+    def usable(self, *, database_url: str | None = None) -> Settings:
         """Load the configuration without its routes, and without the sinks and adoptions that are invalid.
 
         The problems of the invalid parts are in `Settings.broken` and `Settings.broken_adoptions`.
+
+        Args:
+            database_url: replaces the configured URL.
 
         Raises:
             ConfigError: there is a problem outside the sinks and adoptions.
         """
         from relay.config.load import load_usable
 
-        self.prepare_loading()
+        self._prepare_loading()
         self.first_env = self.first_env or dict(os.environ)
-        return load_usable(self.config, ChainMap(self.first_env, os.environ))
+        overrides = {} if database_url is None else {"RELAY_DATABASE_URL": database_url}
+        return load_usable(self.config, ChainMap(overrides, self.first_env, os.environ))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from contextlib import closing
 from dataclasses import asdict
 from typing import TYPE_CHECKING
@@ -72,11 +71,8 @@ def inventory(options: Globals, name: str, payload: bool, as_json: bool, databas
     the relay's role lacks a grant.
     """
     from relay.adopt.inventory.report import read_inventory
-    from relay.config.load import load_usable
 
-    env_overrides = {} if database_url is None else {"RELAY_DATABASE_URL": database_url}
-    options.prepare_loading()
-    settings = load_usable(options.config, {**os.environ, **env_overrides})
+    settings = options.usable(database_url=database_url)
     adoption = _adoption(settings, name)
     timeout = max(STATEMENT_TIMEOUT_S, settings.database.timeout)
     with closing(open_database(settings, name="relay adopt inventory", timeout=timeout)) as database:

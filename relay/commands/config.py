@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from importlib import resources
 from typing import Any
 
@@ -49,10 +48,7 @@ def check(options: Globals, as_json: bool) -> None:
 @click.pass_obj
 def show(options: Globals, as_json: bool) -> None:
     """Show every setting in effect and its origin. Secrets are masked."""
-    from relay.config.effective import load_effective
-
-    options.prepare_loading()
-    settings = load_effective(options.config, os.environ)
+    settings = options.effective()
     if as_json:
         click.echo(json.dumps([setting._asdict() for setting in settings], indent=2, ensure_ascii=False, default=str))
         return

@@ -33,17 +33,15 @@ def try_setup(options: Globals, command: str) -> None:
 
 def _needs_bridge(options: Globals, command: str) -> bool:
     """Return whether the command needs the setup. Otherwise the script may still change the file or the table."""
-    from relay.config.interpolation import variable_text
-    from relay.config.sources import config_file
+    from relay.config.sources import config_file, requires_file
 
     file = config_file(options.config, os.environ)
     is_other_file = file.resolve() != config_file(None, os.environ).resolve()
     if command in ("init", "run") or is_other_file:
         return False
     needs_schema = command not in ("config", "migrate") or click.get_current_context().params.get("check")
-    # Without a path, the file is optional.
-    has_path = options.config is not None or bool(variable_text(os.environ, "RELAY_CONFIG"))
-    return bool(needs_schema) or (has_path and not file.exists())
+    lacks_file = requires_file(options.config, os.environ) and not file.exists()
+    return bool(needs_schema) or lacks_file
 
 
 def _is_configured(options: Globals) -> bool:

@@ -254,9 +254,10 @@ def routed_sinks(sources: Sources) -> set[str]:
 
 def warn_of_ineffective_ahead(sources: Sources, adoptions: Mapping[str, AdoptionSettings]) -> None:
     """Warn of each `ahead` that cannot limit its table, whose next rows may always be for a sink that has room."""
+    if len(routed_sinks(sources)) < 2:
+        return
     for name, adoption in adoptions.items():
-        is_routed_to_several = adoption.sink is None and len(routed_sinks(sources)) > 1
-        if is_routed_to_several and not (adoption.has_default_ahead or adoption.workers_remain):
+        if adoption.sink is None and not (adoption.has_default_ahead or adoption.workers_remain):
             sources.warn(
                 ("adopt", name, "ahead"),
                 "this has no effect while any routed sink has room, so all rows can leave the table. To limit them, "

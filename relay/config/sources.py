@@ -308,6 +308,11 @@ def config_file(config: Path | None, env: Mapping[str, str]) -> Path:
     return config or Path(variable_text(env, "RELAY_CONFIG") or "relay.toml")
 
 
+def requires_file(config: Path | None, env: Mapping[str, str]) -> bool:
+    """Return whether the user has named the configuration file. Otherwise it is optional."""
+    return config is not None or bool(variable_text(env, "RELAY_CONFIG"))
+
+
 def read_sources(config: Path | None, env: Mapping[str, str], valid_keys: Mapping[str, Collection[str]]) -> Sources:
     """Read the file and apply the environment's overrides. `valid_keys` has the valid keys by section, for suggestions.
 
@@ -315,8 +320,7 @@ def read_sources(config: Path | None, env: Mapping[str, str], valid_keys: Mappin
         ConfigError: the file cannot be read or is not TOML, or there is neither a file nor a database in `env`.
     """
     path = config_file(config, env)
-    is_explicit = config is not None or bool(variable_text(env, "RELAY_CONFIG"))
-    tree = _read(path) if is_explicit or Path(START_FOLDER.locate_config(path)).exists() else None
+    tree = _read(path) if requires_file(config, env) or Path(START_FOLDER.locate_config(path)).exists() else None
     file = None if tree is None else str(path)
     if text := env.get(TEXT_VARIABLE, "").strip():
         if file:

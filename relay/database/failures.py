@@ -56,6 +56,11 @@ def is_row_error(error: BaseException | None) -> bool:
     return isinstance(error, psycopg.Error) and (error.sqlstate or "").startswith(ROW_CLASSES)
 
 
+def is_lock_timeout(error: RelayError) -> bool:
+    """Return whether a statement gave up waiting for a lock."""
+    return isinstance(error.__cause__, psycopg.errors.LockNotAvailable)
+
+
 def translated(error: psycopg.Error, needs: Role = "relay_worker") -> RelayError:
     """Return the `RelayError` for an error of psycopg.
 

@@ -46,6 +46,7 @@ class TableReadiness(MaintenanceJob):
         )
         self._read_by_others = {name for (name,) in rows}
         is_any_table_read = bool(rows) or any(trials)
+        # This is never undone. Otherwise the relay would stop being ready when the update ends the last old relay.
         if self._has_only_bridges and not is_any_table_read:
             self._has_only_bridges = not self._has_other_messages()
         return Result()

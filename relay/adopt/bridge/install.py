@@ -28,6 +28,7 @@ from relay.config.settings import Settings
 from relay.database import schema
 from relay.database.concurrent import only_builder
 from relay.database.connection import Database
+from relay.database.failures import is_lock_timeout
 from relay.database.locks import LOCK_TIME_LIMIT_S, NoticeCallback, retry_for_locks
 from relay.errors import ActionRequired, RelayError, SchemaMismatch
 
@@ -219,7 +220,7 @@ class Setup:
         try:
             steps = pending_steps(self.database, adoption)
         except RelayError as error:
-            if not (isinstance(error, ActionRequired) or isinstance(error.__cause__, psycopg.errors.LockNotAvailable)):
+            if not (isinstance(error, ActionRequired) or is_lock_timeout(error)):
                 raise
             self.problems[adoption.name] = f"{'.'.join(adoption.adapter.table)}: {error}"
             return []

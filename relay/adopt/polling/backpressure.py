@@ -157,9 +157,10 @@ class Backpressure:
         """Return the adoption's sinks that another relay sends to a different destination."""
         return tuple(buffer.sink for buffer in self._buffers if self._health(buffer.sink) is SinkHealth.CONFLICTING)
 
-    @property
-    def sink_count(self) -> int:
-        return len(self._buffers)
+    def blocking_conflict(self) -> str | None:
+        """Return the name of a conflicting sink if all of the adoption's sinks conflict, so that no row can move."""
+        sinks = self.conflicting_sinks()
+        return sinks[0] if sinks and len(sinks) == len(self._buffers) else None
 
     @property
     def _buffered(self) -> int:

@@ -29,7 +29,7 @@ from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
-from relay.database.failures import is_row_error
+from relay.database.failures import is_lock_timeout, is_row_error
 from relay.database.scans import NO_FLOORS
 from relay.errors import RUN_SETUP, ActionRequired, DatabaseTooSlow, DatabaseUnavailable, RelayError
 
@@ -199,7 +199,7 @@ class Mover:
             return Round(Outcome.ROLLED_BACK, self._pauses.after_blocked())
         except DatabaseUnavailable as error:
             # A poll waits even for a migration that only blocks writes. That is no problem while no row waits too.
-            if not (_is_lock_timeout(error) and self._is_table_idle()):
+            if not (is_lock_timeout(error) and self._is_table_idle()):
                 raise
             batch = None
         if batch is None:
@@ -216,9 +216,8 @@ class Mover:
         return False
 
     def _blocked_round(self) -> Round:
-        conflicting_sinks = self._backpressure.conflicting_sinks()
-        if conflicting_sinks and len(conflicting_sinks) == self._backpressure.sink_count:
-            return self._conflict_round(conflicting_sinks[0])
+        if sink := self._backpressure.blocking_conflict():
+            return self._conflict_round(sink)
         return Round(Outcome.BLOCKED, self._pauses.after_blocked())
 
     def _conflict_round(self, sink: str) -> Round:
@@ -247,11 +246,9 @@ class Mover:
             self.poller.size.shrink()
         outcome = Outcome.FAILED if isinstance(error, ActionRequired) else Outcome.UNAVAILABLE
         pause_s = self._pauses.after_errors.next()
-        if _is_lock_timeout(error):
-            # The database is healthy, and rows should move soon after the application's migration has ended.
-            pause_s = min(pause_s, MAX_IDLE_PAUSE_S)
-        elif outcome is Outcome.FAILED and not self.has_polled:
-            # Once the table exists and another relay reads it, this relay is not ready until its own next attempt.
+        has_never_worked = outcome is Outcome.FAILED and not self.has_polled
+        # The application's migration may be about to unlock or create the table, and readiness waits for the next try.
+        if is_lock_timeout(error) or has_never_worked:
             pause_s = min(pause_s, MAX_IDLE_PAUSE_S)
         return Round(outcome, pause_s, table_checks.explain(error, self.adoption.adapter))
 
@@ -262,7 +259,3 @@ class Mover:
         if has_caught_up or (result.outcome in (Outcome.IDLE, Outcome.BLOCKED) and not result.problem):
             return self.sleep.until_rows(result.pause_s, self._pauses.idle_poll_s)
         return self.sleep.wait(result.pause_s)
-
-
-def _is_lock_timeout(error: RelayError) -> bool:
-    return isinstance(error.__cause__, psycopg.errors.LockNotAvailable)
