@@ -78,6 +78,10 @@ delete from relay.source_tables s
             else not exists (select from relay.live_relays r where r.adoptions -> s.adoption ->> 'table' = s.name) end
 returning s.adoption, s.sink
 
+-- name: label
+-- The word for an adoption whose reports are the rows `a`. The rule is that of `describes_bridge`.
+case when bool_or(a.report ->> 'native_workers' = 'none') then 'bridge' else 'adoption' end
+
 -- name: wrong_columns
 -- Capture triggers with a wrong argument, or whose table lacks a column. The rules are those of relay.capture().
 with triggers as (

@@ -34,7 +34,7 @@ select format('the database went back in time, as a relay noticed at %s UTC: com
 -- name: idle_adoptions
 -- Adoptions for which a running relay reports that it moves no jobs.
 select format('%s "%s" moves no jobs: %s',
-              case when bool_or(a.report ->> 'native_workers' = 'none') then 'bridge' else 'adoption' end, a.name,
+              {admin/source_tables/label}, a.name,
               string_agg(distinct a.report ->> 'waits', '; '))
   from relay.live_relays r
  cross join lateral jsonb_each(r.adoptions) as a (name, report)
@@ -175,7 +175,7 @@ select format('routes of kind "%s" leave buckets out: %s; these messages go to n
 -- name: skipped_jobs
 -- Skipped jobs that no worker will run: relays take all other jobs, and no native workers remain.
 select format('%s "%s" leaves jobs in its table: %s',
-              case when bool_or(a.report ->> 'native_workers' = 'none') then 'bridge' else 'adoption' end, a.name,
+              {admin/source_tables/label}, a.name,
               string_agg(distinct format('%s of %s (%s)', s.job_group ->> 'jobs', s.job_group ->> 'kind', s.job_group ->> 'reason'), ', ')),
        format('relay adopt inventory %s', a.name)
   from relay.live_relays r
