@@ -205,11 +205,11 @@ def _add_shared_parts(command: click.Command, words: str) -> None:
 @click.pass_context
 def cli(ctx: click.Context) -> None:
     # The image's entrypoint sets this variable. Commands that a job starts must not inherit it.
-    if os.environ.pop("OUTBOX_RELAY_BEFORE_RUN", None):
+    if script := os.environ.pop("OUTBOX_RELAY_SCRIPT", None):
         from relay.commands.container_script import try_setup
 
         options = ctx.ensure_object(Globals)
-        options.before_loading = partial(try_setup, options, str(ctx.invoked_subcommand))
+        options.before_loading = partial(try_setup, options, str(ctx.invoked_subcommand), script)
 
 
 class Failure(NamedTuple):

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from contextlib import redirect_stdout, suppress
+from pathlib import Path
+from typing import Final
 
 import click
 
@@ -12,6 +15,9 @@ from relay.commands import Globals, container
 from relay.commands.init_table import set_up_table
 from relay.commands.output import print_notice
 from relay.errors import ConfigError, RelayError
+
+_CONFIG_OF_RUN: Final = re.compile(r"""relay run\b(?:\\\n|[^&;|\n])*?--config[ =]+((?:"[^"]*"|'[^']*'|[^\s&;|)])+)""")
+"""Matches `relay run` in a shell script, up to the value of its option --config."""
 
 
 def set_up_if_new(options: Globals) -> None:
@@ -21,9 +27,9 @@ def set_up_if_new(options: Globals) -> None:
         _set_up(options, may_wait=True)
 
 
-def try_setup(options: Globals, command: str) -> None:
+def try_setup(options: Globals, command: str, script: str) -> None:
     """Set the bridge up as `relay run` will. A failure is only a warning, as the script may remove its cause."""
-    if not (container.has_consent() and _needs_bridge(options, command)):
+    if not (container.has_consent() and _needs_bridge(options, command) and _has_relays_file(options, script)):
         return
     try:
         _set_up(options, may_wait=False)
@@ -35,13 +41,26 @@ def _needs_bridge(options: Globals, command: str) -> bool:
     """Return whether the command needs the setup. Otherwise the script may still change the file or the table."""
     from relay.config.sources import config_file, requires_file
 
-    file = config_file(options.config, os.environ)
-    is_other_file = file.resolve() != config_file(None, os.environ).resolve()
-    if command in ("init", "run") or is_other_file:
+    if command in ("init", "run"):
         return False
     needs_schema = command not in ("config", "migrate") or click.get_current_context().params.get("check")
-    lacks_file = requires_file(options.config, os.environ) and not file.exists()
+    lacks_file = requires_file(options.config, os.environ) and not config_file(options.config, os.environ).exists()
     return bool(needs_schema) or lacks_file
+
+
+def _has_relays_file(options: Globals, script: str) -> bool:
+    """Return whether the command reads the same configuration file as the script's `relay run`."""
+    from relay.config.sources import config_file, requires_file
+
+    path = None
+    if option := _CONFIG_OF_RUN.search(script):
+        text = os.path.expandvars(re.sub("[\"']", "", option[1]))
+        if "$" not in text:
+            path = Path(text)
+        elif not requires_file(options.config, os.environ):
+            # Only the shell knows this path. Unless the default file has been named too, it is probably another one.
+            return False
+    return config_file(options.config, os.environ).resolve() == config_file(path, os.environ).resolve()
 
 
 def _is_configured(options: Globals) -> bool:

@@ -30,7 +30,7 @@ _FINAL_STATES: Final = [
 ]
 _LOCK: Final = re.compile(r"(?<!b)lock|(?<!re)lease|claim|^owner|worker|poller")
 _LOCK_HOLDER: Final = re.compile(
-    rf"(?:{_LOCK.pattern})(?:e?d)?(?:by)?(?:id|name|host|pid|uuid|token)?$|(?<!b)lockstat(?:e|us)$"
+    rf"(?:{_LOCK.pattern})(?:e?d)?(?:by|owner|holder|node)?(?:id|name|host|pid|uuid|token)?$|(?<!b)lockstat(?:e|us)$"
 )
 """Matches a column that tells if a row is held, such as `worker_id`, and not its group, such as `worker_pool`."""
 _CONSTANT: Final = re.compile(r"'\w(?:[^']|'')*'|-?\b[1-9]\d*")

@@ -15,7 +15,6 @@ from relay.admin.source_tables import configured_adoptions
 from relay.adopt.inventory.abandoned import Abandoned, find_abandoned, is_small
 from relay.adopt.inventory.row_counts import count_excluded
 from relay.adopt.libraries import table_checks
-from relay.adopt.libraries.custom_table.fragments import AND
 from relay.adopt.libraries.custom_table.indexes import needed_indexes
 from relay.adopt.libraries.table import Table
 from relay.adopt.libraries.table_locks import begin_reading
@@ -85,7 +84,7 @@ def count_backlog(
         earlier: the count to compare with for `have_native_rows_moved`.
         is_checked: the adapter is known to match its tables.
     """
-    adapter, overrides = adoption.adapter, {}
+    adapter = adoption.adapter
     with database.transaction() as conn:
         begin_reading(conn, adoption.adapter)
         if not is_checked:
@@ -93,10 +92,10 @@ def count_backlog(
         if isinstance(adapter, Table):
             if not any(needed_indexes(adapter)):
                 conn.execute(statement("adopt/inventory/report/prefer_index"))
-            # Otherwise, scheduled rows could use up the limit.
-            names = adapter.names()
-            overrides["waiting"] = AND.join(SQL("({})").format(names[name]) for name in ("waiting", "due_soon", "due"))
-        query = SQL(statement("adopt/inventory/report/backlog")).format(sample=adapter.statement("sample", **overrides))
+            sample = adapter.due_sample()
+        else:
+            sample = adapter.statement("sample")
+        query = SQL(statement("adopt/inventory/report/backlog")).format(sample=sample)
         params = {"limit": MOST_COUNTED, "share": share, "left_out": list(left_out), "tracked": list(tracked)}
         params |= {"copying": False, "scheduled": False, "head_start": 0}
         params["most_watched"] = MAX_WATCHED

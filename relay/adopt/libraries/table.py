@@ -105,6 +105,12 @@ class Table(Library):
     def statement(self, name: str, **instead: Composable) -> Composed:
         return super().statement("take_keys" if name == "take" and self.options.key else name, **instead)
 
+    def due_sample(self) -> Composed:
+        """Return the statement `sample` without the scheduled jobs, which could otherwise use up its limit."""
+        names = self.names()
+        is_due_now = AND.join(SQL("({})").format(names[name]) for name in ("waiting", "due_soon", "due"))
+        return self.statement("sample", waiting=is_due_now)
+
     def has(self, name: str) -> bool:
         options = self.options
         required_settings = {"message_ids": options.message_id, "wake": options.notify, "unfinished": options.changes}

@@ -105,6 +105,9 @@ class TableTransfer(Transfer):
             raise BatchRefused
         return []
 
+    def _sample(self) -> Composed:
+        return super()._sample() if self.adoption.scheduled == "now" else self._table.due_sample()
+
     def _finishes_separately(self) -> bool:
         return self._table.has_side_effects or not self._may_combine
 

@@ -165,7 +165,7 @@ class Transfer:
     def has_jobs(self, conn: psycopg.Connection[Any], skipped_ids: Sequence[str], mode: MoveMode) -> bool:
         """Return whether one of the first `EXAMINED_JOBS` could move. This takes only read locks."""
         adoption = self.adoption
-        query = transfer_sql("has_jobs", sample=adoption.adapter.statement("sample"))
+        query = transfer_sql("has_jobs", sample=self._sample())
         params = {
             "limit": EXAMINED_JOBS,
             "copying": False,
@@ -216,6 +216,10 @@ class Transfer:
             return write_lock_script(conn, adapter, [], {}, tables=[adapter.table])
         writes = [adapter.statement(name, **self._overrides()) for name in adapter.finishing()]
         return write_lock_script(conn, adapter, writes, {"ids": []})
+
+    def _sample(self) -> Composed:
+        """Return the statement that reads the jobs for `has_jobs`."""
+        return self.adoption.adapter.statement("sample")
 
     def _finishes_separately(self) -> bool:
         """Return whether jobs are usually finished by statements of their own, whose planner knows the jobs' ids."""

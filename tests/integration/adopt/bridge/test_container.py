@@ -83,13 +83,31 @@ def test_a_hook_that_shares_the_variables_applies_its_own_configuration(team, re
     assert team.sql("select name from relay.sinks where name in ('events', 'jobs')") == [("events",)]
 
 
-def test_a_script_that_gives_the_relay_another_file_gets_one_bridge(team, volume, redis_url, redis_client):
+@pytest.mark.parametrize(
+    "script",
+    [
+        'relay status && exec relay run --drain --config "$PWD"/relay.toml',
+        "relay migrate --config own.toml && exec relay run --config=own.toml --drain",
+        "FILE=relay.toml; relay migrate --config $FILE && exec relay run --drain --config $FILE",
+        "relay status && relay run --drain && echo gunicorn --config web.py",
+    ],
+)
+def test_a_script_can_name_the_relays_file(new_team, volume, redis_url, redis_client, script):
+    new_team.sql(JOBS + ADD_JOBS)
+    variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "OUTBOX_RELAY_SETUP": "true"}
+    result = run_entrypoint(volume, ["sh", "-c", script], variables | {"RELAY_DATABASE_URL": new_team.url})
+    assert (result.returncode, len(jobs(redis_client))) == (0, 20), result.stderr
+
+
+@pytest.mark.parametrize("option", ["--config own.toml", "\\\n --config='own file'", "--config ${FILE:-own.toml}"])
+def test_a_script_that_gives_the_relay_another_file_gets_one_bridge(team, volume, redis_url, redis_client, option):
     team.sql(JOBS + ADD_JOBS)
     variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "OUTBOX_RELAY_SETUP": "true"}
-    script = "relay status && exec relay run --drain --config own.toml"
+    script = f"relay status && exec relay run --drain {option}"
     result = run_entrypoint(volume, ["sh", "-c", script], variables | {"RELAY_DATABASE_URL": team.url})
     assert (result.returncode, len(jobs(redis_client))) == (0, 20), result.stderr
     assert team.sql("select name from relay.sinks") == [("jobs",)]
+    assert not (volume / "relay.toml").exists()
 
 
 def test_a_script_can_give_its_consent_only_to_the_relay(new_team, volume, redis_url, redis_client):

@@ -55,6 +55,14 @@ def reasons(team):
     return [reason for (reason,) in team.sql(reports) if reason]
 
 
+def wait_for_heartbeats(team, relays):
+    """Wait until that many relays have reported again, so that each has also looked at the others."""
+    for _ in range(2):
+        ((now,),) = team.sql("select now()")
+        query = f"select count(*) from relay.relays where seen_at > '{now}'"
+        wait_until(lambda query=query: team.sql(query) == [(relays,)])
+
+
 @pytest.fixture
 def other_redis(redis_url):
     """The URL of another Redis database, and its client."""
@@ -212,6 +220,23 @@ def test_an_update_ends_although_its_only_bridged_table_does_not_exist_yet(team,
             old.stop()
             team.sql(JOBS + ADD_JOBS)
             wait_until(lambda: len(jobs(redis_client)) == 20)
+
+
+@pytest.mark.parametrize(
+    ("other_sink", "status"), [("events", 200), ("jobs", 503)], ids=["for another sink", "for its sink"]
+)
+def test_only_a_table_that_feeds_its_sink_keeps_a_relay_waiting_for_its_own(team, config, other_sink, status):
+    team.sql(f"{JOBS} alter table jobs rename to mails")
+    config += EVENTS
+    mails = ADOPTION.format("mails").replace('sink = "jobs"', f'sink = "{other_sink}"')
+    deploy(team, config + mails)
+    without_adoptions = config.partition("[adopt")[0] + EVENTS
+    with pod(team, without_adoptions + mails) as other, pod(team, without_adoptions, "--sink", "jobs") as old:
+        other.wait_for(200)
+        old.wait_for(200)
+        with pod(team, config, "--sink", "jobs") as new:
+            wait_for_heartbeats(team, 3)
+            wait_until(lambda: health(new.port) == status)
 
 
 def test_a_relay_that_delivers_messages_addressed_to_its_sink_does_not_wait_for_its_table(team, config):

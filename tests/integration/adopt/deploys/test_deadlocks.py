@@ -9,6 +9,7 @@ import pytest
 from relay.adopt.cutover import head_start, shadow, steps
 from relay.adopt.cutover.recovery import recover
 from relay.adopt.polling.pacing import MAX_IDLE_PAUSE_S
+from relay.adopt.polling.transfer import EXAMINED_JOBS
 from relay.adopt.testing.mover import SteppedMover
 from relay.config.load import load
 from relay.database.connection import Database
@@ -86,7 +87,8 @@ def test_a_poll_waits_for_a_migration(shop, monkeypatch, create, table, is_check
 
 
 def test_a_lock_against_writes_is_a_problem_only_while_rows_wait(shop):
-    mover = bridge(shop, PLAIN)
+    mover = bridge(shop, f"{PLAIN}; alter table jobs add run_at timestamptz", 'run_at = "run_at"\norder = ["id"]')
+    shop.sql(f"insert into jobs (run_at) select now() + interval '1 day' from generate_series(0, {EXAMINED_JOBS})")
     with psycopg.connect(shop.url) as migration:
         migration.execute("lock table jobs in share mode")
         assert mover.run_round().problem is None
