@@ -177,6 +177,18 @@ TESTS = {
         "integration/adopt/bridge/test_preparation.py",
         "test_an_index_build_that_loses_a_deadlock_starts_again",
     ),
+    "a starting relay takes rows": (
+        "integration/adopt/outboxes/test_limits.py",
+        "test_no_row_is_taken_until_it_is_known_whether_the_sink_goes_elsewhere",
+    ),
+    "a script sets a bridge up without consent": (
+        "integration/adopt/bridge/test_container.py",
+        "test_a_script_without_consent_sets_nothing_up",
+    ),
+    "a new bridge takes over a routed sink": (
+        "integration/adopt/bridge/test_container.py",
+        "test_a_former_sink_is_left_alone_if_it_does_not_suit_the_new_bridge",
+    ),
     "a share of no shards": (
         "integration/order/test_sharing.py",
         "test_a_hot_key_keeps_flowing_with_more_workers_than_busy_shards",

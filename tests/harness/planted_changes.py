@@ -86,6 +86,15 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
     "a lost deadlock ends an index build": [
         ("relay/adopt/bridge/index_build.py", "except psycopg.errors.DeadlockDetected", "except ZeroDivisionError")
     ],
+    "a starting relay takes rows": [
+        ("relay/adopt/polling/backpressure.py", "if SinkHealth.STARTING in states:", "if False:")
+    ],
+    "a script sets a bridge up without consent": [
+        ("relay/commands/container_script.py", "(container.has_consent() and _needs_bridge", "(_needs_bridge")
+    ],
+    "a new bridge takes over a routed sink": [
+        ("sql/adopt/bridge.sql", "and not exists (select from relay.routes r where r.sink = s.name)", "")
+    ],
     "a share of no shards": [("relay/claims/shard_share.py", "max(1, nonempty_shards", "max(0, nonempty_shards")],
     "suspects stop all claims": [
         ("relay/delivery/suspects.py", "active_claim.received_at > self._quiet_until + START_WITHIN_S", "True")

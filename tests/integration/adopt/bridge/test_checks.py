@@ -1,10 +1,15 @@
 """`relay status --check` fails for rows that nobody will send or run, and only for those."""
 
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from threading import Event
 
 import pytest
 
+from relay.adopt.inventory.backlog import BacklogWatch
+from relay.adopt.testing.mover import SteppedMover
+from relay.config.load import load
+from relay.database.connection import Database
 from tests.harness.facts import Facts
 from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS, running
 from tests.servers.base import autocommit, wait_until
@@ -55,6 +60,22 @@ def test_a_relay_remembers_slow_workers_for_as_long_as_the_check_asks(team):
         wait_until(has_seen_a_job_run, timeout=120, interval=1)
         team.relay("status", "--check", "--max-age", "5m")
         assert team.relay.run("status", "--check", "--max-age", "1ms").stderr == Facts("start ... workers")
+
+
+@pytest.mark.usefixtures("rolled_back")
+def test_a_relay_that_takes_a_part_of_the_rows_notes_when_the_old_workers_take_one(team):
+    team.relay("cutover", "set", "jobs", "50")
+    adoption = load(team.file, {"RELAY_DATABASE_URL": team.url}).adopt["jobs"]
+    with closing(Database(team.url, brief=True)) as database:
+        mover = SteppedMover(adoption, database, wait=bool)
+        watch = BacklogWatch(mover)
+        for _ in range(2):
+            mover.run_round()
+            watch.count(database)
+        assert "workers_idle_seconds" not in watch.shown()
+        team.sql(RUN_ONE_JOB.replace("is null", "is null and relay.bucket_of(null, id::text, null) >= 50"))
+        watch.count(database)
+        assert "workers_idle_seconds" in watch.shown()
 
 
 @pytest.mark.usefixtures("rolled_back")

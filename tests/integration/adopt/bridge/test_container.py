@@ -1,5 +1,6 @@
 """A container delivers whatever its command, strands no message, and undoes no edit without saying so."""
 
+import json
 import shlex
 import tomllib
 
@@ -48,6 +49,14 @@ def test_commands_can_precede_the_relay_on_a_new_volume(
     assert (result.returncode, len(jobs(redis_client))) == (0, 20), result.stderr
 
 
+def test_the_setup_adds_nothing_to_the_output_that_a_script_reads(team, volume, redis_url, redis_client):
+    team.sql(JOBS + ADD_JOBS)
+    variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "OUTBOX_RELAY_SETUP": "true"}
+    script = "relay status --json >status && exec relay run --drain"
+    run_entrypoint(volume, ["sh", "-c", script], variables | {"RELAY_DATABASE_URL": team.url})
+    assert "jobs" in json.loads((volume / "status").read_text())["sinks"]
+
+
 @pytest.mark.parametrize("first_url", ["", "postgresql://127.0.0.1:{port}/app"], ids=["none", "unreachable"])
 def test_a_script_can_supply_the_database_after_its_first_command(team, volume, redis_url, redis_client, first_url):
     team.sql(JOBS + ADD_JOBS)
@@ -69,6 +78,7 @@ def test_a_command_that_needs_no_bridge_leaves_the_script_time_to_supply_the_fil
     variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "OUTBOX_RELAY_SETUP": "true"}
     result = run_entrypoint(volume, ["sh", "-c", script], variables | {"RELAY_DATABASE_URL": team.url})
     assert (result.returncode, len(jobs(redis_client))) == (0, 19), result.stderr
+    assert (volume / "seed").read_text() == config + 'where = "id <> 7"\n'
 
 
 @pytest.mark.parametrize(
@@ -117,6 +127,13 @@ def test_a_script_can_give_its_consent_only_to_the_relay(new_team, volume, redis
     assert (result.returncode, len(jobs(redis_client))) == (0, 20), result.stderr
 
 
+def test_a_script_without_consent_sets_nothing_up(team, volume, redis_url, redis_client):
+    team.sql(JOBS + ADD_JOBS)
+    variables = {"OUTBOX_RELAY_TABLE": "jobs", "OUTBOX_RELAY_SIDEKIQ": redis_url, "RELAY_DATABASE_URL": team.url}
+    run_entrypoint(volume, ["sh", "-c", "relay status; exec relay run --drain"], variables)
+    assert (team.sql("select name from relay.sinks"), jobs(redis_client)) == ([], [])
+
+
 @pytest.mark.parametrize("name", ["jobs", "jobs-2"])
 def test_a_new_volume_takes_over_the_pending_messages_of_a_lost_one(team, container, redis_client, name):
     if name != "jobs":
@@ -135,9 +152,10 @@ def test_a_new_volume_takes_over_the_pending_messages_of_a_lost_one(team, contai
     [
         "insert into relay.source_tables (name, adoption, sink) values ('public.mails', 'mails', 'jobs')",
         """insert into relay.relays (worker, host, sinks) values ('other', 'other', '{"jobs": {}}')""",
+        "insert into relay.routes (kind, sink) values ('Invoice*', 'jobs')",
         "update relay.sinks set shards = 8 where name = 'jobs'",
     ],
-    ids=["another table", "another relay", "another order"],
+    ids=["another table", "another relay", "a route", "another order"],
 )
 def test_a_former_sink_is_left_alone_if_it_does_not_suit_the_new_bridge(team, container, redis_client, other_use):
     assert container("run --drain", SETUP="true").returncode == 0

@@ -150,6 +150,14 @@ def test_a_column_grant_that_is_too_narrow_gets_only_the_missing_column(team, co
     assert team.sql("select has_column_privilege('relay_worker', 'jobs', 'args', 'update')") == [(False,)]
 
 
+def test_a_bridge_that_deletes_its_rows_gets_the_grant_that_it_lacks(team, config, redis_client):
+    team.sql(f"{JOBS}{ADD_JOBS}; grant select, update on jobs to relay_worker")
+    team.relay.configure(re.sub("done = .*", 'done = "delete"', config))
+    team.relay("apply", "--setup")
+    team.new_role("in role relay_worker")[1]("run", "--drain")
+    assert len(jobs(redis_client)) == 20
+
+
 def test_a_column_grant_that_cannot_move_a_row_does_not_stop_the_grants_of_a_cutover(team, config):
     team.sql(f"{JOBS} grant select (id) on jobs to relay_worker")
     team.relay.configure(as_migration(config))
@@ -245,11 +253,13 @@ def test_the_trigger_gives_way_to_a_migrations_concurrent_build(team, config):
             wait_until(lambda: team.installed() == INSTALLED)
 
 
-def test_init_and_the_page_say_how_to_change_the_type_of_a_status(team, sidekiq, redis_client):
-    team.sql(f"{JOBS} alter table jobs add status text default 'new'; create type job_status as enum ('new', 'sent')")
+@pytest.mark.parametrize("old_type", ["text", "old_status"])
+def test_init_and_the_page_say_how_to_change_the_type_of_a_status(team, sidekiq, redis_client, old_type):
+    team.sql("create type old_status as enum ('new', 'sent'); create type job_status as enum ('new', 'sent', 'late')")
+    team.sql(f"{JOBS} alter table jobs add status {old_type} default 'new'")
     options = ("--table", "jobs", "--yes", *sidekiq, "--where", "status = 'new'", "--done", "status = 'sent'")
     assert team.relay("init", *options) == Facts("create index ... status ... drop ... operator does not exist")
-    change = "alter table jobs alter status drop default, alter status type job_status using status::job_status"
+    change = "alter table jobs alter status drop default, alter status type job_status using status::text::job_status"
     with pytest.raises(psycopg.errors.UndefinedFunction):
         team.sql(change)
     team.sql(f"{PAGE['Check your backups and migrations']['sql']}{change}; {ADD_JOBS}; update jobs set status = 'new'")

@@ -1,13 +1,19 @@
 """A rolling update ends unless it would break a working table, and no relay sends rows to another's broker."""
 
 import json
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
+from types import SimpleNamespace
 
 import psycopg
 import pytest
 import redis
 import requests
 
+from relay.config.load import load
+from relay.database.connection import Database
+from relay.process.health import READY
+from relay.process.supervisor import STARTING
+from relay.process.table_readiness import TableReadiness
 from tests.harness.command import Command
 from tests.harness.facts import Facts
 from tests.harness.redis_sinks import jobs
@@ -268,13 +274,14 @@ def test_an_update_ends_although_the_new_relay_does_not_read_a_table(team, confi
 @pytest.mark.parametrize(
     ("waits", "age", "status"),
     [
-        (None, "0s", 503),
-        ("canceling statement due to lock timeout (55P03)", "0s", 503),
-        ("expected a table", "0s", 200),
+        (None, "-1h", 503),
+        ("canceling statement due to lock timeout (55P03)", "-1h", 503),
+        ("expected a table", "-1h", 200),
         (None, "1min", 200),
     ],
 )
 def test_the_report_of_an_earlier_release_shows_whether_it_reads_the_table(team, config, waits, age, status):
+    # A report from the future stays live, however slowly the relay starts.
     deploy(team, config + ROUTE)
     team.conn.execute(
         "insert into relay.relays (worker, host, sinks, adoptions, seen_at)"
@@ -283,3 +290,29 @@ def test_the_report_of_an_earlier_release_shows_whether_it_reads_the_table(team,
     )
     with pod(team, config + ROUTE) as new:
         new.wait_for(status)
+
+
+@pytest.mark.parametrize(("has_failed", "status"), [(False, 503), (True, 200)])
+def test_a_relay_that_only_waits_to_read_the_table_is_not_replaced_by_a_broken_one(team, config, has_failed, status):
+    deploy(team, config + ROUTE)
+    team.conn.execute(
+        "insert into relay.relays (worker, host, sinks, adoptions, seen_at)"
+        " values ('old', 'old', '{}', %s, now() + interval '1 h')",
+        [json.dumps({"jobs": {"table": "public.jobs", "waits": "a reason", "has_failed": has_failed}})],
+    )
+    with pod(team, config + ROUTE) as new:
+        new.wait_for(status)
+
+
+def test_a_relay_is_starting_until_it_has_tried_each_table_that_another_relay_reads(team, config):
+    team.relay.configure(config + ADOPTION.format("mails"))
+    team.sql("""insert into relay.relays (worker, host, sinks, adoptions)
+                values ('old', 'old', '{}', '{"mails": {}}')""")
+    settings, trials = load(team.file, {"RELAY_DATABASE_URL": team.url}), {"jobs": True, "mails": None}
+    with closing(Database(team.url)) as database:
+        context = SimpleNamespace(maintenance=database, settings=settings, relay_name="new")
+        readiness = TableReadiness(context, SimpleNamespace(trials=trials.copy), ())
+        readiness.run()
+    assert readiness.state() == STARTING
+    trials["mails"] = True
+    assert readiness.state() == READY

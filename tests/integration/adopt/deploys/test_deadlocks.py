@@ -105,14 +105,16 @@ def test_looking_for_rows_after_a_lock_timeout_upgrades_no_lock(shop, first_mode
     shop.sql(ADD.format(3))
     with ThreadPoolExecutor(1) as pool, psycopg.connect(shop.url) as migration:
         migration.execute(f"lock table jobs in {first_mode} mode")
-        rounds, held = pool.submit(lambda: [mover.run_round() for _ in range(3)]), []
+        rounds = pool.submit(lambda: [mover.run_round() for _ in range(3)])
+        waiters = set()
 
         def has_ended():
-            held.extend(modes for (modes,) in migration.execute(WAITERS, ["jobs"]) if modes)
+            waiters.update(tuple(held or ()) for (held,) in migration.execute(WAITERS, ["jobs"]))
             return rounds.done()
 
         wait_until(has_ended, interval=0.005)
-    assert (held, all(result.problem for result in rounds.result())) == ([], True)
+    assert waiters == {()}, "the relay must have waited, and held no lock meanwhile"
+    assert all(result.problem for result in rounds.result())
 
 
 def test_a_missing_table_is_tried_again_soon_until_it_has_been_read(shop):

@@ -1,9 +1,13 @@
 """A table keeps its rows while they cannot be sent, or the user is told that it cannot."""
 
 from contextlib import closing
+from threading import Event
+from types import SimpleNamespace
 
 import pytest
 
+from relay.adopt.polling import backpressure
+from relay.adopt.polling.backpressure import SinkHealth
 from relay.adopt.testing.mover import SteppedMover
 from relay.config.load import load
 from relay.database.connection import Database
@@ -25,6 +29,12 @@ def taken(outbox):
     return outbox.sql("select count(published_at) from events")[0][0]
 
 
+def fill(outbox, mover):
+    """Run rounds until no row moves, and return the number of rows that have left the table."""
+    wait_until(lambda: mover.round() and (mover.is_blocked or mover.idle), interval=0)
+    return taken(outbox)
+
+
 def test_a_limit_that_routes_defeat_gets_a_warning_whose_remedy_works(outbox, table):
     table.configure({"main": {}, "other": {}}, ROUTES, ahead=100)
     warning = Facts("ahead ... no effect ... one adoption per sink")
@@ -44,6 +54,17 @@ def test_a_limit_that_routes_defeat_gets_a_warning_whose_remedy_works(outbox, ta
     with outbox.relay():
         table.expect("good")
         wait_until(lambda: taken(outbox) == 105)
+
+
+def test_no_row_is_taken_until_it_is_known_whether_the_sink_goes_elsewhere(outbox, table):
+    table.configure(ahead=100)
+    table.write(20)
+    health = {"main": SinkHealth.STARTING}
+    with closing(Database(outbox.url, brief=True)) as database:
+        mover = SteppedMover(load(None, outbox.environment).adopt["events"], database, wait=bool, health=health.get)
+        assert fill(outbox, mover) == 0
+        health["main"] = SinkHealth.WORKING
+        assert fill(outbox, mover) == 20
 
 
 def unreachable_sink(kind, port):
@@ -71,6 +92,22 @@ def test_an_ordered_sink_that_refuses_connections_gets_only_a_small_buffer(outbo
         assert 1000 <= taken(outbox) < 3000
 
 
+def test_an_idle_time_does_not_show_that_a_webhook_accepts_connections(outbox, table, monkeypatch):
+    clock = SimpleNamespace(monotonic=lambda: 1.0)
+    monkeypatch.setattr(backpressure, "time", clock)
+    table.configure({"main": unreachable_sink("webhook", free_port())})
+    settings = load(None, outbox.environment)
+    adoption, sink = settings.adopt["events"], settings.sinks["main"]
+    with closing(Database(outbox.url, brief=True)) as database:
+        mover = SteppedMover(adoption, database, wait=bool, sink=sink, health=lambda _: SinkHealth.UNCONFIRMED)
+        fill(outbox, mover)
+        clock.monotonic = lambda: 3600.0
+        table.write(3000, keys=500)
+        assert fill(outbox, mover) == 1000
+        clock.monotonic = lambda: 3600.0 + backpressure.CONFIRMATION_S
+        assert fill(outbox, mover) == 3000
+
+
 def test_a_webhook_gets_the_rest_once_it_accepts_connections(outbox, table, receiver):
     with FaultProxy.before(receiver.url) as proxy:
         proxy.refuse()
@@ -84,8 +121,11 @@ def test_a_webhook_gets_the_rest_once_it_accepts_connections(outbox, table, rece
 
 @pytest.mark.parametrize("answer", ["none", "503"])
 def test_other_keys_are_reached_behind_one_that_a_webhook_does_not_take(outbox, table, receiver, answer):
+    has_arrived = Event()
+
     def respond(request):
         if request.body == b"3001":
+            has_arrived.set()
             return 204
         return 503 if answer == "503" else receiver.hang(request)
 
@@ -95,7 +135,7 @@ def test_other_keys_are_reached_behind_one_that_a_webhook_does_not_take(outbox, 
     table.write(3000, "bad", keys=1)
     table.write(1)
     with outbox.relay() as relay:
-        wait_until(lambda: taken(outbox) == 3001)
+        wait_until(has_arrived.is_set)
         relay.kill()
 
 
