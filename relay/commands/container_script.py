@@ -16,7 +16,7 @@ from relay.commands.init_table import set_up_table
 from relay.commands.output import print_notice
 from relay.errors import ConfigError, RelayError
 
-_CONFIG_OF_RUN: Final = re.compile(r"""relay run\b(?:\\\n|[^&;|\n])*?--config[ =]+((?:"[^"]*"|'[^']*'|[^\s&;|)])+)""")
+_CONFIG_OF_RUN: Final = re.compile(r"""relay run\b[^&;|\n]*?--config[ =]+((?:"[^"]*"|'[^']*'|[^\s&;|)])+)""")
 """Matches `relay run` in a shell script, up to the value of its option --config."""
 
 
@@ -52,6 +52,7 @@ def _has_relays_file(options: Globals, script: str) -> bool:
     """Return whether the command reads the same configuration file as the script's `relay run`."""
     from relay.config.sources import config_file, requires_file
 
+    script = script.replace("\\\n", "").replace("$(pwd)", "${PWD}")
     path = None
     if option := _CONFIG_OF_RUN.search(script):
         text = os.path.expandvars(re.sub("[\"']", "", option[1]))

@@ -45,8 +45,8 @@ class TableReadiness(MaintenanceJob):
             statement("process/process/adoptions_of_others"), {"worker": self._context.relay_name}
         )
         self._read_by_others = {name for name, _ in rows}
-        # A routed table has no sink of its own, and may feed any.
-        is_fed_by_others = any(sink is None or sink in self._sink_names for _, sink in rows)
+        # Routed tables do not count, because a relay with only bridges has no routed sink.
+        is_fed_by_others = any(sink in self._sink_names for _, sink in rows)
         # This is never undone. Otherwise the relay would stop being ready when the update ends the last old relay.
         if self._has_only_bridges and not (is_fed_by_others or any(trials)):
             self._has_only_bridges = not self._has_other_messages()

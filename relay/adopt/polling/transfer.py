@@ -169,6 +169,8 @@ class Transfer:
         params = {
             "limit": EXAMINED_JOBS,
             "copying": False,
+            "scheduled": False,
+            "head_start": 0,
             "moves_early": adoption.scheduled == "now",
             "skipped_ids": list(skipped_ids),
             "share": mode.share,

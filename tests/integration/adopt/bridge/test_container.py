@@ -97,6 +97,7 @@ def test_a_hook_that_shares_the_variables_applies_its_own_configuration(team, re
     "script",
     [
         'relay status && exec relay run --drain --config "$PWD"/relay.toml',
+        "relay status && exec relay run --drain --config \\\n $(pwd)/relay.toml",
         "relay migrate --config own.toml && exec relay run --config=own.toml --drain",
         "FILE=relay.toml; relay migrate --config $FILE && exec relay run --drain --config $FILE",
         "relay status && relay run --drain && echo gunicorn --config web.py",

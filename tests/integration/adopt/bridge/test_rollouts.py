@@ -229,19 +229,23 @@ def test_an_update_ends_although_its_only_bridged_table_does_not_exist_yet(team,
 
 
 @pytest.mark.parametrize(
-    ("other_sink", "status"), [("events", 200), ("jobs", 503)], ids=["for another sink", "for its sink"]
+    ("other_sink", "status"),
+    [('sink = "events"', 200), ("", 200), ('sink = "jobs"', 503)],
+    ids=["for another sink", "routed to another sink", "for its sink"],
 )
 def test_only_a_table_that_feeds_its_sink_keeps_a_relay_waiting_for_its_own(team, config, other_sink, status):
     team.sql(f"{JOBS} alter table jobs rename to mails")
-    config += EVENTS
-    mails = ADOPTION.format("mails").replace('sink = "jobs"', f'sink = "{other_sink}"')
+    events = EVENTS + ROUTE.replace("jobs", "events")
+    config += events
+    mails = ADOPTION.format("mails").replace('sink = "jobs"', other_sink)
     deploy(team, config + mails)
-    without_adoptions = config.partition("[adopt")[0] + EVENTS
+    without_adoptions = config.partition("[adopt")[0] + events
     with pod(team, without_adoptions + mails) as other, pod(team, without_adoptions, "--sink", "jobs") as old:
         other.wait_for(200)
         old.wait_for(200)
         with pod(team, config, "--sink", "jobs") as new:
-            wait_for_heartbeats(team, 3)
+            if status == 503:
+                wait_for_heartbeats(team, 3)
             wait_until(lambda: health(new.port) == status)
 
 

@@ -86,8 +86,12 @@ def test_a_poll_waits_for_a_migration(shop, monkeypatch, create, table, is_check
     assert migrate_during(shop.url, table, lambda: wait_until(lambda: mover.run_round() and mover.moved == 3))
 
 
-def test_a_lock_against_writes_is_a_problem_only_while_rows_wait(shop):
-    mover = bridge(shop, f"{PLAIN}; alter table jobs add run_at timestamptz", 'run_at = "run_at"\norder = ["id"]')
+@pytest.mark.parametrize(
+    "run_at", ["timestamptz not null default now()", "timestamp not null default '2000-01-01'", "timestamptz"]
+)
+def test_a_lock_against_writes_is_a_problem_only_while_rows_wait(shop, run_at):
+    settings = 'run_at = "run_at"\ntime_zone = "UTC"\norder = ["id"]'
+    mover = bridge(shop, f"{PLAIN}; alter table jobs add run_at {run_at}", settings)
     shop.sql(f"insert into jobs (run_at) select now() + interval '1 day' from generate_series(0, {EXAMINED_JOBS})")
     with psycopg.connect(shop.url) as migration:
         migration.execute("lock table jobs in share mode")
