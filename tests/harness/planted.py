@@ -189,6 +189,14 @@ TESTS = {
         "integration/adopt/bridge/test_container.py",
         "test_a_former_sink_is_left_alone_if_it_does_not_suit_the_new_bridge",
     ),
+    "an unrelated table halts an update": (
+        "integration/adopt/bridge/test_rollouts.py",
+        "test_only_a_table_that_feeds_its_sink_keeps_a_relay_waiting_for_its_own",
+    ),
+    "a script sets up a file that the relay does not read": (
+        "integration/adopt/bridge/test_container.py",
+        "test_a_script_that_gives_the_relay_another_file_gets_one_bridge",
+    ),
     "a share of no shards": (
         "integration/order/test_sharing.py",
         "test_a_hot_key_keeps_flowing_with_more_workers_than_busy_shards",

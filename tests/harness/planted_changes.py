@@ -95,6 +95,12 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
     "a new bridge takes over a routed sink": [
         ("sql/adopt/bridge.sql", "and not exists (select from relay.routes r where r.sink = s.name)", "")
     ],
+    "an unrelated table halts an update": [
+        ("relay/process/table_readiness.py", "any(sink in self._sink_names for _, sink in rows)", "bool(rows)")
+    ],
+    "a script sets up a file that the relay does not read": [
+        ("relay/commands/container_script.py", " and _has_relays_file(options, script)", "")
+    ],
     "a share of no shards": [("relay/claims/shard_share.py", "max(1, nonempty_shards", "max(0, nonempty_shards")],
     "suspects stop all claims": [
         ("relay/delivery/suspects.py", "active_claim.received_at > self._quiet_until + START_WITHIN_S", "True")

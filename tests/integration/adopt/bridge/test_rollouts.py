@@ -230,7 +230,7 @@ def test_an_update_ends_although_its_only_bridged_table_does_not_exist_yet(team,
 
 @pytest.mark.parametrize(
     ("other_sink", "status"),
-    [('sink = "events"', 200), ("", 200), ('sink = "jobs"', 503)],
+    [('sink = "events"', 200), ("", 200), pytest.param('sink = "jobs"', 503, marks=pytest.mark.system)],
     ids=["for another sink", "routed to another sink", "for its sink"],
 )
 def test_only_a_table_that_feeds_its_sink_keeps_a_relay_waiting_for_its_own(team, config, other_sink, status):
