@@ -1,5 +1,5 @@
 # frozen_string_literal: true
 
 module OutboxRelay
-  VERSION = "1.20.4"
+  VERSION = "1.20.5"
 end
