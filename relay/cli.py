@@ -37,7 +37,7 @@ class LazyCommand(NamedTuple):
 
 SECTIONS: Final = {
     "Set up": {
-        "init": LazyCommand("init:init", "Bridge an existing table to a broker, or write a relay.toml."),
+        "init": LazyCommand("init.command:init", "Bridge an existing table to a broker, or write a relay.toml."),
         "config": LazyCommand("config:config", "Check or show the configuration."),
         "migrate": LazyCommand("migrate:migrate", 'Create or upgrade the schema "relay".'),
         "grants": LazyCommand("grants:grants", "Print the SQL that grants the group roles their privileges."),
@@ -206,7 +206,7 @@ def _add_shared_parts(command: click.Command, words: str) -> None:
 def cli(ctx: click.Context) -> None:
     # The image's entrypoint sets this variable. Commands that a job starts must not inherit it.
     if script := os.environ.pop("OUTBOX_RELAY_SCRIPT", None):
-        from relay.commands.container_script import try_setup
+        from relay.commands.init.container_script import try_setup
 
         options = ctx.ensure_object(Globals)
         options.before_loading = partial(try_setup, options, str(ctx.invoked_subcommand), script)

@@ -79,7 +79,7 @@ def apply(
     from relay.admin import apply as apply_admin
     from relay.admin import restore, source_tables
     from relay.admin.apply_plan import difference
-    from relay.commands.setup import set_up_tables, warn_of_missing_steps
+    from relay.commands.init.setup import set_up_tables, warn_of_missing_steps
 
     settings = _prepare(options, setup=setup, dry_run=dry_run)
     with database_of(options, "relay apply") as (database, _), _skipping_replaced(as_json, dry_run):
@@ -143,8 +143,8 @@ def apply(
 
 def _prepare(options: Globals, *, setup: bool, dry_run: bool) -> Settings:
     """Return the configuration, after the steps that must precede applying it."""
-    from relay.commands.container_script import set_up_if_new
-    from relay.commands.setup import migrate_for_apply
+    from relay.commands.init.container_script import set_up_if_new
+    from relay.commands.init.setup import migrate_for_apply
 
     if not dry_run:
         set_up_if_new(options)

@@ -62,7 +62,7 @@ def migrate(options: Globals, sql: bool, after: int | None, check: bool, beside_
                 _print_applied(applied_migrations)
         version = max(migrations.applied_versions(database.query))
         if settings.sources.at("adopt"):
-            from relay.commands.setup import warn_of_missing_steps
+            from relay.commands.init.setup import warn_of_missing_steps
 
             warn_of_missing_steps(options, database)
     state = "up to date" if version == newest else f"newer than this release, which knows {newest} and works with it"

@@ -55,8 +55,8 @@ def run(
     After a first SIGTERM or Ctrl-C, the relay finishes its claims. After a second one, it releases them and exits at
     once. With --drain, the exit code is 1 after a failure or a signal.
     """
-    from relay.commands.container import apply_variables
-    from relay.commands.init_table import set_up_table
+    from relay.commands.init.container import apply_variables
+    from relay.commands.init.table import set_up_table
     from relay.config import dashboard, watchdog
     from relay.config.settings import MAX_PROCESSES
     from relay.process.first_process import leave_first_process
@@ -76,7 +76,7 @@ def run(
     setup_threads: list[Thread] = []
 
     def set_up() -> None:
-        from relay.commands.setup import set_up_for_run
+        from relay.commands.init.setup import set_up_for_run
 
         setup_threads.append(set_up_for_run(options, retries=not drain))
 

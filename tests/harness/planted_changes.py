@@ -43,7 +43,9 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
     "a deployment restores the trigger after a rollback": [
         ("relay/adopt/bridge/install.py", "state is None or state.share > 0", "True")
     ],
-    "a container ignores a changed answer": [("relay/commands/container.py", " or (has_consent and new_names)", "")],
+    "a container ignores a changed answer": [
+        ("relay/commands/init/container.py", " or (has_consent and new_names)", "")
+    ],
     "a poll upgrades its table lock": [
         ("relay/adopt/polling/transfer.py", "conn.execute(self._lock_script, prepare=False)", "pass")
     ],
@@ -90,7 +92,7 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
         ("relay/adopt/polling/backpressure.py", "if SinkHealth.STARTING in states:", "if False:")
     ],
     "a script sets a bridge up without consent": [
-        ("relay/commands/container_script.py", "(container.has_consent() and _needs_bridge", "(_needs_bridge")
+        ("relay/commands/init/container_script.py", "(container.has_consent() and _needs_bridge", "(_needs_bridge")
     ],
     "a new bridge takes over a routed sink": [
         ("sql/adopt/bridge.sql", "and not exists (select from relay.routes r where r.sink = s.name)", "")
@@ -99,7 +101,7 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
         ("relay/process/table_readiness.py", "any(sink in self._sink_names for _, sink in rows)", "bool(rows)")
     ],
     "a script sets up a file that the relay does not read": [
-        ("relay/commands/container_script.py", " and _has_relays_file(options, script)", "")
+        ("relay/commands/init/container_script.py", " and _has_relays_file(options, script)", "")
     ],
     "a share of no shards": [("relay/claims/shard_share.py", "max(1, nonempty_shards", "max(0, nonempty_shards")],
     "suspects stop all claims": [

@@ -10,8 +10,9 @@ from typing import Any
 
 import click
 
-from relay.commands import Globals, container
-from relay.commands.init_table import set_up_table
+from relay.commands import Globals
+from relay.commands.init import container
+from relay.commands.init.table import set_up_table
 from relay.commands.options import single_option
 from relay.commands.output import print_result
 from relay.errors import UsageError

@@ -14,7 +14,7 @@ import click
 
 from relay.adopt.bridge.answers import confirm_rows, parse_setting
 from relay.adopt.bridge.draft import BridgeDraft
-from relay.commands.bridge_facts import DONE, FACTS, HIDDEN_SETTINGS, MESSAGE, ROWS, Fact, Preview, fact_of
+from relay.commands.init.screens import DONE, FACTS, HIDDEN_SETTINGS, MESSAGE, ROWS, Fact, Preview, fact_of
 from relay.commands.output import print_notice
 from relay.errors import ActionRequired, RelayError
 from relay.runtime.terminal import shown

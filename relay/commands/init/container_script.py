@@ -11,8 +11,9 @@ from typing import Final
 
 import click
 
-from relay.commands import Globals, container
-from relay.commands.init_table import set_up_table
+from relay.commands import Globals
+from relay.commands.init import container
+from relay.commands.init.table import set_up_table
 from relay.commands.output import print_notice
 from relay.errors import ConfigError, RelayError
 
@@ -77,7 +78,7 @@ def _is_configured(options: Globals) -> bool:
 
 
 def _set_up(options: Globals, *, may_wait: bool) -> None:
-    from relay.commands.setup import set_up_for_delivery
+    from relay.commands.init.setup import set_up_for_delivery
 
     # The script may read the output of the command itself.
     own_options = Globals(config=options.config, debug=options.debug)

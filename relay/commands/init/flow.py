@@ -28,8 +28,10 @@ from relay.adopt.libraries.table import Table
 from relay.adopt.planning.plan import Planner, Relation
 from relay.adopt.planning.toml_text import escaped, toml_value
 from relay.basics.statements import statement
-from relay.commands import Globals, migration
-from relay.commands.bridge_facts import (
+from relay.commands import Globals
+from relay.commands.init import migration
+from relay.commands.init.dialogue import Dialogue
+from relay.commands.init.screens import (
     BROKER_TIMEOUT_S,
     FACTS,
     HIDDEN_SETTINGS,
@@ -39,9 +41,8 @@ from relay.commands.bridge_facts import (
     broker_problems,
     fact_of,
 )
-from relay.commands.bridge_prompts import Dialogue
+from relay.commands.init.setup import connector, report_remaining, setup_database
 from relay.commands.output import confirm, print_json, print_notice
-from relay.commands.setup import connector, report_remaining, setup_database
 from relay.config.adoptions import AdoptionSettings
 from relay.config.interpolation import strings_of
 from relay.config.key_paths import nearest

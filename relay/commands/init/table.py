@@ -32,8 +32,8 @@ def set_up_table(
     from relay.adopt.bridge.answers import parse_setting
     from relay.adopt.bridge.poller_sql import without_outer_quotes
     from relay.adopt.planning.plan_sinks import CUSTOM_TABLE_SINKS
-    from relay.commands.bridge import BridgeSetup
-    from relay.commands.bridge_facts import FACTS
+    from relay.commands.init.flow import BridgeSetup
+    from relay.commands.init.screens import FACTS
 
     if len([*filter(None, (sidekiq, kafka, celery, sink))]) > 1:
         raise UsageError("expected one of --sidekiq, --kafka, --celery and --sink, got several")
