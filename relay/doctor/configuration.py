@@ -8,6 +8,8 @@ from typing import Final
 
 from relay.admin.apply_plan import difference
 from relay.admin.drift import drift_problems
+from relay.adopt.bridge.checks.condition import fixed_time_problem, zone_warning
+from relay.adopt.bridge.checks.trial import Trial
 from relay.adopt.bridge.install import gets_bridge_steps
 from relay.adopt.cutover import faults
 from relay.adopt.inventory.backlog import current_source_tables
@@ -60,6 +62,9 @@ def adopted_tables(database: Database, settings: Settings) -> Iterator[Finding]:
                 warning = f"its table lacks an index: {index}"
                 command = SETUP_COMMAND if gets_bridge_steps(database, adoption) else f"relay adopt plan {name}"
                 yield KINDS["adoption_unindexed"].found(f"{adoption.title}: {warning}", command)
+            for warning in _condition_warnings(database, table):
+                command = f"relay adopt inventory {name}"
+                yield KINDS["adoption_time_condition"].found(f"{adoption.title}: {warning}", command)
             if table.message_id_warning:
                 yield KINDS["adoption_serial_ids"].found(f"{adoption.title}: {table.message_id_warning}")
             sinks = [sink for sink in settings.sinks.values() if adoption.sink in (None, sink.name)]
@@ -75,6 +80,15 @@ def adopted_tables(database: Database, settings: Settings) -> Iterator[Finding]:
                 yield KINDS["adoption_unordered"].found(
                     f"{adoption.title}: {order_warning}", f"relay adopt plan {name}"
                 )
+
+
+def _condition_warnings(database: Database, table: Table) -> list[str]:
+    if table.definition is None or not table.options.conditions:
+        return []
+    with database.transaction() as conn:
+        conn.execute(statement("adopt/inventory/report/begin"))
+        trial = Trial(conn, table.table, table.definition)
+        return list(filter(None, [fixed_time_problem(trial, table.options), zone_warning(trial, table.options)]))
 
 
 def cutovers(database: Database, settings: Settings) -> Iterator[Finding]:

@@ -85,6 +85,16 @@ class Comparison:
     """True if `topics` have records, and retention cannot have deleted those of the newest sent row."""
 
 
+class Habits(NamedTuple):
+    """What the newest records of some topics show about their producer, without the rows that they came from."""
+
+    partitioner: str | None = None
+    """The value of the client's option `partitioner` that keeps each key in its partition; None if the present does."""
+    partition_warning: str | None = None
+    """Why keys would change their partition with any value of that option."""
+    has_tombstones: bool = False
+
+
 class Comparable(ABC):
     """A mixin for a sink that can compare what it would send with what another producer has sent."""
 
@@ -102,6 +112,10 @@ class Comparable(ABC):
         Raises:
             SinkUnavailable: the broker did not answer, or refused.
         """
+
+    @abstractmethod
+    def read_habits(self, topics: Sequence[str]) -> Habits:
+        """Read the newest records of these topics. Raises `SinkUnavailable` as `compare` does."""
 
 
 class Overwriting(ABC):

@@ -32,12 +32,13 @@ from sinks.base import (
     never,
 )
 from sinks.contract.sources import Consumable, Owner, Source, Subscription
-from sinks.contract.takeover import MAX_RECORDS, Comparable, Comparison, Overwriting, SampleRow
+from sinks.contract.takeover import MAX_RECORDS, Comparable, Comparison, Habits, Overwriting, SampleRow
 from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
 from sinks.kafka.batch_state import BatchState
 from sinks.kafka.classifier import ReportClassifier
 from sinks.kafka.client import UNREPORTED, Deadline, DeliveryReport, KafkaClient, KafkaRecord, Refused
 from sinks.kafka.comparison.advice import SinkModel
+from sinks.kafka.comparison.habits import read_habits
 from sinks.kafka.comparison.report import compare
 from sinks.kafka.doctor import ClusterChecks, schema_findings
 from sinks.kafka.errors import describe, never_arrived
@@ -250,6 +251,10 @@ class KafkaSink(
         with naming_unreachable_listener(self.options):
             model = SinkModel(self.config.options, str(self.options["partitioner"]), record_of, is_compacted)
             return compare(self._reader(), model, rows, topics, max_records, with_values=with_values)
+
+    def read_habits(self, topics: Sequence[str]) -> Habits:
+        with naming_unreachable_listener(self.options):
+            return read_habits(self._reader(), topics, str(self.options["partitioner"]))
 
     def overwritten(self, destinations: Collection[str]) -> Iterator[str]:
         self._check_credentials()

@@ -34,7 +34,7 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
         ("relay/adopt/polling/backpressure.py", "return spares_table and ", "return ")
     ],
     "a null due time counts as due": [
-        ("relay/adopt/bridge/answers.py", 'other_terms.append(f"{time} is not null")', "pass")
+        ("relay/adopt/bridge/answers/rows.py", 'other_terms.append(f"{time} is not null")', "pass")
     ],
     "an or loses its parentheses": [("relay/adopt/libraries/sql_text.py", 'f"({term})" if', "term if")],
     "any processed job excuses an unread queue": [

@@ -5,16 +5,20 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from copy import deepcopy
-from typing import Any, Final, Self
+from typing import Any, Final, NamedTuple, Self
 
 import psycopg
 
+from relay.adopt.bridge import kafka_parts
+from relay.adopt.bridge.checks.trial import Trial
 from relay.adopt.inventory.obstacles import relation_problem
 from relay.adopt.inventory.sample import Sample
+from relay.adopt.jobs import Parsed, parse
 from relay.adopt.libraries.custom_table import vocabulary as words
 from relay.adopt.libraries.custom_table.catalog import read_definition
 from relay.adopt.planning.capture import read_metadata
-from relay.adopt.planning.drafts.draft import Draft
+from relay.adopt.planning.drafts.contents import as_json
+from relay.adopt.planning.drafts.draft import Draft, sql
 from relay.adopt.planning.drafts.drafting import draft_columns, fit_to_sink
 from relay.adopt.planning.drafts.outbox import IS_CAPTURED, SENDS_BY_ITSELF, first_warning
 from relay.adopt.planning.drafts.time_zone import draft_time_zone
@@ -26,17 +30,41 @@ from relay.errors import ActionRequired, UsageError
 SINK_PREFIX: Final = "sink."
 """The prefix of an answer that is a setting of the sink, and not of the adoption."""
 STATE_LISTS: Final = ("waiting", "running", "failed")
+FILTER_SETTINGS: Final = ("state", "waiting", "empty", "where", "run_at", "locked_until")
+"""The settings that decide whether a row is due."""
+
+
+class PollerCondition(NamedTuple):
+    """The condition as the user has stated it, from which the `FILTER_SETTINGS` were derived."""
+
+    sql: str
+    zone: str
+    """The time zone of the poller's connection."""
+    has_due_time: bool
+    """False if `run_at` is not a part of the condition, but a delay that the poller passes to Sidekiq."""
+
+
+class Doubt(NamedTuple):
+    """A question that an answer in SQL settles. A terminal always asks it."""
+
+    text: str
+    stops_script: bool
+    """True if the database gives a reason for the doubt. Otherwise a script only gets a warning."""
 
 
 class BridgeDraft(Draft):
-    """A draft with its sink. Its `guesses` are the questions that the table leaves open."""
+    """A draft with its sink. Its `guesses` and `doubts` are the questions that the table leaves open."""
+
+    question_separator = "\n"
 
     def __init__(self, database: Database, table: tuple[str, str], sink: Mapping[str, Any], *, owns_sink: bool) -> None:
         self.database, self.relation = database, table
-        with self._sampling() as conn:
+        with self._reading() as conn:
+            self.sample = Sample(conn, table)
             if (definition := read_definition(conn, table)) is None:
                 raise ActionRequired(f"the table {'.'.join(table)} has just been dropped")
         super().__init__(table[1], definition, self.sample, is_bridge=True)
+        self.trial = Trial(conn, table, definition)
         self.sink = deepcopy(dict(sink))
         self.owns_sink = owns_sink
         """False if the sink may have other messages, so that answers must not change it."""
@@ -44,6 +72,18 @@ class BridgeDraft(Draft):
         """The settings that the user has given. Unlike guesses, they do not follow other answers."""
         self.given_parts: set[str] = set()
         """The settings that the user has given as parts of the message. The columns that they replace may go."""
+        self.given_settings: set[str] = set()
+        """The settings that the user has given by name."""
+        self.file_keys: dict[str, Any] | None = None
+        """The adoption's settings in the file; None for a new bridge."""
+        self.condition: PollerCondition | None = None
+        """None unless the user has just stated the condition, and has overridden none of its settings."""
+        self.first_due_time: Any = None
+        """The value of `run_at` before the first answer."""
+        self.delay: Any = None
+        """The time that the poller passes to Sidekiq as `at`, as a value of `run_at`."""
+        self.doubts: dict[str, Doubt] = {}
+        """The doubts by the name with which `--accept` dismisses them."""
         self.known_states: dict[str, Any] = {}
         """The settings for states before the first answer, which a corrected condition may need again."""
         self.lacks_done = False
@@ -53,7 +93,7 @@ class BridgeDraft(Draft):
 
     def infer(self, key: object = None) -> None:
         """Propose all settings. The order depends on `key`. Raises `ActionRequired` if the table cannot be bridged."""
-        with self._sampling() as conn:
+        with self.sampling() as conn:
             if relation_problem(conn, self.relation):
                 raise ActionRequired(
                     f"expected {'.'.join(self.relation)} to be a table of this database, and not a view"
@@ -64,17 +104,35 @@ class BridgeDraft(Draft):
                 self.set("key", key)
             draft_columns(self)
             fit_to_sink(self, self.sink)
-        if self.definition.runs_untrusted_code(" ".join(strings_of(self.keys))):
-            raise ActionRequired("the draft would run casts or functions of the table's owner: see relay adopt plan")
+            if self.definition.runs_untrusted_code(" ".join(strings_of(self.keys))):
+                raise ActionRequired(
+                    "the draft would run casts or functions of the table's owner: see relay adopt plan"
+                )
+            self.convert_bytes()
+            self._doubt_encoded_arguments()
+        self.first_due_time = self.keys.get("run_at")
         if self.is_outbox and (warning := first_warning(self)) != SENDS_BY_ITSELF:
             self.warning = warning
         self._draft_kafka_sink()
 
+    def start_from_file(self, keys: Mapping[str, Any]) -> None:
+        """Take the settings of an existing bridge. Nothing is inferred again, because the rows have changed."""
+        self.keys, self.file_keys = dict(keys), deepcopy(dict(keys))
+        # The sink's order is stored in the database, where only `relay apply` changes it.
+        self.answered = {*keys, "done", "order", "sink.topic", "sink.order"} - {*STATE_LISTS, "left_behind"}
+        self.first_due_time = keys.get("run_at")
+
+    def is_as_in_file(self, *settings: str) -> bool:
+        """Return whether the bridge exists, and no answer has changed these settings."""
+        file_keys = self.file_keys
+        return file_keys is not None and all(self.keys.get(name) == file_keys.get(name) for name in settings)
+
     @contextmanager
     def revised(self) -> Iterator[Self]:
         """Yield a copy to answer, and then update its dependent guesses. A wrong answer leaves this draft intact."""
-        draft = deepcopy(self, {id(shared): shared for shared in (self.database, self.sample, self.definition)})
-        with draft._sampling():
+        shared_parts = (self.database, self.sample, self.trial, self.definition)
+        draft = deepcopy(self, {id(part): part for part in shared_parts})
+        with draft.sampling():
             yield draft
             draft._follow_answers(self)
 
@@ -91,6 +149,7 @@ class BridgeDraft(Draft):
         self.answered.add(setting)
         self.lacks_done &= setting != "done"
         self.guesses.pop(setting, None)
+        self.doubts.pop(setting, None)
         if not setting.startswith(SINK_PREFIX):
             self.remove({"kind": "kind_is", "kind_is": "kind"}.get(setting, "") if value != "" else "")
             _put(self.keys, setting, value)
@@ -112,14 +171,45 @@ class BridgeDraft(Draft):
         self.lacks_done |= bool(self.changes)
         self.remove("done")
         self.answered.discard("done")
-        self.set("done", "delete", "Does your poller delete a sent row, or which values does it write?")
+        self.set("done", "delete", "Does your poller delete a sent row? If not, give the values that it writes.")
+
+    def follow_time_columns(self) -> None:
+        """Propose `time_zone` again, unless the user has given it."""
+        if "time_zone" not in self.answered:
+            draft_time_zone(self)
+
+    def convert_bytes(self) -> None:
+        """Send a binary key or header to Kafka as its bytes, and not as PostgreSQL's text for them."""
+        for setting, as_text in (("key", kafka_parts.key_as_text), ("headers", kafka_parts.headers_as_text)):
+            is_open = setting in self.keys.keys() - self.given_settings and not self.is_as_in_file(setting)
+            if self.sink["type"] == "kafka" and is_open:
+                source = self.sql_of(self.keys[setting])
+                if (text := as_text(self.trial, source)) != source:
+                    self.keys[setting] = sql(text)
+
+    def _doubt_encoded_arguments(self) -> None:
+        if self.sink["type"] != "sidekiq" or (column := self.payload) is None:
+            return
+        values = [content.value for content in self.sample.contents(column) if isinstance(content, Parsed)]
+        if values and all(map(_is_encoded_array, values)):
+            question = (
+                f"The values of {column.name} are JSON strings that contain an array. Does perform take that string "
+                f"as its only argument? If not, the answer is: args = ({as_json(column, 'json')} #>> '{{}}')::json"
+            )
+            self.doubts["body"] = Doubt(question, stops_script=True)
 
     @contextmanager
-    def _sampling(self) -> Iterator[psycopg.Connection[Any]]:
+    def _reading(self) -> Iterator[psycopg.Connection[Any]]:
         # No transaction stays open while the user thinks.
         with self.database.transaction() as conn:
-            self.sample = Sample(conn, self.relation)
             conn.execute(statement("adopt/inventory/report/begin"))
+            yield conn
+
+    @contextmanager
+    def sampling(self) -> Iterator[psycopg.Connection[Any]]:
+        """Open a read-only transaction, in which `sample` and `trial` can be used."""
+        with self._reading() as conn:
+            self.sample, self.trial = Sample(conn, self.relation), Trial(conn, self.relation, self.definition)
             yield conn
 
     def _follow_answers(self, before: Self) -> None:
@@ -132,8 +222,8 @@ class BridgeDraft(Draft):
             self.guesses.pop("failed", None)
         if changed & {"state", *STATE_LISTS, "done"}:
             self._drop_contradicted_states(before)
-        if changed & {"run_at", "locked_until", "created_at", "done"} and "time_zone" not in self.answered:
-            draft_time_zone(self)
+        if changed & {"run_at", "locked_until", "created_at", "done"}:
+            self.follow_time_columns()
         if changed & {"kind", "kind_is", "key"}:
             self._draft_kafka_sink()
         sent_columns = self.columns_in(self.keys.get("body")) if "body" in self.answered else []
@@ -195,6 +285,11 @@ class BridgeDraft(Draft):
         ]
         if lost_names:
             self.ask("left_behind", f"Can consumers do without {', '.join(lost_names)}? If not, add it to body.")
+
+
+def _is_encoded_array(value: object) -> bool:
+    content = parse(value.encode(errors="replace")) if isinstance(value, str) else None
+    return isinstance(content, Parsed) and isinstance(content.value, list)
 
 
 def _put(settings: dict[str, Any], name: str, value: Any) -> None:

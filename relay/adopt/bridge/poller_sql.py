@@ -8,18 +8,38 @@ from itertools import pairwise
 from typing import Final
 
 from relay.adopt.libraries.sql_text import (
+    code_matches,
     code_tokens,
+    conjunction,
+    depths_after,
     is_one_expression,
     name_of,
     names_in,
     on_one_line,
     split_at,
+    terms_of,
+    top_level_tokens,
     without_qualifier,
 )
 from relay.errors import UsageError
 
 _FOLLOWERS_OF_QUOTES: Final = ("", *".,:;()[]=<>!~+-*/|&@?#%^")
 """The characters that SQL can have directly after a closing quote."""
+MAX_DEPTH: Final = 200
+"""The deepest nesting of parentheses in an answer."""
+_QUERY_KEYWORDS: Final = ("select", "order", "limit", "offset", "fetch", "for")
+_COLOR: Final = re.compile(r"\x1b\[[\d;]*m")
+_STATEMENT: Final = re.compile(
+    r"""(?ix) select\b | delete \s+ from\b | update \s+ (\S+\s+){1,3}? set\b | with \s+ \S+ \s+ as\b"""
+)
+_LOGGED_VALUES: Final = re.compile(r"(?im)(?<!array)\s\[.*\]\s*$")
+"""Matches the values of the parameters, which Rails and Ecto log after a statement."""
+_CTE: Final = re.compile(r"(?i)with (?P<name>\S+) as ?(?:(?:not )?materialized ?)?\((?P<query>.*)\)")
+_JOINED_QUERY: Final = re.compile(r"(?i) (?:from|using) ?\( ?(?P<query>select .*)\) ?(?:as )?(?P<name>\S+)$")
+_MEMBERSHIP: Final = re.compile(r"""(?i)(?P<columns>[\w".]+|\([\w"., ]+\)) ?(?:\bin|= ?any|=) ?(?P<set>\(.*\))""")
+_EQUAL_COLUMNS: Final = re.compile(r"""[\w".]+?\.(?P<column>[\w"]+) ?= ?[\w".]+\.(?P=column)""")
+_PARAMETER: Final = re.compile(r"\$\d+|\?\d*|%(?:\(\w+\))?s\b|(?<![:\w]):\w+|@\w+|[#$]?\{\w*\}")
+"""Matches the placeholders of the drivers. Some of them are also valid SQL."""
 
 
 def without_outer_quotes(source: str, columns: Collection[str] = ()) -> str:
@@ -49,30 +69,163 @@ def _has_stray_quote(source: str) -> bool:
     return False
 
 
-def clauses(source: str, relation: tuple[str, str], default_keyword: str, *keywords: str) -> dict[str, str]:
-    """Return the clauses by keyword, without the table's alias. Text before any keyword counts as `default_keyword`."""
-    source = on_one_line(source).removesuffix(";")
-    if not is_one_expression(source):
+def check_depth(source: str) -> None:
+    """Raise `UsageError` if SQL is nested too deeply to be read."""
+    if max(depths_after(code_tokens(source)), default=0) > MAX_DEPTH:
+        raise UsageError(f"expected at most {MAX_DEPTH} levels of parentheses, got more")
+
+
+def parameters_in(source: str) -> list[str]:
+    """Return everything outside quotes that looks like a driver's placeholder."""
+    starts = (token.start() for token in code_matches(source))
+    return [match[0] for start in starts if (match := _PARAMETER.match(source, start))]
+
+
+def query_clauses(source: str, relation: tuple[str, str]) -> dict[str, str]:
+    """Return the clauses with which a condition, a query or a claim selects the table's rows, by keyword."""
+    statement = _statement_in(source)
+    name, query, statement = _split_cte(statement)
+    if _is_write(statement):
+        return _claim_clauses(statement, relation, name, query)
+    if not name:
+        return _clauses(statement, relation, "where", *_QUERY_KEYWORDS)
+    if _selects_all_of(name, split_at(statement, "order")[0][1]):
+        return query_clauses(query, relation)
+    raise UsageError("expected a query on the table itself, or only its WHERE clause")
+
+
+def update_clauses(source: str, relation: tuple[str, str]) -> dict[str, str]:
+    """Return the clauses of a list of assignments, or of an UPDATE or a DELETE, by keyword."""
+    _, query, statement = _split_cte(_statement_in(source))
+    if query and not _is_write(statement):
+        statement = query
+    parts = _clauses(statement, relation, "set", "delete", "update", "where", "returning")
+    if "set" in parts:
+        parts["set"] = _without_from(parts["set"])
+    return parts
+
+
+def _statement_in(source: str) -> str:
+    """Return SQL on one line, without the text that a log has before and after a statement."""
+    check_depth(source)
+    text = _COLOR.sub("", source)
+    starts = (token.start() for token in top_level_tokens(text))
+    start = next((start for start in starts if _STATEMENT.match(text, start)), None)
+    if start is not None:
+        (_, text), *rest = split_at(text[start:], ";")
+        if any(_STATEMENT.match(other) for _, other in rest):
+            raise UsageError("expected one statement, got several")
+        ends = (token.end() for token in top_level_tokens(text))
+        text = text[: next((end for end in ends if _LOGGED_VALUES.match(text, end)), None)]
+    text = on_one_line(text).removesuffix(";")
+    if not is_one_expression(text):
         raise UsageError("expected SQL with matching quotes and parentheses")
+    return text
+
+
+def _is_write(statement: str) -> bool:
+    return statement.lower().startswith(("update", "delete")) and _STATEMENT.match(statement) is not None
+
+
+def _split_cte(statement: str) -> tuple[str, str, str]:
+    """Return the name and the query of a statement's WITH clause, which may be empty, and the rest of the statement."""
+    if code_tokens(statement)[0].lower() != "with":
+        return "", "", statement
+    head = split_at(statement, "select", "update", "delete")[0][1]
+    match = _CTE.fullmatch(head)
+    if not (match and is_one_expression(match["query"]) and head != statement):
+        raise UsageError("expected a statement with at most one CTE, or only the clause that matters")
+    return name_of(match["name"]) or "", match["query"].strip(), statement.removeprefix(head).strip()
+
+
+def _claim_clauses(claim: str, relation: tuple[str, str], name: str, query: str) -> dict[str, str]:
+    """Return the clauses of the query by which an UPDATE or a DELETE picks its rows. `name` is that query's CTE."""
+    (_, head), *rest = split_at(claim, "where", "returning")
+    if joined := _JOINED_QUERY.search(head):
+        name, query = name_of(joined["name"]) or "", joined["query"]
+    own_terms = []
+    for term in terms_of(dict(rest).get("where") or "true"):
+        subquery = _picking_subquery(term)
+        if name and name in names_in(term):
+            if not (_EQUAL_COLUMNS.fullmatch(term) or _selects_all_of(name, subquery)):
+                raise UsageError(f"expected {name} to be joined by the table's key alone, or only the WHERE clause")
+        elif subquery and not query:
+            query = subquery
+        else:
+            own_terms.append(term)
+    target = re.sub(r"(?i)^(update|delete from) ", "", split_at(head, "set", "using")[0][1])
+    own_parts = _resolve_alias({"select": target, "where": conjunction(own_terms) or "true"}, relation, "where")
+    if not query:
+        return own_parts
+    parts = _clauses(query, relation, "where", *_QUERY_KEYWORDS)
+    return parts | {"where": conjunction([parts.get("where", "true"), own_parts["where"]])}
+
+
+def _picking_subquery(term: str) -> str:
+    """Return the query of a term such as `id in (select id ...)`; an empty text for any other term."""
+    if not (match := _MEMBERSHIP.fullmatch(term)):
+        return ""
+    query = match["set"]
+    while query[:1] + query[-1:] == "()" and is_one_expression(query[1:-1]):
+        query = re.sub(r"(?i)^array ?", "", query[1:-1].strip())
+    selected = split_at(query, "from")[0][1]
+    if not selected.lower().startswith("select ") or "(" in selected:
+        return ""
+    compared_columns = {name_of(code_tokens(column)[-1]) for column in match["columns"].strip("()").split(",")}
+    return query if compared_columns <= names_in(selected) else ""
+
+
+def _selects_all_of(name: str, query: str) -> bool:
+    """Return whether a query has no other clause than `FROM name`."""
+    return [name_of(token) for token in code_tokens(split_at(query, "from")[-1][1])] == [name]
+
+
+def _without_from(assignments_text: str) -> str:
+    """Remove the FROM clause after a list of assignments."""
+    for previous, token in pairwise(top_level_tokens(assignments_text)):
+        if token[0].lower() == "from" and previous[0].lower() != "distinct":
+            return assignments_text[: token.start()].strip()
+    return assignments_text
+
+
+def _clauses(source: str, relation: tuple[str, str], default_keyword: str, *keywords: str) -> dict[str, str]:
+    """Return the clauses by keyword, without the table's alias. Text before any keyword counts as `default_keyword`."""
     parts: dict[str, str] = {}
     for keyword, text in split_at(source, default_keyword, *keywords):
         if (keyword or default_keyword) in parts:
-            raise UsageError(f"expected a single query without CTEs, or only its {default_keyword.upper()} clause")
+            raise UsageError(f"expected a single query, or only its {default_keyword.upper()} clause")
         if keyword or text:
             parts[keyword or default_keyword] = text
+    return _resolve_alias(parts, relation, default_keyword)
+
+
+def _resolve_alias(parts: dict[str, str], relation: tuple[str, str], default_keyword: str) -> dict[str, str]:
+    """Return the clauses as the relay's statements need them, which have another alias for the table."""
+    parts = {keyword: _without_schema(text, relation) for keyword, text in parts.items()}
     alias = _alias(parts, *relation)
     if "select" not in names_in(parts.get(default_keyword, "")):
         return {keyword: without_qualifier(text, alias) for keyword, text in parts.items()}
     # In a subquery, the row is `t`. If a subquery may bind either name itself, PostgreSQL gets the SQL as it is.
     renamed = {keyword: without_qualifier(text, alias, "t.") for keyword, text in parts.items()}
-    return parts if "t" in names_in(source) or alias in names_in(renamed[default_keyword]) else renamed
+    is_ambiguous = "t" in names_in(" ".join(parts.values())) or alias in names_in(renamed[default_keyword])
+    return parts if is_ambiguous else renamed
+
+
+def _without_schema(source: str, relation: tuple[str, str]) -> str:
+    """Shorten each reference of the form `schema.table.column` to `table.column`."""
+    tokens = code_matches(source)
+    names = [name_of(token[0]) or token[0] for token in tokens]
+    for index in reversed(range(len(tokens))):
+        if names[index : index + 4] == [relation[0], ".", relation[1], "."]:
+            source = source[: tokens[index].start()] + source[tokens[index + 2].start() :]
+    return source
 
 
 def _alias(parts: dict[str, str], schema: str, table: str) -> str:
     """Return the name that a statement has for the table. Raises `UsageError` unless it reads only this table."""
     if not (head := parts.get("select") or parts.get("update") or parts.get("delete")):
         return table
-    tokens = code_tokens(split_at(head, "from")[-1][1])
+    tokens = code_tokens(split_at(split_at(head, "using")[0][1], "from")[-1][1])
     has_schema = tokens[1:2] == ["."] and name_of(tokens[0]) == schema
     words = [name_of(token) for token in tokens[2 * has_schema :] if token.lower() != "as"]
     if words[:1] != [table] or len(words) > 2 or "distinct" in names_in(head):
@@ -82,6 +235,7 @@ def _alias(parts: dict[str, str], schema: str, table: str) -> str:
 
 def assignments(source: str, example: str) -> list[tuple[str, str]]:
     """Return the names and expressions of a list such as `a = 1, b = now()`."""
+    check_depth(source)
     pairs = []
     for _, text in split_at(on_one_line(source).removesuffix(";"), ","):
         name, _, value = map(str.strip, text.partition("="))

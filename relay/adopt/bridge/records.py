@@ -5,10 +5,10 @@ from __future__ import annotations
 import shlex
 import threading
 import time
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, TypeVar
 
 from relay.adopt.comparison import samples
 from relay.adopt.libraries.table_checks import explain
@@ -19,7 +19,9 @@ from relay.database.connection import Database
 from relay.errors import RelayError
 from relay.runtime.terminal import counted
 from sinks.base import SinkUnavailable
-from sinks.contract.takeover import Comparable, Comparison, Difference
+from sinks.contract.takeover import Comparable, Comparison, Difference, Habits
+
+T = TypeVar("T")
 
 TIME_LIMIT_S: Final = 20.0
 SAMPLE_ROWS: Final = 200
@@ -51,18 +53,35 @@ def compare_records(
     with_values: bool,
 ) -> Records:
     """Compare a sample of the rows. A topic or a table that cannot be read in time gives only a remark."""
-    results = [Records(remarks=[f"The comparison did not finish in {TIME_LIMIT_S:g} s. Run relay compare afterwards."])]
 
-    def compare() -> None:
+    def compare() -> Records:
         try:
             with closing(open_database()) as database:
-                results.append(_summary(_compare(database, adoption, sink, with_values=with_values), done_rows))
+                return _summary(_compare(database, adoption, sink, with_values=with_values), done_rows)
         except (RelayError, SinkUnavailable) as error:
             reason = explain(error, adoption.adapter) if isinstance(error, RelayError) else mask_url(error.reason)
-            results.append(Records(remarks=[f"The old poller's records could not be compared: {reason}"]))
+            return Records(remarks=[f"The old poller's records could not be compared: {reason}"])
 
+    remark = f"The comparison did not finish in {TIME_LIMIT_S:g} s. Run relay compare afterwards."
+    return _within_time_limit(compare, Records(remarks=[remark]))
+
+
+def read_habits(settings: SinkSettings, topics: Sequence[str]) -> Habits | None:
+    """Return what the topics' newest records show about the old poller; None if they cannot be read in time."""
+
+    def read() -> Habits | None:
+        with suppress(SinkUnavailable), closing(settings.sink_class(settings.config)) as sink:
+            if isinstance(sink, Comparable):
+                return sink.read_habits(topics)
+        return None
+
+    return _within_time_limit(read, None)
+
+
+def _within_time_limit(work: Callable[[], T], fallback: T) -> T:
+    results = [fallback]
     # The client library has a timeout for each request, but none for a whole search.
-    thread = threading.Thread(target=compare, name="compare", daemon=True)
+    thread = threading.Thread(target=lambda: results.append(work()), name="compare", daemon=True)
     thread.start()
     thread.join(TIME_LIMIT_S)
     return results[-1]

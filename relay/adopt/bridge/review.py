@@ -12,11 +12,9 @@ import psycopg
 from psycopg.sql import SQL
 
 from relay.adopt.inventory.examples import Example, examples, sampled_job
-from relay.adopt.inventory.report import read_inventory
+from relay.adopt.inventory.report import read_counts, read_inventory
 from relay.adopt.inventory.row_counts import count_excluded, read_progress
-from relay.adopt.libraries.custom_table.checks import REFUSALS, Checks
 from relay.adopt.libraries.custom_table.fragments import TRUE
-from relay.adopt.libraries.custom_table.options import Expression
 from relay.adopt.libraries.custom_table.unsent_columns import (
     KAFKA_HEADERS,
     dropped_header_columns,
@@ -34,7 +32,6 @@ from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
-from relay.errors import ActionRequired
 from sinks.base import Message, SinkUnavailable, Unsendable
 from sinks.shared.preview import Rendered
 
@@ -43,13 +40,9 @@ SAMPLE_ROWS: Final = 1000
 
 
 @dataclass
-class Review:
-    """The preview of a bridge. The field names are JSON keys of `relay init`."""
+class Counts:
+    """The table's rows by what a bridge would do with them. The field names are JSON keys of `relay init`."""
 
-    example: dict[str, Any]
-    """A row as its consumer would receive it. It is empty if the table has no row that can be sent."""
-    received: dict[str, str | None]
-    """The example's parts as text, by the names that `--send` has for them."""
     due: int
     scheduled: int
     failed: int
@@ -62,6 +55,16 @@ class Review:
     passed_over: int
     most_attempts: int
     oldest_seconds: float | None
+
+
+@dataclass
+class Review:
+    """The preview of a bridge's messages. The field names are JSON keys of `relay init`."""
+
+    example: dict[str, Any]
+    """A row as its consumer would receive it. It is empty if the table has no row that can be sent."""
+    received: dict[str, str | None]
+    """The example's parts as text, by the names that `--send` has for them."""
     done: Any
     """The adoption's setting: "delete", or the new values of a sent row."""
     unsent_columns: list[str]
@@ -73,14 +76,26 @@ class Review:
     warnings: list[str]
 
 
-def review_bridge(database: Database, adoption: AdoptionSettings, sink: SinkSettings, *, payload: bool) -> Review:
-    """Count and sample the table. Without `payload`, the example's values are masked. Raises `ActionRequired`."""
+def count_rows(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> Counts:
+    """Count the whole table. Call `review_bridge` first."""
+    kinds = read_counts(conn, adoption)
+    return Counts(
+        **{state: sum(getattr(kind, state) for kind in kinds) for state in ("due", "scheduled", "failed", "running")},
+        excluded_rows=count_excluded(conn, adoption),
+        **read_progress(conn, adoption)._asdict(),
+    )
+
+
+def review_bridge(
+    database: Database, adoption: AdoptionSettings, sink: SinkSettings, *, payload: bool
+) -> tuple[Review, list[Message]]:
+    """Return the preview and the sampled messages. Without `payload`, the example's values are masked.
+
+    Raises:
+        ActionRequired: the adoption does not fit its table.
+    """
     table = Table.of(adoption.adapter)
-    inventory = read_inventory(database, adoption, sink, payload=payload)
-    with database.transaction() as conn:
-        conn.execute(statement("adopt/inventory/report/begin"))
-        _check_update(conn, table)
-        progress, excluded_rows = read_progress(conn, adoption), count_excluded(conn, adoption)
+    inventory = read_inventory(database, adoption, sink, payload=payload, with_counts=False)
     rows, messages = _sample_messages(database, adoption)
     all_examples = inventory.examples or examples(adoption, sink, rows, payload=payload)
     sendable_examples = [example for example in all_examples if not example.refusal]
@@ -104,15 +119,9 @@ def review_bridge(database: Database, adoption: AdoptionSettings, sink: SinkSett
     refusals = [*map(_describe, inventory.problems)]
     refusals = refusals or [f"row {example.id}: {example.refusal}" for example in inventory.examples if example.refusal]
     key_warning = None if sink.ordered else unordered_key_warning(table.options, sink.name)
-    return Review(
+    review = Review(
         example=example,
         received=_received(sink.type, sendable_examples[0], example) if sendable_examples else {},
-        excluded_rows=excluded_rows,
-        **progress._asdict(),
-        due=sum(count.due for count in inventory.counts),
-        scheduled=sum(count.scheduled for count in inventory.counts),
-        failed=sum(count.failed for count in inventory.counts),
-        running=sum(count.running for count in inventory.counts),
         done=table.options.model_dump()["done"],
         unsent_columns=unsent_columns(table, keys_of(sink)),
         dropped_headers=dropped_header_columns(table, keys_of(sink)) + overwritten_headers,
@@ -122,19 +131,7 @@ def review_bridge(database: Database, adoption: AdoptionSettings, sink: SinkSett
         refused=refusals,
         warnings=[*inventory.warnings, *inventory.unknown, *filter(None, [key_warning])],
     )
-
-
-def _check_update(conn: psycopg.Connection[Any], table: Table) -> None:
-    """Raise `ActionRequired` if `done` leaves a row waiting, or has an expression of the wrong type."""
-    if table.definition and Checks(conn, table.table, table.sql).leaves_some_waiting(table.definition):
-        raise ActionRequired("done: some rows would still meet the condition afterwards. Change more of its columns")
-    if any(isinstance(value, Expression) for value in table.options.changes.values()):
-        query = SQL(statement("adopt/bridge/plan")).format(statement=table.statement("update"))
-        try:
-            with suppress(psycopg.errors.InsufficientPrivilege), conn.transaction():
-                conn.execute(query, {**table.values(), "ids": []}, prepare=False)
-        except REFUSALS as error:
-            raise ActionRequired(f"done: {error.diag.message_primary}") from error
+    return review, [message for _, message in messages]
 
 
 def _received(sink_type: str, example: Example, rendered: dict[str, Any]) -> dict[str, str | None]:

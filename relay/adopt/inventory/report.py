@@ -104,6 +104,7 @@ def read_inventory(
     sample: int = SAMPLE,
     *,
     payload: bool = False,
+    with_counts: bool = True,
 ) -> Inventory:
     """Count and sample the adoption's jobs. Also list native workers, database sessions, and who may write jobs.
 
@@ -111,6 +112,7 @@ def read_inventory(
         sink: the sink whose limits the jobs are checked against; None: no such check.
         sample: the maximum number of jobs to examine.
         payload: leave the values in the examples unmasked.
+        with_counts: False leaves out the counts and the search for abandoned rows, which read the whole table.
 
     Raises:
         ActionRequired: the tables are missing, or do not match the library, or a cut-over names a view or the like.
@@ -120,7 +122,8 @@ def read_inventory(
         # Jobs can move out of a view or a foreign table, but the rollback of a cut-over cannot restore them there.
         if adoption.cutover is not None or library.table not in table_checks.adapt(conn, library):
             obstacles.require_real_table(conn, library)
-        counts = _read_counts(conn, adoption)
+        _begin_and_check(conn, adoption)
+        counts = read_counts(conn, adoption) if with_counts else []
         missing_grants = obstacles.missing_grants(conn, adoption)
         pages = list(sampled(conn, adoption, sample))
         skipped_groups = list_skipped(conn, adoption, sink, pages)
@@ -138,13 +141,13 @@ def read_inventory(
         is_custom_cutover = adoption.cutover is not None and isinstance(library, Table)
         has_trigger = is_custom_cutover and adoption.head_start and library.options.head_start_by != "condition"
         definer_notes = definer_warnings(conn, library.table, library.options.head_start_by) if has_trigger else []
-        is_outbox = adoption.is_bridge and isinstance(library, Table) and library.failing is None
-        abandoned = find_abandoned(conn, adoption) if is_outbox else None
+        abandoned = abandoned_warnings(conn, adoption) if with_counts else []
         warnings = exhausted_warnings(conn, adoption)
     jobs = [job for page in pages for job in page]
     _set_percentiles(counts, jobs)
     job_examples = examples(adoption, sink, jobs, payload=payload)
-    warnings += kind_warnings(adoption, sink, (count.kind for count in counts))
+    kinds = [count.kind for count in counts] if with_counts else {job["kind"] for job in jobs}
+    warnings += kind_warnings(adoption, sink, kinds)
     warnings += [*definer_notes, *_key_warnings(jobs)] if is_custom_cutover else []
     if isinstance(library, Table) and library.order_caveat and sink and sink.ordered:
         warnings.append(library.order_caveat)
@@ -152,10 +155,10 @@ def read_inventory(
         warnings.append(library.message_id_warning)
     if isinstance(library, Table) and sink and (header_warning := dropped_headers_warning(library, sink)):
         warnings.append(header_warning)
-    warnings += [abandoned.text] if abandoned else []
+    warnings += abandoned
     skip_reasons = {group.reason for group in skipped_groups}
     warnings += [
-        f"job {example.id} of {example.kind} would move, and then be dead: {example.refusal}"
+        f"row {example.id} of {example.kind} would move, and then be dead: {example.refusal}"
         for example in job_examples
         if example.refusal and example.refusal not in skip_reasons
     ]
@@ -163,6 +166,14 @@ def read_inventory(
         library.name, f"{schema}.{table}", counts, len(jobs), len(jobs) < sample, skipped_groups, workers, sessions,
         grants, schema_warnings, version, warnings, job_examples, missing_grants,
     )  # fmt: skip
+
+
+def abandoned_warnings(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[str]:
+    """Warn of a bridge's rows that a former poller has claimed. Call `table_checks.check` first."""
+    table = adoption.adapter
+    is_searchable = adoption.is_bridge and isinstance(table, Table) and table.failing is None
+    abandoned = find_abandoned(conn, adoption) if is_searchable else None
+    return [abandoned.text] if abandoned else []
 
 
 def _key_warnings(jobs: Sequence[dict[str, Any]]) -> list[str]:
@@ -201,7 +212,8 @@ def read_overview(
     All three are read in one transaction. Arguments and errors are as for `read_skipped`.
     """
     with _explaining_errors(adoption.adapter), database.transaction() as conn:
-        counts = _read_counts(conn, adoption)
+        _begin_and_check(conn, adoption)
+        counts = read_counts(conn, adoption)
         skipped = list_skipped(conn, adoption, sink, sampled(conn, adoption, sample))
         warnings = kind_warnings(adoption, sink, (count.kind for count in counts))
         return counts, skipped, [*table_checks.unknown(conn, adoption), *exhausted_warnings(conn, adoption), *warnings]
@@ -250,7 +262,8 @@ def count_jobs(database: Database, adoption: AdoptionSettings) -> list[KindCount
         ActionRequired: the tables are missing, or do not match the library.
     """
     with _explaining_errors(adoption.adapter), database.transaction() as conn:
-        return _read_counts(conn, adoption)
+        _begin_and_check(conn, adoption)
+        return read_counts(conn, adoption)
 
 
 @contextmanager
@@ -275,8 +288,8 @@ def _begin_and_check(conn: psycopg.Connection[Any], adoption: AdoptionSettings) 
     table_checks.check(conn, adoption)
 
 
-def _read_counts(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[KindCount]:
-    _begin_and_check(conn, adoption)
+def read_counts(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[KindCount]:
+    """Count the jobs by kind and queue. Call `table_checks.check` first."""
     cursor = conn.cursor(row_factory=dict_row)
     cursor.adapters.register_loader("text", LenientText)
     query = SQL(statement("adopt/inventory/report/counts")).format(inventory=adoption.adapter.statement("inventory"))

@@ -62,14 +62,25 @@ def count_excluded(conn: psycopg.Connection[Any], adoption: AdoptionSettings) ->
     return dict(rows[:MAX_REASONS]) | ({"other reasons": other_count} if other_count else {})
 
 
+def count_done(conn: psycopg.Connection[Any], adoption: AdoptionSettings, limit: int, term: str = "true") -> int:
+    """Count the finished rows that meet `term`, among the first `limit` finished rows."""
+    rows = _query(conn, adoption, "done_sample", term=_all_of([term]), limit=literal(limit))
+    return rows[0][0] if rows else 0
+
+
+def has_unfinished_row(conn: psycopg.Connection[Any], adoption: AdoptionSettings, term: str) -> bool:
+    """Return whether a row that lacks the marks of `done` meets `term`."""
+    return bool(_query(conn, adoption, "unfinished_row", term=_all_of([term])))
+
+
 def exhausted_warnings(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[str]:
     """Return a warning if waiting jobs of a custom table have used all of their attempts."""
     table = adoption.adapter
     if not (isinstance(table, Table) and table.options.attempts and table.options.max_attempts):
         return []
     return [
-        f"{counted(count, 'job')} would run again after reaching max_attempts. If your workers have given up on such "
-        "jobs, exclude them with where"
+        f"{counted(count, 'row')} would be sent after reaching max_attempts. If such rows have failed for good, "
+        "exclude them with where"
         for (count,) in _query(conn, adoption, "exhausted") or ()
         if count
     ]

@@ -10,7 +10,7 @@ from psycopg.sql import SQL, Composable
 
 from relay.adopt.jobs import Parsed, Untranslatable, parse
 from relay.adopt.libraries.custom_table.catalog import Column
-from relay.adopt.libraries.custom_table.fragments import AND, TRUE, literal_array, part, raw
+from relay.adopt.libraries.custom_table.fragments import AND, COMMA, TRUE, literal_array, part, raw
 from relay.adopt.libraries.custom_table.large_objects import has_large_objects
 from relay.adopt.library import identifier
 from relay.adopt.polling.reading import LenientText
@@ -99,6 +99,10 @@ class Sample:
     def has_rows(self, *conditions: Composable) -> bool:
         """Return whether one of the first rows meets all conditions."""
         return bool(self._read("has_rows", None, {"condition": AND.join(conditions or [TRUE])}))
+
+    def newest_and_oldest(self, age_column: Column, conditions: Sequence[Composable]) -> list[list[bool]]:
+        """Return the results of the conditions for the newest rows and for the oldest, the newest row first."""
+        return self._read("newest_and_oldest", age_column, {"conditions": COMMA.join(conditions)})
 
     def overtakers(self, priority: Column, since: Column, ran_at: Column, *conditions: Composable) -> tuple[int, int]:
         """Count the jobs that ran before an older job.

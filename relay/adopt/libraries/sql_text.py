@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
-from itertools import pairwise
-from typing import Final
+from collections.abc import Callable, Iterator, Sequence
+from itertools import accumulate, pairwise
+from typing import Final, NamedTuple
 
 _TOKEN: Final = re.compile(
     r"""[Ee]'(?:[^'\\]|\\.|'')*'|'(?:[^']|'')*'|"(?:[^"]|"")*"|(\$\w*\$).*?\1|--[^\r\n]*|/\*.*?\*/|\w+|\S""", re.DOTALL
@@ -13,9 +13,57 @@ _TOKEN: Final = re.compile(
 """A string in one of its three forms, a quoted name, a comment, a word, or any other character."""
 
 
+class Reference(NamedTuple):
+    """A use of a column, a keyword or a function in SQL text."""
+
+    name: str
+    text: str
+    """The reference as it is written, with its arguments and any qualifier `t` or `pg_catalog`."""
+    is_call: bool
+    before: list[str]
+    """The two tokens before the reference."""
+    after: list[str]
+    """The three tokens after it."""
+
+
+def code_matches(source: str) -> list[re.Match[str]]:
+    """Return the tokens of SQL with their positions, without its comments and white space."""
+    return [match for match in _TOKEN.finditer(source) if not match[0].startswith(("--", "/*"))]
+
+
 def code_tokens(source: str) -> list[str]:
     """Split SQL into tokens, without its comments and white space."""
-    return [match[0] for match in _TOKEN.finditer(source) if not match[0].startswith(("--", "/*"))]
+    return [match[0] for match in code_matches(source)]
+
+
+def depths_after(tokens: Sequence[str]) -> list[int]:
+    """Return the number of parentheses that are open after each token."""
+    return list(accumulate((token == "(") - (token == ")") for token in tokens))  # noqa: S105 - tokens of SQL
+
+
+def substitute(source: str, replacement_of: Callable[[Reference], str | None]) -> str:
+    """Replace each reference for which `replacement_of` returns a text. The parentheses of `source` must match."""
+    matches = code_matches(source)
+    tokens = [match[0] for match in matches]
+    depths = depths_after(tokens)
+    pieces, copied_up_to = [], 0
+    for index, token in enumerate(tokens):
+        name = name_of(token)
+        is_qualified = [*map(str.lower, tokens[max(index - 2, 0) : index])] in (["t", "."], ["pg_catalog", "."])
+        first = index - 2 if is_qualified else index
+        before = tokens[max(first - 2, 0) : first]
+        next_token = tokens[index + 1 : index + 2]
+        is_other_name = before[-1:] in (["."], [":"]) or next_token == ["."]
+        if name is None or is_other_name or matches[first].start() < copied_up_to:
+            continue
+        is_call = next_token == ["("]
+        last = depths.index(depths[index], index + 1) if is_call else index
+        start, end = matches[first].start(), matches[last].end()
+        replacement = replacement_of(Reference(name, source[start:end], is_call, before, tokens[last + 1 : last + 4]))
+        if replacement is not None:
+            pieces += [source[copied_up_to:start], replacement]
+            copied_up_to = end
+    return "".join([*pieces, source[copied_up_to:]])
 
 
 def names_in(source: str) -> set[str]:
@@ -42,7 +90,7 @@ def quoted(text: str) -> str:
 
 def on_one_line(source: str) -> str:
     """Return SQL without its comments, and with single spaces for the white space between its tokens."""
-    tokens = [match for match in _TOKEN.finditer(source) if not match[0].startswith(("--", "/*"))]
+    tokens = code_matches(source)
     ends = {match.end() for match in tokens}
     return "".join(" " * (match.start() not in ends) + match[0] for match in tokens).strip()
 
@@ -67,14 +115,15 @@ def unwrapped(source: str) -> str:
 def split_at(source: str, *separators: str) -> list[tuple[str, str]]:
     """Split SQL at these top-level tokens. Returns each part after its separator, which is empty for the first."""
     parts, separator, start = [], "", 0
-    for match in _top_level_tokens(source):
+    for match in top_level_tokens(source):
         if match[0].lower() in separators:
             parts.append((separator, source[start : match.start()].strip()))
             separator, start = match[0].lower(), match.end()
     return [*parts, (separator, source[start:].strip())]
 
 
-def _top_level_tokens(source: str) -> Iterator[re.Match[str]]:
+def top_level_tokens(source: str) -> Iterator[re.Match[str]]:
+    """Yield the tokens outside all parentheses, brackets and CASE expressions, and the tokens that close those."""
     depth = 0
     for match in _TOKEN.finditer(source):
         word = match[0].lower()
@@ -91,7 +140,7 @@ def conjunction(terms: Sequence[str]) -> str:
 def conjuncts(source: str) -> list[str]:
     """Split a condition at each top-level `and`. A condition with a top-level `or` is returned whole."""
     terms, start, in_between = [], 0, False
-    for match in _top_level_tokens(source):
+    for match in top_level_tokens(source):
         if (word := match[0].lower()) not in ("and", "or", "between"):
             continue
         if word == "or":
@@ -107,6 +156,32 @@ def terms_of(source: str) -> list[str]:
     """Return the `conjuncts` of a condition at any depth of parentheses, each on one line."""
     terms = conjuncts(unwrapped(on_one_line(source)))
     return terms if len(terms) == 1 else [inner_term for term in terms for inner_term in terms_of(term)]
+
+
+def map_comparisons(source: str, replacement_of: Callable[[str], str]) -> str:
+    """Replace each operand of a condition's `and` and `or`, at any depth. If none changes, the text stays as it is."""
+    inner = unwrapped(source)
+    branches = [branch for _, branch in split_at(inner, "or")]
+    operands = branches if len(branches) > 1 else [term.strip() for term in conjuncts(inner)]
+    if len(operands) == 1:
+        replacement = replacement_of(inner)
+        return source if replacement == inner else replacement
+    replacements = [map_comparisons(operand, replacement_of) for operand in operands]
+    if replacements == operands:
+        return source
+    return " or ".join(replacements) if len(branches) > 1 else conjunction(replacements)
+
+
+def comparisons_in(source: str) -> list[str]:
+    """Return the operands of a condition's `and` and `or`, at any depth."""
+    comparisons: list[str] = []
+
+    def collect(comparison: str) -> str:
+        comparisons.append(comparison)
+        return comparison
+
+    map_comparisons(source, collect)
+    return comparisons
 
 
 def is_one_expression(source: str) -> bool:

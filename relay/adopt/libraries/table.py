@@ -308,18 +308,18 @@ class Table(Library):
     def warnings(self) -> list[str]:
         table, definition = ".".join(self.table), self.definition
         warnings = [
-            f"column {name} of {table} does not move with a job: add it to headers or body, or list it in left_behind"
+            f"column {name} of {table} is not sent: add it to headers or body, or list it in left_behind"
             for name in self.unused_columns()
         ]
         if definition and definition.referenced_by and not self.options.changes:
             warnings.append(
-                f"{definition.referenced_by[0]} has a foreign key to {table}. It can keep a job from moving, or "
-                "delete the rows that refer to it: set done to keep the rows of moved jobs"
+                f"{definition.referenced_by[0]} has a foreign key to {table}. It can keep a row from being sent, or "
+                "delete the rows that refer to it: set done to keep sent rows"
             )
         if definition and self.options.changes:
             warnings += [
-                f"done leaves the column {column.name} as it is. If your workers claim a job by its version, they run "
-                f'moved jobs again: add {column.name} = {{ sql = "{next_version(column)}" }} to done'
+                f"done leaves the column {column.name} as it is. If your code claims a row by its version, it takes "
+                f'sent rows again: add {column.name} = {{ sql = "{next_version(column)}" }} to done'
                 for column in version_columns(self.table[1], definition)
                 if column.name not in self.options.changes
             ]

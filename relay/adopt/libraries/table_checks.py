@@ -211,8 +211,16 @@ def explain(error: RelayError, library: Library) -> str:
     text = (cause.diag.message_primary if isinstance(cause, psycopg.Error) else None) or str(error)
     if isinstance(cause, pg.InsufficientPrivilege) and cause.diag.source_function == "inv_open":
         return f"{text}: grants on the table do not cover its large objects; see {large_objects.GUIDE}"
+    if isinstance(cause, pg.InsufficientPrivilege) and _is_about_other_object(text, library):
+        return f"{text}: a trigger or an SQL setting of the table uses that object, so grant relay_worker the privilege"
     if isinstance(cause, pg.InsufficientPrivilege):
         return f"{text}: the relay's role needs privileges on the tables of {library.title}; {RUN_SETUP}"
     if isinstance(cause, pg.UndefinedTable | pg.UndefinedColumn | pg.UndefinedFunction):
         return f"{text}: the tables are not those of {library.title}"
     return str(error)
+
+
+def _is_about_other_object(denial: str, library: Library) -> bool:
+    """Return whether PostgreSQL has denied access to an object for which the setup grants nothing."""
+    own_names = {name for relation in library.privileges() for name in relation}
+    return library.name == "table" and not any(denial.endswith(f" {name}") for name in (*own_names, "relay"))

@@ -5,19 +5,23 @@ from __future__ import annotations
 import re
 import select
 import sys
-from collections.abc import Callable, Collection
+from collections.abc import Iterator
 from contextlib import suppress
 from importlib import import_module
-from typing import Final
+from typing import Final, NamedTuple
 
 import click
 
-from relay.adopt.bridge.answers import confirm_rows, parse_setting
+from relay.adopt.bridge.answers.rows import confirm_rows
+from relay.adopt.bridge.answers.settings import parse_setting
 from relay.adopt.bridge.draft import BridgeDraft
-from relay.commands.init.screens import DONE, FACTS, HIDDEN_SETTINGS, MESSAGE, ROWS, Fact, Preview, fact_of
-from relay.commands.output import print_notice
+from relay.adopt.bridge.examination import Examination, Inspector, is_refusal_of_done
+from relay.adopt.bridge.facts import DONE, FACTS, HIDDEN_SETTINGS, MESSAGE, ROWS, Fact
+from relay.adopt.bridge.proposal import TableProposal
+from relay.adopt.bridge.request import Request
+from relay.commands.init.console import fitted, indented
+from relay.commands.init.screens import Screens
 from relay.errors import ActionRequired, RelayError
-from relay.runtime.terminal import shown
 
 INTRODUCTION: Final = 'Compare three facts with your poller. Each prompt takes SQL, "back", or --set NAME=VALUE.'
 YES_OR_NO: Final = ("y", "yes", "n", "no")
@@ -31,113 +35,179 @@ REQUESTS: Final = {
     "sidekiq": "the parts that differ, as in: class = 'MailJob', retry = false; or, for whole jobs: job = payload",
 }
 """What to enter, by the name of the fact, or by the type of the sink for the message."""
+YES: Final = ("y", "yes")
+ACTIVE_JOB_QUESTION: Final = (
+    "Are the classes Active Job classes (subclasses of ApplicationJob), and not plain Sidekiq jobs?"
+)
+_ZONE_NAME: Final = re.compile(r"[\w/+:-]+")
+
+
+class Question(NamedTuple):
+    text: str
+    agreement: tuple[str, ...] = YES
+    """The answers that keep the proposal. There are none if the user must state the time zone."""
 
 
 class Dialogue:
-    """The questions for one bridge.
+    """The questions for one bridge."""
 
-    Args:
-        check: returns the preview of a draft, or raises `RelayError`.
-        accepted: the facts, settings and problems that options have confirmed.
-    """
-
-    def __init__(self, draft: BridgeDraft, check: Callable[[BridgeDraft], Preview], accepted: Collection[str]) -> None:
-        self._check, self._accepted = check, accepted
-        self._preview = check(draft) if "done" in draft.answered else self._check_or_forget_done(draft)
-        self._confirmed: dict[Fact, str] = {}
+    def __init__(self, proposal: TableProposal, request: Request, inspector: Inspector) -> None:
+        self._request, self._inspector = request, inspector
+        is_done_open = "done" not in proposal.draft.answered
+        self._examination = self._examine(proposal, None, may_forget_done=is_done_open)
+        self._confirmed: dict[Fact, str | None] = {}
         """The SQL of each fact as the user confirmed it. A fact that a later answer changes is asked again."""
-        self._shown_advice: set[str] = set()
+        self._agreed: set[Question] = set()
+        self._screen: list[str] = []
+        """The title and the lines of the fact that was shown last."""
 
-    def run(self, given_facts: Collection[Fact]) -> Preview:
-        """Return the confirmed preview. `given_facts` come from options, and are asked only if something is open."""
+    def run(self) -> Examination:
+        """Return the confirmed examination. A fact from an option is asked only if something about it is open."""
         if sys.stdout.isatty():
             with suppress(ImportError):
                 import_module("readline")  # The arrow keys then bring back an answer to correct.
-        print_notice(INTRODUCTION)
-        given_sql = {fact: self._preview.sql(fact) for fact in given_facts}
-        while fact := next((fact for fact in FACTS if self._confirmed.get(fact) != self._preview.sql(fact)), None):
-            questions, sql = self._questions(fact), self._preview.sql(fact)
-            lines = [line for line in self._preview.lines(fact) if line not in self._shown_advice]
-            self._shown_advice.update(line for line in lines if line.startswith("Advice: "))
-            notes = self._preview.draft.notes if fact is ROWS else []
-            print_notice("\n  ".join(["\n" + fact.title, *map(shown, [*lines, *notes, *questions])]))
-            if given_sql.pop(fact, None) == sql and not (questions or self._problems(fact) or self._lacks_answer(fact)):
+        _print(INTRODUCTION)
+        request = self._request
+        given_sql = {fact: self._sql(fact) for fact in FACTS if fact in request.facts or fact.name in request.accepted}
+        while fact := next((fact for fact in FACTS if not self._is_confirmed(fact)), None):
+            if fact is MESSAGE:
+                self._examination = self._examination.following_records()
+            self._show(fact)
+            sql = self._sql(fact)
+            is_given = sql is not None and given_sql.pop(fact, None) == sql
+            if is_given and not (self._open_questions(fact) or self._lacks_job_type(fact)):
                 self._confirmed[fact] = sql
             else:
                 self._ask(fact)
-        return self._preview
+        return self._examination
 
-    def _questions(self, fact: Fact) -> list[str]:
-        if self._preview.is_unknown(fact):
-            return []
-        return [
-            # The advice after a question is about settings, which the user can answer without.
-            f"{text} The proposal is: --set {name}={self._preview.draft.value_of(name)}"
-            if name in HIDDEN_SETTINGS
-            else text[: text.rfind("?") + 1]
-            for name, text in self._preview.questions.items()
-            if fact_of(name) is fact and name not in self._accepted
-        ]
+    def _sql(self, fact: Fact) -> str | None:
+        return Screens(self._examination).sql(fact)
 
-    def _problems(self, fact: Fact) -> list[str]:
-        problems = self._preview.problems if fact is MESSAGE else {}
-        return [text for code, text in problems.items() if code not in self._accepted]
+    def _is_confirmed(self, fact: Fact) -> bool:
+        return fact in self._confirmed and self._confirmed[fact] == self._sql(fact) and not self._open_questions(fact)
 
-    def _lacks_answer(self, fact: Fact) -> bool:
-        return self._preview.is_unknown(fact) or (fact is MESSAGE and self._preview.may_be_active_job)
+    def _lacks_job_type(self, fact: Fact) -> bool:
+        return fact is MESSAGE and self._examination.may_be_active_job
+
+    def _show(self, fact: Fact) -> None:
+        """Print a fact. After an answer to it, print only the lines that have changed."""
+        notes = self._examination.draft.notes if fact is ROWS else []
+        previous_screen = self._screen
+        self._screen = [fact.title, *indented([*Screens(self._examination).lines(fact), *notes])]
+        if previous_screen[:1] != [fact.title]:
+            _print("", *self._screen)
+        elif changed_lines := [line for line in self._screen if line not in previous_screen]:
+            _print(*changed_lines)
+
+    def _open_questions(self, fact: Fact) -> list[Question]:
+        return [question for question in self._questions(fact) if question not in self._agreed]
+
+    def _questions(self, fact: Fact) -> Iterator[Question]:
+        """Yield the questions that are answered one by one before a fact is confirmed."""
+        examination, request = self._examination, self._request
+        # The only guess about a sent row is that it is deleted, which `_confirmation` asks about.
+        guesses = {} if fact is DONE else request.unanswered(examination.guesses(fact))
+        doubts = request.unanswered({name: doubt.text for name, doubt in examination.doubts(fact).items()})
+        if zone_question := doubts.pop("time_zone", None) or guesses.pop("time_zone", None):
+            guesses.pop("time_zone", None)
+            yield Question(f"{_without_advice(zone_question)} Enter the zone, such as UTC or Europe/Oslo", ())
+        for name, texts in guesses.items():
+            proposal = f" The proposal is: --set {name}={examination.draft.value_of(name)}." * (name in HIDDEN_SETTINGS)
+            for text in texts.split(BridgeDraft.question_separator):
+                yield Question(f"{_without_advice(text)}{proposal} Enter y, or a correction")
+        yield from (Question(f"{text}. Enter y, or a correction") for text in doubts.values())
+        for code, text in request.unaccepted(examination.problems(fact)).items():
+            # A wrong condition or update loses or repeats rows without an error, so a habitual yes is not enough.
+            agreement = YES if fact is MESSAGE else (code,)
+            yield Question(f"Problem: {text}. Enter a correction, or {agreement[0]} to go on anyway", agreement)
+
+    def _confirmation(self, fact: Fact) -> Question:
+        if fact is DONE and self._sql(fact) == "delete":
+            change = REQUESTS["done"].removesuffix("; or: delete")
+            return Question(
+                f"Deleted rows are gone for good. If your poller deletes them, enter delete. Or enter {change}",
+                ("delete",),
+            )
+        return Question(f"Is this right? Enter y, or {self._wanted(fact)}")
+
+    def _wanted(self, fact: Fact) -> str:
+        return REQUESTS.get(self._examination.sink.type if fact is MESSAGE else fact.name, REQUESTS[fact.name])
 
     def _ask(self, fact: Fact) -> None:
-        """Read answers until one confirms the fact, changes the draft, or goes back."""
-        is_unknown, sink_type = self._preview.is_unknown(fact), self._preview.draft.sink["type"]
-        request = REQUESTS.get(sink_type if fact is MESSAGE else fact.name, REQUESTS[fact.name])
-        prompt = f"Enter {request}" if is_unknown else f"Is this right? Enter y, or {request}"
+        """Ask until the fact is confirmed, the proposal has changed, or the user goes back."""
+        if self._examination.is_unknown(fact):
+            self._is_agreed(fact, None)
+            return
+        for question in self._open_questions(fact):
+            if not self._is_agreed(fact, question):
+                return
+            self._agreed.add(question)
+        if not self._is_agreed(fact, self._confirmation(fact)):
+            return
+        if fact is ROWS:
+            confirm_rows(self._examination.draft)
+        elif self._lacks_job_type(fact) and _agrees(ACTIVE_JOB_QUESTION):
+            self._apply(fact, "active_job = true")
+        self._confirmed[fact] = self._sql(fact)
+
+    def _is_agreed(self, fact: Fact, question: Question | None) -> bool:
+        """Read answers until one agrees, changes the proposal, or goes back. Without a question, none can agree."""
+        request = f"Enter {self._wanted(fact)}"
+        prompt = question.text if question else request
+        asks_for_zone = question is not None and not question.agreement
         while True:
             answer = _read(prompt)
+            word = answer.lower()
+            if question and word in question.agreement:
+                return True
+            if word == "back":
+                self._confirmed.pop(DONE if fact is MESSAGE else ROWS, None)
+                self._screen = []
+                return False
+            if word in (*YES_OR_NO, ""):
+                prompt = request if word.startswith("n") and not asks_for_zone else prompt
+                continue
             try:
-                if answer.lower() == "back":
-                    self._confirmed.pop(DONE if fact is MESSAGE else ROWS, None)
-                    return
-                if answer.lower() not in (*YES_OR_NO, ""):
-                    self._apply(fact, answer)
-                    return
-                if answer.lower().startswith("y") and not is_unknown and self._confirm(fact):
-                    return
-                prompt = f"Enter {request}"
+                self._apply(
+                    fact, f"--set time_zone={answer}" if asks_for_zone and _ZONE_NAME.fullmatch(answer) else answer
+                )
             except RelayError as error:
-                print_notice(f"That did not work, and changed nothing: {error}")
-
-    def _confirm(self, fact: Fact) -> bool:
-        """Ask the questions that a plain yes must not answer. Returns False if the user wants to correct something."""
-        if not all(_agrees(f"Problem: {text}. Go on anyway?") for text in self._problems(fact)):
-            return False
-        self._confirmed[fact] = self._preview.sql(fact)
-        if fact is MESSAGE and self._preview.may_be_active_job:
-            if _agrees(
-                "Are the classes Active Job classes (subclasses of ApplicationJob), and not plain Sidekiq jobs?"
-            ):
-                self._apply(fact, "active_job = true")
-        elif fact is ROWS:
-            confirm_rows(self._preview.draft)
-        return True
+                _print(*f"That did not work, and changed nothing: {error}".splitlines())
+            else:
+                return False
 
     def _apply(self, fact: Fact, answer: str) -> None:
-        with self._preview.draft.revised() as draft:
-            if answer.startswith("--set"):
-                for option in re.split(r"(?:^|\s+)--set[\s=]*", answer)[1:]:
-                    draft.answer(*parse_setting(option[1:-1] if option[:1] + option[-1:] in ("''", '""') else option))
-            else:
-                fact.answer(draft, answer)
-        self._preview = self._check_or_forget_done(draft) if fact is ROWS else self._check(draft)
+        proposal = self._examination.proposal
+        if answer.startswith("--set"):
+            options = re.split(r"(?:^|\s+)--set[\s=]*", answer)[1:]
+            texts = (option[1:-1] if option[:1] + option[-1:] in ("''", '""') else option for option in options)
+            proposal = proposal.with_settings(dict(map(parse_setting, texts)))
+        else:
+            proposal = proposal.with_fact(fact, answer)
+        self._examination = self._examine(proposal, self._examination, may_forget_done=fact is ROWS)
+        # The user has typed the word, so there is nothing left to confirm.
+        if fact is DONE and not answer.startswith("--set") and self._sql(fact) == "delete":
+            self._confirmed[fact] = "delete"
 
-    def _check_or_forget_done(self, draft: BridgeDraft) -> Preview:
-        """Check a draft. If only its `done` does not fit, make that an open question, because it is asked next."""
+    def _examine(self, proposal: TableProposal, previous: Examination | None, *, may_forget_done: bool) -> Examination:
+        """Examine a proposal. With `may_forget_done`, a `done` that does not fit becomes the next question."""
         try:
-            return self._check(draft)
+            return Examination(proposal, self._inspector, previous)
         except ActionRequired as error:
-            if not str(error).startswith("done:"):
+            if not (may_forget_done and is_refusal_of_done(error)):
                 raise
-        draft.forget_done()
-        return self._check(draft)
+        proposal.draft.forget_done()
+        return Examination(proposal, self._inspector, previous)
+
+
+def _without_advice(question: str) -> str:
+    """Remove the advice after a question. It is about settings, which the user can answer without."""
+    return question[: question.rfind("?") + 1] or question
+
+
+def _print(*lines: str) -> None:
+    click.echo(fitted(lines, sys.stderr), err=True)
 
 
 def _agrees(question: str) -> bool:
@@ -147,7 +217,7 @@ def _agrees(question: str) -> bool:
 
 
 def _read(question: str) -> str:
-    print_notice(shown(question))
+    _print(question)
     # With readline, only `input` may write the prompt. It uses standard output, which may be a pipe for JSON.
     click.echo("" if sys.stdout.isatty() else "> ", nl=False, err=True)
     try:

@@ -29,11 +29,12 @@ def set_up_table(
     dry_run: bool = False,
     installs: bool = True,
 ) -> None:
-    from relay.adopt.bridge.answers import parse_setting
+    from relay.adopt.bridge.answers.settings import parse_setting
+    from relay.adopt.bridge.facts import FACTS
     from relay.adopt.bridge.poller_sql import without_outer_quotes
+    from relay.adopt.bridge.request import Request
     from relay.adopt.planning.plan_sinks import CUSTOM_TABLE_SINKS
-    from relay.commands.init.flow import BridgeSetup
-    from relay.commands.init.screens import FACTS
+    from relay.commands.init.flow import Flow
 
     if len([*filter(None, (sidekiq, kafka, celery, sink))]) > 1:
         raise UsageError("expected one of --sidekiq, --kafka, --celery and --sink, got several")
@@ -52,19 +53,5 @@ def set_up_table(
     settings = dict(parse_setting(without_outer_quotes(line)) for line in lines if line.strip())
     message = "\n, ".join(filter(None, send))
     facts = {fact: source for fact, source in zip(FACTS, (where, done, message), strict=True) if source}
-    BridgeSetup(
-        options,
-        without_outer_quotes(table).strip(),
-        url,
-        new_sink,
-        sink,
-        facts,
-        settings,
-        accepted,
-        yes,
-        not no_payload,
-        force,
-        migrates=migrates,
-        dry_run=dry_run,
-        installs=installs,
-    ).run()
+    request = Request(without_outer_quotes(table).strip(), new_sink, sink, facts, settings, accepted, migrates, force)
+    Flow(options, request, url, has_consent=yes, shows_payload=not no_payload, dry_run=dry_run, installs=installs).run()

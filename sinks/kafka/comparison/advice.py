@@ -60,17 +60,41 @@ def partition_of(partitioner: str, key: bytes | None, partitions: int) -> int | 
     return None if function is None or is_random else function(key or b"", partitions)
 
 
-def their_partitioner(pairs: Sequence[Pair], partitions: Mapping[str, int], our_partitioner: str) -> str | None:
+def their_partitioner(
+    records: Sequence[ConsumerRecord], partitions: Mapping[str, int], our_partitioner: str
+) -> str | None:
     """Return a partitioner that reproduces the partitions of all the existing producer's keyed records, or None.
     `our_partitioner` is tried first.
     """
-    keyed_records = [pair.their_record for pair in pairs if pair.their_record.key]
+    keyed_records = [record for record in records if record.key]
     for name in (our_partitioner, *(f"{algorithm}_random" for algorithm in PARTITIONERS)):
         if all(
             partition_of(name, record.key, partitions[record.topic]) == record.partition for record in keyed_records
         ):
             return name
     return None
+
+
+def unknown_partitioner(
+    records: Sequence[ConsumerRecord], partitions: Mapping[str, int], our_partitioner: str
+) -> tuple[str, str]:
+    """Return the cause and the advice for partitions that no setting explains."""
+    placements = {(record.key, record.partition, partitions[record.topic]) for record in records if record.key}
+    remedy = "which the relay lacks; stop the producer and let consumers catch up before the relay sends"
+    if all(kafkajs_legacy_partition(key, count) == partition for key, partition, count in placements):
+        return "kafkajs_legacy", f"the producer uses kafkajs's legacy partitioner, {remedy}"
+    mismatches = [
+        (key, partition)
+        for key, partition, count in placements
+        if partition_of(our_partitioner, key, count) != partition
+    ]
+    for old_count in range(1, max(count for _, _, count in placements)):
+        if all(partition_of(our_partitioner, key, old_count) == partition for key, partition in mismatches):
+            return (
+                "grown",
+                f"these records fit a partition count of {old_count}; if the topic has grown, compare newer rows",
+            )
+    return "custom", f"the producer uses a custom partitioner, {remedy}"
 
 
 def kafkajs_legacy_partition(key: bytes, partitions: int) -> int:

@@ -16,10 +16,10 @@ from sinks.kafka.comparison.advice import (
     as_toml,
     changes_for,
     columns_with,
-    kafkajs_legacy_partition,
     part_of,
     partition_of,
     their_partitioner,
+    unknown_partitioner,
 )
 from sinks.kafka.comparison.pairing import CLOCK_SKEW_US, Pair
 from sinks.kafka.comparison.search import Search
@@ -327,9 +327,10 @@ def _partition_differences(
         "any" if partition is None else str(partition),
         str(example.their_record.partition),
     )
-    partitioner = their_partitioner(pairs, partitions, sink.partitioner)
+    their_records = [pair.their_record for pair in pairs]
+    partitioner = their_partitioner(their_records, partitions, sink.partitioner)
     if partitioner is None:
-        difference.cause, difference.advice = _unknown_partitioner(sink, pairs, partitions)
+        difference.cause, difference.advice = unknown_partitioner(their_records, partitions, sink.partitioner)
     elif partitioner == sink.partitioner:
         difference.advice = "this follows from the key"
     else:
@@ -337,30 +338,6 @@ def _partition_differences(
         if any(pair.our_record.key != pair.their_record.key for pair in pairs):
             difference.advice = "fix the key too"
     yield difference
-
-
-def _unknown_partitioner(sink: SinkModel, pairs: Sequence[Pair], partitions: Mapping[str, int]) -> tuple[str, str]:
-    """Return the cause and the advice for partitions that no setting explains."""
-    placements = {
-        (pair.their_record.key, pair.their_record.partition, partitions[pair.their_record.topic])
-        for pair in pairs
-        if pair.their_record.key
-    }
-    remedy = "which the relay lacks; stop the producer and let consumers catch up before the relay sends"
-    if all(kafkajs_legacy_partition(key, count) == partition for key, partition, count in placements):
-        return "kafkajs_legacy", f"the producer uses kafkajs's legacy partitioner, {remedy}"
-    mismatches = [
-        (key, partition)
-        for key, partition, count in placements
-        if partition_of(sink.partitioner, key, count) != partition
-    ]
-    for old_count in range(1, max(count for _, _, count in placements)):
-        if all(partition_of(sink.partitioner, key, old_count) == partition for key, partition in mismatches):
-            return (
-                "grown",
-                f"these records fit a partition count of {old_count}; if the topic has grown, compare newer rows",
-            )
-    return "custom", f"the producer uses a custom partitioner, {remedy}"
 
 
 def _format_part(part: Any) -> str:

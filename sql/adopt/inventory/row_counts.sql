@@ -36,6 +36,12 @@ select (select relay_rows from done),
   from {jobs} t
  where ({waiting}) and ({due}) and {adopt/inventory/row_counts/selected}
 
+-- name: done_sample
+select count(*) filter (where {term}) from (select * from {jobs} t where ({not_done}) is not true limit {limit}) t
+
+-- name: unfinished_row
+select from {jobs} t where ({not_done}) and {term} limit 1
+
 -- name: exhausted
 select count(*) from (select {attempts} as attempts, {max_attempts} as max_attempts from {jobs} t
                        where ({waiting}) and {adopt/inventory/row_counts/selected} limit 100000) s

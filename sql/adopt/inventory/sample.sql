@@ -43,6 +43,13 @@ select array[s.value, count(*)]
 -- name: has_rows
 select true from (select * from {jobs} t limit 100000) t where {condition} limit 1
 
+-- name: newest_and_oldest
+select s.results
+  from ((select {column} as age, array[{conditions}] as results from {jobs} t where {column} is not null order by 1 desc limit 500)
+         union
+        (select {column}, array[{conditions}] from {jobs} t where {column} is not null order by 1 limit 500)) s
+ order by s.age desc
+
 -- name: overtakers
 -- Shows the direction of a priority column. Counts the jobs that overtook an earlier job with a lower priority number, and the
 -- jobs that overtook an earlier job with a higher number.

@@ -163,12 +163,6 @@ class Checks:
         ):
             yield "done: expected values after which a job no longer waits, got ones after which it still does"
 
-    def leaves_some_waiting(self, definition: Definition) -> bool:
-        """Return whether a sampled waiting job would certainly still wait after `done`."""
-        new_values, waiting = self._constant_changes(), self.sql.waiting()
-        is_testable = self.sql.options.changes.keys() & names_in(waiting.as_string(self.conn)) <= new_values.keys()
-        return bool(new_values) and is_testable and self._evaluates_to("ever_true", definition, new_values, waiting)
-
     def _constant_changes(self) -> dict[str, Composable]:
         return {
             name: literal(str(value)) if isinstance(value, int) else self.sql.new_value(name)
@@ -179,7 +173,7 @@ class Checks:
     def _evaluates_to(
         self, result: str, definition: Definition, new_values: Mapping[str, Composable], test: Composable
     ) -> bool:
-        """Return whether `test` is `always_true`, `ever_true` or `always_false` for sampled jobs with `new_values`."""
+        """Return whether `test` is `always_true` or `always_false` for sampled jobs with `new_values`."""
         columns = (
             _sql(
                 "new_column",
@@ -224,9 +218,13 @@ def _constraint_sql(sql: str) -> Composable:
 
 
 def _refusal_text(key: str, error: psycopg.Error) -> str:
+    return f"{key}: expected what fits the table, got: {error.diag.message_primary or error}{schema_hint(error)}"
+
+
+def schema_hint(error: psycopg.Error) -> str:
+    """Return the advice for an unknown name, as the end of a sentence; an empty text for any other error."""
     is_unknown = error.sqlstate in ("42883", "42P01", "42704")
-    hint = "; a function, a type or a table of your own needs its schema, such as public" if is_unknown else ""
-    return f"{key}: expected what fits the table, got: {error.diag.message_primary or error}{hint}"
+    return "; a function, a type or a table of your own needs its schema, such as public" if is_unknown else ""
 
 
 def _sql(name: str, **parts: Composable) -> Composed:

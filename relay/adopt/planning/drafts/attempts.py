@@ -67,7 +67,7 @@ def _draft_up_counter(draft: Draft, attempts: Column, *, is_clear: bool) -> None
         if index.predicate and attempts.name in names_in(index.predicate)
     ]
     if index_predicates:
-        draft.add_condition(index_predicates[0], "Does this index predicate select the waiting jobs?")
+        draft.add_condition(index_predicates[0], "Does this index predicate select the waiting rows?")
     if limit_column is None:
         _draft_implicit_limit(draft, attempts, index_predicates)
         if not (index_predicates or "failed" in draft.keys or draft.is_bridge):
@@ -123,5 +123,5 @@ def _draft_down_counter(draft: Draft, remaining_column: Column) -> None:
     )
     if "failed" not in draft.keys:
         test = f"{remaining_column.quoted} > 0"
-        question = f"Has a job failed permanently once {remaining_column.name} is 0? Such rows are skipped."
+        question = f"Has a row failed permanently once {remaining_column.name} is 0? Such rows are skipped."
         draft.add_condition(test if remaining_column.not_null else f"({test}) is not false", question)

@@ -40,7 +40,7 @@ def draft_id(draft: Draft) -> None:
     ]
     if id_column := next(draft.mark_used([*uuids, *candidates]), None):
         is_clear = definition.is_unique([id_column.name]) or draft.sample.spread(id_column).is_unique
-        question = f"Does each job have a different {id_column.name}? Consumers drop a job whose id they have seen."
+        question = f"Does each row have a different {id_column.name}? Consumers drop a message whose id they have seen."
         draft.set("message_id", id_column.name, None if is_clear else question)
 
 
@@ -61,7 +61,7 @@ def draft_contents(draft: Draft) -> None:
             draft.mark_used(column for column in draft.matching(words.LIKE_KIND, TEXTS) if column.not_null), None
         )
         name = kind_column.name if kind_column else draft.keys.get("queue")
-        question = "Is this the job's class or the event's type? If not, set kind to the column that has it."
+        question = "Does this say what kind of message a row is? If not, set kind to the column that has it."
         draft.set("kind" if name else "kind_is", name or draft.table, question)
     _draft_headers(draft)
     useful_columns = [
@@ -122,7 +122,7 @@ def _draft_kind(draft: Draft) -> Column | None:
     )
     if column := next(draft.mark_used(candidates), None):
         is_clear = clear_candidates == [column] or (not clear_candidates and draft.sample.spread(column).is_skewed)
-        draft.set("kind", column.name, None if is_clear else f"Is {column.name} the job's class or the event's type?")
+        draft.set("kind", column.name, None if is_clear else f"Does {column.name} say what kind of message a row is?")
     return column
 
 
@@ -145,11 +145,11 @@ def _draft_key(draft: Draft) -> None:
             )
         draft.propose("key", draft.unused_columns.pop(name).name, None if is_clear and not is_skewed else question)
         return
-    remedy = f'If jobs with the same {name} must run in order, set key = "{name}".'
+    remedy = f'If rows with the same {name} must stay in order, set key = "{name}".'
     if "queue" not in draft.keys and column.type in TEXTS and not draft.definition.is_unique([name]):
         draft.propose("queue", draft.unused_columns.pop(name).name, f"Is {name} the name of a queue? {remedy}")
     else:
-        draft.notes.append(f"What does {name} mean? The sample shows few values, or none. {remedy}")
+        draft.notes.append(f"The sample shows few values of {name}, or none. {remedy}")
 
 
 def _has_json(draft: Draft, column: Column) -> bool:
@@ -243,7 +243,7 @@ def _draft_kind_from_body(draft: Draft, body: Column) -> bool:
     common_fields = {words.plain(name): name for name in fields if 2 * fields.count(name) > len(values)}
     if name := next((common_fields[word] for word in words.KIND_IN_BODY if word in common_fields), None):
         is_clear = fields.count(name) == len(values) and words.plain(name) in words.CLEAR_KIND
-        question = None if is_clear else f"Does the payload's field {name} say which code runs a job?"
+        question = None if is_clear else f"Does the payload's field {name} say what kind of message a row is?"
         draft.set("kind", sql(f"{as_json(body, 'json')} ->> {quoted(name)}"), question)
     return name is not None
 

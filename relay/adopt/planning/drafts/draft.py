@@ -33,6 +33,11 @@ UNITS: Final = ((1e14, "microseconds", " / 1000000.0"), (1e11, "milliseconds", "
 class Draft:
     """The settings that have been drafted for one table so far."""
 
+    question_separator = " "
+    """The text between two questions about one setting."""
+    infers_mark = True
+    """False if the user states which rows wait, so that no column is needed that marks the finished ones."""
+
     def __init__(self, table: str, definition: Definition, sample: Sample, *, is_bridge: bool = False) -> None:
         self.is_bridge = is_bridge
         """True if the relay will be the only reader, so that questions about a rollout do not apply."""
@@ -65,7 +70,7 @@ class Draft:
 
     def ask(self, key: str, question: str) -> None:
         """Mark a setting as a guess, and append `question` to its questions."""
-        self.guesses[key] = f"{self.guesses.get(key, '')} {question}".lstrip()
+        self.guesses[key] = f"{self.guesses.get(key, '')}{self.question_separator}{question}".lstrip()
 
     def hint(self, key: str, question: str | None) -> None:
         """Ask about a setting that no row contradicts. Only a plan does so, because `relay init` shows the result."""
@@ -81,6 +86,15 @@ class Draft:
         """Return the columns that the value of a setting names, or that its SQL reads."""
         names = {name for text in strings_of(value) for name in (text, *names_in(text))}
         return [column for column in self.definition.columns.values() if column.name in names]
+
+    def sql_of(self, value: Any, *, is_condition: bool = False) -> str:
+        """Return the SQL for the value of a setting. A text is a column's name, unless the setting is a condition."""
+        if isinstance(value, dict):
+            return str(value.get("sql"))
+        if is_condition:
+            return str(value)
+        column = self.definition.columns.get(str(value))
+        return column.quoted if column else "null"
 
     def column_of(self, key: str) -> Column | None:
         """Return the column that a setting names or that its SQL reads; None unless there is exactly one."""

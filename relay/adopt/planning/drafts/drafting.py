@@ -45,7 +45,7 @@ def fit_to_sink(draft: Draft, sink: Mapping[str, Any]) -> None:
         add_header(draft, key)
     if format_name == "sidekiq" and (priority := draft.column_of("priority")):
         draft.notes.append(
-            "Must urgent jobs overtake those that are already in Sidekiq? It has no priorities within a queue, so use "
+            "Sidekiq has no priorities within a queue. If urgent jobs must overtake those that are already there, use "
             "separate queues, and make Sidekiq listen to both. For example: "
             f"queue = {{ sql = \"case when {priority.quoted} = 1 then 'urgent' else 'default' end\" }}"
         )

@@ -39,8 +39,8 @@ def prevent_overtaking(draft: Draft) -> None:
         draft.remove("run_at")
         draft.unused_columns[due_column.name] = due_column
         draft.notes.append(
-            f"Is {due_column.name} only for retries? The relay ignores it, and sends postponed rows at once, so that "
-            "each key keeps its order."
+            f"{due_column.name} seems to be only for retries. The relay ignores it, and sends postponed rows at once, "
+            "so that each key keeps its order."
         )
     elif "run_at" in draft.keys:
         draft.ask("run_at", "May later events of a key overtake one that is not due yet? If not, remove run_at.")

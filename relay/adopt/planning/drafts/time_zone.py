@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from relay.adopt.inventory.sample import condition
 from relay.adopt.libraries.custom_table.catalog import Column
 from relay.adopt.libraries.custom_table.fragments import LOCAL
@@ -19,8 +21,8 @@ def draft_time_zone(draft: Draft) -> None:
     draft.guesses.pop("time_zone", None)
     if not any(column.type == LOCAL for column in used_columns):
         return
-    created = next((column for column in local_columns if plain(column.name) in CREATED_AT), None)
-    recent_zones = [zone for zone in ("UTC", sample.time_zone) if created and sample.is_recent(created, zone)]
+    created = _local_creation_time(draft)
+    recent_zones = _recent_zones(draft, created)
     # A local-time default is only weak evidence, because an ORM may bypass it: Prisma's client writes UTC itself.
     is_local = any("now()" in (column.default or "") and not _defaults_to_utc(column) for column in local_columns)
     keys.setdefault("time_zone", next(iter(recent_zones), sample.time_zone if is_local else "UTC"))
@@ -29,9 +31,27 @@ def draft_time_zone(draft: Draft) -> None:
         if column.type == LOCAL and not (_defaults_to_utc(column) or _has_same_zone(draft, column, reference)):
             draft.ask(
                 "time_zone",
-                f"Does your application write {column.name} in the time zone {keys['time_zone']}? If not, jobs move "
+                f"Does your application write {column.name} in the time zone {keys['time_zone']}? If not, rows move "
                 "hours early or late.",
             )
+
+
+def zone_in_rows(draft: Draft, columns: Iterable[Column]) -> str | None:
+    """Return the zone of the local times among `columns`, as the newest rows show it; None if they do not."""
+    created, local_columns = _local_creation_time(draft), [column for column in columns if column.type == LOCAL]
+    if local_columns and all(column == created or _has_same_zone(draft, column, created) for column in local_columns):
+        return next(iter(_recent_zones(draft, created)), None)
+    return None
+
+
+def _local_creation_time(draft: Draft) -> Column | None:
+    columns = draft.definition.columns.values()
+    return next((column for column in columns if column.type == LOCAL and plain(column.name) in CREATED_AT), None)
+
+
+def _recent_zones(draft: Draft, created: Column | None) -> list[str]:
+    """Return the likely zones in which the newest creation time is only minutes old."""
+    return [zone for zone in ("UTC", draft.sample.time_zone) if created and draft.sample.is_recent(created, zone)]
 
 
 def _defaults_to_utc(column: Column) -> bool:

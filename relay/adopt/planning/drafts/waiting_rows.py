@@ -21,6 +21,7 @@ from relay.adopt.libraries.sql_text import names_in, quoted, strings_in
 from relay.adopt.planning.discovery import result_only_column
 from relay.adopt.planning.drafts.attempts import draft_attempts
 from relay.adopt.planning.drafts.draft import EPOCH_S, TEXTS, TIME_LIKE_TYPES, Draft, sql
+from relay.adopt.planning.drafts.marks import find_mark
 
 _FILTER_SETTINGS: Final = frozenset(("state", "empty", "where", "locked_until"))
 """The settings that select the waiting rows."""
@@ -33,6 +34,8 @@ def draft_waiting(draft: Draft) -> None:
     _draft_enabling_flags(draft)
     done_changes = _draft_markers(draft, done_changes)
     draft_attempts(draft)
+    if draft.infers_mark and not (done_changes or "state" in draft.keys):
+        done_changes = _draft_mark_from_rows(draft)
     if not _FILTER_SETTINGS & draft.keys.keys():
         _draft_filter_from_index(draft)
     _exclude_special_queues(draft)
@@ -40,14 +43,28 @@ def draft_waiting(draft: Draft) -> None:
     if not done_changes and "state" in draft.keys:
         for marker in [name for name in draft.unused_columns if words.meaning_of_mark(name) == "done"][:1]:
             draft.ask("done", f"The column {marker} suggests that finished rows stay, but their state is unknown.")
-        draft.ask("done", "Do your workers delete a finished job? If they keep it, give the values that they write.")
+        draft.ask("done", "Is a finished row deleted? If it stays, give the values that it gets.")
     elif not done_changes:
         draft.ask(
             "done",
-            "Do your workers delete a finished job? If they keep it, or track their progress in another table, leave "
-            "such rows out with where, or they run again.",
+            "Is a finished row deleted? If it stays, or another table tracks the progress, leave such rows out with "
+            "where, or they are sent again.",
         )
     _add_open_questions(draft)
+
+
+def _draft_mark_from_rows(draft: Draft) -> dict[str, Any]:
+    """Draft the filter for a marker that only the rows reveal. Returns the change that sets it, if there is one."""
+    if (mark := find_mark(draft)) is None:
+        return {}
+    column = draft.unused_columns.pop(mark.column.name)
+    question = f"Only the newest rows differ in {column.name}. Does it show that the older ones are finished?"
+    if mark.value == NOW:
+        draft.set("empty", [*draft.keys.get("empty", ()), column.name], question)
+    else:
+        operator = "<>" if column.not_null else "is distinct from"
+        draft.add_condition(f"{column.quoted} {operator} {str(mark.value).lower()}", question)
+    return {column.name: mark.value}
 
 
 def _draft_version_changes(draft: Draft) -> dict[str, Any]:
@@ -71,7 +88,9 @@ def _draft_version_changes(draft: Draft) -> dict[str, Any]:
 def _add_open_questions(draft: Draft) -> None:
     """Add questions about anything else that may decide whether a row is waiting."""
     if result_column := result_only_column(draft.definition):
-        draft.notes.append(f"Is this a table of results? Every row has {result_column}, so its jobs would run again.")
+        draft.notes.append(
+            f"Every row has {result_column}. If this is a table of results, finished rows would be sent."
+        )
     if "run_at" not in draft.keys and not (draft.is_outbox or draft.is_bridge):
         draft.notes.append(
             "Can a job be delayed? No column seems to say when one is due, so it would move at once. If its payload "
@@ -81,8 +100,7 @@ def _add_open_questions(draft: Draft) -> None:
         column.name for column in draft.unused_columns.values() if _may_control_execution(draft, column)
     ]:
         draft.notes.append(
-            f"Does {' or '.join(unexplained_columns)} say whether or when a job may run? Then use it in where or "
-            "run_at."
+            f"If {' or '.join(unexplained_columns)} says whether or when a row may be sent, use it in where or run_at."
         )
 
 
@@ -120,8 +138,7 @@ def _draft_lease(draft: Draft) -> None:
         if lock.type != ZONED or not draft.sample.has_rows(condition("is_ahead", lock)):
             draft.ask(
                 "locked_until",
-                f"Is a job free once {lock.name} has passed? If workers set it to the time at which they take a job, "
-                "list it in empty instead.",
+                f"Is a row free once {lock.name} has passed? If that is the time of its claim, list it in empty.",
             )
 
 
@@ -137,7 +154,7 @@ def _draft_due_time(draft: Draft, due_columns: list[Column]) -> None:
     best_column = due_columns[0]
     draft.set_time("run_at", best_column)
     if len(due_columns) > 1 and best_column.type in TIMES:
-        question = f"Do your workers wait for each of {' and '.join(column.name for column in due_columns)}?"
+        question = f"Does a row wait for each of {' and '.join(column.name for column in due_columns)}?"
         draft.set("run_at", sql(f"greatest({', '.join(column.quoted for column in due_columns)})"), question)
     elif words.RETRY_TIME.search(words.plain(best_column.name)) and not draft.is_bridge:
         draft.ask(
@@ -146,7 +163,7 @@ def _draft_due_time(draft: Draft, due_columns: list[Column]) -> None:
             'retries, a delay hides no new job from them, and few jobs move: set head_start_by = "condition".',
         )
     elif words.plain(best_column.name) not in words.RUN_AT:
-        draft.ask("run_at", f"Do your workers leave a job alone until {best_column.name}?")
+        draft.ask("run_at", f"Does a row wait until {best_column.name}?")
 
 
 def _draft_state(draft: Draft) -> dict[str, Any]:
@@ -186,7 +203,7 @@ def _draft_state(draft: Draft) -> dict[str, Any]:
         len(states_by_column) == 1
         or sum(any(map(words.meaning_of_state, values)) for values in states_by_column.values()) == 1
     )
-    draft.set("state", column.name, None if is_clear else f"Is a job's state in {column.name}?")
+    draft.set("state", column.name, None if is_clear else f"Is a row's state in {column.name}?")
     draft.set("waiting", states_meaning("waiting"))
     draft.unclear_states = states_meaning(None, "later")
     _ask_about_waiting(draft, column, initial_states, states_meaning("later"), is_complete=is_complete)
@@ -214,13 +231,13 @@ def _ask_about_waiting(
     unclear_text = ", ".join(map(str, draft.unclear_states))
     skipped_note = f" Rows in these states are skipped: {unclear_text}." if unclear_text else ""
     if not draft.keys["waiting"]:
-        draft.ask("waiting", f"In which states does a job wait? List them.{skipped_note}")
+        draft.ask("waiting", f"In which states does a row wait? List them.{skipped_note}")
     elif unclear_text or not is_complete:
-        ask_if_present(retry_states, f"Do jobs wait in any other state?{skipped_note}")
+        ask_if_present(retry_states, f"{skipped_note} Are these all the states in which a row waits?".lstrip())
     if len(initial_states) > 1:
         ask_if_present(
             initial_states[1:],
-            f"One of the states {' and '.join(initial_states)} may mean that a job is already in the broker. Are the "
+            f"One of the states {' and '.join(initial_states)} may mean that a row is already in the broker. Are the "
             "rows in all of them still unsent?",
         )
 
@@ -233,7 +250,7 @@ def _ask_about_failed(draft: Draft, state: Column, failed_states: list[Any]) -> 
         column for names in (words.ATTEMPTS, words.MAX_ATTEMPTS) for column in draft.matching(names, NUMBERS)[:1]
     ]
     in_failed_state = condition("is_among", state, values=unclear_states)
-    question = "Have these jobs failed permanently? If your workers retry them, move the state to waiting."
+    question = "Have these rows failed permanently? If they are retried, move the state to waiting."
     if len(counters) < 2 or not draft.sample.has_rows(in_failed_state):
         draft.hint("failed", question)
     elif draft.sample.has_rows(in_failed_state, condition("is_below", counters[0], counters[1])):
@@ -276,7 +293,7 @@ def _draft_enabling_flags(draft: Draft) -> None:
         # `active` may also mean "running", so it counts as an enabling flag only if it defaults to true.
         if "active" not in flag.name.lower() or flag.default == "true":
             draft.add_condition(
-                draft.unused_columns.pop(flag.name).quoted, f"Does a job run only if {flag.name} is true?"
+                draft.unused_columns.pop(flag.name).quoted, f"Is a row sent only if {flag.name} is true?"
             )
 
 
@@ -307,7 +324,9 @@ def _draft_markers(draft: Draft, done_changes: dict[str, Any]) -> dict[str, Any]
     """Draft the settings for marker columns, such as `published_at`. Returns `done_changes` with the markers added."""
     has_state, has_lease = "state" in draft.keys, "locked_until" in draft.keys
     markers = [
-        (column, meaning) for column in draft.unused_columns.values() if (meaning := _marker_meaning(draft, column))
+        (_with_observed_default(draft, column), meaning)
+        for column in draft.unused_columns.values()
+        if (meaning := _marker_meaning(draft, column))
     ]
     markers_by_meaning: dict[str, list[Column]] = {}
     for column, meaning in markers:
@@ -340,8 +359,8 @@ def _draft_markers(draft: Draft, done_changes: dict[str, Any]) -> dict[str, Any]
         )
         (draft.ask if has_errors or setting == "where" else draft.hint)(
             setting,
-            f"Do all waiting jobs have {' or '.join(column.name for column in attempt_markers)} unset, even retried "
-            "jobs? Otherwise they are skipped.",
+            f"Do all waiting rows have {' or '.join(column.name for column in attempt_markers)} unset, even retried "
+            "ones? Otherwise they are skipped.",
         )
     # A finished job may keep its earlier markers, so a row is running or failed only while no later marker is set.
     for key, overriding_meanings in (("running", ("done", "failed", "withheld")), ("failed", ("done",))):
@@ -356,6 +375,15 @@ def _draft_markers(draft: Draft, done_changes: dict[str, Any]) -> dict[str, Any]
             ]
             draft.set(key, sql(" and ".join(conditions)))
     return done_changes
+
+
+def _with_observed_default(draft: Draft, marker: Column) -> Column:
+    """Return a marker with the default `''` if rows have that value. An ORM may write it in place of null."""
+    is_open = marker.type in TEXTS and marker.default is None
+    has_empty_text = is_open and draft.sample.has_rows(
+        condition("is_set", marker), condition("is_among", marker, values=[""])
+    )
+    return marker._replace(default="''") if has_empty_text else marker
 
 
 def _is_in_use(draft: Draft, marker: Column) -> bool:
@@ -413,6 +441,6 @@ def _draft_filter_from_index(draft: Draft) -> None:
     """Use the predicate of a partial index as `where`, because such an index usually covers the waiting jobs."""
     for index in draft.definition.indexes:
         if index.predicate and not index.is_unique:
-            draft.set("where", index.predicate, "Does this index predicate select the waiting jobs?")
+            draft.set("where", index.predicate, "Does this index predicate select the waiting rows?")
             draft.take_all(lambda column: column.name in names_in(draft.keys["where"]))
             return

@@ -53,9 +53,6 @@ select bool_and(({value}) is false) from {changed} t
 -- name: always_true
 select bool_and(({value}) is true) from {changed} t
 
--- name: ever_true
-select bool_or(({value}) is true) from {changed} t
-
 -- name: lacks_identity
 -- The table or one of its partitions, if a publication keeps the relay from updating or deleting its rows.
 select c.oid::regclass::text, p.pubname::text

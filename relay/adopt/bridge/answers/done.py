@@ -1,0 +1,45 @@
+"""The answer to the second fact: what happens to a sent row."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from relay.adopt.bridge.answers.expressions import CURRENT_TIME, checked_type, column_in
+from relay.adopt.bridge.draft import BridgeDraft
+from relay.adopt.bridge.poller_sql import assignments, constant, update_clauses
+from relay.adopt.libraries.custom_table.checks import TIMES
+from relay.adopt.libraries.custom_table.options import NOW, NULL
+from relay.adopt.libraries.sql_text import conjuncts
+from relay.adopt.planning.drafts.draft import TEXTS, sql
+from relay.config.key_paths import nearest
+from relay.errors import UsageError
+
+
+def answer_done(draft: BridgeDraft, source: str) -> None:
+    """Replace what happens to a sent row. A statement's own WHERE clause only finds the row, so it is ignored."""
+    parts = update_clauses(source, draft.relation)
+    if "delete" in parts and "set" not in parts:
+        draft.answer("done", "delete")
+        return
+    pairs = assignments(parts.get("set", ""), "status = 'sent', sent_at = now(); or else: delete")
+    draft.answer("done", {name: _new_value(draft, name, value) for name, value in pairs})
+
+
+def _new_value(draft: BridgeDraft, name: str, source: str) -> Any:
+    column, now = draft.definition.columns.get(name), CURRENT_TIME.fullmatch(source)
+    if column is None:
+        raise UsageError(f'expected a column ({nearest(name, draft.definition.columns)}), got "{name}"')
+    # PostgreSQL reads `a = true and b = 1` as one assignment.
+    if any(column_in(draft, term.partition("=")[0]) for term in conjuncts(source)[1:] if "=" in term):
+        raise UsageError(f"{name}: expected a comma between two assignments, got AND")
+    if column.type in TIMES and now and not now[1]:
+        return NOW
+    if source.lower() == "null":
+        return NULL
+    # A literal needs no cast to a text or an enum type, and can be checked better without one.
+    value = constant(re.sub(r"""(?<=')::[\w".]+$""", "", source) if column.labels or column.type in TEXTS else source)
+    if value not in (None, NOW, NULL):
+        return value
+    checked_type(draft, source, name)
+    return sql(source)

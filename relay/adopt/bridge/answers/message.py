@@ -1,0 +1,162 @@
+"""The answer to the third fact: what the consumer receives."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from psycopg.sql import Literal
+
+from relay.adopt.bridge import kafka_parts
+from relay.adopt.bridge.answers.expressions import checked_type, column_in, source_of
+from relay.adopt.bridge.answers.rows import answer_condition, propose_order
+from relay.adopt.bridge.checks.trial import as_sql, check_sql
+from relay.adopt.bridge.draft import BridgeDraft, Doubt
+from relay.adopt.bridge.poller_sql import assignments, constant
+from relay.adopt.libraries.custom_table.checks import BODIES, NUMBERS, TIMES
+from relay.adopt.libraries.sql_text import quoted, strings_in
+from relay.adopt.planning.drafts.draft import JSONS, TEXTS, TIME_LIKE_TYPES, sql
+from relay.adopt.planning.drafts.drafting import sends_bytes
+from relay.adopt.planning.drafts.job_format import arguments_in, unpack_active_job, unpack_sidekiq_job
+from relay.adopt.planning.plan_sinks import topic_template
+from relay.errors import UsageError
+
+PARTS: Final = {
+    "kafka": {"topic": "kind", "key": "key", "value": "body", "headers": "headers"},
+    "sidekiq": {"class": "kind", "args": "body", "queue": "queue", "attributes": "headers"},
+}
+"""The parts of a message under the broker's names, each with its setting, by the type of the sink."""
+COMMON_PARTS: Final = ("kind", "key", "body", "queue", "headers")
+ATTRIBUTES_START: Final = "jsonb_build_object('sidekiq', "
+JID_PATTERN: Final = "^[0-9a-f]{24}$"
+JID_START, JID_END = "substring(", f" from {quoted(JID_PATTERN)}) || '00000000'"
+"""The SQL around a jid that makes it the start of a message id. Any other value becomes null, and gets a derived id."""
+_SIDEKIQ_PARTS: Final = ("retry", "at", "jid", "active_job", "job (a column)")
+_TYPES: Final = {"body": BODIES, "headers": BODIES[:-1]}
+_WHOLE_JOB_FIELDS: Final = {"job": ("class", "args"), "active_job": ("job_class", "arguments")}
+"""The fields with the class and the arguments, by the answer that names a column of such jobs."""
+
+
+def answer_message(draft: BridgeDraft, source: str) -> None:
+    """Replace the parts of the message that a list such as `topic = 'orders', key = id` names."""
+    parts = PARTS.get(draft.sink["type"], {})
+    had_tombstones = kafka_parts.remove_tombstones(draft.keys)
+    for name, text in assignments(source, f"{next(iter(parts), 'kind')} = 'Orders'"):
+        setting = parts.get(name, name)
+        draft.given_parts.update(COMMON_PARTS if name == "job" else [setting])
+        if setting in (*COMMON_PARTS, "message_id"):
+            _answer_part(draft, name, setting, text)
+        elif draft.sink["type"] == "sidekiq":
+            _answer_job_part(draft, name, text)
+        elif name == "partition":
+            raise UsageError("the relay cannot choose a record's partition, which always follows from its key")
+        else:
+            raise UsageError(f'expected one of {", ".join(parts or COMMON_PARTS)}, message_id, got "{name}"')
+    draft.convert_bytes()
+    if had_tombstones or ("body" in draft.given_parts and not draft.is_as_in_file("body")):
+        kafka_parts.add_tombstones(draft, draft.sink)
+    if draft.sink["type"] == "sidekiq":
+        _ask_about_whole_jobs(draft)
+
+
+def _answer_job_part(draft: BridgeDraft, name: str, text: str) -> None:
+    value, column = constant(text), column_in(draft, text)
+    if name in _WHOLE_JOB_FIELDS and column:
+        attributes = (unpack_sidekiq_job if name == "job" else unpack_active_job)(draft, column)
+        draft.answer("headers", sql(f"{ATTRIBUTES_START}{attributes})"))
+        _answer_body(draft, draft.keys["body"])
+    elif name == "active_job":
+        draft.answer("sink.active_job", text if value is None else value)
+    elif name == "retry":
+        if value is None:
+            checked_type(draft, f"({text}) + 1", name, NUMBERS)
+        draft.answer("max_attempts", sql(f"({text}) + 1") if value is None else "")
+        if value is not None or draft.sink.get("retry") is False:
+            draft.answer("sink.retry", "" if value is None else value)
+    elif name == "at":
+        _answer_delay(draft, text)
+    elif name == "jid":
+        _answer_jid(draft, text)
+    else:
+        raise UsageError(f'expected one of {", ".join([*PARTS["sidekiq"], *_SIDEKIQ_PARTS])}, got "{name}"')
+
+
+def _answer_delay(draft: BridgeDraft, text: str) -> None:
+    """Let a row wait in its table until the time that the poller passes to Sidekiq."""
+    former_delay = draft.delay
+    if text.lower() == "null":
+        draft.delay = None
+    elif checked_type(draft, text, "at", TIME_LIKE_TYPES) in TIMES:
+        draft.delay = source_of(draft, text)
+    else:
+        draft.delay = sql(f"to_timestamp({text})")
+    draft.answered.add("at")
+    draft.doubts.pop("at", None)
+    if draft.delay or draft.keys.get("run_at") == former_delay:
+        draft.answer("run_at", draft.delay or "")
+        propose_order(draft)
+    if draft.condition:
+        answer_condition(draft, draft.condition.sql)
+
+
+def _answer_jid(draft: BridgeDraft, text: str) -> None:
+    if text.lower() == "null":
+        draft.answer("message_id", "")
+        return
+    is_text = checked_type(draft, text, "jid") in TEXTS
+    is_no_jid = check_sql("is_no_jid", value=as_sql(text), pattern=Literal(JID_PATTERN))
+    if not is_text or draft.trial.any_row(is_no_jid) is True:
+        raise UsageError(
+            "jid: expected 24 hex digits in lower case, as Sidekiq generates them, because a jid is the start of the "
+            "message's id. To pass another id on, add it to attributes"
+        )
+    draft.answer("message_id", sql(f"{JID_START}{text if column_in(draft, text) else f'({text})'}{JID_END}"))
+
+
+def _ask_about_whole_jobs(draft: BridgeDraft) -> None:
+    """Ask if the class and the arguments come from the fields that a whole job has, and its other fields are lost."""
+    draft.doubts.pop("job", None)
+    column, given_parts = draft.column_of("body"), draft.given_parts
+    is_complete = draft.has_whole_jobs or "headers" in given_parts or draft.is_as_in_file("kind", "body")
+    if is_complete or column is None or column != draft.column_of("kind") or draft.sample.contents(column):
+        return
+    fields = tuple(field for name in ("kind", "body") for field in strings_in(draft.sql_of(draft.keys[name]))[:1])
+    for answer, whole_job_fields in _WHOLE_JOB_FIELDS.items():
+        if fields == whole_job_fields:
+            question = (
+                f"Does {column.name} hold nothing but the class and the arguments? If it holds a whole job, with its "
+                f"queue and its delay, the answer is: {answer} = {column.quoted}"
+            )
+            draft.doubts["job"] = Doubt(question, stops_script="queue" not in given_parts)
+
+
+def _answer_part(draft: BridgeDraft, name: str, setting: str, text: str) -> None:
+    value, column = constant(text), column_in(draft, text)
+    checked_type(draft, text, name, () if name == "attributes" else _TYPES.get(setting, ()))
+    if setting == "kind" and (value == "" or text.lower() == "null"):
+        raise UsageError(f"expected a value for {name}, got none")
+    if name == "topic" and isinstance(value, str) and draft.owns_sink:
+        draft.answer("sink.topic", value)
+        # The kind is now only one of the relay's own headers, so a row without one must be sent too.
+        if isinstance(draft.keys.get("kind"), str) and (kind := draft.column_of("kind")) and not kind.not_null:
+            draft.set("kind", sql(f"coalesce({kind.quoted}::text, {quoted(draft.table)})"))
+        draft.guesses.pop("kind" if "kind" in draft.keys else "kind_is", None)
+    elif setting == "kind":
+        draft.answer(*(("kind_is", value) if isinstance(value, str) else ("kind", source_of(draft, text))))
+        if name == "topic" and (draft.owns_sink or topic_template(draft.sink) != "{kind}"):
+            draft.answer("sink.topic", "{kind}")
+    elif setting == "body":
+        _answer_body(draft, arguments_in(column) if column and name == "args" else source_of(draft, text))
+        if sends_bytes(draft.sink) and not (column.type in JSONS if column else text.lower().startswith("json")):
+            draft.set("otherwise", "raw")
+    elif text.lower() == "null":
+        draft.answer(setting, "")
+    else:
+        draft.answer(setting, sql(f"{ATTRIBUTES_START}{text})") if name == "attributes" else source_of(draft, text))
+    if setting == "key":
+        propose_order(draft)
+
+
+def _answer_body(draft: BridgeDraft, body: Any) -> None:
+    draft.answer("body", body)
+    for setting in ("headers", "left_behind"):
+        draft.guesses.pop(setting, None)

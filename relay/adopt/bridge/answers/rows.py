@@ -1,0 +1,213 @@
+"""The answer to the first fact: which rows are sent."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from psycopg.sql import Literal
+
+from relay.adopt.bridge.answers.expressions import CURRENT_TIME, checked_type, column_in, source_of
+from relay.adopt.bridge.answers.time_zone import keep_meaning
+from relay.adopt.bridge.checks.condition import zone_dependent_comparisons
+from relay.adopt.bridge.checks.trial import as_sql, check_sql
+from relay.adopt.bridge.draft import BridgeDraft, Doubt, PollerCondition
+from relay.adopt.bridge.poller_sql import query_clauses
+from relay.adopt.libraries.custom_table.catalog import Column
+from relay.adopt.libraries.custom_table.checks import TIMES
+from relay.adopt.libraries.custom_table.fragments import LOCAL
+from relay.adopt.libraries.custom_table.options import NOW
+from relay.adopt.libraries.custom_table.readable import state_condition
+from relay.adopt.libraries.sql_text import (
+    code_tokens,
+    conjunction,
+    is_one_expression,
+    name_of,
+    names_in,
+    split_at,
+    strings_in,
+    terms_of,
+    unwrapped,
+    without_qualifier,
+)
+from relay.adopt.planning.drafts.draft import sql
+from relay.adopt.planning.drafts.job_format import sidekiq_due_time
+from relay.adopt.planning.drafts.order import draft_order
+from relay.errors import UsageError
+
+
+def answer_rows(draft: BridgeDraft, source: str) -> None:
+    """Replace the condition for the rows to send, or their order, or both."""
+    parts = query_clauses(source, draft.relation)
+    if "order" in parts:
+        sort_keys = split_at(re.sub(r"(?i)^by\b", "", parts["order"]), ",")
+        draft.answer("order", [key for _, text in sort_keys for key in _sort_keys(draft, _unqualified(text))])
+    if "where" in parts or "select" in parts:
+        answer_condition(draft, parts.get("where", "true"))
+    elif "order" not in parts:
+        raise UsageError("expected a condition, as in: sent_at is null")
+
+
+def confirm_rows(draft: BridgeDraft) -> None:
+    """Record that the user means to exclude the other states, which `relay status --check` would otherwise report."""
+    state, waiting = draft.keys.get("state"), draft.keys.get("waiting")
+    if draft.unclear_states and isinstance(state, str) and waiting and "waiting" not in draft.answered:
+        draft.answer("waiting", sql(state_condition(draft.definition, state, waiting)))
+
+
+def answer_condition(draft: BridgeDraft, condition: str) -> None:
+    """Replace the settings that select rows, so that they select the same rows as a poller with this condition."""
+    terms = [_unqualified(term) for term in terms_of(condition)]
+    if not all(terms):
+        raise UsageError("expected a condition after WHERE and on both sides of AND")
+    condition = conjunction(terms)
+    checked_type(draft, condition, allowed_types=("boolean",))
+    has_due_time = _distribute(draft, terms)
+    comparisons = zone_dependent_comparisons(draft.trial, condition)
+    # A container repeats its answers, which must not change what an existing file means.
+    if comparisons and draft.is_as_in_file("where", "waiting") and "time_zone" not in draft.given_settings:
+        draft.condition = None
+    else:
+        draft.condition = PollerCondition(condition, keep_meaning(draft, comparisons), has_due_time)
+    _ask_about_dropped_delay(draft, condition)
+
+
+def _distribute(draft: BridgeDraft, terms: list[str]) -> bool:
+    """Distribute the terms of a condition over the settings, so that polls can use indexes and count scheduled rows.
+
+    Returns whether one of the terms has become `run_at`.
+    """
+    keys, former_run_at = draft.keys, draft.keys.get("run_at")
+    if "state" in keys and not draft.known_states:
+        draft.known_states = {name: keys.get(name) for name in ("state", "running", "failed")}
+    state = draft.known_states.get("state")
+    # The time that a poller passes to Sidekiq stays, because the condition leaves that delay to Sidekiq.
+    delays = [draft.delay, *map(sidekiq_due_time, draft.definition.columns.values())]
+    times: dict[str, Any] = {"run_at": former_run_at} if former_run_at and former_run_at in delays else {}
+    has_due_time = False
+    null_columns: list[Column] = []
+    state_terms: list[str] = []
+    other_terms: list[str] = []
+    for term in terms:
+        time, zone, allows_null = _passed_time(draft, term) or (None, None, False)
+        setting = "locked_until" if time and source_of(draft, time) == keys.get("locked_until") else "run_at"
+        if time and times.setdefault(setting, source_of(draft, time)) == source_of(draft, time):
+            has_due_time |= setting == "run_at"
+            if zone:
+                draft.answer("time_zone", zone)
+            if not (allows_null or ((column := column_in(draft, time)) and column.not_null)):
+                other_terms.append(f"{time} is not null")
+        elif column := column_in(draft, _null_operand(term)):
+            null_columns.append(column)
+        elif term.lower() != "true":
+            (state_terms if isinstance(state, str) and state in names_in(term) else other_terms).append(term)
+    draft.answer("run_at", times.get("run_at", ""))
+    draft.answer("locked_until", times.get("locked_until", ""))
+    draft.answer("empty", [column.name for column in null_columns] or "")
+    draft.answer("where", conjunction(list(dict.fromkeys(other_terms))))
+    _answer_states(draft, conjunction(state_terms))
+    draft.notes.clear()
+    if keys.get("run_at") != former_run_at:
+        propose_order(draft)
+    _propose_done(draft, null_columns, draft.columns_in([*state_terms, *other_terms]))
+    return has_due_time
+
+
+def _ask_about_dropped_delay(draft: BridgeDraft, condition: str) -> None:
+    """Ask if the condition ignores the due time that was proposed, because the poller may pass it to Sidekiq."""
+    draft.doubts.pop("at", None)
+    columns = draft.columns_in(draft.first_due_time)
+    is_used = any(column in draft.columns_in([condition, draft.keys.get("run_at")]) for column in columns)
+    if draft.sink["type"] != "sidekiq" or is_used or not columns or "at" in draft.answered:
+        return
+    due_time = draft.sql_of(draft.first_due_time)
+    test = "is_in_future_local" if draft.trial.type_of(due_time) == LOCAL else "is_in_future"
+    zone = Literal(draft.keys.get("time_zone", "UTC"))
+    has_delayed_rows = draft.trial.any_row(check_sql(test, value=as_sql(due_time), time_zone=zone)) is True
+    question = (
+        f"The condition ignores {columns[0].name}. Should jobs run at once, whatever their time? If your poller passes "
+        f"it to Sidekiq, the answer is: at = {due_time}"
+    )
+    draft.doubts["at"] = Doubt(question, stops_script=has_delayed_rows)
+
+
+def _answer_states(draft: BridgeDraft, condition: str) -> None:
+    """Set the condition on the state column. Keep the running and failed states only if it clearly excludes them."""
+    state = draft.known_states.get("state")
+    is_list = bool(condition) and _lists_states(condition, state)
+    for name in ("running", "failed"):
+        # A condition on other columns, such as a lock, holds whichever states wait.
+        if isinstance(current := draft.keys.get(name), dict) and state not in names_in(current["sql"]):
+            continue
+        states = draft.known_states.get(name)
+        draft.remove(name)
+        if is_list and isinstance(states, list) and (others := [s for s in states if s not in strings_in(condition)]):
+            draft.set(name, others)
+    draft.answer("state", state if condition else "")
+    draft.answer("waiting", sql(condition) if condition else "")
+
+
+def _lists_states(condition: str, state: object) -> bool:
+    """Return whether a condition can be true only for the states that it names."""
+    if len(terms := terms_of(condition)) > 1:
+        return any(_lists_states(term, state) for term in terms)
+    if len(branches := split_at(terms[0], "or")) > 1:
+        return all(_lists_states(branch, state) for _, branch in branches)
+    words = [name_of(token) or token for token in code_tokens(terms[0]) if not token.startswith("'")]
+    return words[:1] == [state] and bool(strings_in(condition)) and set(words[1:]) <= {"=", "in", "(", ",", ")"}
+
+
+def _passed_time(draft: BridgeDraft, term: str) -> tuple[str, str | None, bool] | None:
+    """If the term says that a time has passed, return the time's SQL, its zone, and whether null passes too."""
+    comparison, *null_tests = sorted((unwrapped(text) for _, text in split_at(term, "or")), key=_null_operand)
+    match = re.fullmatch(r'(\w+|"[^"]+"|(?i:coalesce|greatest|least|to_timestamp|)\((.*)\)) ?<=? ?(.+)', comparison)
+    if not (match and (now := CURRENT_TIME.fullmatch(unwrapped(match[3])))):
+        return None
+    # The setting `time_zone` cannot hold both the poller's zone and another one that the term states.
+    if now[1] and "time_zone" in draft.given_settings and now[1].lower() != str(draft.keys.get("time_zone")).lower():
+        return None
+    column = column_in(draft, match[1])
+    types = (LOCAL,) if now[1] else TIMES
+    is_time = column.type in types if column else is_one_expression(match[2] or "") and "select" not in names_in(term)
+    if is_time and all(_null_operand(test) == match[1] for test in null_tests):
+        return match[1], now[1], bool(null_tests)
+    return None
+
+
+def _unqualified(text: str) -> str:
+    """Remove the row's alias unless a subquery needs it, because an index cannot use it."""
+    return text if "select" in names_in(text) else without_qualifier(text, "t")
+
+
+def _null_operand(term: str) -> str:
+    return term[: -len(" is null")] if term.lower().endswith(" is null") else ""
+
+
+def _sort_keys(draft: BridgeDraft, text: str) -> list[Any]:
+    """Return the entries of the setting `order` for one item of ORDER BY."""
+    match = re.fullmatch(r"(?i)(.+?)(?: asc|( desc))?(?: nulls (?:last|(first)))?", text)
+    if match is None or match[1].isdecimal():
+        raise UsageError("expected columns or expressions after ORDER BY, and not their positions")
+    source, is_descending, has_nulls_first = match[1], bool(match[2]), bool(match[3])
+    column = column_in(draft, source)
+    checked_type(draft, source, "order by")
+    key = "-" * is_descending + column.name if column else sql(source + " desc" * is_descending)
+    if "nulls" not in names_in(text) or has_nulls_first == is_descending:
+        return [key]
+    return [sql(f"({source}) is {'not ' * has_nulls_first}null"), key]
+
+
+def propose_order(draft: BridgeDraft) -> None:
+    """Let the order follow a new key or due time, unless the user has stated it."""
+    if "order" not in draft.answered and not isinstance(draft.keys.get("run_at"), dict):
+        draft_order(draft)
+
+
+def _propose_done(draft: BridgeDraft, null_columns: list[Column], other_columns: list[Column]) -> None:
+    """Replace a `done` that would not keep a sent row from meeting the new condition."""
+    is_changed = any(column.name in draft.changes for column in (*null_columns, *other_columns))
+    if is_changed or ("done" in draft.answered and not draft.changes):
+        return
+    draft.forget_done()
+    if len(null_columns) == 1 and null_columns[0].type in TIMES and not (other_columns or draft.lacks_done):
+        draft.set("done", {null_columns[0].name: NOW})

@@ -1,0 +1,41 @@
+"""Checks that the rows which the old poller has finished agree with the proposed condition."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import psycopg
+
+from relay.adopt.inventory.row_counts import count_done, has_unfinished_row
+from relay.adopt.libraries.custom_table.options import Expression, TableOptions, columns_of
+from relay.adopt.libraries.custom_table.readable import waiting_terms
+from relay.adopt.libraries.sql_text import names_in, terms_of
+from relay.adopt.libraries.table import Table
+from relay.config.adoptions import AdoptionSettings
+
+SAMPLE_ROWS: Final = 1000
+MIN_ROWS: Final = 3
+"""The number of finished rows from which their agreement on a value counts as evidence."""
+
+
+def unmet_term_question(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> str | None:
+    """Ask about a term of the condition that no row meets, although the poller has taken the finished ones."""
+    table = Table.of(adoption.adapter)
+    if table.definition is None or count_done(conn, adoption, SAMPLE_ROWS) < MIN_ROWS:
+        return None
+    changed_columns = _changed_by_poller(table.options) & table.definition.columns.keys()
+    for term in waiting_terms(table.definition, table.sql):
+        is_constant = changed_columns.isdisjoint(names_in(term))
+        if is_constant and not (
+            count_done(conn, adoption, SAMPLE_ROWS, term) or has_unfinished_row(conn, adoption, term)
+        ):
+            return f"None of the finished rows meets {term}. Does your poller really require that of a new row?"
+    return None
+
+
+def _changed_by_poller(options: TableOptions) -> set[str]:
+    """Return the names of the columns that a poller changes after it has selected a row."""
+    # A drafted condition for running rows begins with the column of the claim.
+    claim = names_in(terms_of(options.running.sql)[0]) if isinstance(options.running, Expression) else set()
+    counters_and_lease = map(columns_of, (options.attempts, options.max_attempts, options.locked_until))
+    return claim.union(options.changes, *counters_and_lease)

@@ -1,0 +1,46 @@
+"""Finds the parts of a row that a Kafka consumer would get in another form than from the old poller."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from relay.adopt.bridge.checks.trial import NUMBER_TYPES, Trial, as_sql, check_sql
+from relay.adopt.libraries.custom_table.catalog import Column
+from relay.adopt.libraries.custom_table.options import columns_of
+from relay.adopt.libraries.custom_table.vocabulary import plain
+from relay.adopt.libraries.table import Table
+from sinks.base import Message
+
+_PARTITION: Final = re.compile(r"partition(id|no|num|number|index)?$")
+_BYTEA_AS_TEXT: Final = re.compile(r"\\x([0-9a-f]{2})+")
+_REMEDY: Final = "Give an expression of type text, such as convert_from(…, 'UTF8'), if consumers can read that"
+
+
+def binary_problems(trial: Trial, table: Table, messages: Iterable[Message]) -> Iterator[tuple[str, str]]:
+    """Yield a code and a text if the key or a header has bytes that would arrive in PostgreSQL's hex format."""
+    options = table.options
+    if options.key is not None and table.sql.types.get(options.key) == "bytea":
+        yield "binary_key", f"the relay sends a key as UTF-8 text, so this binary one would arrive in hex. {_REMEDY}"
+    names = columns_of(options.headers)
+    types = {column.type for column in trial.definition.columns.values() if column.name in names}
+    is_unconverted = "bytea[]" in types and names.isdisjoint(("convert_from", "encode"))
+    values = (str(value) for message in messages for value in message.headers.values())
+    if is_unconverted or (types & {"bytea", "bytea[]"} and any(map(_BYTEA_AS_TEXT.fullmatch, values))):
+        yield "binary_headers", f"the relay sends headers as UTF-8 text, so a binary one would arrive in hex. {_REMEDY}"
+
+
+def partition_warning(trial: Trial, table: Table) -> str | None:
+    """Warn of a column from which the poller seems to take each record's partition."""
+    for name, type_name in trial.types.items():
+        if type_name in NUMBER_TYPES and _PARTITION.search(plain(name)) and name not in columns_of(table.options.key):
+            return (
+                f"the relay cannot take a record's partition from {name}, and chooses it by the key. If your poller "
+                "uses that column, records change their partition: let consumers catch up before the relay sends"
+            )
+    return None
+
+
+def has_nulls(trial: Trial, column: Column) -> bool:
+    return trial.any_row(check_sql("is_null", value=as_sql(column.quoted))) is True

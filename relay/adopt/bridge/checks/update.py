@@ -1,0 +1,131 @@
+"""Checks that a row is really finished after `done`. The update is evaluated on copies, and never executed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+
+import psycopg
+from psycopg.sql import SQL, Composable, Identifier
+
+from relay.adopt.bridge.checks.clock import with_clock
+from relay.adopt.bridge.checks.generated_rows import RowGenerator
+from relay.adopt.bridge.checks.trial import Outcome, Probe, Trial, as_sql, check_sql
+from relay.adopt.libraries.custom_table.checks import REFUSALS
+from relay.adopt.libraries.custom_table.fragments import AND, TRUE, literal
+from relay.adopt.libraries.custom_table.options import Expression
+from relay.adopt.libraries.table import Table
+from relay.basics.statements import statement
+from relay.errors import ActionRequired
+
+
+def row_condition(trial: Trial, table: Table, *, with_due_time: bool) -> str:
+    """Return the SQL text by which the relay selects rows."""
+    terms = [*table.sql.waiting_by_source().values(), table.names()["due"] if with_due_time else TRUE]
+    return _as_text(trial, table, AND.join(terms))
+
+
+def check_update(trial: Trial, table: Table) -> str | None:
+    """Return the problem that a sent row would be due again later, if it would.
+
+    Raises:
+        ActionRequired: PostgreSQL would refuse the update, or the row would still wait, which stops the relay.
+    """
+    if not table.options.changes:
+        return None
+    _plan(trial, table)
+    waits, is_due = (row_condition(trial, table, with_due_time=with_due_time) for with_due_time in (False, True))
+    _check_constraints(trial, table, waits)
+    later_clock = check_sql("later_clock").as_string()
+    is_due_later = check_sql("at_a_later_time", condition=as_sql(with_clock(is_due, later_clock))).as_string()
+    probes = [Probe(is_due), *(_after_update(trial, table, test) for test in (waits, is_due_later))]
+    real_rows, new_rows = _real_outcomes(trial, probes, waits), _new_row_outcomes(trial, table, probes, is_due)
+
+    def is_true(position: int) -> bool:
+        is_true_of_new_rows = {outcomes[position] for outcomes in new_rows} == {True}
+        return is_true_of_new_rows or any(outcomes[position] is True for outcomes in real_rows)
+
+    if is_true(1):
+        raise ActionRequired("done: some rows would still meet the condition afterwards. Change more of its columns")
+    if is_true(2):
+        return (
+            "a sent row would meet the condition again later, and be sent again and again. Give the update that "
+            "finishes a row, and not the one that claims it"
+        )
+    return None
+
+
+def _plan(trial: Trial, table: Table) -> None:
+    """Let PostgreSQL check the types of the real update. Planning it fires no trigger."""
+    query = SQL(statement("adopt/bridge/plan")).format(statement=table.statement("update"))
+    try:
+        # The setup grants the privilege, or says who must.
+        with suppress(psycopg.errors.InsufficientPrivilege), trial.conn.transaction():
+            trial.conn.execute(query, {**table.values(), "ids": []}, prepare=False)
+    except REFUSALS as error:
+        raise ActionRequired(f"done: {error.diag.message_primary}") from error
+
+
+def _check_constraints(trial: Trial, table: Table, waits: str) -> None:
+    """Raise `ActionRequired` if the update would fail for all sampled rows. Single rows may fail, and are reported."""
+    violations = dict(_violations(trial, table))
+    probes = [_after_update(trial, table, test) for test in violations.values()]
+    rows = _real_outcomes(trial, probes, waits) if probes else []
+    for description, outcomes in zip(violations, zip(*rows, strict=True), strict=False):
+        if set(outcomes) == {True}:
+            raise ActionRequired(f"done: {description}")
+        if all(isinstance(outcome, str) and outcome.startswith("22") for outcome in outcomes):
+            raise ActionRequired(f"done: a new value cannot be computed for the waiting rows ({outcomes[0]})")
+
+
+def _violations(trial: Trial, table: Table) -> Iterator[tuple[str, str]]:
+    """Yield a description and a test for each constraint on a computed value. `Checks` tries the constants."""
+    columns = trial.definition.columns
+    computed_names = [name for name, value in table.options.changes.items() if isinstance(value, Expression)]
+    for column in map(columns.__getitem__, computed_names):
+        test = f"{column.quoted} is null and {column.not_null}"
+        yield f"the column {column.name} cannot be null, but its new value would be", test
+    for check in trial.definition.checks:
+        # Any other constraint could run its owner's code with this role's rights.
+        if check.is_plain and not set(check.columns).isdisjoint(computed_names):
+            yield f"the new values would violate the constraint {check.name}", f"({check.sql}) is false"
+
+
+def _real_outcomes(trial: Trial, probes: Sequence[Probe], waits: str) -> list[tuple[Outcome, ...]]:
+    try:
+        return trial.on_real_rows(probes, waits)
+    except psycopg.DataError:  # The condition fails for some row, which the review reports.
+        return []
+
+
+def _new_row_outcomes(trial: Trial, table: Table, probes: Sequence[Probe], is_due: str) -> list[tuple[Outcome, ...]]:
+    """Return the outcomes for the due rows that are closest to the table's defaults. Other rows may never occur."""
+    new_values = [value.sql for value in table.options.changes.values() if isinstance(value, Expression)]
+    generator = RowGenerator(trial, "\n".join([is_due, *new_values]), table.options.time_zone or "UTC")
+    rows = generator.new_rows()
+    for distance in sorted({distance for distance, _ in rows}):
+        candidates = [row for row_distance, row in rows if row_distance == distance][:200]
+        if due_rows := [outcomes for outcomes in trial.on_generated_rows(probes, candidates) if outcomes[0] is True]:
+            return due_rows
+    return []
+
+
+def _after_update(trial: Trial, table: Table, condition: str) -> Probe:
+    columns = SQL(", ").join(_updated_column(trial, table, name) for name in trial.definition.columns)
+    return Probe(check_sql("after_update", columns=columns, condition=as_sql(condition)).as_string(trial.conn))
+
+
+def _updated_column(trial: Trial, table: Table, name: str) -> Composable:
+    column, changes = Identifier(name), table.options.changes
+    if name not in changes:
+        return check_sql("same_column", column=column)
+    # An update can assign a number or a boolean to a text column.
+    new_value = literal(str(changes[name]).lower()) if isinstance(changes[name], int) else table.sql.new_value(name)
+    value = as_sql(_as_text(trial, table, new_value))
+    if name in trial.types:
+        return check_sql("cast", value=value, type=Identifier(trial.types[name]), column=column)
+    return check_sql("like_column", value=value, column=column)
+
+
+def _as_text(trial: Trial, table: Table, fragment: Composable) -> str:
+    return psycopg.ClientCursor(trial.conn).mogrify(SQL("{}").format(fragment), table.values())

@@ -1,0 +1,306 @@
+"""The second step of `relay init --table`: finds the questions, problems and warnings of a proposal."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from copy import copy
+from dataclasses import replace
+from functools import cached_property
+from typing import Final, NamedTuple, Self
+
+from relay.adopt.bridge.checks import condition, finished_rows, message, privileges
+from relay.adopt.bridge.checks.trial import without_locks
+from relay.adopt.bridge.checks.update import check_update, row_condition
+from relay.adopt.bridge.draft import FILTER_SETTINGS, BridgeDraft, Doubt
+from relay.adopt.bridge.facts import DONE, MESSAGE, ROWS, Fact, fact_of
+from relay.adopt.bridge.proposal import LibraryProposal, TableProposal
+from relay.adopt.bridge.records import Records, compare_records, read_habits
+from relay.adopt.bridge.review import Counts, count_rows, review_bridge
+from relay.adopt.cutover.new_workers import next_destinations
+from relay.adopt.inventory.report import Inventory, abandoned_warnings, read_inventory
+from relay.adopt.inventory.row_counts import count_done, passed_over_question
+from relay.adopt.libraries.custom_table.readable import waiting_terms
+from relay.adopt.libraries.table import Table
+from relay.adopt.planning.drafts.drafting import sends_bytes
+from relay.config.adoptions import AdoptionSettings
+from relay.config.load import load
+from relay.config.settings import Settings, SinkSettings
+from relay.database.connection import Database
+from relay.errors import ActionRequired, ConfigError, RelayError
+from sinks.contract.takeover import Comparable, Habits
+from sinks.doctor import Finding
+
+PARTITIONER: Final = "sink.client.partitioner"
+_COUNTED_SETTINGS: Final = (*FILTER_SETTINGS, "time_zone", "kinds", "queues")
+
+
+class Inspector(NamedTuple):
+    """What an examination needs from the command."""
+
+    examine_broker: Callable[[SinkSettings, Iterable[str]], list[Finding]]
+    """Returns the doctor's findings for messages to these destinations."""
+    open_database: Callable[[Settings], Database]
+    """Returns another connection, for the comparison with the old poller's records."""
+    shows_payload: bool
+
+
+def broker_problems(findings: Iterable[Finding]) -> dict[str, str]:
+    """Return the findings that stop a setup, by code. Jobs that have already failed may belong to another table."""
+    return {
+        finding.kind.code: finding.what
+        for finding in findings
+        if finding.kind.level == "problem" and finding.kind.code != "sidekiq_unknown_class"
+    }
+
+
+def is_refusal_of_done(error: RelayError) -> bool:
+    return isinstance(error, ActionRequired) and str(error).startswith("done:")
+
+
+class LibraryExamination(NamedTuple):
+    adoption: AdoptionSettings
+    inventory: Inventory
+    findings: list[Finding]
+
+
+def examine_library(database: Database, proposal: LibraryProposal, inspector: Inspector) -> LibraryExamination:
+    settings = proposal.file.load(proposal.text, load)
+    adoption = settings.adopt[proposal.name]
+    sink = settings.sinks[str(adoption.sink)]
+    inventory = read_inventory(database, adoption, sink, payload=inspector.shows_payload)
+    findings = inspector.examine_broker(sink, next_destinations(database, adoption, sink))
+    return LibraryExamination(adoption, inventory, findings)
+
+
+class Examination:
+    """A proposal, checked against its table. The broker is asked on demand.
+
+    Args:
+        previous: the examination before the last answer. Its counts are kept unless the condition has changed.
+
+    Raises:
+        ActionRequired: the proposal does not fit the table, and could never work.
+    """
+
+    def __init__(self, proposal: TableProposal, inspector: Inspector, previous: Self | None = None) -> None:
+        self.proposal, self.draft, self._inspector = proposal, proposal.draft, inspector
+        self._settings = _load_for_reading(proposal)
+        self._adoption = self._settings.adopt[proposal.name]
+        self.sink = self._settings.sinks[str(self._adoption.sink)]
+        self.table = Table.of(self._adoption.adapter)
+        self.review, self._messages = review_bridge(
+            self.draft.database, self._adoption, self.sink, payload=inspector.shows_payload
+        )
+        self._problems: dict[Fact, dict[str, str]] = {ROWS: {}, DONE: {}, MESSAGE: {}}
+        self._warnings: dict[Fact, list[str]] = {ROWS: [], DONE: [], MESSAGE: []}
+        self._guesses = dict(self.draft.guesses)
+        self._habits_by_topics: dict[tuple[object, ...], Habits | None] = previous._habits_by_topics if previous else {}
+        with self.draft.sampling() as conn:
+            self._check_condition()
+            self._check_update()
+            self._check_record()
+            is_counted = previous and _counted_settings(previous.draft) == _counted_settings(self.draft)
+            self.counts: Counts = previous.counts if previous and is_counted else count_rows(conn, self._adoption)
+            self._check_finished_rows()
+
+    def _check_condition(self) -> None:
+        trial, options, poller = self.draft.trial, self.table.options, self.draft.condition
+        if poller:
+            relays_condition = row_condition(trial, self.table, with_due_time=poller.has_due_time)
+            condition.check_meaning(trial, poller.sql, poller.zone, relays_condition)
+        self._add_problem(ROWS, "fixed_time", condition.fixed_time_problem(trial, options), *FILTER_SETTINGS)
+        zone_warning = None if "time_zone" in self.draft.doubts else condition.zone_warning(trial, options)
+        self._warnings[ROWS] += filter(None, [zone_warning, condition.session_warning(options)])
+
+    def _check_update(self) -> None:
+        self._add_problem(DONE, "repeated_rows", check_update(self.draft.trial, self.table), *FILTER_SETTINGS, "done")
+
+    def _check_record(self) -> None:
+        if self.sink.type != "kafka":
+            return
+        trial = self.draft.trial
+        for code, text in message.binary_problems(trial, self.table, self._messages):
+            self._add_problem(MESSAGE, code, text, code.removeprefix("binary_"))
+        self._warnings[MESSAGE] += filter(None, [message.partition_warning(trial, self.table)])
+
+    def _check_finished_rows(self) -> None:
+        if not self.proposal.is_new or "where" in self.draft.answered:
+            return
+        is_proposed = self.draft.answered.isdisjoint(("waiting", "empty"))
+        questions = [
+            self._guesses.get("where"),
+            passed_over_question(self.counts.passed_over) if self.counts.passed_over else None,
+            finished_rows.unmet_term_question(self.draft.trial.conn, self._adoption) if is_proposed else None,
+        ]
+        if any(questions):
+            self._guesses["where"] = self.draft.question_separator.join(filter(None, questions))
+
+    def _add_problem(self, fact: Fact, code: str, text: str | None, *settings: str) -> None:
+        """Record a problem. It is only a warning if the file already has the `settings` that cause it."""
+        if text and self.draft.is_as_in_file(*settings):
+            self._warnings[fact].append(text)
+        elif text:
+            self._problems[fact][code] = text
+
+    def following_records(self) -> Self:
+        """Return the examination of a proposal that has the partitioner of the topic's records, if that differs."""
+        draft = self.draft
+        is_open = self.proposal.is_new and draft.owns_sink and PARTITIONER not in draft.given_settings
+        if not (is_open and self._habits and self._habits.partitioner):
+            return self
+        partitioner = self._habits.partitioner
+        proposal = self.proposal.changed_by(lambda changed: changed.answer(PARTITIONER, partitioner))
+        return type(self)(proposal, self._inspector, self)
+
+    @cached_property
+    def findings(self) -> list[Finding]:
+        return self._inspector.examine_broker(self.sink, self.review.destinations)
+
+    @property
+    def _can_read_records(self) -> bool:
+        is_unreachable = any(finding.kind.code == "broker_unreachable" for finding in self.findings)
+        return issubclass(self.sink.sink_class, Comparable) and not is_unreachable
+
+    @property
+    def _topics(self) -> list[str]:
+        template = getattr(self.sink.options, "topic", None)
+        return self.review.destinations or list(filter(None, [template and template.constant]))
+
+    @property
+    def _habits(self) -> Habits | None:
+        """What the topics show about the old poller; None if that is unknown, or does not matter without a key."""
+        if not (self.table.options.key and self._topics and self._can_read_records):
+            return None
+        cache_key = (self.draft.value_of(PARTITIONER), *self._topics)
+        if cache_key not in self._habits_by_topics:
+            self._habits_by_topics[cache_key] = read_habits(self.sink, self._topics)
+        return self._habits_by_topics[cache_key]
+
+    @cached_property
+    def records(self) -> Records:
+        if not self._can_read_records:
+            return Records()
+        with self.draft.sampling() as conn:
+            done_rows = count_done(conn, self._adoption, finished_rows.SAMPLE_ROWS)
+        return compare_records(
+            lambda: self._inspector.open_database(self._settings),
+            self._adoption,
+            self.sink,
+            done_rows,
+            with_values=self._inspector.shows_payload,
+        )
+
+    def guesses(self, fact: Fact) -> dict[str, str]:
+        """Return the questions about the guessed settings of a fact. Each line of a text is one question."""
+        return {name: text for name, text in self._guesses.items() if fact_of(name) is fact}
+
+    def doubts(self, fact: Fact) -> dict[str, Doubt]:
+        doubts = self.draft.doubts | (self._null_value_doubts if fact is MESSAGE else {})
+        return {name: doubt for name, doubt in doubts.items() if fact_of(name) is fact}
+
+    @cached_property
+    def _null_value_doubts(self) -> dict[str, Doubt]:
+        """Ask whether null values stand for tombstones, if the table or the topic has some."""
+        draft, column = self.draft, self.draft.payload
+        is_open = column and not column.not_null and "body" not in draft.answered and "key" in draft.keys
+        if not (column and is_open and sends_bytes(draft.sink)):
+            return {}
+        has_tombstones = bool(self._habits and self._habits.has_tombstones)
+        with draft.sampling():
+            if not (has_tombstones or message.has_nulls(draft.trial, column)):
+                return {}
+        evidence = "The topic has tombstones" if has_tombstones else f"Some rows have a null {column.name}"
+        question = (
+            f"{evidence}. Should a null value be sent as an empty one? To send a tombstone, which deletes its key, the "
+            f"answer is: value = {column.quoted}"
+        )
+        return {"tombstones": Doubt(question, stops_script=has_tombstones)}
+
+    def problems(self, fact: Fact) -> dict[str, str]:
+        """Return the problems that affect delivery, by their code for `--accept`."""
+        if fact is not MESSAGE:
+            return self._problems[fact]
+        problems = broker_problems(self.findings) | self._problems[fact]
+        if self.review.dropped_headers:
+            problems["dropped_headers"] = f"consumers would not receive {', '.join(self.review.dropped_headers)}"
+        if self.review.refused:
+            problems["refused_rows"] = f"some rows cannot be sent: {'; '.join(self.review.refused)}"
+        if self.proposal.is_new and (codes := [difference.code for difference in self.records.differences]):
+            problems["records_differ"] = f"the old poller's records differ from the relay's: {', '.join(codes)}"
+        return problems
+
+    def warnings(self, fact: Fact) -> list[str]:
+        if fact is not MESSAGE:
+            return self._warnings[fact]
+        texts = [self.draft.warning, *self.review.warnings, *self._warnings[fact], self._partitioner_warning()]
+        return list(filter(None, texts))
+
+    def _partitioner_warning(self) -> str | None:
+        if not (self.proposal.is_new and self.table.options.key and self._can_read_records):
+            return None
+        if not (self._topics or self.draft.value_of(PARTITIONER)):
+            return (
+                "no row names a topic, so your poller's partitioner is unknown. The relay uses Java's. For that of "
+                f"librdkafka: --set {PARTITIONER}=consistent_random"
+            )
+        habits = self._habits
+        if habits is None or any(difference.code == "partition" for difference in self.records.differences):
+            return None
+        advice = (
+            f'the records fit the partitioner "{habits.partitioner}"'
+            if habits.partitioner
+            else habits.partition_warning
+        )
+        return advice and f"keys would change their partition: {advice}"
+
+    @cached_property
+    def missing_grants(self) -> list[str]:
+        with self.draft.sampling() as conn:
+            return privileges.missing_grants(conn, self.table)
+
+    @cached_property
+    def final_warnings(self) -> list[str]:
+        """The warnings that depend on all three facts. Finding them may take a scan of the table."""
+        with self.draft.sampling() as conn:
+            return [
+                *abandoned_warnings(conn, self._adoption),
+                *filter(None, [privileges.code_warning(conn, self.table)]),
+            ]
+
+    @property
+    def may_be_active_job(self) -> bool:
+        """True if only the user can tell whether the classes of a new bridge are Active Job classes."""
+        draft = self.draft
+        is_new_sink = self.proposal.is_new and draft.owns_sink and draft.sink["type"] == "sidekiq"
+        return is_new_sink and "active_job" not in draft.sink and not draft.has_whole_jobs
+
+    def is_unknown(self, fact: Fact) -> bool:
+        """Return whether the table gives no ground for a proposal, so that the user must enter the fact."""
+        draft = self.draft
+        if fact is ROWS:
+            return draft.keys.get("waiting") == []
+        if fact is DONE:
+            is_filtered = bool(waiting_terms(draft.definition, self.table.sql))
+            return draft.lacks_done or (is_filtered and "done" in self._guesses and not draft.changes)
+        return "kind_is" in self._guesses and self.sink.type == "sidekiq"
+
+
+def _counted_settings(draft: BridgeDraft) -> list[object]:
+    return [draft.keys.get(name) for name in _COUNTED_SETTINGS]
+
+
+def _load_for_reading(proposal: TableProposal) -> Settings:
+    """Load the proposal with a condition that takes no advisory lock, because the old poller is still running."""
+    draft = copy(proposal.draft)
+    draft.keys = dict(draft.keys)
+    for name in ("where", "waiting"):
+        if isinstance(value := draft.keys.get(name), str):
+            draft.keys[name] = without_locks(value)
+        elif isinstance(value, dict) and isinstance(value.get("sql"), str):
+            draft.keys[name] = value | {"sql": without_locks(value["sql"])}
+    try:
+        return proposal.file.load(replace(proposal, draft=draft).text, load)
+    except ConfigError as error:
+        if any("would still wait" in problem for problem in error.problems) and "done" not in draft.given_settings:
+            raise ConfigError(["done: a sent row would still meet the condition. Change one of its columns"]) from error
+        raise

@@ -1,0 +1,49 @@
+"""Chooses the settings of a new sink, and applies `--set` to a job library's migration."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from copy import deepcopy
+from typing import Any, Final
+
+from relay.adopt.bridge.draft import SINK_PREFIX
+from relay.config.registry import load_library
+from relay.errors import UsageError
+
+KAFKA_COMPRESSION: Final = {"compression.type": "gzip", "compression.level": 1}
+"""Every common client reads gzip. KafkaJS stops at the sink's default, lz4. The lowest level costs the least time."""
+
+
+def with_readable_codec(sink: Mapping[str, Any], answers: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings of a new sink with a codec that its consumers can read, unless an answer names one."""
+    codec_settings = {f"{SINK_PREFIX}client.compression.{name}" for name in ("type", "codec")}
+    if sink["type"] != "kafka" or codec_settings & answers.keys():
+        return dict(sink)
+    return {**sink, "client": {**sink["client"], **KAFKA_COMPRESSION}}
+
+
+def sink_for_library(library: str, new_sink: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings of a new sink, with those that keep the library's retries and order."""
+    suggested_sink = load_library(library).suggested_sink
+    if suggested_sink["type"] == new_sink["type"]:
+        return {**suggested_sink, "url": new_sink["url"]} if "url" in new_sink else {**suggested_sink, **new_sink}
+    keeps_order = "order" in suggested_sink and new_sink["type"] == "kafka"
+    return {**new_sink, **({"order": "key"} if keeps_order else {})}
+
+
+def with_answers(
+    keys: Mapping[str, Any], sink: Mapping[str, Any], answers: Mapping[str, Any]
+) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the settings of an adoption and of its own sink, with the values of --set."""
+    new_keys, new_sink = dict(keys), deepcopy(dict(sink))
+    for setting, value in answers.items():
+        target, name = new_keys, setting
+        if setting.startswith(SINK_PREFIX):
+            if not sink:
+                raise UsageError(f"{setting}: other messages may use this sink, so edit its section in the file")
+            name, _, option = setting.removeprefix(SINK_PREFIX).partition(".")
+            target, name = (new_sink.setdefault(name, {}), option) if option else (new_sink, name)
+        target[name] = value
+        if value == "":
+            del target[name]
+    return new_keys, new_sink

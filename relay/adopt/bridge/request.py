@@ -1,0 +1,34 @@
+"""What a user asks of `relay init --table`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Set
+from dataclasses import dataclass
+from typing import Any
+
+from relay.adopt.bridge.facts import Fact, fact_of
+
+
+@dataclass(frozen=True)
+class Request:
+    """The options that decide what is proposed."""
+
+    table_name: str
+    new_sink: Mapping[str, Any]
+    """The type and address from --sidekiq, --kafka or --celery; empty without them."""
+    sink_name: str | None
+    facts: Mapping[Fact, str]
+    """The SQL from --where, --done and --send."""
+    answers: Mapping[str, Any]
+    """The values from --set, by setting."""
+    accepted: Set[str]
+    """The facts, settings and problems that --accept names."""
+    migrates: bool
+    force: bool
+
+    def unanswered(self, questions: Mapping[str, str]) -> dict[str, str]:
+        """Return the questions that are accepted neither by their own name nor by that of their fact."""
+        return {name: text for name, text in questions.items() if self.accepted.isdisjoint((name, fact_of(name).name))}
+
+    def unaccepted(self, problems: Mapping[str, str]) -> dict[str, str]:
+        return {code: text for code, text in problems.items() if code not in self.accepted}
