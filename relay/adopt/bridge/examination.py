@@ -124,13 +124,16 @@ class Examination:
         self._warnings[MESSAGE] += filter(None, [message.partition_warning(trial, self.table)])
 
     def _check_finished_rows(self) -> None:
+        conn = self.draft.trial.conn
+        if "done" in self.draft.answered and not self.draft.is_as_in_file("done"):
+            self._warnings[DONE] += filter(None, [finished_rows.other_mark_warning(conn, self._adoption, self.counts)])
         if not self.proposal.is_new or "where" in self.draft.answered:
             return
         is_proposed = self.draft.answered.isdisjoint(("waiting", "empty"))
         questions = [
             self._guesses.get("where"),
             passed_over_question(self.counts.passed_over) if self.counts.passed_over else None,
-            finished_rows.unmet_term_question(self.draft.trial.conn, self._adoption) if is_proposed else None,
+            finished_rows.unmet_term_question(conn, self._adoption) if is_proposed else None,
         ]
         if any(questions):
             self._guesses["where"] = self.draft.question_separator.join(filter(None, questions))

@@ -30,9 +30,9 @@ MAX_DEPTH: Final = 200
 _QUERY_KEYWORDS: Final = ("select", "order", "limit", "offset", "fetch", "for")
 _COLOR: Final = re.compile(r"\x1b\[[\d;]*m")
 _STATEMENT: Final = re.compile(
-    r"""(?ix) select\b | delete \s+ from\b | update \s+ (\S+\s+){1,3}? set\b | with \s+ \S+ \s+ as\b"""
+    r"""(?ix) select\b | delete \s+ from\b | update \s+ ([\w".]+\s+){1,3}? set\b | with \s+ \S+ \s+ as\b"""
 )
-_LOGGED_VALUES: Final = re.compile(r"(?im)(?<!array)\s\[.*\]\s*$")
+_LOGGED_VALUES: Final = re.compile(r"(?im)(?<!array)\s+\[.*\]\s*$")
 """Matches the values of the parameters, which Rails and Ecto log after a statement."""
 _CTE: Final = re.compile(r"(?i)with (?P<name>\S+) as ?(?:(?:not )?materialized ?)?\((?P<query>.*)\)")
 _JOINED_QUERY: Final = re.compile(r"(?i) (?:from|using) ?\( ?(?P<query>select .*)\) ?(?:as )?(?P<name>\S+)$")
@@ -143,13 +143,15 @@ def _claim_clauses(claim: str, relation: tuple[str, str], name: str, query: str)
     (_, head), *rest = split_at(claim, "where", "returning")
     if joined := _JOINED_QUERY.search(head):
         name, query = name_of(joined["name"]) or "", joined["query"]
+    elif other_tables := _other_tables(head) - {name}:
+        raise UsageError(f"expected a statement on {relation[1]} alone, got {min(other_tables)} too. Use EXISTS")
     own_terms = []
     for term in terms_of(dict(rest).get("where") or "true"):
         subquery = _picking_subquery(term)
         if name and name in names_in(term):
             if not (_EQUAL_COLUMNS.fullmatch(term) or _selects_all_of(name, subquery)):
                 raise UsageError(f"expected {name} to be joined by the table's key alone, or only the WHERE clause")
-        elif subquery and not query:
+        elif subquery and not query and relation[1] in names_in(_source_tables(subquery)):
             query = subquery
         else:
             own_terms.append(term)
@@ -159,6 +161,16 @@ def _claim_clauses(claim: str, relation: tuple[str, str], name: str, query: str)
         return own_parts
     parts = _clauses(query, relation, "where", *_QUERY_KEYWORDS)
     return parts | {"where": conjunction([parts.get("where", "true"), own_parts["where"]])}
+
+
+def _other_tables(head: str) -> set[str]:
+    """Return the names in the FROM clause of an UPDATE, or in the USING clause of a DELETE."""
+    own_part = split_at(head, "using")[0][1] if head.lower().startswith("delete") else _without_from(head)
+    return names_in(head.removeprefix(own_part)) - {"from", "using"}
+
+
+def _source_tables(query: str) -> str:
+    return dict(split_at(split_at(query, "where", "order")[0][1], "from")).get("from", "")
 
 
 def _picking_subquery(term: str) -> str:

@@ -160,12 +160,15 @@ def _with_options(proposal: TableProposal, request: Request, answers: Mapping[st
 
 
 def _answer_options(facts: Mapping[Fact, str], answers: Mapping[str, Any], draft: BridgeDraft) -> None:
+    # The condition is read in the poller's zone. All other settings override what the facts imply.
+    zone = {name: value for name, value in answers.items() if name == "time_zone"}
+    answer_settings(draft, zone)
     for fact, source in facts.items():
         try:
             fact.answer(draft, without_outer_quotes(source, draft.definition.columns))
         except (UsageError, ActionRequired) as error:
             raise type(error)(f"{fact.option}: {error}") from error
-    answer_settings(draft, answers)
+    answer_settings(draft, {name: value for name, value in answers.items() if name not in zone})
 
 
 def _new_library(

@@ -116,7 +116,7 @@ class Dialogue:
             proposal = f" The proposal is: --set {name}={examination.draft.value_of(name)}." * (name in HIDDEN_SETTINGS)
             for text in texts.split(BridgeDraft.question_separator):
                 yield Question(f"{_without_advice(text)}{proposal} Enter y, or a correction")
-        yield from (Question(f"{text}. Enter y, or a correction") for text in doubts.values())
+        yield from (Question(text.replace("? ", "? If so, enter y. ", 1)) for text in doubts.values())
         for code, text in request.unaccepted(examination.problems(fact)).items():
             # A wrong condition or update loses or repeats rows without an error, so a habitual yes is not enough.
             agreement = YES if fact is MESSAGE else (code,)

@@ -53,7 +53,8 @@ def checked_type(draft: BridgeDraft, text: str, name: str = "", allowed_types: C
 
 
 def _parameter_advice(parameter: str) -> str:
-    return f"replace the parameter {parameter} with its value, such as now() for the current time"
+    # An error's text is masked from a colon up to an at sign, which may enclose a password.
+    return f"replace the parameter {parameter.removeprefix('@')} with its value, such as now() for the current time"
 
 
 def _hint(draft: BridgeDraft, text: str, error: psycopg.Error) -> str:

@@ -9,8 +9,8 @@ from psycopg.sql import Literal
 
 from relay.adopt.bridge.answers.expressions import CURRENT_TIME, checked_type, column_in, source_of
 from relay.adopt.bridge.answers.time_zone import keep_meaning
-from relay.adopt.bridge.checks.condition import zone_dependent_comparisons
-from relay.adopt.bridge.checks.trial import as_sql, check_sql
+from relay.adopt.bridge.checks.condition import differs, zone_dependent_comparisons
+from relay.adopt.bridge.checks.trial import Probe, Session, as_sql, check_sql
 from relay.adopt.bridge.draft import BridgeDraft, Doubt, PollerCondition
 from relay.adopt.bridge.poller_sql import query_clauses
 from relay.adopt.libraries.custom_table.catalog import Column
@@ -24,6 +24,7 @@ from relay.adopt.libraries.sql_text import (
     is_one_expression,
     name_of,
     names_in,
+    quoted,
     split_at,
     strings_in,
     terms_of,
@@ -93,7 +94,7 @@ def _distribute(draft: BridgeDraft, terms: list[str]) -> bool:
         setting = "locked_until" if time and source_of(draft, time) == keys.get("locked_until") else "run_at"
         if time and times.setdefault(setting, source_of(draft, time)) == source_of(draft, time):
             has_due_time |= setting == "run_at"
-            if zone:
+            if zone and "time_zone" not in draft.given_settings:
                 draft.answer("time_zone", zone)
             if not (allows_null or ((column := column_in(draft, time)) and column.not_null)):
                 other_terms.append(f"{time} is not null")
@@ -169,9 +170,18 @@ def _passed_time(draft: BridgeDraft, term: str) -> tuple[str, str | None, bool] 
     column = column_in(draft, match[1])
     types = (LOCAL,) if now[1] else TIMES
     is_time = column.type in types if column else is_one_expression(match[2] or "") and "select" not in names_in(term)
-    if is_time and all(_null_operand(test) == match[1] for test in null_tests):
-        return match[1], now[1], bool(null_tests)
-    return None
+    if not (is_time and all(_null_operand(test) == match[1] for test in null_tests)):
+        return None
+    if column is None and not _fits_setting(draft, comparison, match[1], now[1]):
+        return None
+    return match[1], now[1], bool(null_tests)
+
+
+def _fits_setting(draft: BridgeDraft, comparison: str, time: str, stated_zone: str | None) -> bool:
+    """Return whether a setting such as `run_at` keeps the meaning of a comparison, whose `time` may mix two types."""
+    poller_zone = str(draft.keys.get("time_zone", "UTC")) if "time_zone" in draft.given_settings else "UTC"
+    conversion = f" at time zone {quoted(stated_zone or poller_zone)}" if draft.trial.type_of(time) == LOCAL else ""
+    return not differs(draft.trial, Probe(comparison, Session(poller_zone)), f"{time} <= now(){conversion}")
 
 
 def _unqualified(text: str) -> str:

@@ -15,8 +15,8 @@ from relay.errors import UsageError
 
 
 def answer_settings(draft: BridgeDraft, answers: Mapping[str, Any]) -> None:
-    """Give settings the user's values. The zone comes first, because the condition is read again in that zone."""
-    for setting, value in sorted(answers.items(), key=lambda answer: answer[0] != "time_zone"):
+    """Give settings the user's values. A stated condition is read again in a new time zone."""
+    for setting, value in answers.items():
         draft.answer(setting, value)
         draft.given_settings.add(setting)
         if setting == "time_zone" and draft.condition:

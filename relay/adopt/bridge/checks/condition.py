@@ -36,7 +36,7 @@ def zone_dependent_comparisons(trial: Trial, condition: str) -> list[str]:
         comparison
         for comparison in dict.fromkeys(comparisons_in(condition))
         if reads_clock(comparison) or time_columns & names_in(comparison) or "(" in comparison or "::" in comparison
-        if _differs(trial, Probe(comparison, Session(DISTANT_ZONE)), comparison)
+        if differs(trial, Probe(comparison, Session(DISTANT_ZONE)), comparison)
     ]
 
 
@@ -48,7 +48,7 @@ def with_explicit_zone(trial: Trial, comparison: str, zone: str) -> str:
     )
     for candidate in (as_local_times(comparison, zone, zoned_columns), as_zoned_times(comparison, zone, local_columns)):
         is_explicit = _is_valid(trial, candidate) and not zone_dependent_comparisons(trial, candidate)
-        if is_explicit and not _differs(trial, Probe(comparison, Session(zone)), candidate):
+        if is_explicit and not differs(trial, Probe(comparison, Session(zone)), candidate):
             return candidate
     raise ActionRequired(
         f"the relay connects in UTC, and cannot keep the meaning that {comparison} has in the time zone {zone}. "
@@ -59,7 +59,7 @@ def with_explicit_zone(trial: Trial, comparison: str, zone: str) -> str:
 def check_meaning(trial: Trial, condition: str, zone: str, relays_condition: str) -> None:
     """Raise `ActionRequired` unless `relays_condition` selects the rows that `condition` selects in a poller."""
     session = Session(zone, interval_style=None)
-    if _differs(trial, Probe(condition, session), relays_condition):
+    if differs(trial, Probe(condition, session), relays_condition):
         raise ActionRequired(
             f"the condition would select other rows in the relay, which connects in UTC, than in the time zone {zone}. "
             "State the zone of each time in the SQL, with AT TIME ZONE"
@@ -67,7 +67,7 @@ def check_meaning(trial: Trial, condition: str, zone: str, relays_condition: str
     params = {"schema": trial.table[0], "table": trial.table[1], "names": list(names_in(condition))}
     for (schema,) in trial.conn.execute(statement("adopt/bridge_checks/operator_schemas"), params).fetchall():
         poller = Probe(condition, session._replace(search_path=f"pg_catalog,{schema},pg_temp"))
-        if _differs(trial, poller, relays_condition):
+        if differs(trial, poller, relays_condition):
             raise ActionRequired(
                 f"the condition would select other rows in the relay, whose search_path lacks the schema {schema}. "
                 f"Name the schema of a type's own operators, as in: status operator({schema}.=) 'new'"
@@ -120,7 +120,7 @@ def _is_valid(trial: Trial, source: str) -> bool:
         return False
 
 
-def _differs(trial: Trial, poller: Probe, relays_condition: str) -> bool:
+def differs(trial: Trial, poller: Probe, relays_condition: str) -> bool:
     """Return whether the poller and the relay disagree about a generated row. Rows that cause an error do not count."""
     rows = RowGenerator(trial, poller.sql, poller.session.time_zone).varied_rows()
     outcomes = trial.on_generated_rows([poller, Probe(relays_condition), poller], rows)

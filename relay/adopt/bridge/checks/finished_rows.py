@@ -1,4 +1,4 @@
-"""Checks that the rows which the old poller has finished agree with the proposed condition."""
+"""Checks that the rows which the old poller has finished agree with the proposal."""
 
 from __future__ import annotations
 
@@ -6,7 +6,9 @@ from typing import Any, Final
 
 import psycopg
 
+from relay.adopt.bridge.review import Counts
 from relay.adopt.inventory.row_counts import count_done, has_unfinished_row
+from relay.adopt.inventory.sample import MIN_SAMPLE_ROWS
 from relay.adopt.libraries.custom_table.options import Expression, TableOptions, columns_of
 from relay.adopt.libraries.custom_table.readable import waiting_terms
 from relay.adopt.libraries.sql_text import names_in, terms_of
@@ -31,6 +33,18 @@ def unmet_term_question(conn: psycopg.Connection[Any], adoption: AdoptionSetting
         ):
             return f"None of the finished rows meets {term}. Does your poller really require that of a new row?"
     return None
+
+
+def other_mark_warning(conn: psycopg.Connection[Any], adoption: AdoptionSettings, counts: Counts) -> str | None:
+    """Warn if few of the rows that no longer wait look as `done` would leave them."""
+    taken_rows = min((counts.done_rows or 0) + sum((counts.excluded_rows or {}).values()), SAMPLE_ROWS)
+    if not Table.of(adoption.adapter).options.changes or taken_rows < MIN_SAMPLE_ROWS:
+        return None
+    if count_done(conn, adoption, SAMPLE_ROWS) * 10 >= taken_rows:
+        return None
+    return (
+        "most rows that no longer wait have other values than this update writes. Check that it is not only the claim"
+    )
 
 
 def _changed_by_poller(options: TableOptions) -> set[str]:

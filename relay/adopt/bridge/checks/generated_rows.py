@@ -41,9 +41,12 @@ class RowGenerator:
         self._month_counts = [count for count in month_counts if 0 < count <= 360]
 
     def varied_rows(self) -> list[Row]:
-        """Return rows in which every column varies."""
+        """Return rows in which every time varies. Other columns sometimes keep the value of a real row."""
         clocks = (self._clock() for _ in range(ROWS))
-        return [Row(clock, {column.name: self._value(column, clock) for column in self._columns}) for clock in clocks]
+        return [
+            Row(clock, {column.name: self._value(column, clock) for column in self._columns if self._varies(column)})
+            for clock in clocks
+        ]
 
     def new_rows(self) -> list[tuple[int, Row]]:
         """Return rows as an application might insert them, each with its number of columns that lack their default."""
@@ -62,6 +65,10 @@ class RowGenerator:
             Row(time, {column.name: self._time_as(self._types[column.name], time, per_second) for column in columns})
             for per_second in (1, 1000)
         ]
+
+    def _varies(self, column: Column) -> bool:
+        type_name = self._types.get(column.name)
+        return type_name in TIME_TYPES or self._chance(0.8 if type_name or column.labels else 0.2)
 
     def _clock(self) -> datetime:
         """Return a time in winter or in summer, far from any change of a zone's offset."""
@@ -120,10 +127,9 @@ class RowGenerator:
         """Return a time as the text of a value of this type. A JSON object has it under each string of the SQL."""
         if type_name in NUMBER_TYPES:
             return str(int(time.timestamp()) * per_second + 1)
-        if type_name == "timestamptz":
-            return time.isoformat()
-        local_time = time.astimezone(self._zone).replace(tzinfo=None).isoformat(" ")
-        return json.dumps(dict.fromkeys(self._strings, local_time)) if type_name in JSON_TYPES else local_time
+        # A cast to a type without a zone ignores the offset, and so gives the local time.
+        text = time.astimezone(self._zone).isoformat(" ")
+        return json.dumps(dict.fromkeys(self._strings, text)) if type_name in JSON_TYPES else text
 
     def _chance(self, probability: float) -> bool:
         return self._random.random() < probability

@@ -347,7 +347,8 @@ def _draft_markers(draft: Draft, done_changes: dict[str, Any]) -> dict[str, Any]
         if column.name not in null_columns:
             draft.add_condition(_is_unset_sql(column))
     if attempt_markers := [*markers_by_meaning.get("running", ()), *markers_by_meaning.get("failed", ())]:
-        setting = "empty" if any(column.name in null_columns for column in attempt_markers) else "where"
+        declared_markers = (draft.definition.columns[column.name] for column in attempt_markers)
+        setting = "empty" if any(_unset_value(column) is None for column in declared_markers) else "where"
         # Unlike a time of failure, an error's text does not say that the poller has given up.
         unfinished = [
             condition("is_null", column) for column in columns if column.name in done_changes.keys() & null_columns

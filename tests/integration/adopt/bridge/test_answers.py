@@ -30,7 +30,7 @@ def test_a_typo_loses_no_answer(team, sidekiq, redis_client):
         (["finished_at = run_at, account_id = 0"], "jobs_account_id_check"),
         (["run_at = now()"], "done"),
         (["back", "finished_at is null and id > 19"], "1 row due"),
-        (["y", "y", "arg = 1"], "args ... arg"),
+        (["y", "y", "at = null", "arg = 1"], "args ... arg"),
         (["--set sink.retyr=1"], "retyr"),
         (["args = jsonb_build_array(account_id) || args"], "[7,20]"),
     ):
@@ -91,7 +91,7 @@ def test_the_relay_sends_the_rows_that_the_condition_selects(team, sidekiq, redi
         args
         for (args,) in team.sql(f"select args from jobs t where {condition.replace('= jobs.', '= t.')} order by id")
     ]
-    assert team.init(*sidekiq, "--where", condition, "--done", "delete")[0] == 0
+    assert team.init(*sidekiq, "--where", condition, "--done", "delete", "--accept=at")[0] == 0
     team.relay("run", "--drain")
     assert sorted(job["args"] for job in jobs(redis_client)) == selected != []
 
@@ -136,7 +136,7 @@ def test_an_active_job_without_arguments_runs(team, real_sidekiq, notes):
     assert (Facts("active_job") in plan["questions"], plan["configuration"]) == (True, Facts("coalesce(args, '[]')"))
     terminal = team.dialogue("--sidekiq", real_sidekiq)
     assert terminal.answer("y", "y", "y") == Facts("Active Job")
-    terminal.answer("y", "y", "y")
+    terminal.answer("y", "y")
     team.relay("run", "--drain")
     wait_until(lambda: notes() == [[]], timeout=60)
 
@@ -226,7 +226,7 @@ def test_claimed_rows_fail_the_check_after_a_corrected_condition(team, sidekiq):
     team.sql("update jobs set status = 'processing' where id = 1")
     terminal = team.dialogue(*sidekiq)
     terminal.answer("id > 0", "status = 'new' or (status = 'failed' and id < 3) order by finished_at nulls first, id")
-    terminal.answer("y", "status = 'sent'::text", "y", "y", "n", "y")
+    terminal.answer("y", "status = 'sent'::text", "y", "at = null", "y", "n", "y")
     team.relay("run", "--drain")
     done = team.relay.run("status", "--check")
     assert (done.returncode, done.stdout) == (3, Facts("1 row neither ... processing"))

@@ -37,27 +37,32 @@ class Project:
 
     def answer_prompts(self, *arguments):
         terminal = self.team.dialogue(*arguments, table=self.poller["table"])
-        for _ in range(12):
+        for _ in range(20):
             if terminal.process.returncode is None:
-                terminal.answer(self._reply(terminal.screen))
+                terminal.answer(self._reply(terminal.transcript, terminal.screen.splitlines()[-2:][0]))
         assert terminal.process.returncode == 0
+        if self.poller["broker"] == "kafka":
+            assert re.findall(r"(?i).*\b(?:jobs?|workers?)\b.*", terminal.transcript) == []
 
-    def _reply(self, screen):
+    def _reply(self, transcript, prompt):
         """Confirm a fact if its SQL does what the poller does, and otherwise enter the poller's."""
         poller, sends = self.poller["poller"], self.poller["sends"]
-        fact, shown = next(iter(re.findall(r"(?m)^([123])\. .*\n +(.*)", screen)), (None, None))
+        *_, fact, screen = re.split(r"(?m)^([123])\. .*", transcript)
+        # After an answer, only the changed lines are printed again.
+        shown = ["", *re.findall(r"(?m)^  ((?:where|set|delete)\b.*)", screen)][-1]
+        if "To install" in screen or "Active Job" in prompt:
+            return "n" if "Active Job" in prompt else "y"
         if fact == "1":
             # A poller of whole jobs takes the scheduled ones too, and leaves the delay to Sidekiq.
             right = [self._states(f"where {condition}") for condition in (self.due, poller["where"])]
-            return "y" if shown.startswith("where") and self._states(shown) in right else poller["where"]
+            agreement = "UTC" if "Enter the zone" in prompt else "y"
+            return agreement if shown.startswith("where") and self._states(shown) in right else poller["where"]
         if fact == "2":
-            return "y" if self._marks_rows(shown) else poller["after"]
-        if fact == "3" and sends.get("class") == "payload ->> 'class'":
-            return "y" if "'wrapped'" in shown else "job = payload"
-        if fact == "3":
-            parts = dict(re.findall(r"(?m)^  (\w+) = (.*?)(?:  →.*)?$", screen))
-            return ", ".join(f"{name} = {sql}" for name, sql in sends.items() if parts.get(name) != sql) or "y"
-        return "n" if "Active Job" in screen else "y"
+            return ("delete" if shown == "delete" else "y") if self._marks_rows(shown) else poller["after"]
+        if sends.get("class") == "payload ->> 'class'":
+            return "y" if "'wrapped'" in screen else "job = payload"
+        parts = dict(re.findall(r"(?m)^  (\w+) = (.*?)(?:  →.*)?$", screen))
+        return ", ".join(f"{name} = {sql}" for name, sql in sends.items() if parts.get(name) != sql) or "y"
 
     def _states(self, clauses):
         return set(self.team.sql(f"select known_state from known {clauses}"))

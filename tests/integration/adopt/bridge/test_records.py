@@ -51,9 +51,9 @@ def test_a_difference_is_reported_until_an_answer_removes_it(team, kafka, part, 
 
 def test_the_printed_option_keeps_each_key_in_its_partition(new_team, kafka):
     topic = poll(new_team, kafka, partitioner="consistent_random")
-    terminal = new_team.dialogue("--kafka", kafka.bootstrap, table="outbox")
+    terminal = new_team.dialogue("--kafka", kafka.bootstrap, "--set=sink.client.partitioner=fnv1a", table="outbox")
     (option,) = re.findall("--set .*", terminal.answer("y", "y"))
-    assert terminal.answer("y") == Facts("partition")
+    assert terminal.screen == Facts("Problem ... partition")
     terminal.answer("n", option, "y", "y")
     new_team.sql("update outbox set published_at = null")
     new_team.relay("run", "--drain")

@@ -112,7 +112,7 @@ def test_the_user_confirms_the_rows_of_one_handler(team, sidekiq, redis_client):
     terminal = team.dialogue(*sidekiq)
     assert terminal.screen == Facts("20 rows due")
     assert terminal.answer("finished_at is null and handler_id = 1") == Facts("10 ... handler_id = 1")
-    terminal.answer("y", "y", "y", "n", "y")
+    terminal.answer("y", "y", "y", "y", "y", "n", "y")
     assert sent(team, redis_client) == list(range(11, 21))
 
 
@@ -139,7 +139,7 @@ def test_a_cutover_warns_of_jobs_that_have_no_attempts_left(team):
     team.relay("apply")
     for command in ("adopt inventory", "cutover start", "cutover status"):
         done = team.relay.run(*command.split(), "jobs")
-        assert done.stdout + done.stderr == Facts("10 jobs ... max_attempts ... where"), command
+        assert done.stdout + done.stderr == Facts("10 rows ... max_attempts ... where"), command
 
 
 def test_the_status_does_not_scan_a_large_table_for_excluded_rows(team, sidekiq, monkeypatch):

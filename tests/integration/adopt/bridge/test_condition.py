@@ -1,0 +1,259 @@
+"""A condition selects the same rows in the relay, which connects in UTC, as in the poller."""
+
+import os
+import random
+from contextlib import closing
+
+import psycopg
+import pytest
+
+from relay.adopt.bridge.config_file import ConfigFile
+from relay.adopt.bridge.examination import Examination, Inspector
+from relay.adopt.bridge.facts import DONE, ROWS
+from relay.adopt.bridge.proposal import propose
+from relay.adopt.bridge.request import Request
+from relay.adopt.testing.mover import SteppedMover
+from relay.config.load import load, load_base
+from relay.database.connection import Database
+from tests.harness.facts import Facts
+from tests.harness.redis_sinks import jobs
+from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS
+from tests.integration.adopt.own_table.conftest import drain
+from tests.servers.postgres import every_postgres
+
+NEW_YORK = "America/New_York"
+SPELLINGS = ["now() >= run_at", "run_at <= now() + interval '5 seconds'", "run_at <= now()"]
+TRAP = "create function trap(anyelement) returns boolean language plpgsql as 'begin perform pg_sleep(1000); end'"
+"""A function that makes a test time out. A read-only transaction could leave no other trace."""
+with_extensions = pytest.mark.parametrize("postgres", [pytest.param(15, marks=pytest.mark.long)], indirect=True)
+
+
+def create(team, database_zone=NEW_YORK, further_columns=""):
+    """Create an empty table whose due time has no zone."""
+    team.sql(f"alter database {team.conn.info.dbname} set timezone = '{database_zone}'")
+    team.sql(f"{JOBS} alter table jobs alter run_at type timestamp, alter run_at drop default {further_columns}")
+
+
+def sent_of_two(team, redis_client, zone):
+    """Write a job that is due, and one that is due in two hours. Returns the hours of those that are sent."""
+    team.sql(f"""insert into jobs (job_class, args, run_at)
+                 select 'Note', jsonb_build_array(h), (now() + h * interval '1 h') at time zone '{zone}'
+                   from unnest('{{-2,2}}'::int[]) h""")
+    team.relay("run", "--drain")
+    return [job["args"][0] for job in jobs(redis_client)]
+
+
+@pytest.mark.parametrize("condition", SPELLINGS)
+@pytest.mark.parametrize(
+    ("database_zone", "poller_zone"), [(NEW_YORK, NEW_YORK), ("Asia/Tokyo", "Asia/Tokyo"), (NEW_YORK, "UTC")]
+)
+def test_every_spelling_gets_the_pollers_zone(team, sidekiq, redis_client, condition, database_zone, poller_zone):
+    create(team, database_zone)
+    options = (*sidekiq, f"--where=finished_at is null and {condition}")
+    code, document = team.init(*options)
+    assert (code, list(document["questions"]), team.file.exists()) == (2, ["time_zone"], False)
+    assert team.init(*options, f"--set=time_zone={poller_zone}")[0] == 0
+    assert sent_of_two(team, redis_client, poller_zone) == [-2]
+    assert "adoption_time_condition" not in team.findings()
+
+
+def test_a_terminal_takes_only_a_typed_zone(team, sidekiq, redis_client):
+    create(team)
+    terminal = team.dialogue(*sidekiq)
+    assert terminal.answer("finished_at is null and now() >= run_at") == Facts(f"{NEW_YORK} ... Rails")
+    assert terminal.answer("y") == Facts("Rails")
+    assert terminal.answer("America/Gotham") == Facts("Gotham")
+    terminal.answer(NEW_YORK, "y", "y", "y", "n", "y")
+    assert sent_of_two(team, redis_client, NEW_YORK) == [-2]
+
+
+def test_a_script_on_a_database_in_utc_needs_no_zone(team, sidekiq, redis_client):
+    create(team, "UTC")
+    code, document = team.init(*sidekiq, "--where=finished_at is null and now() >= run_at")
+    assert (code, Facts("now() >= run_at ... UTC") in document["warnings"]) == (0, True)
+    assert (team.settings()["where"], sent_of_two(team, redis_client, "UTC")) == ("now() >= run_at", [-2])
+
+
+def test_the_zone_of_a_role_is_a_reason_to_ask(team, sidekiq):
+    create(team, "UTC")
+    team.sql(f"alter role {team.new_role()[0]} in database {team.conn.info.dbname} set timezone = 'Asia/Tokyo'")
+    document = team.init(*sidekiq, "--where=finished_at is null and now() >= run_at")[1]
+    assert document["questions"] == {"time_zone": Facts("Asia/Tokyo")}
+
+
+@pytest.mark.parametrize("zone", ["UTC", NEW_YORK])
+def test_new_rows_show_the_zone(team, sidekiq, redis_client, zone):
+    create(team, further_columns=", add created_at timestamp")
+    time = f"now() at time zone '{zone}'"
+    team.sql(f"insert into jobs values (0, 'Note', '[0]', {time}, now(), {time})")
+    assert team.init(*sidekiq, "--where=finished_at is null and now() >= run_at")[0] == 0
+    assert sent_of_two(team, redis_client, zone) == [-2]
+
+
+def test_a_zone_in_one_comparison_does_not_stand_for_the_others(team, sidekiq):
+    create(team, further_columns=", add locked_at timestamp")
+    condition = "run_at <= now() at time zone 'utc' and (locked_at is null or locked_at < now() - interval '5 min')"
+    options = (*sidekiq, f"--where={condition}", "--done=delete")
+    assert list(team.init(*options)[1]["questions"]) == ["time_zone"]
+    rows = team.init(*options, f"--set=time_zone={NEW_YORK}")[1]["facts"]["rows"]
+    assert rows == Facts(f"run_at <= now() at time zone 'utc' ... locked_at ... {NEW_YORK}")
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "public.is_due(run_at)",
+        "to_char(now(), 'TZ') = job_class or to_char(now(), 'OF') = '+00'",
+    ],
+)
+def test_a_meaning_that_cannot_be_kept_is_refused_even_without_rows(team, sidekiq, condition):
+    create(team)
+    team.sql("create function is_due(timestamp) returns boolean language sql stable as 'select $1 <= now()'")
+    code, document = team.init(*sidekiq, f"--where={condition}", "--done=delete", f"--set=time_zone={NEW_YORK}")
+    assert (code, document["error"]["message"], team.file.exists()) == (1, Facts(f"UTC ... {NEW_YORK}"), False)
+
+
+@pytest.mark.parametrize(("cast", "is_local"), [("timestamp", True), ("timestamptz", False)])
+def test_a_time_in_a_payload_gets_the_zone_only_if_its_cast_drops_the_offset(team, sidekiq, cast, is_local):
+    create(team)
+    where = f"--where=finished_at is null and (args ->> 'at')::{cast} <= now()"
+    assert team.init(*sidekiq, where, f"--set=time_zone={NEW_YORK}")[0] == 0
+    assert (NEW_YORK in team.settings()["where"]) == is_local
+
+
+def test_an_existing_file_keeps_its_meaning_and_the_doctor_names_it(team, sidekiq):
+    create(team)
+    where = "--where=finished_at is null and now() >= run_at"
+    team.init(*sidekiq, where, "--set=time_zone=UTC")
+    team.relay.configure(team.file.read_text().replace('time_zone = "UTC"', f'time_zone = "{NEW_YORK}"'))
+    code, document = team.init(where, "--send=queue = 'mail'")
+    assert (code, team.settings()["where"]) == (0, "now() >= run_at")
+    warning = Facts(f"now() >= run_at ... UTC ... {NEW_YORK}")
+    assert (warning in document["warnings"], team.findings()["adoption_time_condition"]["what"]) == (True, warning)
+    team.init(where, f"--set=time_zone={NEW_YORK}")
+    assert "adoption_time_condition" not in team.findings()
+
+
+@pytest.mark.parametrize(
+    ("comparison", "is_refused"),
+    [
+        ("run_at <= '{now}'", True),
+        ("(id = 0 or '{now}' > run_at)", True),
+        ("run_at between '{yesterday}' and '{now}'", True),
+        ("due_s <= {seconds}", True),
+        ("due_s < {seconds}000", True),
+        ("run_at <= 'now'", True),
+        ("run_at > '{yesterday}' and id > {seconds}", False),
+        ("run_at < '9999-01-01' and due_s < 5 and hashtext(job_class) % 16 = 0", False),
+        ("run_at = '1970-01-01'", False),
+    ],
+)
+def test_a_time_from_a_log_is_refused(team, sidekiq, comparison, is_refused):
+    team.sql(f"{JOBS} alter table jobs add due_s bigint")
+    ((now, yesterday, seconds),) = team.sql("select now(), now() - interval '1 day', extract(epoch from now())::bigint")
+    condition = comparison.format(now=now, yesterday=yesterday, seconds=seconds)
+    document = team.init(*sidekiq, f"--where=finished_at is null and {condition}", "--accept=message")[1]
+    assert (list(document["problems"]), team.file.exists()) == (["fixed_time"] * is_refused, not is_refused)
+
+
+def test_a_fixed_time_can_be_accepted_and_then_stops_no_later_change(team, sidekiq):
+    team.sql(JOBS)
+    assert team.init(*sidekiq, "--where=finished_at is null and run_at < '2026-01-01Z'", "--accept=fixed_time")[0] == 0
+    assert team.init("--send=queue = 'mail'")[0] == 0
+    assert team.findings()["adoption_time_condition"]["what"] == Facts("2026-01-01Z")
+
+
+@with_extensions
+def test_an_operator_of_an_extension_is_not_replaced_silently(team, sidekiq):
+    team.sql(f"create extension citext; {JOBS} alter table jobs add tier citext default 'Gold'; {ADD_JOBS}")
+    where = "--where=finished_at is null and tier {} 'gold'"
+    assert team.init(*sidekiq, where.format("="))[1]["error"]["message"] == Facts("operator(public.=)")
+    assert team.init(*sidekiq, where.format("operator(public.=)"))[1]["due"] == 20
+
+
+def test_no_constraint_of_the_tables_owner_runs(team, sidekiq):
+    team.sql(f"""{TRAP}; create domain stamp as timestamp;
+                 {JOBS} alter table jobs add seen_at stamp, add tries int default 0; {ADD_JOBS};
+                 alter domain stamp add check (public.trap(value)) not valid;
+                 alter table jobs add check (public.trap(tries)) not valid""")
+    where = "--where=seen_at is null or seen_at > now() + interval '1 day'"
+    assert team.init(*sidekiq, where, "--done=seen_at = now() at time zone 'utc', tries = tries + 1")[0] == 0
+
+
+@with_extensions
+def test_no_function_of_another_role_runs_in_the_pollers_search_path(team, sidekiq):
+    team.sql(f"""{TRAP}; create extension citext; {JOBS} alter table jobs add tier citext default 'a'; {ADD_JOBS};
+                 create function lower(citext) returns text language sql as 'select public.trap(1)::text';
+                 alter function lower(citext) owner to {team.new_role()[0]}""")
+    assert team.init(*sidekiq, "--where=finished_at is null and lower(tier) = 'a'")[0] == 0
+
+
+def test_an_advisory_lock_stays_in_the_condition_but_is_not_taken(team, sidekiq):
+    team.sql(JOBS + ADD_JOBS)
+    with psycopg.connect(team.url) as poller:
+        poller.execute("select pg_advisory_xact_lock(id) from jobs")
+        document = team.init(*sidekiq, "--where=finished_at is null and pg_try_advisory_xact_lock(id)")[1]
+    lock = Facts("pg_try_advisory_xact_lock(id)")
+    assert (document["due"], document["facts"]["rows"], team.settings()["where"]) == (20, lock, lock)
+
+
+def test_values_of_the_connection_get_a_warning(team, sidekiq):
+    team.sql(JOBS)
+    document = team.init(*sidekiq, "--where=finished_at is null and job_class = current_setting('app.class', true)")[1]
+    assert Facts("current_setting") in document["warnings"]
+
+
+def random_condition(generator, depth=0):
+    choose = generator.choice
+    if depth < 2 and generator.random() < 0.6:
+        operands = (random_condition(generator, depth + 1) for _ in range(2))
+        return f"({choose([' and ', ' and ', ' or ']).join(operands)})"
+    column = choose(["local_at", "local_at", "zoned_at"])
+    now = choose(["now()", "current_timestamp", "localtimestamp", "clock_timestamp()", "(now() at time zone 'utc')"])
+    shift = choose(["", "", " + interval '5 seconds'", " - interval '3 hours'", " - make_interval(days => 2)"])
+    return choose(
+        [
+            f"{column} <= {now}{shift}",
+            f"{now}{shift} > {column}",
+            f"not ({column} > {now}{shift})",
+            f"({column} is null or {column} < {now})",
+            f"coalesce({column}, {now} - interval '1 min') <= {now}{shift}",
+            f"{column} + tries * interval '2 hours' <= {now}",
+            f"{column}::date <= current_date",
+            f"extract(hour from {column}) < 12",
+            f"extract(epoch from {now} - {column}) > 3600",
+            f"{column} between {now} - interval '1 day' and {now}",
+            choose(["status = 'new'", "status <> 'held'", "tries < 2", f"{column} is null"]),
+        ]
+    )
+
+
+@every_postgres
+@pytest.mark.parametrize("zone", ["America/Lima", "Asia/Kolkata"])
+def test_generated_conditions_select_what_postgresql_selects_for_the_poller(team, sidekiq, zone, monkeypatch):
+    team.sql(f"""alter database {team.conn.info.dbname} set timezone = '{zone}'; set timezone = '{zone}';
+                 create table jobs (id serial primary key, job_class text default 'Note', args jsonb default '[]',
+                                    status text, tries int, local_at timestamp, zoned_at timestamptz)""")
+    team.init(*sidekiq, "--where=true", "--done=delete", "--accept=message")
+    monkeypatch.setenv("RELAY_DATABASE_URL", team.url)
+    generator, file = random.Random(zone), ConfigFile(team.file, None, overwrite=False)
+    with closing(Database(team.url)) as database:
+        for condition in (random_condition(generator) for _ in range(25)):
+            team.sql("truncate jobs, relay.outbox")
+            request = Request(
+                "jobs", {}, None, {ROWS: condition, DONE: "delete"}, {"time_zone": zone}, set(), False, False
+            )
+            proposal = propose(database, file, load_base(team.file, os.environ).sources, request, print)
+            assert Examination(proposal, Inspector(None, None, False)).problems(ROWS) == {}, condition
+            team.sql("""
+                insert into jobs (status, tries, local_at, zoned_at)
+                select (array['new', 'held', null])[n % 3 + 1], n % 4,
+                       case when n % 11 > 0 then at end, case when n % 7 > 0 then at end
+                  from generate_series(0, 199) n, lateral (select now() + (n - 139.5) * interval '30 min') times (at);
+                drop table if exists known; create temp table known as table jobs""")
+            before = set(team.sql(f"select id from known where {condition}"))
+            drain(SteppedMover(file.load(proposal.text, load).adopt["jobs"], database, wait=bool))
+            moved = set(team.sql("select id from known except select id from jobs"))
+            # Midnight may pass in between.
+            after = set(team.sql(f"select id from known where {condition}"))
+            assert before & after <= moved <= before | after, condition

@@ -1,0 +1,179 @@
+"""A consumer gets from a new bridge what it got from the old poller."""
+
+import tomllib
+
+import pytest
+from confluent_kafka import Producer
+
+from tests.harness.facts import Facts
+from tests.harness.redis_sinks import jobs
+from tests.integration.adopt.bridge.conftest import ADD_JOBS, JOBS
+
+UNSENT = "--where=finished_at is null"
+JID = "0123456789abcdef01234567"
+
+
+class Outbox:
+    def __init__(self, team, kafka):
+        self.team, self.kafka, self.topic = team, kafka, kafka.new_topic(partitions=6)
+
+    def create(self, columns, rows=""):
+        self.team.sql(f"create table outbox ({columns}, id serial primary key)")
+        if rows:
+            self.team.sql(f"insert into outbox values {rows}")
+
+    def init(self, *options):
+        facts = ("--where=true", "--done=delete", f"--send=topic = '{self.topic}'")
+        return self.team.init("--kafka", self.kafka.bootstrap, *facts, *options, table="outbox")
+
+    def produce(self, value, **client):
+        """Send a record for each of 20 keys, as the old poller did."""
+        producer = Producer(self.kafka.client | {"partitioner": "murmur2"} | client)
+        for key in range(20):
+            producer.produce(self.topic, value, str(key))
+        assert producer.flush(60) == 0
+
+    def delivered(self):
+        self.team.relay("run", "--drain")
+        return self.kafka.read(self.topic)
+
+    def client(self):
+        return tomllib.loads(self.team.file.read_text())["sinks"]["outbox"]["client"]
+
+
+@pytest.fixture
+def outbox(team, kafka):
+    return Outbox(team, kafka)
+
+
+def test_only_a_new_sink_gets_a_codec(outbox, team):
+    outbox.create("payload jsonb not null")
+    outbox.init("--set=sink.client.compression.codec=zstd")
+    assert outbox.client().keys() == {"bootstrap.servers", "compression.codec"}
+    team.relay.configure(team.file.read_text().replace(', "compression.codec" = "zstd"', ""))
+    assert (outbox.init("--send=key = id")[0], list(outbox.client())) == (0, ["bootstrap.servers"])
+    outbox.init("--force")
+    assert outbox.client()["compression.type"] == "gzip"
+
+
+@pytest.mark.parametrize(
+    "answer", ["value = payload", "key = message_key, headers = jsonb_build_object('trace_id', trace_id)"]
+)
+def test_a_binary_key_and_header_keep_their_bytes(outbox, team, answer):
+    outbox.create("message_key bytea, trace_id bytea, payload jsonb not null", "('42', 'Zürich', '1')")
+    assert outbox.init(f"--send={answer}")[0] == 0
+    written = team.file.read_text()
+    assert (outbox.init(f"--send={answer}")[0], team.file.read_text()) == (0, written)
+    (record,) = outbox.delivered()
+    assert (record.key, record.headers["trace_id"]) == (b"42", "Zürich".encode())
+
+
+@pytest.mark.parametrize(
+    ("row", "code"), [(r"('\xff00', 'a', '1')", "binary_key"), (r"('a', '\x00', '1')", "binary_headers")]
+)
+def test_bytes_that_are_no_text_are_refused(outbox, row, code):
+    outbox.create("message_key bytea, trace_id bytea, payload jsonb not null", row)
+    exit_code, document = outbox.init()
+    assert (exit_code, document["problems"]) == (3, {code: Facts("UTF-8")})
+
+
+def test_an_existing_file_keeps_its_key_and_its_value(outbox, team):
+    outbox.create("message_key bytea, payload jsonb")
+    assert outbox.init("--set=key=message_key", "--set=body=payload", "--accept=binary_key")[0] == 0
+    written = team.file.read_text()
+    assert (outbox.init("--send=key = message_key, value = payload")[0], team.file.read_text()) == (0, written)
+
+
+@pytest.mark.parametrize("value_type", ["jsonb", "bytea"])
+def test_a_stated_null_value_is_a_tombstone_if_the_row_has_a_key(outbox, team, value_type):
+    rows = """('a', '1', '{"x": "y"}'), ('b', null, '{"x": "y"}'), ('c', null, 'null'), (null, null, null)"""
+    outbox.create(f"message_key text, value {value_type}, headers jsonb", rows)
+    code, document = outbox.init("--dry-run")
+    assert (code, Facts("null ... value = value") in document["warnings"]) == (0, True)
+    options = ("--send=value = value", "--accept=refused_rows")
+    assert outbox.init(*options)[1]["facts"]["message"] == Facts("value = value, headers = headers")
+    written = team.file.read_text()
+    assert (outbox.init(*options)[0], team.file.read_text()) == (0, written)
+    assert outbox.init("--send=headers = jsonb_build_object('x', headers ->> 'x', 'n', id)", options[1])[0] == 0
+    records = sorted((record.key, record.value, record.headers["n"]) for record in outbox.delivered())
+    assert records == [(b"a", b"1", b"1"), (b"b", None, b"2"), (b"c", None, b"3")]
+    assert team.sql("select count(*) from relay.dead") == [(1,)]
+
+
+def test_the_proposal_sends_no_tombstone_but_asks_if_the_topic_has_some(outbox):
+    outbox.create("message_key text, value jsonb")
+    outbox.produce(None)
+    code, document = outbox.init()
+    assert (code, document["questions"]) == (2, {"tombstones": Facts("value = value")})
+    outbox.init("--accept=tombstones")
+    outbox.team.sql("insert into outbox values ('new', null)")
+    assert [record.value for record in outbox.delivered() if record.key == b"new"] == [b"{}"]
+
+
+@pytest.mark.parametrize("partitioner", ["consistent_random", "fnv1a", "murmur2"])
+def test_keys_keep_their_partition_although_the_poller_has_deleted_its_rows(outbox, team, partitioner):
+    outbox.create("message_key text, payload jsonb not null")
+    outbox.produce(b"1", partitioner=partitioner)
+    assert outbox.init()[0] == 0
+    team.sql("insert into outbox select n, '2' from generate_series(0, 19) n")
+    records = outbox.delivered()
+    assert (len(records), len({(record.key, record.partition) for record in records})) == (40, 20)
+
+
+def test_a_partitioner_that_cannot_be_seen_or_matched_gets_a_warning(outbox, team, kafka):
+    outbox.create("topic text, message_key text, payload jsonb not null")
+    document = team.init("--kafka", kafka.bootstrap, "--accept=done", "--dry-run", table="outbox")[1]
+    assert Facts("partitioner ... consistent_random") in document["warnings"]
+    outbox.produce(b"1", partitioner="random")
+    code, document = outbox.init()
+    assert (code, Facts("partition ... custom partitioner") in document["warnings"]) == (0, True)
+
+
+def test_a_partition_column_gets_a_warning_and_cannot_be_stated(outbox):
+    outbox.create("partition int, payload jsonb not null")
+    assert outbox.init("--send=partition = partition")[1]["error"]["message"] == Facts("cannot choose ... partition")
+    assert Facts("partition from partition") in outbox.init("--accept=left_behind")[1]["warnings"]
+
+
+@pytest.mark.parametrize("time", ["run_at", "extract(epoch from run_at)"])
+def test_a_due_time_is_not_dropped_without_a_question(team, sidekiq, redis_client, time):
+    team.sql(f"{JOBS}{ADD_JOBS}; update jobs set run_at = now() + '1 day' where id > 1")
+    code, document = team.init(*sidekiq, UNSENT)
+    assert (code, document["questions"]) == (2, {"at": Facts("at = run_at")})
+    assert team.init(*sidekiq, UNSENT, f"--send=at = {time}")[1]["scheduled"] == 19
+    written = team.file.read_text()
+    assert (team.init(UNSENT, f"--send=at = {time}")[0], team.file.read_text()) == (0, written)
+    team.relay("run", "--drain")
+    assert [job["args"] for job in jobs(redis_client)] == [[1]]
+
+
+def test_a_terminal_asks_about_the_due_time_of_an_empty_table_and_keeps_it(team, sidekiq, redis_client):
+    team.sql(f"{JOBS} alter table jobs add retry_at timestamptz")
+    assert team.init(*sidekiq, UNSENT, "--dry-run")[0] == 0
+    terminal = team.dialogue(*sidekiq, "--done=finished_at = now()")
+    assert terminal.answer("finished_at is null", "y") == Facts("ignores run_at")
+    terminal.answer(
+        "at = run_at", "finished_at is null and (retry_at is null or retry_at <= now())", "y", "y", "n", "y"
+    )
+    team.sql(f"""{ADD_JOBS}; update jobs set run_at = now() + '1 day' where id > 2;
+                 update jobs set retry_at = now() + '1 day' where id = 2""")
+    team.relay("run", "--drain")
+    assert [job["args"] for job in jobs(redis_client)] == [[1]]
+
+
+def test_a_jid_is_kept_and_finds_its_message(team, sidekiq, redis_client):
+    team.sql(
+        f"{JOBS} alter table jobs add jid text; insert into jobs (job_class, args, jid) values ('A', '[1]', '{JID}')"
+    )
+    assert team.init(*sidekiq, "--send=jid = jid", "--accept=message")[1]["facts"]["message"] == Facts("jid = jid")
+    team.sql("insert into jobs (job_class, args, jid) values ('A', '[2]', ''), ('A', '[3]', '')")
+    team.relay("run", "--drain")
+    jids = {job["args"][0]: job["jid"] for job in jobs(redis_client)}
+    assert (jids[1], len(set(jids.values()))) == (JID, 3)
+
+
+@pytest.mark.parametrize("jid", ["id", "gen_random_uuid()", "md5(job_class)", f"upper('{JID}')"])
+def test_a_jid_that_cannot_start_a_message_id_is_refused(team, sidekiq, jid):
+    team.sql(JOBS + ADD_JOBS)
+    code, document = team.init(*sidekiq, f"--send=jid = {jid}")
+    assert (code, document["error"]["message"]) == (2, Facts("--send: jid ... 24 hex digits"))
