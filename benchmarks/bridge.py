@@ -19,6 +19,7 @@ from benchmarks.dead_rows import PAGES, SETTLE_S, STEP, steadily
 from benchmarks.deployed import deployed, server, sql
 from benchmarks.report import Report, arguments
 from benchmarks.stage import PAYLOAD_BYTES
+from relay.adopt.bridge.new_sink import KAFKA_COMPRESSION
 from tests.compat.releases import COMMITS, TREE, install
 from tests.integration.adopt import procrastinate
 from tests.servers import kafka
@@ -67,6 +68,12 @@ ROWS = """
 select 'main', floor(random() * 1000)::text, jsonb_build_object('at', %s::float8, 'text', %s::text)
   from generate_series(1, %s)
 """
+DISTINCT_ROWS = """
+select 'main', floor(random() * 1000)::text,
+       (select jsonb_object_agg('field_' || f, md5(n || ' ' || f)) from generate_series(1, %s / 48) f)
+  from generate_series(1, %s) n
+"""
+"""Payloads of a given number of bytes. A codec would have too little work with `ROWS`, which are all alike."""
 BACKLOGS = [
     ("events", "redis", 0.25),
     ("events", "kafka", 0.25),
@@ -88,13 +95,13 @@ def main():
     report = Report("bridge", check=options.check)
     profile, release = options.profile, install(options.release) if options.release else TREE
 
-    def measured(measure, source, broker, **settings):
+    def measured(measure, source, broker, codec=None, **settings):
         sink = {"type": "redis-stream", "url": redis_url, "order": "key"}
         if broker == "sidekiq":
             sink = {"type": "sidekiq", "url": redis_url, "naming": "PascalCase"}
         elif broker == "kafka":
             client = brokers.proxied_client if profile.broker_s else brokers.client
-            sink = {"type": "kafka", "topic": brokers.new_topic(), "order": "key", "client": client}
+            sink = {"type": "kafka", "topic": brokers.new_topic(), "order": "key", "client": client | (codec or {})}
         redis.client().flushall()
         adopt = {source: ADOPTIONS[source] | {"sink": "main", **settings}} if source in ADOPTIONS else {}
         with deployed(postgres, {"main": sink}, profile, release, adopt, create_tables) as url, autocommit(url) as conn:
@@ -121,6 +128,12 @@ def main():
             measure = partial(Run.cpu_us_per_row, rows=options.rows)
             times = [measured(measure, "jobs", "sidekiq", **WITH_ATTRIBUTE) for _ in range(options.rounds)]
             report.add(name, statistics.median(times), "µs/job")
+        for size, rows in ((300, options.rows), (4000, options.rows // 4)):
+            if re.search(options.only, name := f"codec, {size} bytes"):
+                measure = partial(Run.backlog, rows=rows, distinct_bytes=size)
+                with_codec = partial(measured, measure, "events", "kafka")
+                pairs = [(with_codec(), with_codec(KAFKA_COMPRESSION)) for _ in range(options.rounds)]
+                add_pairs(report, name, "rows/s", ("lz4", "gzip"), pairs)
         compare("latency", "ms", lambda run: run.latency_ms(brokers.client), "events", "kafka", at_most=3.3)
         for source, broker, most in (("events", "redis", None), ("jobs", "sidekiq", 4.5)):
             compare("snapshot", "pages/row", Run.pages_per_row, source, broker, rounds=1, at_most=most)
@@ -161,9 +174,12 @@ class Run:
         text = random.randbytes(PAYLOAD_BYTES // 2 - 20).hex()
         self.conn.execute(f"insert into {TARGETS[self.source]} {ROWS}".encode(), [time.time(), text, rows])
 
-    def backlog(self, rows):
+    def backlog(self, rows, distinct_bytes=None):
         """Rows per second, from the commit of a backlog until all of it is delivered."""
-        self.write(rows)
+        if distinct_bytes:
+            self.conn.execute(f"insert into {TARGETS[self.source]} {DISTINCT_ROWS}".encode(), [distinct_bytes, rows])
+        else:
+            self.write(rows)
         started = time.perf_counter()
         for query in (LAST_WAITING[self.source], LAST_WAITING["outbox"]):
             wait_until(lambda query=query: not self.conn.execute(query).rowcount, timeout=600, interval=0.02)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 from contextlib import closing
@@ -14,7 +15,8 @@ from relay.database import migrations
 from relay.database.connection import Database
 from release.schema_script import schema_script
 from tests.harness.examples import Example
-from tests.servers.base import cache_dir, wait_until
+from tests.integration.adopt.bridge.conftest import PAGE
+from tests.servers.base import autocommit, cache_dir, wait_until
 from tests.servers.packages import CHEAP_JAVA, apt_install
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]  # The first time, they download and compile.
@@ -77,6 +79,23 @@ def test_drizzle(tmp_path, database_url, kafka):
     outer = 'import { drizzle } from "drizzle-orm/node-postgres";\nimport { pay } from "./shop.js";\n'
     (project.folder / "src/outer.ts").write_text(outer + '// @ts-expect-error\npay(drizzle(""), 42);\n')
     project.check_types()
+
+
+def test_kafkajs_reads_the_records_of_a_new_bridge(tmp_path, database_url, kafka):
+    project = Project(tmp_path, database_url, "typescript-drizzle", kafka.bootstrap)
+    project.prepare_npm()
+    install, *_, consume, _, _, _ = project.commands
+    topic = kafka.new_topic()
+    project.run(install, f"sed -i 's/\"shop-drizzle/\"{topic}/' src/consumer.ts")
+    with autocommit(database_url) as conn:
+        conn.execute(PAGE["Events to Kafka"]["sql"].encode())
+        # librdkafka sends a small record uncompressed, which would hide a codec that KafkaJS lacks.
+        payload = json.dumps({"id": 45, "note": "x" * 5000})
+        conn.execute("insert into outbox values (1, %s, '45', %s)", [topic, payload])
+    with project.start(consume) as consumer:
+        printed(consumer, "listening")
+        project.run("rm relay.toml", f"relay init --table outbox --kafka {kafka.bootstrap} --yes", "relay run --drain")
+        printed(consumer, "order=45")
 
 
 def test_prisma(tmp_path, database_url):
