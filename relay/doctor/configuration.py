@@ -85,10 +85,12 @@ def adopted_tables(database: Database, settings: Settings) -> Iterator[Finding]:
 def _condition_warnings(database: Database, table: Table) -> list[str]:
     if table.definition is None or not table.options.conditions:
         return []
-    with database.transaction() as conn:
+    # The trial reads every column, which this role may not be allowed to.
+    with suppress(ActionRequired), database.transaction() as conn:
         conn.execute(statement("adopt/inventory/report/begin"))
         trial = Trial(conn, table.table, table.definition)
         return list(filter(None, [fixed_time_problem(trial, table.options), zone_warning(trial, table.options)]))
+    return []
 
 
 def cutovers(database: Database, settings: Settings) -> Iterator[Finding]:

@@ -117,6 +117,26 @@ TESTS = {
         "integration/adopt/bridge/test_uses.py",
         "test_a_container_sets_a_bridge_up_and_follows_a_changed_answer",
     ),
+    "a condition ignores the poller's zone": (
+        "integration/adopt/bridge/test_condition.py",
+        "test_a_terminal_takes_only_a_typed_zone",
+    ),
+    "a repeated answer changes what a file means": (
+        "integration/adopt/bridge/test_condition.py",
+        "test_an_existing_file_keeps_its_meaning_and_the_doctor_names_it",
+    ),
+    "a claim passes for the update": (
+        "integration/adopt/bridge/test_update.py",
+        "test_yes_does_not_accept_a_claim_at_a_terminal",
+    ),
+    "yes confirms a deletion": (
+        "integration/adopt/bridge/test_finished_rows.py",
+        "test_yes_never_confirms_that_rows_are_deleted",
+    ),
+    "a proposal sends tombstones": (
+        "integration/adopt/bridge/test_message.py",
+        "test_the_proposal_sends_no_tombstone_but_asks_if_the_topic_has_some",
+    ),
     "a poll upgrades its table lock": (
         "integration/adopt/deploys/test_deadlocks.py",
         "test_a_poll_waits_for_a_migration",

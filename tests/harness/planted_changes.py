@@ -46,6 +46,25 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
     "a container ignores a changed answer": [
         ("relay/commands/init/container.py", " or (has_consent and new_names)", "")
     ],
+    "a condition ignores the poller's zone": [
+        ("relay/adopt/bridge/answers/time_zone.py", 'return str(keys["time_zone"])', 'return "UTC"')
+    ],
+    "a repeated answer changes what a file means": [
+        (
+            "relay/adopt/bridge/answers/rows.py",
+            "if comparisons and draft.is_as_in_file(",
+            "if False and draft.is_as_in_file(",
+        )
+    ],
+    "a claim passes for the update": [("relay/adopt/bridge/checks/update.py", "if is_repeated:", "if False:")],
+    "yes confirms a deletion": [("relay/commands/init/dialogue.py", '("delete",)', '("delete", *YES)')],
+    "a proposal sends tombstones": [
+        (
+            "relay/adopt/bridge/answers/message.py",
+            "    draft.convert_bytes()",
+            '    _answer_part(draft, "value", "body", "value")',
+        )
+    ],
     "a poll upgrades its table lock": [
         ("relay/adopt/polling/transfer.py", "conn.execute(self._lock_script, prepare=False)", "pass")
     ],

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
@@ -11,6 +12,8 @@ import psycopg
 from psycopg import errors as pg
 
 from relay.adopt.libraries.custom_table import large_objects
+from relay.adopt.libraries.custom_table.options import columns_of
+from relay.adopt.libraries.table import Table
 from relay.adopt.library import Library, Tables
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
@@ -211,7 +214,7 @@ def explain(error: RelayError, library: Library) -> str:
     text = (cause.diag.message_primary if isinstance(cause, psycopg.Error) else None) or str(error)
     if isinstance(cause, pg.InsufficientPrivilege) and cause.diag.source_function == "inv_open":
         return f"{text}: grants on the table do not cover its large objects; see {large_objects.GUIDE}"
-    if isinstance(cause, pg.InsufficientPrivilege) and _is_about_other_object(text, library):
+    if isinstance(cause, pg.InsufficientPrivilege) and _is_about_other_object(cause, library):
         return f"{text}: a trigger or an SQL setting of the table uses that object, so grant relay_worker the privilege"
     if isinstance(cause, pg.InsufficientPrivilege):
         return f"{text}: the relay's role needs privileges on the tables of {library.title}; {RUN_SETUP}"
@@ -220,7 +223,12 @@ def explain(error: RelayError, library: Library) -> str:
     return str(error)
 
 
-def _is_about_other_object(denial: str, library: Library) -> bool:
-    """Return whether PostgreSQL has denied access to an object for which the setup grants nothing."""
-    own_names = {name for relation in library.privileges() for name in relation}
-    return library.name == "table" and not any(denial.endswith(f" {name}") for name in (*own_names, "relay"))
+def _is_about_other_object(denial: psycopg.Error, library: Library) -> bool:
+    """Return whether a custom table's own code needs an object on which the setup grants nothing."""
+    if not isinstance(library, Table):
+        return False
+    words = set(re.findall(r"\w+", denial.diag.message_primary or ""))
+    named_objects = {name for expression in library.options.expressions for name in columns_of(expression)}
+    context = denial.diag.context or ""
+    is_in_own_function = bool(context) and "relay." not in context
+    return words.isdisjoint(library.table) and (is_in_own_function or not words.isdisjoint(named_objects))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Final
@@ -19,6 +20,8 @@ from relay.errors import ActionRequired
 DISTANT_ZONE: Final = "Etc/GMT-14"
 """The zone that is furthest from UTC. It has no summer time."""
 LONG_AGO: Final = datetime(2002, 1, 1, tzinfo=UTC)
+_TIME_CONSTANT: Final = re.compile(r"(?i)'[^']*20\d\d|\d{10}|'(now|today|tomorrow|yesterday)'")
+"""Matches a constant that may be a time. Without one, a limit comes from a function or a table, and can advance."""
 _SESSION_FUNCTIONS: Final = frozenset(
     {"current_user", "session_user", "current_role", "current_setting", "current_schema", "pg_backend_pid"}
 )
@@ -77,7 +80,8 @@ def check_meaning(trial: Trial, condition: str, zone: str, relays_condition: str
 def fixed_time_problem(trial: Trial, options: TableOptions) -> str | None:
     """Describe a comparison that earlier rows meet, but no later one. A log shows `now()` as such a constant."""
     for comparison in _comparisons_of(options):
-        if not reads_clock(comparison) and _excludes_later_rows(trial, comparison):
+        is_fixed = _TIME_CONSTANT.search(comparison) and not reads_clock(comparison)
+        if is_fixed and _excludes_later_rows(trial, comparison):
             return f"no later row will meet {comparison}, which has a fixed time. For the current time, write now()"
     return None
 

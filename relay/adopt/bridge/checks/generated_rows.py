@@ -105,6 +105,8 @@ class RowGenerator:
         """Return a time near the clock, or near another time at which the condition's result may change."""
         choose = self._random.choice
         origin = choose([*[clock] * 4, clock.replace(day=1, hour=0), self._now, *self.named_times * 2])
+        if origin in self.named_times and self._chance(0.2):
+            return origin
         time = choose([origin, *self._shifted(origin)])
         time += timedelta(seconds=choose((-1, 1)) * choose((1, 1200, self._random.randrange(LARGEST_OFFSET_S))))
         # With the fraction, no time equals the clock, so `<` and `<=` agree.

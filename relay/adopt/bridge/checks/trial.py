@@ -123,7 +123,7 @@ class Trial:
             jobs=Identifier(*self.table),
             among=as_sql(without_locks(among)),
             samples=Literal(SAMPLE_ROWS),
-            rows=Literal(json.dumps(items)),
+            rows=Literal(json.dumps(items, ensure_ascii=False)),
             tests=SQL("\n").join(tests),
             seconds=Literal(TIME_LIMIT_S),
         )

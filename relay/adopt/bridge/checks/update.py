@@ -14,6 +14,7 @@ from relay.adopt.bridge.checks.trial import Outcome, Probe, Trial, as_sql, check
 from relay.adopt.libraries.custom_table.checks import REFUSALS
 from relay.adopt.libraries.custom_table.fragments import AND, TRUE, literal
 from relay.adopt.libraries.custom_table.options import Expression
+from relay.adopt.libraries.sql_text import conjunction, on_one_line
 from relay.adopt.libraries.table import Table
 from relay.basics.statements import statement
 from relay.errors import ActionRequired
@@ -38,16 +39,15 @@ def check_update(trial: Trial, table: Table) -> str | None:
     _check_constraints(trial, table, waits)
     later_clock = check_sql("later_clock").as_string()
     is_due_later = check_sql("at_a_later_time", condition=as_sql(with_clock(is_due, later_clock))).as_string()
-    probes = [Probe(is_due), *(_after_update(trial, table, test) for test in (waits, is_due_later))]
-    real_rows, new_rows = _real_outcomes(trial, probes, waits), _new_row_outcomes(trial, table, probes, is_due)
-
-    def is_true(position: int) -> bool:
-        is_true_of_new_rows = {outcomes[position] for outcomes in new_rows} == {True}
-        return is_true_of_new_rows or any(outcomes[position] is True for outcomes in real_rows)
-
-    if is_true(1):
+    probes = [_after_update(trial, table, test) for test in (waits, is_due_later)]
+    real_rows = _real_outcomes(trial, probes, is_due)
+    new_rows = _new_row_outcomes(trial, table, probes, is_due)
+    still_waits, is_repeated = (
+        any(row[index] is True for row in real_rows) or {row[index] for row in new_rows} == {True} for index in (0, 1)
+    )
+    if still_waits:
         raise ActionRequired("done: some rows would still meet the condition afterwards. Change more of its columns")
-    if is_true(2):
+    if is_repeated:
         return (
             "a sent row would meet the condition again later, and be sent again and again. Give the update that "
             "finishes a row, and not the one that claims it"
@@ -91,9 +91,9 @@ def _violations(trial: Trial, table: Table) -> Iterator[tuple[str, str]]:
             yield f"the new values would violate the constraint {check.name}", f"({check.sql}) is false"
 
 
-def _real_outcomes(trial: Trial, probes: Sequence[Probe], waits: str) -> list[tuple[Outcome, ...]]:
+def _real_outcomes(trial: Trial, probes: Sequence[Probe], among: str) -> list[tuple[Outcome, ...]]:
     try:
-        return trial.on_real_rows(probes, waits)
+        return trial.on_real_rows(probes, among)
     except psycopg.DataError:  # The condition fails for some row, which the review reports.
         return []
 
@@ -101,11 +101,13 @@ def _real_outcomes(trial: Trial, probes: Sequence[Probe], waits: str) -> list[tu
 def _new_row_outcomes(trial: Trial, table: Table, probes: Sequence[Probe], is_due: str) -> list[tuple[Outcome, ...]]:
     """Return the outcomes for the due rows that are closest to the table's defaults. Other rows may never occur."""
     new_values = [value.sql for value in table.options.changes.values() if isinstance(value, Expression)]
-    generator = RowGenerator(trial, "\n".join([is_due, *new_values]), table.options.time_zone or "UTC")
-    rows = generator.new_rows()
+    # A new value may be null only because a generated row lacks what the application always fills in.
+    is_realistic = conjunction([is_due, *(f"({on_one_line(value)}) is not null" for value in new_values)])
+    rows = RowGenerator(trial, is_realistic, table.options.time_zone or "UTC").new_rows()
     for distance in sorted({distance for distance, _ in rows}):
         candidates = [row for row_distance, row in rows if row_distance == distance][:200]
-        if due_rows := [outcomes for outcomes in trial.on_generated_rows(probes, candidates) if outcomes[0] is True]:
+        outcomes = trial.on_generated_rows([Probe(is_realistic), *probes], candidates)
+        if due_rows := [row[1:] for row in outcomes if row[0] is True]:
             return due_rows
     return []
 

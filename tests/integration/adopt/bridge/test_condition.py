@@ -121,6 +121,13 @@ def test_a_time_in_a_payload_gets_the_zone_only_if_its_cast_drops_the_offset(tea
     assert (NEW_YORK in team.settings()["where"]) == is_local
 
 
+def test_a_constant_that_marks_unsent_rows_is_read_in_the_pollers_zone(team, sidekiq):
+    create(team)
+    team.sql(f"insert into jobs values (1, 'Note', '[]', '2020-01-01', '1970-01-01 00:00 {NEW_YORK}')")
+    options = ("--where=finished_at = '1970-01-01'", "--done=finished_at = now()", f"--set=time_zone={NEW_YORK}")
+    assert team.init(*sidekiq, *options)[1]["due"] == 1
+
+
 def test_an_existing_file_keeps_its_meaning_and_the_doctor_names_it(team, sidekiq):
     create(team)
     where = "--where=finished_at is null and now() >= run_at"
@@ -146,6 +153,7 @@ def test_an_existing_file_keeps_its_meaning_and_the_doctor_names_it(team, sideki
         ("run_at > '{yesterday}' and id > {seconds}", False),
         ("run_at < '9999-01-01' and due_s < 5 and hashtext(job_class) % 16 = 0", False),
         ("run_at = '1970-01-01'", False),
+        ("run_at <= (select max(backend_start) from pg_stat_activity) and age(run_at) > '0'", False),
     ],
 )
 def test_a_time_from_a_log_is_refused(team, sidekiq, comparison, is_refused):

@@ -77,12 +77,15 @@ def test_a_claim_in_place_of_the_update_must_be_accepted_by_name(team, sidekiq, 
         ),
         ("state = 'new' or locked_at < now() - interval '1 min'", "state = 'sent'", False),
         ("finished_at is null or finished_at < run_at", "finished_at = now()", False),
+        ("finished_at is null", "finished_at = locked_at", False),
+        ("receipt is null", "receipt = token", False),
     ],
 )
 def test_only_rows_that_an_application_would_write_count(team, sidekiq, where, done, repeats):
     team.sql(f"""create type phase as enum ('new', 'busy', 'sent'); {JOBS}
                  alter table jobs add locked_at timestamptz, add state phase not null default 'new',
-                                  add lease_s bigint not null default 0, add tries int not null""")
+                                  add lease_s bigint not null default 0, add tries int not null,
+                                  add token uuid not null, add receipt uuid""")
     document = team.init(*sidekiq, f"--where={where}", f"--done={done}", "--accept=message")[1]
     assert (list(document["problems"]), team.file.exists()) == (["repeated_rows"] * repeats, not repeats)
 
@@ -117,8 +120,11 @@ def test_the_printed_grants_let_a_restricted_relay_read_a_second_table(team, sid
     code, document = team.init(*sidekiq, f"--where=finished_at is null and {condition}")
     assert (code, len(document["missing_grants"])) == (0, 3)
     assert team.sql("select has_table_privilege('relay_worker', 'billing.paused', 'select')") == [(False,)]
+    relay = team.new_role("in role relay_worker")[1]
+    output = relay.run("run", "--drain").stderr
+    assert (output, "--setup" in output) == (Facts("billing ... grant relay_worker"), False)
     team.sql("".join(document["missing_grants"]))
-    team.new_role("in role relay_worker")[1]("run", "--drain")
+    relay("run", "--drain")
     assert (len(jobs(redis_client)), team.init("--send=queue = 'mail'")[1]["missing_grants"]) == (20, [])
 
 
