@@ -78,6 +78,8 @@ class BridgeDraft(Draft):
         """The adoption's settings in the file; None for a new bridge."""
         self.condition: PollerCondition | None = None
         """None unless the user has just stated the condition, and has overridden none of its settings."""
+        self.update: str | None = None
+        """The SQL from which `done` was derived; None unless the user has just stated it."""
         self.first_due_time: Any = None
         """The value of `run_at` before the first answer."""
         self.delay: Any = None
@@ -147,7 +149,8 @@ class BridgeDraft(Draft):
     def answer(self, setting: str, value: Any) -> None:
         """Give a setting the user's value. An empty text removes the setting."""
         self.answered.add(setting)
-        self.lacks_done &= setting != "done"
+        if setting == "done":
+            self.lacks_done, self.update = False, None
         self.guesses.pop(setting, None)
         self.doubts.pop(setting, None)
         if not setting.startswith(SINK_PREFIX):
@@ -171,6 +174,7 @@ class BridgeDraft(Draft):
         self.lacks_done |= bool(self.changes)
         self.remove("done")
         self.answered.discard("done")
+        self.update = None
         self.set("done", "delete", "Does your poller delete a sent row? If not, give the values that it writes.")
 
     def follow_time_columns(self) -> None:
@@ -226,7 +230,7 @@ class BridgeDraft(Draft):
             self.follow_time_columns()
         if changed & {"kind", "kind_is", "key"}:
             self._draft_kafka_sink()
-        sent_columns = self.columns_in(self.keys.get("body")) if "body" in self.answered else []
+        sent_columns = self.columns_in([self.keys.get(name) for name in self.answered & {"body", "message_id"}])
         if all(column in sent_columns for column in self.columns_in(self.keys.get("headers"))):
             self.guesses.pop("headers", None)
         if changed and "left_behind" not in self.answered:

@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import cached_property
 from typing import Final, NamedTuple, Self
 
+from relay.adopt.bridge.answers.message import PARTS
 from relay.adopt.bridge.checks import condition, finished_rows, message, privileges
 from relay.adopt.bridge.checks.trial import without_locks
 from relay.adopt.bridge.checks.update import check_update, row_condition
@@ -22,6 +23,7 @@ from relay.adopt.inventory.row_counts import count_done, passed_over_question
 from relay.adopt.libraries.custom_table.readable import waiting_terms
 from relay.adopt.libraries.table import Table
 from relay.adopt.planning.drafts.drafting import sends_bytes
+from relay.adopt.planning.drafts.time_zone import zone_in_rows
 from relay.config.adoptions import AdoptionSettings
 from relay.config.load import load
 from relay.config.settings import Settings, SinkSettings
@@ -93,10 +95,11 @@ class Examination:
         )
         self._problems: dict[Fact, dict[str, str]] = {ROWS: {}, DONE: {}, MESSAGE: {}}
         self._warnings: dict[Fact, list[str]] = {ROWS: [], DONE: [], MESSAGE: []}
-        self._guesses = dict(self.draft.guesses)
+        self._guesses, self._doubts = dict(self.draft.guesses), dict(self.draft.doubts)
         self._habits_by_topics: dict[tuple[object, ...], Habits | None] = previous._habits_by_topics if previous else {}
         with self.draft.sampling() as conn:
             self._check_condition()
+            self._check_time_zone()
             self._check_update()
             self._check_record()
             is_counted = previous and _counted_settings(previous.draft) == _counted_settings(self.draft)
@@ -111,6 +114,19 @@ class Examination:
         self._add_problem(ROWS, "fixed_time", condition.fixed_time_problem(trial, options), *FILTER_SETTINGS)
         zone_warning = None if "time_zone" in self.draft.doubts else condition.zone_warning(trial, options)
         self._warnings[ROWS] += filter(None, [zone_warning, condition.session_warning(options)])
+
+    def _check_time_zone(self) -> None:
+        """Ask about a zone that affects only the times that the relay writes or reports, unless all is in UTC."""
+        draft = self.draft
+        is_settled = "time_zone" in (*draft.answered, *self._guesses, *self._doubts)
+        if "time_zone" not in draft.keys or is_settled or not (zones := condition.local_zones(draft.trial)):
+            return
+        if zone_in_rows(draft, draft.columns_in(draft.keys.get("created_at"))) is None:
+            question = (
+                f"The relay would read and write the table's times in {draft.keys['time_zone']}, and the database's "
+                f"default is {zones[0]}. In which zone does your application write them?"
+            )
+            self._doubts["time_zone"] = Doubt(question, stops_script=False)
 
     def _check_update(self) -> None:
         self._add_problem(DONE, "repeated_rows", check_update(self.draft.trial, self.table), *FILTER_SETTINGS, "done")
@@ -198,7 +214,7 @@ class Examination:
         return {name: text for name, text in self._guesses.items() if fact_of(name) is fact}
 
     def doubts(self, fact: Fact) -> dict[str, Doubt]:
-        doubts = self.draft.doubts | (self._null_value_doubts if fact is MESSAGE else {})
+        doubts = self._doubts | (self._null_value_doubts if fact is MESSAGE else {})
         return {name: doubt for name, doubt in doubts.items() if fact_of(name) is fact}
 
     @cached_property
@@ -227,10 +243,17 @@ class Examination:
         if self.review.dropped_headers:
             problems["dropped_headers"] = f"consumers would not receive {', '.join(self.review.dropped_headers)}"
         if self.review.refused:
-            problems["refused_rows"] = f"some rows cannot be sent: {'; '.join(self.review.refused)}"
+            problems["refused_rows"] = (
+                f"some rows cannot be sent: {self._in_brokers_terms('; '.join(self.review.refused))}"
+            )
         if self.proposal.is_new and (codes := [difference.code for difference in self.records.differences]):
             problems["records_differ"] = f"the old poller's records differ from the relay's: {', '.join(codes)}"
         return problems
+
+    def _in_brokers_terms(self, text: str) -> str:
+        for name, setting in PARTS.get(self.sink.type, {}).items():
+            text = text.replace(f"the SQL for {setting} ", f"the SQL for {name} ")
+        return text
 
     def warnings(self, fact: Fact) -> list[str]:
         if fact is not MESSAGE:

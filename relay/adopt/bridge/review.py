@@ -166,7 +166,8 @@ def _received(sink_type: str, example: Example, rendered: dict[str, Any]) -> dic
 
 
 def _describe(group: Skipped) -> str:
-    return f'{group.jobs:,} of kind "{group.kind}", such as row {group.example}: {group.reason}'
+    kind = f' of kind "{group.kind}"' if group.kind else ""
+    return f"{group.jobs:,}{kind}, such as row {group.example}: {group.reason}"
 
 
 def _sample_messages(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import select
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from importlib import import_module
 from typing import Final, NamedTuple
@@ -39,6 +39,8 @@ YES: Final = ("y", "yes")
 ACTIVE_JOB_QUESTION: Final = (
     "Are the classes Active Job classes (subclasses of ApplicationJob), and not plain Sidekiq jobs?"
 )
+SILENT_PROBLEMS: Final = ("fixed_time", "repeated_rows", "binary_key", "binary_headers")
+"""The problems that cause no error later. The user accepts them by name, because a yes may be only a habit."""
 _ZONE_NAME: Final = re.compile(r"[\w/+:-]+")
 
 
@@ -58,8 +60,9 @@ class Dialogue:
         self._confirmed: dict[Fact, str | None] = {}
         """The SQL of each fact as the user confirmed it. A fact that a later answer changes is asked again."""
         self._agreed: set[Question] = set()
-        self._screen: list[str] = []
-        """The title and the lines of the fact that was shown last."""
+        self._screens: dict[Fact, list[str]] = {}
+        """The lines that were last shown for each fact."""
+        self._current_fact: Fact | None = None
 
     def run(self) -> Examination:
         """Return the confirmed examination. A fact from an option is asked only if something about it is open."""
@@ -91,14 +94,17 @@ class Dialogue:
         return fact is MESSAGE and self._examination.may_be_active_job
 
     def _show(self, fact: Fact) -> None:
-        """Print a fact. After an answer to it, print only the lines that have changed."""
+        """Print a fact, or only what has changed since it was last shown."""
         notes = self._examination.draft.notes if fact is ROWS else []
-        previous_screen = self._screen
-        self._screen = [fact.title, *indented([*Screens(self._examination).lines(fact), *notes])]
-        if previous_screen[:1] != [fact.title]:
-            _print("", *self._screen)
-        elif changed_lines := [line for line in self._screen if line not in previous_screen]:
-            _print(*changed_lines)
+        lines = [*Screens(self._examination).lines(fact), *notes]
+        former_blocks = _blocks(self._screens.get(fact, []))
+        changed_lines = [line for block in _blocks(lines) if block not in former_blocks for line in block]
+        if fact is self._current_fact:
+            _print(*indented(changed_lines or ["That changes nothing here."]))
+        else:
+            remark = " (your answer affects this)" if fact in self._confirmed else ""
+            _print("", fact.title + remark, *indented(changed_lines))
+        self._screens[fact], self._current_fact = lines, fact
 
     def _open_questions(self, fact: Fact) -> list[Question]:
         return [question for question in self._questions(fact) if question not in self._agreed]
@@ -118,8 +124,7 @@ class Dialogue:
                 yield Question(f"{_without_advice(text)}{proposal} Enter y, or a correction")
         yield from (Question(text.replace("? ", "? If so, enter y. ", 1)) for text in doubts.values())
         for code, text in request.unaccepted(examination.problems(fact)).items():
-            # A wrong condition or update loses or repeats rows without an error, so a habitual yes is not enough.
-            agreement = YES if fact is MESSAGE else (code,)
+            agreement = (code,) if code in SILENT_PROBLEMS else YES
             yield Question(f"Problem: {text}. Enter a correction, or {agreement[0]} to go on anyway", agreement)
 
     def _confirmation(self, fact: Fact) -> Question:
@@ -163,7 +168,7 @@ class Dialogue:
                 return True
             if word == "back":
                 self._confirmed.pop(DONE if fact is MESSAGE else ROWS, None)
-                self._screen = []
+                self._screens, self._current_fact = {}, None
                 return False
             if word in (*YES_OR_NO, ""):
                 prompt = request if word.startswith("n") and not asks_for_zone else prompt
@@ -199,6 +204,17 @@ class Dialogue:
                 raise
         proposal.draft.forget_done()
         return Examination(proposal, self._inspector, previous)
+
+
+def _blocks(lines: Sequence[str]) -> list[list[str]]:
+    """Group each line with the indented lines below it."""
+    blocks: list[list[str]] = []
+    for line in lines:
+        if line.startswith(" "):
+            blocks[-1].append(line)
+        else:
+            blocks.append([line])
+    return blocks
 
 
 def _without_advice(question: str) -> str:

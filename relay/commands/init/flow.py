@@ -22,7 +22,7 @@ from relay.adopt.cutover import head_start
 from relay.commands import Globals
 from relay.commands.connection import open_database
 from relay.commands.init import migration, script
-from relay.commands.init.console import Console
+from relay.commands.init.console import Console, fitted
 from relay.commands.init.dialogue import Dialogue
 from relay.commands.init.screens import Screens
 from relay.commands.init.setup import connector, report_remaining, setup_database
@@ -127,7 +127,7 @@ class Flow:
         if installation.changes_file:
             file.write(proposal.text)
         if self.installs:
-            setup = install(database, installation, connector(installation.settings), print_notice)
+            setup = install(database, installation, connector(installation.settings), _print_progress)
             self._console.report(file=file.path, adoption=proposal.name, owner_sql=report_remaining(setup))
             self._print_next_steps(database, proposal, is_revised=proposal.names is None and installation.changes_file)
 
@@ -166,6 +166,11 @@ class Flow:
         step = f"set {proposal.name} 10" if proposal.names else f"status {proposal.name}"
         next_steps = migration.NEXT_STEPS if self._migrates(proposal) else NEXT_STEPS
         self._console.print(*next_steps.format(file=path, run=run, step=step).splitlines())
+
+
+def _print_progress(text: str) -> None:
+    # A text of several lines is a script with comments, which wrapping would break.
+    print_notice(text if "\n" in text else fitted([text], sys.stderr))
 
 
 def _examine_broker(sink: SinkSettings, destinations: Iterable[str]) -> list[Finding]:

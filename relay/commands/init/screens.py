@@ -131,7 +131,7 @@ class Screens:
         if self._sends_tombstones:
             yield "A null value is sent as a tombstone, which deletes its key."
         if partitioner := draft.value_of(PARTITIONER):
-            yield f"The partitioner is {partitioner}."
+            yield f"Keys are assigned to partitions as by a client with the partitioner {partitioner}."
         may_be_renamed = not review.received or "outbox_kind" in str(values.get("attributes"))
         if draft.sink.get("naming") == "PascalCase" and may_be_renamed:
             yield "A name such as send_mail becomes the class SendMail. To keep names: --set sink.naming=unchanged"
@@ -166,7 +166,6 @@ class Screens:
             if difference.ours is not None:
                 yield from (f"  relay:  {difference.ours}", f"  poller: {difference.theirs}")
         yield from (f"Note: {remark}" for remark in records.remarks)
-        yield from (f"Problem: {text}" for text in self._examination.review.refused)
 
 
 def _count_lines(counts: Counts) -> Iterator[str]:

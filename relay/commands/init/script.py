@@ -45,7 +45,10 @@ def confirm_by_options(
     report(examination, questions, notes, console)
     for fact in FACTS:
         console.print_section(fact.title, screens.lines(fact))
-    console.print_section("Check", [*notes, *screens.closing_lines()])
+    accepted_problems = [
+        f"Accepted: {text}" for code, text in _problems(examination).items() if code in request.accepted
+    ]
+    console.print_section("Check", [*notes, *accepted_problems, *screens.closing_lines()])
     if draft.lacks_done:
         raise UsageError("nothing was changed, because a sent row would still meet this condition: pass --done too")
     if questions:

@@ -6,9 +6,11 @@ import re
 from typing import Any
 
 from relay.adopt.bridge.answers.expressions import CURRENT_TIME, checked_type, column_in
+from relay.adopt.bridge.checks.clock import as_local_times
 from relay.adopt.bridge.draft import BridgeDraft
 from relay.adopt.bridge.poller_sql import assignments, constant, update_clauses
 from relay.adopt.libraries.custom_table.checks import TIMES
+from relay.adopt.libraries.custom_table.fragments import LOCAL, ZONED
 from relay.adopt.libraries.custom_table.options import NOW, NULL
 from relay.adopt.libraries.sql_text import conjuncts
 from relay.adopt.planning.drafts.draft import TEXTS, sql
@@ -24,6 +26,22 @@ def answer_done(draft: BridgeDraft, source: str) -> None:
         return
     pairs = assignments(parts.get("set", ""), "status = 'sent', sent_at = now(); or else: delete")
     draft.answer("done", {name: _new_value(draft, name, value) for name, value in pairs})
+    draft.update = source
+    is_kept = draft.is_as_in_file("done") and "time_zone" not in draft.given_settings
+    if "time_zone" in draft.answered and not is_kept:
+        _write_local_times(draft, str(draft.keys.get("time_zone", "UTC")))
+
+
+def _write_local_times(draft: BridgeDraft, zone: str) -> None:
+    """Compute the new values of columns without a zone in `zone`, as the relay does for a plain `now()`."""
+    columns = draft.definition.columns
+    zoned_columns = [name for name, column in columns.items() if column.type == ZONED]
+    for name, value in draft.changes.items():
+        if isinstance(value, dict) and columns[name].type == LOCAL and zone.upper() != "UTC":
+            local_time = as_local_times(value["sql"], zone, zoned_columns)
+            # A call such as `timezone('utc', now())` has its own zone, and gets another type by the conversion.
+            if draft.trial.has_type(local_time, LOCAL):
+                value["sql"] = local_time
 
 
 def _new_value(draft: BridgeDraft, name: str, source: str) -> Any:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Final
 
 import psycopg
@@ -45,8 +45,7 @@ def checked_type(draft: BridgeDraft, text: str, name: str = "", allowed_types: C
     try:
         type_name = draft.trial.type_of(text)
     except (*REFUSALS, psycopg.errors.ReadOnlySqlTransaction) as error:
-        hint = f"; {_parameter_advice(parameters[0])}" if parameters else _hint(draft, text, error)
-        raise ActionRequired(f"{prefix}{error.diag.message_primary}{hint}") from None
+        raise ActionRequired(prefix + _explanation(text, parameters, error)) from None
     if allowed_types and type_name not in allowed_types:
         raise ActionRequired(f"{prefix}expected SQL of type {' or '.join(allowed_types)}, got {type_name}")
     return type_name
@@ -54,10 +53,20 @@ def checked_type(draft: BridgeDraft, text: str, name: str = "", allowed_types: C
 
 def _parameter_advice(parameter: str) -> str:
     # An error's text is masked from a colon up to an at sign, which may enclose a password.
-    return f"replace the parameter {parameter.removeprefix('@')} with its value, such as now() for the current time"
+    return f"replace the parameter {parameter.removeprefix('@')} with its value. For the current time, write now()"
 
 
-def _hint(draft: BridgeDraft, text: str, error: psycopg.Error) -> str:
+def _explanation(text: str, parameters: Sequence[str], error: psycopg.Error) -> str:
+    message = error.diag.message_primary or ""
+    # Some placeholders are also operators, so they are blamed only if the error can be theirs.
+    for parameter in parameters:
+        name = parameter.removeprefix("@").lower() if parameter[0] == "@" else parameter[0]
+        if isinstance(error, psycopg.errors.SyntaxError) or name in message:
+            return _parameter_advice(parameter)
+    return message + _hint(text, error)
+
+
+def _hint(text: str, error: psycopg.Error) -> str:
     if isinstance(error, psycopg.errors.ReadOnlySqlTransaction):
         return "; remove the subquery's locking clause"
     if isinstance(error, psycopg.errors.InsufficientPrivilege):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any, Final
 
 from psycopg.sql import Literal
@@ -31,6 +32,12 @@ JID_PATTERN: Final = "^[0-9a-f]{24}$"
 JID_START, JID_END = "substring(", f" from {quoted(JID_PATTERN)}) || '00000000'"
 """The SQL around a jid that makes it the start of a message id. Any other value becomes null, and gets a derived id."""
 _SIDEKIQ_PARTS: Final = ("retry", "at", "jid", "active_job", "job (a column)")
+_IGNORED_ATTRIBUTES: Final = {
+    "wrapped": "class = the wrapped class, attributes = jsonb_build_object('class', the wrapper)",
+    "jid": "jid = its column",
+    "at": "at = its column",
+}
+"""Job attributes that the sink takes from other parts of a message, each with the answer that sets it."""
 _TYPES: Final = {"body": BODIES, "headers": BODIES[:-1]}
 _WHOLE_JOB_FIELDS: Final = {"job": ("class", "args"), "active_job": ("job_class", "arguments")}
 """The fields with the class and the arguments, by the answer that names a column of such jobs."""
@@ -56,6 +63,7 @@ def answer_message(draft: BridgeDraft, source: str) -> None:
         kafka_parts.add_tombstones(draft, draft.sink)
     if draft.sink["type"] == "sidekiq":
         _ask_about_whole_jobs(draft)
+        _ask_about_ignored_attributes(draft)
 
 
 def _answer_job_part(draft: BridgeDraft, name: str, text: str) -> None:
@@ -127,6 +135,18 @@ def _ask_about_whole_jobs(draft: BridgeDraft) -> None:
                 f"queue and its delay, the answer is: {answer} = {column.quoted}"
             )
             draft.doubts["job"] = Doubt(question, stops_script="queue" not in given_parts)
+
+
+def _ask_about_ignored_attributes(draft: BridgeDraft) -> None:
+    """Ask if `attributes` names one that the sink sets by itself."""
+    draft.doubts.pop("attributes", None)
+    headers = draft.sql_of(draft.keys.get("headers")) if "headers" in draft.given_parts else ""
+    for name, answer in _IGNORED_ATTRIBUTES.items():
+        if re.search(rf"[(,]\s*'{name}'\s*,", headers):
+            question = (
+                f"The relay ignores the attribute {name}. Can jobs do without it? To keep it, the answer is: {answer}"
+            )
+            draft.doubts["attributes"] = Doubt(question, stops_script=False)
 
 
 def _answer_part(draft: BridgeDraft, name: str, setting: str, text: str) -> None:

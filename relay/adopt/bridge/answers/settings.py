@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from relay.adopt.bridge.answers.done import answer_done
 from relay.adopt.bridge.answers.rows import answer_condition
 from relay.adopt.bridge.draft import FILTER_SETTINGS, SINK_PREFIX, BridgeDraft
 from relay.adopt.bridge.poller_sql import check_depth
@@ -15,16 +16,23 @@ from relay.errors import UsageError
 
 
 def answer_settings(draft: BridgeDraft, answers: Mapping[str, Any]) -> None:
-    """Give settings the user's values. A stated condition is read again in a new time zone."""
+    """Give settings the user's values. Stated SQL is read again in a new time zone."""
     for setting, value in answers.items():
         draft.answer(setting, value)
         draft.given_settings.add(setting)
-        if setting == "time_zone" and draft.condition:
-            answer_condition(draft, draft.condition.sql)
+        if setting == "time_zone":
+            _answer_again(draft)
         elif setting in FILTER_SETTINGS:
             draft.condition = None
         if setting == "run_at":
             draft.doubts.pop("at", None)
+
+
+def _answer_again(draft: BridgeDraft) -> None:
+    if draft.condition:
+        answer_condition(draft, draft.condition.sql)
+    if draft.update:
+        answer_done(draft, draft.update)
 
 
 def parse_setting(option: str) -> tuple[str, Any]:

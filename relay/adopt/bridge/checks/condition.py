@@ -7,8 +7,6 @@ from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-import psycopg
-
 from relay.adopt.bridge.checks.clock import as_local_times, as_zoned_times, reads_clock
 from relay.adopt.bridge.checks.generated_rows import RowGenerator
 from relay.adopt.bridge.checks.trial import TIME_TYPES, Probe, Session, Trial
@@ -50,7 +48,7 @@ def with_explicit_zone(trial: Trial, comparison: str, zone: str) -> str:
         for wanted_type in ("timestamptz", "timestamp")
     )
     for candidate in (as_local_times(comparison, zone, zoned_columns), as_zoned_times(comparison, zone, local_columns)):
-        is_explicit = _is_valid(trial, candidate) and not zone_dependent_comparisons(trial, candidate)
+        is_explicit = trial.has_type(candidate, "boolean") and not zone_dependent_comparisons(trial, candidate)
         if is_explicit and not differs(trial, Probe(comparison, Session(zone)), candidate):
             return candidate
     raise ActionRequired(
@@ -115,13 +113,6 @@ def session_warning(options: TableOptions) -> str | None:
 def _comparisons_of(options: TableOptions) -> Iterator[str]:
     for condition in options.conditions:
         yield from comparisons_in(on_one_line(condition.sql))
-
-
-def _is_valid(trial: Trial, source: str) -> bool:
-    try:
-        return trial.type_of(source) == "boolean"
-    except (psycopg.ProgrammingError, psycopg.DataError):
-        return False
 
 
 def differs(trial: Trial, poller: Probe, relays_condition: str) -> bool:

@@ -15,20 +15,26 @@ from sinks.base import Message
 
 _PARTITION: Final = re.compile(r"partition(id|no|num|number|index)?$")
 _BYTEA_AS_TEXT: Final = re.compile(r"\\x([0-9a-f]{2})+")
-_REMEDY: Final = "Give an expression of type text, such as convert_from(…, 'UTF8'), if consumers can read that"
 
 
 def binary_problems(trial: Trial, table: Table, messages: Iterable[Message]) -> Iterator[tuple[str, str]]:
     """Yield a code and a text if the key or a header has bytes that would arrive in PostgreSQL's hex format."""
     options = table.options
     if options.key is not None and table.sql.types.get(options.key) == "bytea":
-        yield "binary_key", f"the relay sends a key as UTF-8 text, so this binary one would arrive in hex. {_REMEDY}"
+        yield (
+            "binary_key",
+            _text("key") + ". Records would change their partition, and a tombstone would delete nothing",
+        )
     names = columns_of(options.headers)
-    types = {column.type for column in trial.definition.columns.values() if column.name in names}
-    is_unconverted = "bytea[]" in types and names.isdisjoint(("convert_from", "encode"))
+    has_array = any(column.type == "bytea[]" for column in trial.definition.columns.values() if column.name in names)
+    is_unconverted = has_array and names.isdisjoint(("convert_from", "encode"))
     values = (str(value) for message in messages for value in message.headers.values())
-    if is_unconverted or (types & {"bytea", "bytea[]"} and any(map(_BYTEA_AS_TEXT.fullmatch, values))):
-        yield "binary_headers", f"the relay sends headers as UTF-8 text, so a binary one would arrive in hex. {_REMEDY}"
+    if is_unconverted or any(map(_BYTEA_AS_TEXT.fullmatch, values)):
+        yield "binary_headers", _text("header") + ". If its bytes are such text, pass them through convert_from"
+
+
+def _text(part: str) -> str:
+    return f"the relay sends a {part} only as UTF-8 text, so consumers would get this binary one as hex digits"
 
 
 def partition_warning(trial: Trial, table: Table) -> str | None:

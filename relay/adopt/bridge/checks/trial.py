@@ -85,6 +85,13 @@ class Trial:
         )
         return str(name)
 
+    def has_type(self, source: str, type_name: str) -> bool:
+        """Return whether an expression is valid, and has this type."""
+        try:
+            return self.type_of(source) == type_name
+        except (psycopg.ProgrammingError, psycopg.DataError):
+            return False
+
     def any_row(self, condition: Composable) -> Outcome:
         """Return whether one of the table's first rows meets a condition."""
         query = check_sql("any_row", jobs=Identifier(*self.table), condition=condition)

@@ -96,7 +96,7 @@ def _reason(key: str, sqlstate: str) -> str:
         name = psycopg.errors.lookup(sqlstate).__name__
     except KeyError:
         name = "an error"
-    subject = "the condition for waiting jobs" if key == "where" else f"the key {key}"
+    subject = "the condition for waiting jobs" if key == "where" else f"the SQL for {key}"
     return f"{subject} cannot be computed for it: {name} ({sqlstate})"
 
 

@@ -30,7 +30,9 @@ class Mark(NamedTuple):
 def find_mark(draft: Draft) -> Mark | None:
     """Return a value of an unused column that nearly all older rows have, and that the newest rows lack."""
     columns = draft.definition.columns.values()
-    age_column = next((column for column in columns if column.sequence == "ordered"), draft.column_of("created_at"))
+    counters = [column for column in columns if column.sequence == "ordered"]
+    required_times = [column for column in columns if column.type in TIMES and column.not_null]
+    age_column = next(filter(None, [*counters, draft.column_of("created_at"), *required_times]), None)
     marks = list(_candidates(draft))
     if age_column is None or not marks:
         return None

@@ -89,7 +89,7 @@ def _add_open_questions(draft: Draft) -> None:
     """Add questions about anything else that may decide whether a row is waiting."""
     if result_column := result_only_column(draft.definition):
         draft.notes.append(
-            f"Every row has {result_column}. If this is a table of results, finished rows would be sent."
+            f"This may be a table of results. Every row has {result_column}, so finished ones would be sent."
         )
     if "run_at" not in draft.keys and not (draft.is_outbox or draft.is_bridge):
         draft.notes.append(

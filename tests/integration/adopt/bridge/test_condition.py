@@ -128,6 +128,19 @@ def test_a_constant_that_marks_unsent_rows_is_read_in_the_pollers_zone(team, sid
     assert team.init(*sidekiq, *options)[1]["due"] == 1
 
 
+def test_the_times_that_the_relay_writes_get_the_typed_zone(team, sidekiq):
+    create(team, further_columns=", alter finished_at type timestamp, add seen_at timestamp, add utc timestamp")
+    team.sql("alter table jobs drop run_at")
+    team.sql(ADD_JOBS)
+    done = "--done=finished_at = now(), seen_at = now() + interval '1 min', utc = timezone('utc', now())"
+    terminal = team.dialogue(*sidekiq, done)
+    assert terminal.screen == Facts(f"UTC ... {NEW_YORK}")
+    terminal.answer(NEW_YORK, "y", "y", "y", "n", "y")
+    team.relay("run", "--drain")
+    times = f"(finished_at at time zone '{NEW_YORK}') at time zone 'utc' = utc, seen_at - finished_at = '1 min'"
+    assert team.sql(f"select distinct {times} from jobs") == [(True, True)]
+
+
 def test_an_existing_file_keeps_its_meaning_and_the_doctor_names_it(team, sidekiq):
     create(team)
     where = "--where=finished_at is null and now() >= run_at"

@@ -60,6 +60,7 @@ def test_errors_name_what_the_user_has_typed(team, sidekiq):
         ("--send=class = Billing::Charge", "--send ... class ... 'Billing::Charge'"),
         ("--send=queue = orders", "--send ... queue ... 'orders'"),
         ("--send=args = id", "--send ... args ... bigint"),
+        ("--where=args ? 'skip' and statsu = 'new'", "--where ... statsu"),
         ("--where=status", "--where ... boolean"),
         ("--done=run_at = now()", "done ... condition"),
         (f"--where={'(' * 2000}true{')' * 2000}", "--where ... parentheses"),
@@ -100,6 +101,14 @@ def test_each_question_gets_its_own_answer(team, sidekiq):
         ["tenant_id"],
         [""],
     ]
+
+
+def test_every_answer_gets_a_reply_that_keeps_its_context(team, sidekiq):
+    team.sql(f"{JOBS}{ADD_JOBS}; update jobs set finished_at = null, job_class = 'Old' where id <= 2")
+    terminal = team.dialogue(*sidekiq)
+    assert terminal.answer(DUE) == Facts("changes nothing")
+    terminal.answer(f"{DUE} and job_class <> 'Old'")
+    assert terminal.answer(f"{DUE} and job_class <> 'Old' and id < 20") == Facts("2 not sent: ... 'Old'")
 
 
 def test_the_table_is_counted_only_when_the_condition_changes(team, sidekiq):

@@ -13,6 +13,7 @@ import pytest
 from relay.adopt.bridge.config_file import ConfigFile
 from relay.adopt.bridge.draft import BridgeDraft
 from relay.adopt.bridge.review import review_bridge
+from relay.adopt.inventory.report import count_jobs
 from relay.adopt.planning.toml_text import section
 from relay.config.load import load
 from relay.database.connection import Database
@@ -128,12 +129,10 @@ def test_each_value_arrives_or_its_column_is_listed(team, request, name):
             team.relay.configure(ConfigFile(team.file, None, overwrite=False).with_bridge(draft, adoption, "main"))
         settings = load(team.file, {**os.environ, "RELAY_DATABASE_URL": team.url})
         for adoption, columns in marks.items():
-            read_review = partial(
-                review_bridge, database, settings.adopt[adoption], settings.sinks["main"], payload=True
-            )
+            read_counts = partial(count_jobs, database, settings.adopt[adoption])
             # A column in whole seconds rounds the time of the insert up.
-            wait_until(lambda read=read_review: read().due == 1)
-            review = read_review()
+            wait_until(lambda read=read_counts: sum(kind.due for kind in read()) == 1)
+            review, _ = review_bridge(database, settings.adopt[adoption], settings.sinks["main"], payload=True)
             assert not review.refused or "bytes" in adoption
             unsent = columns if review.refused else review.unsent_columns
             promised |= {(adoption, column): mark for column, mark in columns.items() if column not in unsent}

@@ -73,6 +73,13 @@ def test_scattered_values_are_no_mark_and_a_stated_condition_needs_none(team, si
     assert (code, document["due"], document["done"]) == (0, 201, "delete")
 
 
+def test_a_required_time_shows_the_age_of_rows_with_random_ids(team, sidekiq):
+    team.sql(UNMARKED.format("born timestamptz not null default clock_timestamp(), gone timestamptz"))
+    team.sql(f"{ADD_JOBS}; {ADD_JOBS}; update jobs set gone = now() where id <= 30")
+    team.sql("alter table jobs alter id drop default, alter id type uuid using gen_random_uuid()")
+    assert team.init(*sidekiq)[1]["facts"]["done"] == "set gone = now()"
+
+
 def test_yes_never_confirms_that_rows_are_deleted(team, sidekiq):
     team.sql(UNMARKED.format("created_at timestamptz"))
     terminal = team.dialogue(*sidekiq)

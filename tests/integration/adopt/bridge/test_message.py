@@ -77,6 +77,14 @@ def test_bytes_that_are_no_text_are_refused(outbox, row, code):
     assert (exit_code, document["problems"]) == (3, {code: Facts("UTF-8")})
 
 
+def test_yes_does_not_accept_a_computed_binary_header(outbox, team, kafka):
+    outbox.create("topic text, payload jsonb not null", f"('{outbox.topic}', '1')")
+    terminal = team.dialogue("--kafka", kafka.bootstrap, "--where=true", "--done=delete", table="outbox")
+    terminal.answer("headers = jsonb_build_object('n', int8send(id))")
+    assert terminal.answer("y") == Facts("UTF-8 ... binary_headers")
+    assert terminal.answer("binary_headers") == Facts("Is this right?")
+
+
 def test_an_existing_file_keeps_its_key_and_its_value(outbox, team):
     outbox.create("message_key bytea, payload jsonb")
     assert outbox.init("--set=key=message_key", "--set=body=payload", "--accept=binary_key")[0] == 0
@@ -177,3 +185,15 @@ def test_a_jid_that_cannot_start_a_message_id_is_refused(team, sidekiq, jid):
     team.sql(JOBS + ADD_JOBS)
     code, document = team.init(*sidekiq, f"--send=jid = {jid}")
     assert (code, document["error"]["message"]) == (2, Facts("--send: jid ... 24 hex digits"))
+
+
+def test_an_ignored_attribute_gets_a_warning_whose_advice_keeps_it(team, sidekiq, redis_client):
+    wrapper = "Sidekiq::ActiveJob::Wrapper"
+    team.sql(f"""{JOBS} alter table jobs add wrapped text;
+                 insert into jobs (job_class, args, wrapped)
+                 values ('{wrapper}', '[{{}}]', 'Mail'), ('Note', '[]', null)""")
+    document = team.init(*sidekiq, "--send=attributes = jsonb_build_object('wrapped', wrapped)")[1]
+    assert Facts("ignores ... wrapped") in document["warnings"]
+    team.init("--send=class = coalesce(wrapped, job_class), attributes = jsonb_build_object('class', job_class)")
+    team.relay("run", "--drain")
+    assert {job["class"]: job.get("wrapped") for job in jobs(redis_client)} == {wrapper: "Mail", "Note": None}

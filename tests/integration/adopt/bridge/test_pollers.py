@@ -47,7 +47,9 @@ class Project:
     def _reply(self, transcript, prompt):
         """Confirm a fact if its SQL does what the poller does, and otherwise enter the poller's."""
         poller, sends = self.poller["poller"], self.poller["sends"]
-        *_, fact, screen = re.split(r"(?m)^([123])\. .*", transcript)
+        _, *parts = re.split(r"(?m)^([123])\. .*", transcript)
+        fact = parts[-2]
+        screen = "".join(text for number, text in zip(parts[::2], parts[1::2], strict=True) if number == fact)
         # After an answer, only the changed lines are printed again.
         shown = ["", *re.findall(r"(?m)^  ((?:where|set|delete)\b.*)", screen)][-1]
         if "To install" in screen or "Active Job" in prompt:
