@@ -7,11 +7,11 @@ from collections.abc import Collection
 from itertools import pairwise
 from typing import Final
 
+from relay.adopt.bridge.logged_sql import check_depth, is_write, statement_in
 from relay.adopt.libraries.sql_text import (
     code_matches,
     code_tokens,
     conjunction,
-    depths_after,
     is_one_expression,
     name_of,
     names_in,
@@ -25,21 +25,11 @@ from relay.errors import UsageError
 
 _FOLLOWERS_OF_QUOTES: Final = ("", *".,:;()[]=<>!~+-*/|&@?#%^")
 """The characters that SQL can have directly after a closing quote."""
-MAX_DEPTH: Final = 200
-"""The deepest nesting of parentheses in an answer."""
 _QUERY_KEYWORDS: Final = ("select", "order", "limit", "offset", "fetch", "for")
-_COLOR: Final = re.compile(r"\x1b\[[\d;]*m")
-_STATEMENT: Final = re.compile(
-    r"""(?ix) select\b | delete \s+ from\b | update \s+ ([\w".]+\s+){1,3}? set\b | with \s+ \S+ \s+ as\b"""
-)
-_LOGGED_VALUES: Final = re.compile(r"(?im)(?<!array)\s+\[.*\]\s*$")
-"""Matches the values of the parameters, which Rails and Ecto log after a statement."""
 _CTE: Final = re.compile(r"(?i)with (?P<name>\S+) as ?(?:(?:not )?materialized ?)?\((?P<query>.*)\)")
 _JOINED_QUERY: Final = re.compile(r"(?i) (?:from|using) ?\( ?(?P<query>select .*)\) ?(?:as )?(?P<name>\S+)$")
 _MEMBERSHIP: Final = re.compile(r"""(?i)(?P<columns>[\w".]+|\([\w"., ]+\)) ?(?:\bin|= ?any|=) ?(?P<set>\(.*\))""")
 _EQUAL_COLUMNS: Final = re.compile(r"""[\w".]+?\.(?P<column>[\w"]+) ?= ?[\w".]+\.(?P=column)""")
-_PARAMETER: Final = re.compile(r"\$\d+|\?\d*|%(?:\(\w+\))?s\b|(?<![:\w]):\w+|@\w+|[#$]?\{\w*\}")
-"""Matches the placeholders of the drivers. Some of them are also valid SQL."""
 
 
 def without_outer_quotes(source: str, columns: Collection[str] = ()) -> str:
@@ -69,23 +59,11 @@ def _has_stray_quote(source: str) -> bool:
     return False
 
 
-def check_depth(source: str) -> None:
-    """Raise `UsageError` if SQL is nested too deeply to be read."""
-    if max(depths_after(code_tokens(source)), default=0) > MAX_DEPTH:
-        raise UsageError(f"expected at most {MAX_DEPTH} levels of parentheses, got more")
-
-
-def parameters_in(source: str) -> list[str]:
-    """Return everything outside quotes that looks like a driver's placeholder."""
-    starts = (token.start() for token in code_matches(source))
-    return [match[0] for start in starts if (match := _PARAMETER.match(source, start))]
-
-
 def query_clauses(source: str, relation: tuple[str, str]) -> dict[str, str]:
     """Return the clauses with which a condition, a query or a claim selects the table's rows, by keyword."""
-    statement = _statement_in(source)
+    statement = statement_in(source)
     name, query, statement = _split_cte(statement)
-    if _is_write(statement):
+    if is_write(statement):
         return _claim_clauses(statement, relation, name, query)
     if not name:
         return _clauses(statement, relation, "where", *_QUERY_KEYWORDS)
@@ -96,35 +74,13 @@ def query_clauses(source: str, relation: tuple[str, str]) -> dict[str, str]:
 
 def update_clauses(source: str, relation: tuple[str, str]) -> dict[str, str]:
     """Return the clauses of a list of assignments, or of an UPDATE or a DELETE, by keyword."""
-    _, query, statement = _split_cte(_statement_in(source))
-    if query and not _is_write(statement):
+    _, query, statement = _split_cte(statement_in(source))
+    if query and not is_write(statement):
         statement = query
     parts = _clauses(statement, relation, "set", "delete", "update", "where", "returning")
     if "set" in parts:
         parts["set"] = _without_from(parts["set"])
     return parts
-
-
-def _statement_in(source: str) -> str:
-    """Return SQL on one line, without the text that a log has before and after a statement."""
-    check_depth(source)
-    text = _COLOR.sub("", source)
-    starts = (token.start() for token in top_level_tokens(text))
-    start = next((start for start in starts if _STATEMENT.match(text, start)), None)
-    if start is not None:
-        (_, text), *rest = split_at(text[start:], ";")
-        if any(_STATEMENT.match(other) for _, other in rest):
-            raise UsageError("expected one statement, got several")
-        ends = (token.end() for token in top_level_tokens(text))
-        text = text[: next((end for end in ends if _LOGGED_VALUES.match(text, end)), None)]
-    text = on_one_line(text).removesuffix(";")
-    if not is_one_expression(text):
-        raise UsageError("expected SQL with matching quotes and parentheses")
-    return text
-
-
-def _is_write(statement: str) -> bool:
-    return statement.lower().startswith(("update", "delete")) and _STATEMENT.match(statement) is not None
 
 
 def _split_cte(statement: str) -> tuple[str, str, str]:
@@ -155,7 +111,7 @@ def _claim_clauses(claim: str, relation: tuple[str, str], name: str, query: str)
             query = subquery
         else:
             own_terms.append(term)
-    target = re.sub(r"(?i)^(update|delete from) ", "", split_at(head, "set", "using")[0][1])
+    target = split_at(split_at(head, "set", "using")[0][1], "update", "from")[-1][1]
     own_parts = _resolve_alias({"select": target, "where": conjunction(own_terms) or "true"}, relation, "where")
     if not query:
         return own_parts
@@ -181,7 +137,7 @@ def _picking_subquery(term: str) -> str:
     while query[:1] + query[-1:] == "()" and is_one_expression(query[1:-1]):
         query = re.sub(r"(?i)^array ?", "", query[1:-1].strip())
     selected = split_at(query, "from")[0][1]
-    if not selected.lower().startswith("select ") or "(" in selected:
+    if split_at(selected, "select")[0][1] or "(" in selected:
         return ""
     compared_columns = {name_of(code_tokens(column)[-1]) for column in match["columns"].strip("()").split(",")}
     return query if compared_columns <= names_in(selected) else ""

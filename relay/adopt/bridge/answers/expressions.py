@@ -9,7 +9,7 @@ from typing import Final
 import psycopg
 
 from relay.adopt.bridge.draft import BridgeDraft
-from relay.adopt.bridge.poller_sql import parameters_in
+from relay.adopt.bridge.logged_sql import parameters_in
 from relay.adopt.libraries.custom_table.catalog import Column
 from relay.adopt.libraries.custom_table.checks import REFUSALS, schema_hint
 from relay.adopt.libraries.sql_text import code_tokens, name_of, quoted, unwrapped

@@ -8,7 +8,7 @@ from typing import Any
 from relay.adopt.bridge.answers.done import answer_done
 from relay.adopt.bridge.answers.rows import answer_condition
 from relay.adopt.bridge.draft import FILTER_SETTINGS, SINK_PREFIX, BridgeDraft
-from relay.adopt.bridge.poller_sql import check_depth
+from relay.adopt.bridge.logged_sql import check_depth
 from relay.config.interpolation import parse_value, strings_of
 from relay.config.masking import secret_name
 from relay.config.text import BadText

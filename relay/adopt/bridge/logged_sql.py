@@ -1,0 +1,63 @@
+"""Finds the statement in a line from an ORM's log, and the placeholders that its driver has left in it."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from relay.adopt.libraries.sql_text import (
+    code_matches,
+    code_tokens,
+    depths_after,
+    is_one_expression,
+    on_one_line,
+    split_at,
+    top_level_tokens,
+)
+from relay.errors import UsageError
+
+MAX_DEPTH: Final = 200
+"""The deepest nesting of parentheses in an answer."""
+_COLOR: Final = re.compile(r"\x1b\[[\d;]*m")
+_STARTS: Final = (r"select\b", r"delete\s+from\b", r'update\s+([\w".]+\s+){1,3}?set\b', r"with\s+\S+\s+as\b")
+_STATEMENT: Final = re.compile("|".join(_STARTS), re.IGNORECASE)
+"""Matches the start of a statement. One word is not enough, because Rails logs labels such as `Job Update`."""
+_LOGGED_VALUES: Final = re.compile(r"(?im)(?<!array)\s+\[.*\]\s*$")
+"""Matches the values of the parameters, which Rails and Ecto log after a statement."""
+_PARAMETER: Final = re.compile(r"\$\d+|\?\d*|%(?:\(\w+\))?s\b|(?<![:\w]):\w+|@\w+|[#$]?\{\w*\}")
+"""Matches the placeholders of the drivers. Some of them are also valid SQL."""
+
+
+def check_depth(source: str) -> None:
+    """Raise `UsageError` if SQL is nested too deeply to be read."""
+    if max(depths_after(code_tokens(source)), default=0) > MAX_DEPTH:
+        raise UsageError(f"expected at most {MAX_DEPTH} levels of parentheses, got more")
+
+
+def parameters_in(source: str) -> list[str]:
+    """Return everything outside quotes that looks like a driver's placeholder."""
+    starts = (token.start() for token in code_matches(source))
+    return [match[0] for start in starts if (match := _PARAMETER.match(source, start))]
+
+
+def statement_in(source: str) -> str:
+    """Return SQL on one line, without the text that a log has before and after a statement."""
+    check_depth(source)
+    text = _COLOR.sub("", source)
+    starts = (token.start() for token in top_level_tokens(text))
+    start = next((start for start in starts if _STATEMENT.match(text, start)), None)
+    if start is not None:
+        (_, text), *rest = split_at(text[start:], ";")
+        if any(_STATEMENT.match(other) for _, other in rest):
+            raise UsageError("expected one statement, got several")
+        ends = (token.end() for token in top_level_tokens(text))
+        text = text[: next((end for end in ends if _LOGGED_VALUES.match(text, end)), None)]
+    text = on_one_line(text).removesuffix(";")
+    if not is_one_expression(text):
+        raise UsageError("expected SQL with matching quotes and parentheses")
+    return text
+
+
+def is_write(statement: str) -> bool:
+    """Return whether SQL is an UPDATE or a DELETE, and not a condition on a column with such a name."""
+    return statement.lower().startswith(("update", "delete")) and _STATEMENT.match(statement) is not None
