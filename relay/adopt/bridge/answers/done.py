@@ -27,8 +27,7 @@ def answer_done(draft: BridgeDraft, source: str) -> None:
     pairs = assignments(parts.get("set", ""), "status = 'sent', sent_at = now(); or else: delete")
     draft.answer("done", {name: _new_value(draft, name, value) for name, value in pairs})
     draft.update = source
-    is_kept = draft.is_as_in_file("done") and "time_zone" not in draft.given_settings
-    if "time_zone" in draft.answered and not is_kept:
+    if "time_zone" in draft.answered and not draft.is_as_in_file("done", "time_zone"):
         _write_local_times(draft, str(draft.keys.get("time_zone", "UTC")))
 
 

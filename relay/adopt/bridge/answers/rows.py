@@ -66,7 +66,7 @@ def answer_condition(draft: BridgeDraft, condition: str) -> None:
     has_due_time = _distribute(draft, terms)
     comparisons = zone_dependent_comparisons(draft.trial, condition)
     # A container repeats its answers, which must not change what an existing file means.
-    if comparisons and draft.is_as_in_file("where", "waiting") and "time_zone" not in draft.given_settings:
+    if comparisons and draft.is_as_in_file("where", "waiting", "time_zone"):
         draft.condition = None
     else:
         draft.condition = PollerCondition(condition, keep_meaning(draft, comparisons), has_due_time)

@@ -150,7 +150,9 @@ def test_an_existing_file_keeps_its_meaning_and_the_doctor_names_it(team, sideki
     assert (code, team.settings()["where"]) == (0, "now() >= run_at")
     warning = Facts(f"now() >= run_at ... UTC ... {NEW_YORK}")
     assert (warning in document["warnings"], team.findings()["adoption_time_condition"]["what"]) == (True, warning)
-    team.init(where, f"--set=time_zone={NEW_YORK}")
+    written = team.file.read_text()
+    assert (team.init(where, f"--set=time_zone={NEW_YORK}")[0], team.file.read_text()) == (0, written)
+    team.init(f"--where=finished_at is null and now() at time zone '{NEW_YORK}' >= run_at")
     assert "adoption_time_condition" not in team.findings()
 
 
