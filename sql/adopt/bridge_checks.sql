@@ -98,9 +98,6 @@ length(convert_from({value}, 'UTF8')) < 0
 -- name: is_in_future_local
 ({value}) at time zone {time_zone} > now() + interval '1 min'
 
--- name: is_null
-({value}) is null
-
 -- name: local_zones
 -- The time zones other than UTC that sessions of this database get by default.
 select z.name

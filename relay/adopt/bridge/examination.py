@@ -18,6 +18,7 @@ from relay.adopt.bridge.proposal import LibraryProposal, TableProposal
 from relay.adopt.bridge.records import Records, compare_records, read_habits
 from relay.adopt.bridge.review import Counts, count_rows, review_bridge
 from relay.adopt.cutover.new_workers import next_destinations
+from relay.adopt.inventory import sample
 from relay.adopt.inventory.report import Inventory, abandoned_warnings, read_inventory
 from relay.adopt.inventory.row_counts import count_done, passed_over_question
 from relay.adopt.libraries.custom_table.readable import waiting_terms
@@ -226,7 +227,7 @@ class Examination:
             return {}
         has_tombstones = bool(self._habits and self._habits.has_tombstones)
         with draft.sampling():
-            if not (has_tombstones or message.has_nulls(draft.trial, column)):
+            if not (has_tombstones or draft.sample.has_rows(sample.condition("is_null", column))):
                 return {}
         evidence = "The topic has tombstones" if has_tombstones else f"Some rows have a null {column.name}"
         question = (

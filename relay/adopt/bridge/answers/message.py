@@ -13,7 +13,7 @@ from relay.adopt.bridge.answers.rows import answer_condition, propose_order
 from relay.adopt.bridge.checks.trial import as_sql, check_sql
 from relay.adopt.bridge.draft import BridgeDraft, Doubt
 from relay.adopt.bridge.poller_sql import assignments, constant
-from relay.adopt.libraries.custom_table.checks import BODIES, NUMBERS, TIMES
+from relay.adopt.libraries.custom_table.checks import NUMBERS, TIMES, TYPES
 from relay.adopt.libraries.sql_text import quoted, strings_in
 from relay.adopt.planning.drafts.draft import JSONS, TEXTS, TIME_LIKE_TYPES, sql
 from relay.adopt.planning.drafts.drafting import sends_bytes
@@ -38,7 +38,6 @@ _IGNORED_ATTRIBUTES: Final = {
     "at": "at = its column",
 }
 """Job attributes that the sink takes from other parts of a message, each with the answer that sets it."""
-_TYPES: Final = {"body": BODIES, "headers": BODIES[:-1]}
 _WHOLE_JOB_FIELDS: Final = {"job": ("class", "args"), "active_job": ("job_class", "arguments")}
 """The fields with the class and the arguments, by the answer that names a column of such jobs."""
 
@@ -151,7 +150,7 @@ def _ask_about_ignored_attributes(draft: BridgeDraft) -> None:
 
 def _answer_part(draft: BridgeDraft, name: str, setting: str, text: str) -> None:
     value, column = constant(text), column_in(draft, text)
-    checked_type(draft, text, name, () if name == "attributes" else _TYPES.get(setting, ()))
+    checked_type(draft, text, name, () if name == "attributes" else TYPES.get(setting, ()))
     if setting == "kind" and (value == "" or text.lower() == "null"):
         raise UsageError(f"expected a value for {name}, got none")
     if name == "topic" and isinstance(value, str) and draft.owns_sink:

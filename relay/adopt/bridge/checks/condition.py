@@ -104,7 +104,7 @@ def zone_warning(trial: Trial, options: TableOptions) -> str | None:
 
 def session_warning(options: TableOptions) -> str | None:
     """Describe a condition that reads values which every connection has for itself."""
-    names = {name for comparison in _comparisons_of(options) for name in names_in(comparison)}
+    names = {name for condition in options.conditions for name in names_in(condition.sql)}
     if functions := sorted(names & _SESSION_FUNCTIONS):
         return f"{functions[0]} can have another value in the relay than in your poller. Replace it with its value"
     return None

@@ -28,7 +28,8 @@ class RowGenerator:
 
     def __init__(self, trial: Trial, source: str, zone: str = "UTC") -> None:
         self._types, self._zone = trial.types, _zone_named(zone)
-        self._columns = [column for column in trial.definition.columns.values() if column.name in names_in(source)]
+        names = names_in(source)
+        self._columns = [column for column in trial.definition.columns.values() if column.name in names]
         self._random = Random(0)
         self._strings = strings_in(source)
         self._numbers = sorted({int(digits) for digits in re.findall(r"\d{1,18}", _TIME.sub("", source))})

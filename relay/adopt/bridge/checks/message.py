@@ -6,8 +6,7 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from relay.adopt.bridge.checks.trial import NUMBER_TYPES, Trial, as_sql, check_sql
-from relay.adopt.libraries.custom_table.catalog import Column
+from relay.adopt.bridge.checks.trial import NUMBER_TYPES, Trial
 from relay.adopt.libraries.custom_table.options import columns_of
 from relay.adopt.libraries.custom_table.vocabulary import plain
 from relay.adopt.libraries.table import Table
@@ -46,7 +45,3 @@ def partition_warning(trial: Trial, table: Table) -> str | None:
                 "uses that column, records change their partition: let consumers catch up before the relay sends"
             )
     return None
-
-
-def has_nulls(trial: Trial, column: Column) -> bool:
-    return trial.any_row(check_sql("is_null", value=as_sql(column.quoted))) is True

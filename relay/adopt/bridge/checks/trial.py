@@ -13,10 +13,9 @@ from psycopg.sql import SQL, Composable, Composed, Identifier, Literal
 
 from relay.adopt.bridge.checks.clock import with_clock
 from relay.adopt.libraries.custom_table.catalog import Definition
-from relay.adopt.libraries.custom_table.fragments import raw
+from relay.adopt.libraries.custom_table.checks import expression_type
 from relay.adopt.libraries.custom_table.options import Expression
 from relay.adopt.libraries.sql_text import Reference, substitute
-from relay.adopt.library import identifier
 from relay.basics.statements import statement
 from relay.database.failures import is_row_error
 
@@ -75,15 +74,7 @@ class Trial:
 
     def type_of(self, source: str) -> str:
         """Return the type of an expression without evaluating it. Raises `psycopg.Error` if it is invalid."""
-        query = SQL(statement("adopt/libraries/custom_table/checks/type")).format(
-            jobs=identifier(*self.table), value=raw(Expression(sql=source))
-        )
-        with self.conn.transaction():
-            (column,) = self.conn.execute(query, {}, prepare=False).description or []
-        ((name,),) = self.conn.execute(
-            statement("adopt/libraries/custom_table/checks/type_name"), {"oid": column.type_code}
-        )
-        return str(name)
+        return expression_type(self.conn, self.table, Expression(sql=source))
 
     def has_type(self, source: str, type_name: str) -> bool:
         """Return whether an expression is valid, and has this type."""

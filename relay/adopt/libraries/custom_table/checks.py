@@ -62,6 +62,15 @@ def _remedy(key: str, source: Source, actual_type: str) -> str:
     return f': convert it with {key} = {{ sql = "..." }}'
 
 
+def expression_type(conn: psycopg.Connection[Any], table: tuple[str, str], expression: Expression) -> str:
+    """Return the type of an expression without evaluating it. Raises `psycopg.Error` if it is invalid."""
+    query = _sql("type", jobs=identifier(*table), value=raw(expression))
+    with conn.transaction():
+        (column,) = conn.execute(query, {}, prepare=False).description or []
+    ((name,),) = conn.execute(_sql("type_name"), {"oid": column.type_code})
+    return str(name)
+
+
 @dataclass(frozen=True)
 class Checks:
     """The checks that need a connection. Each runs in a savepoint, so the caller's transaction survives a refusal."""
@@ -77,16 +86,11 @@ class Checks:
         for key, source in self.sql.options.sources():
             if isinstance(source, Expression):
                 try:
-                    (column,) = list(self._run("type", value=raw(source)).description or [])
+                    types[source] = expression_type(self.conn, self.table, source)
                 except psycopg.errors.InsufficientPrivilege:
                     raise
                 except REFUSALS as error:
                     problems.append(_refusal_text(key, error))
-                    continue
-                params = {"oid": column.type_code}
-                ((types[source],),) = self.conn.execute(
-                    statement("adopt/libraries/custom_table/checks/type_name"), params
-                )
         return types, problems
 
     def wrong_constants(self) -> Iterator[str]:
