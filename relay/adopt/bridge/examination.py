@@ -86,7 +86,9 @@ class Examination:
     """
 
     def __init__(self, proposal: TableProposal, inspector: Inspector, previous: Self | None = None) -> None:
-        self.proposal, self.draft, self._inspector = proposal, proposal.draft, inspector
+        self.proposal = proposal
+        self.draft = proposal.draft
+        self._inspector = inspector
         self._settings = _load_for_reading(proposal)
         self._adoption = self._settings.adopt[proposal.name]
         self.sink = self._settings.sinks[str(self._adoption.sink)]
@@ -96,7 +98,8 @@ class Examination:
         )
         self._problems: dict[Fact, dict[str, str]] = {ROWS: {}, DONE: {}, MESSAGE: {}}
         self._warnings: dict[Fact, list[str]] = {ROWS: [], DONE: [], MESSAGE: []}
-        self._guesses, self._doubts = dict(self.draft.guesses), dict(self.draft.doubts)
+        self._guesses = dict(self.draft.guesses)
+        self._doubts = dict(self.draft.doubts)
         self._habits_by_topics: dict[tuple[object, ...], Habits | None] = previous._habits_by_topics if previous else {}
         with self.draft.sampling() as conn:
             self._check_condition()
@@ -108,7 +111,9 @@ class Examination:
             self._check_finished_rows()
 
     def _check_condition(self) -> None:
-        trial, options, poller = self.draft.trial, self.table.options, self.draft.condition
+        trial = self.draft.trial
+        options = self.table.options
+        poller = self.draft.condition
         if poller:
             relays_condition = row_condition(trial, self.table, with_due_time=poller.has_due_time)
             condition.check_meaning(trial, poller.sql, poller.zone, relays_condition)
@@ -221,7 +226,8 @@ class Examination:
     @cached_property
     def _null_value_doubts(self) -> dict[str, Doubt]:
         """Ask whether null values stand for tombstones, if the table or the topic has some."""
-        draft, column = self.draft, self.draft.payload
+        draft = self.draft
+        column = self.draft.payload
         is_open = column and not column.not_null and "body" not in draft.answered and "key" in draft.keys
         if not (column and is_open and sends_bytes(draft.sink)):
             return {}

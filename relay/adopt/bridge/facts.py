@@ -29,4 +29,6 @@ _ROW_SETTINGS: Final = (*FILTER_SETTINGS, "id", "failed", "time_zone")
 
 
 def fact_of(setting: str) -> Fact:
-    return ROWS if setting in _ROW_SETTINGS else DONE if setting == "done" else MESSAGE
+    if setting in _ROW_SETTINGS:
+        return ROWS
+    return DONE if setting == "done" else MESSAGE

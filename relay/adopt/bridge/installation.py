@@ -38,9 +38,11 @@ class Installation(NamedTuple):
 
 def plan_installation(database: Database, proposal: Proposal, *, has_consent: bool) -> Installation:
     """Return what the proposal changes. With consent to an unchanged file, nothing is shown, so no steps are listed."""
-    file, text = proposal.file, proposal.text
+    file = proposal.file
+    text = proposal.text
     settings = file.load(text, load)
-    adoption, changes_file = with_auto_start(settings.adopt[proposal.name]), text != file.text
+    adoption = with_auto_start(settings.adopt[proposal.name])
+    changes_file = text != file.text
     return Installation(
         settings,
         adoption,

@@ -52,7 +52,8 @@ def add_tombstones(draft: Draft, sink: Mapping[str, Any]) -> None:
 
 def remove_tombstones(keys: dict[str, Any]) -> bool:
     """Undo `add_tombstones` in an adoption's settings. Returns False if they are not its result."""
-    body, headers = _branches(keys.get("body")), _branches(keys.get("headers"))
+    body = _branches(keys.get("body"))
+    headers = _branches(keys.get("headers"))
     own_headers = headers.get("else", "").removesuffix("::text")[1:-1]
     if body.get("then") != "''" or keys.get("headers") != sql(_headers_sql(body.get("when", ""), own_headers)):
         return False

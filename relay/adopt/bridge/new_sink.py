@@ -35,9 +35,11 @@ def with_answers(
     keys: Mapping[str, Any], sink: Mapping[str, Any], answers: Mapping[str, Any]
 ) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the settings of an adoption and of its own sink, with the values of --set."""
-    new_keys, new_sink = dict(keys), deepcopy(dict(sink))
+    new_keys = dict(keys)
+    new_sink = deepcopy(dict(sink))
     for setting, value in answers.items():
-        target, name = new_keys, setting
+        target = new_keys
+        name = setting
         if setting.startswith(SINK_PREFIX):
             if not sink:
                 raise UsageError(f"{setting}: other messages may use this sink, so edit its section in the file")

@@ -81,7 +81,8 @@ def propose(
 ) -> Proposal:
     """Propose a new adoption of the table, or the changes to the one that the file has. Nothing is written."""
     planner = Planner(database, sources)
-    table, settings = planner.table_named(request.table_name), file.load(file.text, load)
+    table = planner.table_named(request.table_name)
+    settings = file.load(file.text, load)
     adoption = next((other for other in settings.adopt.values() if other.adapter.table == table), None)
     if adoption and isinstance(adoption.adapter, Table):
         return _revised_table(database, file, settings, adoption, request)
@@ -124,13 +125,15 @@ def _new_table(
 def _revised_table(
     database: Database, file: ConfigFile, settings: Settings, adoption: AdoptionSettings, request: Request
 ) -> TableProposal:
-    name, sink, sources = adoption.name, adoption.sink, settings.sources.copy()
+    name = adoption.name
+    sink = adoption.sink
+    sources = settings.sources.copy()
     if not (sink and (adoption.cutover if request.migrates else runs_as_bridge(database, adoption))):
+        advice = "pass --migrate, or " if sink and adoption.cutover else ""
         raise UsageError(
             f"[adopt.{name}] already reads this table, but not as a "
             f"{'migration' if request.migrates else 'bridge'} to one sink: "
-            f"{'pass --migrate, or ' * bool(sink and adoption.cutover)}"
-            "see relay docs start/bridge.md#turn-a-migration-into-a-bridge"
+            f"{advice}see relay docs start/bridge.md#turn-a-migration-into-a-bridge"
         )
     address = _new_address(file, settings, sink, request)
     owns_sink = [other.name for other in settings.adopt.values() if other.sink == sink] == [sink]
@@ -184,7 +187,9 @@ def _new_library(
 def _revised_library(
     file: ConfigFile, settings: Settings, adoption: AdoptionSettings, request: Request
 ) -> LibraryProposal:
-    name, sink, sources = adoption.name, adoption.sink, settings.sources.copy()
+    name = adoption.name
+    sink = adoption.sink
+    sources = settings.sources.copy()
     if not (sink and adoption.cutover):
         raise UsageError(f"[adopt.{name}] already reads this table, but has no cut-over: see relay adopt plan")
     before = sources.at("adopt", name), sources.at("sinks", sink) if sink == name else {}
@@ -201,7 +206,8 @@ def _refuse_facts(request: Request) -> None:
 
 def _new_address(file: ConfigFile, settings: Settings, sink: str, request: Request) -> dict[str, Any]:
     """Return the broker's address as answers. Raises `UsageError` if the options name another sink or type."""
-    sink_type, new_sink = settings.sinks[sink].type, request.new_sink
+    sink_type = settings.sinks[sink].type
+    new_sink = request.new_sink
     if request.sink_name not in (None, sink) or new_sink.get("type") not in (None, sink_type):
         raise UsageError(f'{file.path} already bridges this table to the {sink_type} sink "{sink}": edit the file')
     address = {f"sink.client.{option}": value for option, value in new_sink.get("client", {}).items()}

@@ -54,7 +54,8 @@ class Dialogue:
     """The questions for one bridge."""
 
     def __init__(self, proposal: TableProposal, request: Request, inspector: Inspector) -> None:
-        self._request, self._inspector = request, inspector
+        self._request = request
+        self._inspector = inspector
         is_done_open = "done" not in proposal.draft.answered
         self._examination = self._examine(proposal, None, may_forget_done=is_done_open)
         self._confirmed: dict[Fact, str | None] = {}
@@ -104,14 +105,16 @@ class Dialogue:
         else:
             remark = " (your answer affects this)" if fact in self._confirmed else ""
             _print("", fact.title + remark, *indented(changed_lines))
-        self._screens[fact], self._current_fact = lines, fact
+        self._screens[fact] = lines
+        self._current_fact = fact
 
     def _open_questions(self, fact: Fact) -> list[Question]:
         return [question for question in self._questions(fact) if question not in self._agreed]
 
     def _questions(self, fact: Fact) -> Iterator[Question]:
         """Yield the questions that are answered one by one before a fact is confirmed."""
-        examination, request = self._examination, self._request
+        examination = self._examination
+        request = self._request
         # The only guess about a sent row is that it is deleted, which `_confirmation` asks about.
         guesses = {} if fact is DONE else request.unanswered(examination.guesses(fact))
         doubts = request.unanswered({name: doubt.text for name, doubt in examination.doubts(fact).items()})
@@ -119,7 +122,8 @@ class Dialogue:
             guesses.pop("time_zone", None)
             yield Question(f"{_without_advice(zone_question)} Enter the zone, such as UTC or Europe/Oslo", ())
         for name, texts in guesses.items():
-            proposal = f" The proposal is: --set {name}={examination.draft.value_of(name)}." * (name in HIDDEN_SETTINGS)
+            value = examination.draft.value_of(name)
+            proposal = f" The proposal is: --set {name}={value}." if name in HIDDEN_SETTINGS else ""
             for text in texts.split(BridgeDraft.question_separator):
                 yield Question(f"{_without_advice(text)}{proposal} Enter y, or a correction")
         yield from (Question(text.replace("? ", "? If so, enter y. ", 1)) for text in doubts.values())
@@ -168,7 +172,8 @@ class Dialogue:
                 return True
             if word == "back":
                 self._confirmed.pop(DONE if fact is MESSAGE else ROWS, None)
-                self._screens, self._current_fact = {}, None
+                self._screens = {}
+                self._current_fact = None
                 return False
             if word in (*YES_OR_NO, ""):
                 prompt = request if word.startswith("n") and not asks_for_zone else prompt

@@ -117,7 +117,8 @@ class Flow:
 
     def _install(self, database: Database, proposal: Proposal) -> None:
         """Write the file and prepare the database, if the user agrees."""
-        installation, file = plan_installation(database, proposal, has_consent=self.has_consent), proposal.file
+        installation = plan_installation(database, proposal, has_consent=self.has_consent)
+        file = proposal.file
         if installation.changes_file or (installation.changes_database and not self.has_consent):
             self._preview_installation(database, proposal, installation)
             if not (self.has_consent or self.dry_run):
@@ -132,21 +133,13 @@ class Flow:
             self._print_next_steps(database, proposal, is_revised=proposal.names is None and installation.changes_file)
 
     def _preview_installation(self, database: Database, proposal: Proposal, installation: Installation) -> None:
-        adoption, migrates = installation.adoption, self._migrates(proposal)
-        additions = [
-            *(
-                ['the schema "relay" of this release, as relay migrate installs it']
-                if installation.needs_schema
-                else []
-            ),
-            f'the sink "{adoption.sink}", if it is new',
-            *(step.sql for step in installation.steps),
-            *(
-                ["a trigger, where the table allows one, that keeps selected jobs from your workers"]
-                if migrates
-                else []
-            ),
-        ]
+        adoption = installation.adoption
+        migrates = self._migrates(proposal)
+        additions = [f'the sink "{adoption.sink}", if it is new', *(step.sql for step in installation.steps)]
+        if installation.needs_schema:
+            additions.insert(0, 'the schema "relay" of this release, as relay migrate installs it')
+        if migrates:
+            additions.append("a trigger, where the table allows one, that keeps selected jobs from your workers")
         self._console.print_section(f'To install in the database "{database.connection().info.dbname}"', additions)
         if migrates:
             cautions = [*adoption.adapter.cautions(), *head_start.questions(adoption)]

@@ -35,7 +35,9 @@ class Screens:
     """The texts for one examination."""
 
     def __init__(self, examination: Examination) -> None:
-        self._examination, self._draft, self._sink = examination, examination.draft, examination.sink
+        self._examination = examination
+        self._draft = examination.draft
+        self._sink = examination.sink
         keys = dict(self._draft.keys)
         self._sends_tombstones = remove_tombstones(keys)
         stated = TableOptions.model_validate({name: keys[name] for name in _STATED_SETTINGS if name in keys})
@@ -45,7 +47,8 @@ class Screens:
 
     def sql(self, fact: Fact) -> str | None:
         """Return a fact in the SQL that would also answer it; None if it is unknown."""
-        options, definition = self._sql.options, self._draft.definition
+        options = self._sql.options
+        definition = self._draft.definition
         if self._examination.is_unknown(fact):
             return None
         if fact is MESSAGE:
@@ -55,7 +58,9 @@ class Screens:
             return f"set {changes}" if changes else "delete"
         terms = waiting_terms(definition, self._sql)
         terms += [has_passed(definition, self._sql, options.run_at)] if options.run_at else []
-        order = ", ".join(self._source(key) + " desc" * is_descending for key, is_descending in options.sorting.items())
+        order = ", ".join(
+            self._source(key) + (" desc" if is_descending else "") for key, is_descending in options.sorting.items()
+        )
         return f"where {conjunction(terms) or 'true'} order by {order}"
 
     def lines(self, fact: Fact) -> list[str]:
@@ -77,25 +82,24 @@ class Screens:
         ]
 
     def _source(self, source: Source | None) -> str:
-        return (
-            "null"
-            if source is None
-            else unwrapped(
-                on_one_line(source.sql)
-                if isinstance(source, Expression)
-                else source_sql(self._draft.definition, source)
-            )
-        )
+        if source is None:
+            return "null"
+        if isinstance(source, Expression):
+            return unwrapped(on_one_line(source.sql))
+        return source_sql(self._draft.definition, source)
 
     def _new_value(self, column: str) -> str:
         value = self._sql.options.changes[column]
         if isinstance(value, Expression):
             return self._source(value)
-        return now_for(self._sql, column) if value == NOW else "null" if value == NULL else Literal(value).as_string()
+        if value == NOW:
+            return now_for(self._sql, column)
+        return "null" if value == NULL else Literal(value).as_string()
 
     def _parts(self) -> dict[str, str]:
         """Return the SQL of each part of the message."""
-        options, sink = self._sql.options, keys_of(self._sink)
+        options = self._sql.options
+        sink = keys_of(self._sink)
         sources = {name: self._source(getattr(options, name)) for name in COMMON_PARTS}
         sources["kind"] = quoted(options.kind_is) if options.kind_is else sources["kind"]
         parts = {name: sources[setting] for name, setting in PARTS.get(self._sink.type, {}).items()} or sources
@@ -104,7 +108,8 @@ class Screens:
         return parts | self._job_parts(parts["attributes"]) if "attributes" in parts else parts
 
     def _job_parts(self, headers: str) -> dict[str, str]:
-        options, sink = self._sql.options, keys_of(self._sink)
+        options = self._sql.options
+        sink = keys_of(self._sink)
         has_limit = options.max_attempts and sink["retry"] is not False
         limit = f"{self._source(options.max_attempts)} - 1".removesuffix(" + 1 - 1")
         parts = {
@@ -120,7 +125,9 @@ class Screens:
         return parts
 
     def _example_lines(self) -> Iterator[str]:
-        draft, review, parts = self._draft, self._examination.review, self._parts()
+        draft = self._draft
+        review = self._examination.review
+        parts = self._parts()
         values = review.received | ({"headers": self._record_headers()} if self._sink.type == "kafka" else {})
         for name, source in parts.items():
             if name == "class" and self._examination.is_unknown(MESSAGE):

@@ -32,7 +32,8 @@ def confirm_by_options(
             raise
         print_notice(f"Warning: {error}")
         raise _unanswered_error(proposal.draft, _on_single_lines(proposal.draft.guesses), console) from error
-    screens, draft = Screens(examination), examination.draft
+    screens = Screens(examination)
+    draft = examination.draft
     doubts = {name: doubt for fact in FACTS for name, doubt in examination.doubts(fact).items()}
     guesses = {name: text for fact in FACTS for name, text in examination.guesses(fact).items()}
     blocking_doubts = {name: doubt.text for name, doubt in doubts.items() if doubt.stops_script}

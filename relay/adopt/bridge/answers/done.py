@@ -44,7 +44,8 @@ def _write_local_times(draft: BridgeDraft, zone: str) -> None:
 
 
 def _new_value(draft: BridgeDraft, name: str, source: str) -> Any:
-    column, now = draft.definition.columns.get(name), CURRENT_TIME.fullmatch(source)
+    column = draft.definition.columns.get(name)
+    now = CURRENT_TIME.fullmatch(source)
     if column is None:
         raise UsageError(f'expected a column ({nearest(name, draft.definition.columns)}), got "{name}"')
     # PostgreSQL reads `a = true and b = 1` as one assignment.

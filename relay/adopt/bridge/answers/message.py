@@ -29,7 +29,8 @@ PARTS: Final = {
 COMMON_PARTS: Final = ("kind", "key", "body", "queue", "headers")
 ATTRIBUTES_START: Final = "jsonb_build_object('sidekiq', "
 JID_PATTERN: Final = "^[0-9a-f]{24}$"
-JID_START, JID_END = "substring(", f" from {quoted(JID_PATTERN)}) || '00000000'"
+JID_START = "substring("
+JID_END = f" from {quoted(JID_PATTERN)}) || '00000000'"
 """The SQL around a jid that makes it the start of a message id. Any other value becomes null, and gets a derived id."""
 _SIDEKIQ_PARTS: Final = ("retry", "at", "jid", "active_job", "job (a column)")
 _IGNORED_ATTRIBUTES: Final = {
@@ -66,7 +67,8 @@ def answer_message(draft: BridgeDraft, source: str) -> None:
 
 
 def _answer_job_part(draft: BridgeDraft, name: str, text: str) -> None:
-    value, column = constant(text), column_in(draft, text)
+    value = constant(text)
+    column = column_in(draft, text)
     if name in _WHOLE_JOB_FIELDS and column:
         attributes = (unpack_sidekiq_job if name == "job" else unpack_active_job)(draft, column)
         draft.answer("headers", sql(f"{ATTRIBUTES_START}{attributes})"))
@@ -122,7 +124,8 @@ def _answer_jid(draft: BridgeDraft, text: str) -> None:
 def _ask_about_whole_jobs(draft: BridgeDraft) -> None:
     """Ask if the class and the arguments come from the fields that a whole job has, and its other fields are lost."""
     draft.doubts.pop("job", None)
-    column, given_parts = draft.column_of("body"), draft.given_parts
+    column = draft.column_of("body")
+    given_parts = draft.given_parts
     is_complete = draft.has_whole_jobs or "headers" in given_parts or draft.is_as_in_file("kind", "body")
     if is_complete or column is None or column != draft.column_of("kind") or draft.sample.contents(column):
         return
@@ -149,7 +152,8 @@ def _ask_about_ignored_attributes(draft: BridgeDraft) -> None:
 
 
 def _answer_part(draft: BridgeDraft, name: str, setting: str, text: str) -> None:
-    value, column = constant(text), column_in(draft, text)
+    value = constant(text)
+    column = column_in(draft, text)
     checked_type(draft, text, name, () if name == "attributes" else TYPES.get(setting, ()))
     if setting == "kind" and (value == "" or text.lower() == "null"):
         raise UsageError(f"expected a value for {name}, got none")

@@ -51,7 +51,8 @@ def answer_rows(draft: BridgeDraft, source: str) -> None:
 
 def confirm_rows(draft: BridgeDraft) -> None:
     """Record that the user means to exclude the other states, which `relay status --check` would otherwise report."""
-    state, waiting = draft.keys.get("state"), draft.keys.get("waiting")
+    state = draft.keys.get("state")
+    waiting = draft.keys.get("waiting")
     if draft.unclear_states and isinstance(state, str) and waiting and "waiting" not in draft.answered:
         draft.answer("waiting", sql(state_condition(draft.definition, state, waiting)))
 
@@ -78,7 +79,8 @@ def _distribute(draft: BridgeDraft, terms: list[str]) -> bool:
 
     Returns whether one of the terms has become `run_at`.
     """
-    keys, former_run_at = draft.keys, draft.keys.get("run_at")
+    keys = draft.keys
+    former_run_at = draft.keys.get("run_at")
     if "state" in keys and not draft.known_states:
         draft.known_states = {name: keys.get(name) for name in ("state", "running", "failed")}
     state = draft.known_states.get("state")
@@ -142,8 +144,10 @@ def _answer_states(draft: BridgeDraft, condition: str) -> None:
             continue
         states = draft.known_states.get(name)
         draft.remove(name)
-        if is_list and isinstance(states, list) and (others := [s for s in states if s not in strings_in(condition)]):
-            draft.set(name, others)
+        if is_list and isinstance(states, list):
+            excluded_states = [value for value in states if value not in strings_in(condition)]
+            if excluded_states:
+                draft.set(name, excluded_states)
     draft.answer("state", state if condition else "")
     draft.answer("waiting", sql(condition) if condition else "")
 
@@ -198,13 +202,20 @@ def _sort_keys(draft: BridgeDraft, text: str) -> list[Any]:
     match = re.fullmatch(r"(?i)(.+?)(?: asc|( desc))?(?: nulls (?:last|(first)))?", text)
     if match is None or match[1].isdecimal():
         raise UsageError("expected columns or expressions after ORDER BY, and not their positions")
-    source, is_descending, has_nulls_first = match[1], bool(match[2]), bool(match[3])
+    source = match[1]
+    is_descending = bool(match[2])
+    has_nulls_first = bool(match[3])
     column = column_in(draft, source)
     checked_type(draft, source, "order by")
-    key = "-" * is_descending + column.name if column else sql(source + " desc" * is_descending)
+    key: str | dict[str, str]
+    if column:
+        key = f"-{column.name}" if is_descending else column.name
+    else:
+        key = sql(f"{source} desc" if is_descending else source)
     if "nulls" not in names_in(text) or has_nulls_first == is_descending:
         return [key]
-    return [sql(f"({source}) is {'not ' * has_nulls_first}null"), key]
+    null_test = "is not null" if has_nulls_first else "is null"
+    return [sql(f"({source}) {null_test}"), key]
 
 
 def propose_order(draft: BridgeDraft) -> None:

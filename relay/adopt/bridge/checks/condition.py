@@ -33,12 +33,13 @@ def local_zones(trial: Trial) -> list[str]:
 def zone_dependent_comparisons(trial: Trial, condition: str) -> list[str]:
     """Return the comparisons in a condition whose result depends on the session's time zone."""
     time_columns = {name for name, type_name in trial.types.items() if type_name in TIME_TYPES}
-    return [
-        comparison
-        for comparison in dict.fromkeys(comparisons_in(condition))
-        if reads_clock(comparison) or time_columns & names_in(comparison) or "(" in comparison or "::" in comparison
-        if differs(trial, Probe(comparison, Session(DISTANT_ZONE)), comparison)
-    ]
+
+    def may_involve_time(comparison: str) -> bool:
+        has_call_or_cast = "(" in comparison or "::" in comparison
+        return has_call_or_cast or reads_clock(comparison) or not time_columns.isdisjoint(names_in(comparison))
+
+    candidates = filter(may_involve_time, dict.fromkeys(comparisons_in(condition)))
+    return [candidate for candidate in candidates if differs(trial, Probe(candidate, Session(DISTANT_ZONE)), candidate)]
 
 
 def with_explicit_zone(trial: Trial, comparison: str, zone: str) -> str:
@@ -125,7 +126,8 @@ def differs(trial: Trial, poller: Probe, relays_condition: str) -> bool:
 
 
 def _excludes_later_rows(trial: Trial, comparison: str) -> bool:
-    generator, now = RowGenerator(trial, comparison), datetime.now(UTC)
+    generator = RowGenerator(trial, comparison)
+    now = datetime.now(UTC)
 
     def is_always(result: bool, start: datetime, count: int) -> list[bool]:
         """Return for each unit of time whether rows from `count` different days all have this result."""

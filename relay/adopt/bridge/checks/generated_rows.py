@@ -27,7 +27,8 @@ class RowGenerator:
     """Generates values for the columns that `source` names. Times without a zone are local times of `zone`."""
 
     def __init__(self, trial: Trial, source: str, zone: str = "UTC") -> None:
-        self._types, self._zone = trial.types, _zone_named(zone)
+        self._types = trial.types
+        self._zone = _zone_named(zone)
         names = names_in(source)
         self._columns = [column for column in trial.definition.columns.values() if column.name in names]
         self._random = Random(0)
@@ -77,7 +78,8 @@ class RowGenerator:
         return start + timedelta(seconds=self._random.randrange(7 * 86_400))
 
     def _default(self, column: Column, clock: datetime) -> str | None:
-        type_name, constant = self._types.get(column.name), next(iter(strings_in(column.default or "")), None)
+        type_name = self._types.get(column.name)
+        constant = next(iter(strings_in(column.default or "")), None)
         if not (column.default or column.not_null):
             return None
         if type_name in TIME_TYPES:
@@ -90,7 +92,8 @@ class RowGenerator:
         return constant or next(iter(column.labels), "{}")
 
     def _value(self, column: Column, clock: datetime) -> str | None:
-        type_name, choose = self._types.get(column.name), self._random.choice
+        type_name = self._types.get(column.name)
+        choose = self._random.choice
         if not column.not_null and self._chance(0.15):
             return None
         if column.labels or type_name == "bool":

@@ -50,5 +50,7 @@ def _parameters(table: Table) -> dict[str, Any]:
 def _qualified_names(source: str) -> Iterator[tuple[str, str]]:
     tokens = code_tokens(source)
     for first, dot, second in zip(tokens, tokens[1:], tokens[2:], strict=False):
-        if dot == "." and (schema := name_of(first)) and (name := name_of(second)):
+        schema = name_of(first)
+        name = name_of(second)
+        if dot == "." and schema and name:
             yield schema, name

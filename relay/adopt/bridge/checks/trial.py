@@ -61,7 +61,9 @@ class Trial:
     """Evaluates SQL for one table, in the connection's open transaction, which must be read-only."""
 
     def __init__(self, conn: psycopg.Connection[Any], table: tuple[str, str], definition: Definition) -> None:
-        self.conn, self.table, self.definition = conn, table, definition
+        self.conn = conn
+        self.table = table
+        self.definition = definition
 
     @cached_property
     def types(self) -> dict[str, str]:

@@ -42,9 +42,12 @@ def check_update(trial: Trial, table: Table) -> str | None:
     probes = [_after_update(trial, table, test) for test in (waits, is_due_later)]
     real_rows = _real_outcomes(trial, probes, is_due)
     new_rows = _new_row_outcomes(trial, table, probes, is_due)
-    still_waits, is_repeated = (
-        any(row[index] is True for row in real_rows) or {row[index] for row in new_rows} == {True} for index in (0, 1)
-    )
+
+    def holds(probe_index: int) -> bool:
+        holds_for_all_new_rows = {row[probe_index] for row in new_rows} == {True}
+        return holds_for_all_new_rows or any(row[probe_index] is True for row in real_rows)
+
+    still_waits, is_repeated = map(holds, range(len(probes)))
     if still_waits:
         raise ActionRequired("done: some rows would still meet the condition afterwards. Change more of its columns")
     if is_repeated:
@@ -118,7 +121,8 @@ def _after_update(trial: Trial, table: Table, condition: str) -> Probe:
 
 
 def _updated_column(trial: Trial, table: Table, name: str) -> Composable:
-    column, changes = Identifier(name), table.options.changes
+    column = Identifier(name)
+    changes = table.options.changes
     if name not in changes:
         return check_sql("same_column", column=column)
     # An update can assign a number or a boolean to a text column.
