@@ -125,6 +125,14 @@ TESTS = {
         "integration/adopt/bridge/test_condition.py",
         "test_an_existing_file_keeps_its_meaning_and_the_doctor_names_it",
     ),
+    "a fixed time goes unnoticed": (
+        "integration/adopt/bridge/test_condition.py",
+        "test_a_fixed_time_can_be_accepted_and_then_stops_no_later_change",
+    ),
+    "a check takes the poller's advisory locks": (
+        "integration/adopt/bridge/test_condition.py",
+        "test_an_advisory_lock_stays_in_the_condition_but_is_not_taken",
+    ),
     "a claim passes for the update": (
         "integration/adopt/bridge/test_update.py",
         "test_yes_does_not_accept_a_claim_at_a_terminal",

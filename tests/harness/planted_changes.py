@@ -56,6 +56,10 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
             "if False and draft.is_as_in_file(",
         )
     ],
+    "a fixed time goes unnoticed": [("relay/adopt/bridge/checks/condition.py", "if is_fixed and ", "if False and ")],
+    "a check takes the poller's advisory locks": [
+        ("relay/adopt/bridge/checks/trial.py", 'if "advisory" in source.lower()', "if False")
+    ],
     "a claim passes for the update": [("relay/adopt/bridge/checks/update.py", "if is_repeated:", "if False:")],
     "yes confirms a deletion": [("relay/commands/init/dialogue.py", '("delete",)', '("delete", *YES)')],
     "a proposal sends tombstones": [
