@@ -176,7 +176,9 @@ class Screens:
 
 
 def _count_lines(counts: Counts) -> Iterator[str]:
-    details = [f"the oldest for {age(counts.oldest_seconds)}"] if counts.oldest_seconds is not None else []
+    # A creation time that is read in the wrong zone can lie in the future.
+    has_age = counts.oldest_seconds is not None and counts.oldest_seconds >= 0
+    details = [f"the oldest for {age(counts.oldest_seconds)}"] if has_age else []
     details += [f"some after {counted(counts.most_attempts, 'attempt')}"] if counts.most_attempts else []
     due = f"{counted(counts.due, 'row')} due" + (f" ({', '.join(details)})" if details else "")
     if counts.done_rows is None or counts.excluded_rows is None:

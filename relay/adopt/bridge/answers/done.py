@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import re
-from typing import Any
+import time
+from collections.abc import Sequence
+from typing import Any, Final
 
 from relay.adopt.bridge.answers.expressions import CURRENT_TIME, checked_type, column_in
 from relay.adopt.bridge.checks.clock import as_local_times
-from relay.adopt.bridge.draft import BridgeDraft
+from relay.adopt.bridge.checks.generated_rows import times_in
+from relay.adopt.bridge.draft import BridgeDraft, Doubt
 from relay.adopt.bridge.poller_sql import assignments, constant, update_clauses
 from relay.adopt.libraries.custom_table.checks import TIMES
 from relay.adopt.libraries.custom_table.fragments import LOCAL, ZONED
@@ -16,6 +19,8 @@ from relay.adopt.libraries.sql_text import conjuncts
 from relay.adopt.planning.drafts.draft import TEXTS, sql
 from relay.config.key_paths import nearest
 from relay.errors import UsageError
+
+YEAR_S: Final = 365 * 86_400
 
 
 def answer_done(draft: BridgeDraft, source: str) -> None:
@@ -27,8 +32,27 @@ def answer_done(draft: BridgeDraft, source: str) -> None:
     pairs = assignments(parts.get("set", ""), "status = 'sent', sent_at = now(); or else: delete")
     draft.answer("done", {name: _new_value(draft, name, value) for name, value in pairs})
     draft.update = source
+    if not draft.is_as_in_file("done"):
+        _ask_about_logged_times(draft, pairs)
     if "time_zone" in draft.answered and not draft.is_as_in_file("done", "time_zone"):
         _write_local_times(draft, str(draft.keys.get("time_zone", "UTC")))
+
+
+def _ask_about_logged_times(draft: BridgeDraft, pairs: Sequence[tuple[str, str]]) -> None:
+    """Ask about a constant that is a recent time, which is how a log shows `now()`."""
+    if names := [name for name, source in pairs if _has_recent_time(source)]:
+        question = (
+            f"Should every sent row get the same fixed time in {', '.join(names)}? For the current time, write now()"
+        )
+        draft.doubts["done"] = Doubt(question, stops_script=False)
+
+
+def _has_recent_time(source: str) -> bool:
+    """Return whether SQL has a time within a year of now: as a string, or as Unix time in seconds or milliseconds."""
+    times_s = [moment.timestamp() for moment in times_in(source)]
+    if isinstance(number := constant(source), int):
+        times_s += [number, number / 1000]
+    return any(abs(time_s - time.time()) < YEAR_S for time_s in times_s)
 
 
 def _write_local_times(draft: BridgeDraft, zone: str) -> None:

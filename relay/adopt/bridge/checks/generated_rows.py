@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta, tzinfo
 from random import Random
@@ -35,7 +35,7 @@ class RowGenerator:
         self._strings = strings_in(source)
         self._numbers = sorted({int(digits) for digits in re.findall(r"\d{1,18}", _TIME.sub("", source))})
         self._now = datetime.now(UTC).replace(microsecond=0)
-        self.named_times = [time.replace(tzinfo=self._zone) for time in _times_in(self._strings)]
+        self.named_times = [time.replace(tzinfo=self._zone) for time in times_in(source)]
         """The times that `source` has as constants."""
         durations_s = (number * unit_s for number in self._numbers for unit_s in _UNITS_S)
         self._long_durations_s = [s for s in durations_s if LARGEST_OFFSET_S <= s <= LONGEST_DURATION_S]
@@ -141,8 +141,9 @@ class RowGenerator:
         return self._random.random() < probability
 
 
-def _times_in(strings: Sequence[str]) -> Iterator[datetime]:
-    for match in filter(None, map(_TIME.match, strings)):
+def times_in(source: str) -> Iterator[datetime]:
+    """Yield the times that SQL has as string constants, without their offsets."""
+    for match in filter(None, map(_TIME.match, strings_in(source))):
         with suppress(ValueError):
             # Python's calendar ends at the years 1 and 9999, which also stand for "never".
             if 1900 < (time := datetime.fromisoformat(match[0])).year < 3000:

@@ -186,6 +186,12 @@ def test_a_fixed_time_can_be_accepted_and_then_stops_no_later_change(team, sidek
     assert team.findings()["adoption_time_condition"]["what"] == Facts("2026-01-01Z")
 
 
+def test_the_text_of_an_interval_is_compared_in_the_pollers_style(team, sidekiq):
+    team.sql(f"alter database {team.conn.info.dbname} set intervalstyle = iso_8601; {JOBS}")
+    code, document = team.init(*sidekiq, "--where=finished_at is null and (now() - run_at)::text like 'P%'")
+    assert (code, document["error"]["message"]) == (1, Facts("other rows"))
+
+
 @with_extensions
 def test_an_operator_of_an_extension_is_not_replaced_silently(team, sidekiq):
     team.sql(f"create extension citext; {JOBS} alter table jobs add tier citext default 'Gold'; {ADD_JOBS}")

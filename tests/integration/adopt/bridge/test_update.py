@@ -98,6 +98,31 @@ def test_yes_does_not_accept_a_claim_at_a_terminal(team, sidekiq):
     assert team.settings()["done"] == {"finished_at": "now()"}
 
 
+@pytest.mark.parametrize(
+    ("change", "is_logged"),
+    [
+        ("seen_at = '{now}'::timestamptz", True),
+        ("seen_s = {seconds}", True),
+        ("seen_s = {seconds}000", True),
+        ("seen_at = '1970-01-01', seen_s = 1, run_at = '9999-12-31'", False),
+    ],
+)
+def test_a_script_is_warned_of_a_time_from_a_log(team, sidekiq, change, is_logged):
+    team.sql(f"{JOBS} alter table jobs add seen_at timestamptz, add seen_s bigint")
+    ((now, seconds),) = team.sql("select now(), extract(epoch from now())::bigint")
+    done = f"--done=finished_at = now(), {change.format(now=now, seconds=seconds)}"
+    code, document = team.init(*sidekiq, "--where=finished_at is null", done, "--accept=message")
+    assert (code, Facts("fixed time ... now()") in document["warnings"]) == (0, is_logged)
+
+
+def test_a_terminal_asks_about_a_time_from_a_log(team, sidekiq):
+    team.sql(JOBS)
+    ((now,),) = team.sql("select now()")
+    terminal = team.dialogue(*sidekiq)
+    assert terminal.answer("y", f"UPDATE jobs SET finished_at = '{now}' WHERE id = 7") == Facts("fixed time ... now()")
+    assert "fixed time" not in terminal.answer("finished_at = now()")
+
+
 def test_no_row_is_locked_or_changed_and_no_trigger_fires(team, sidekiq):
     trigger = AUDIT.replace("new.id", "nextval($$public.calls$$)")
     team.sql(f"{JOBS}{ADD_JOBS}; create sequence calls; {trigger}")
