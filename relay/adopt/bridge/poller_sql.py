@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from itertools import pairwise
 from typing import Final
 
-from relay.adopt.bridge.logged_sql import check_depth, is_write, statement_in
+from relay.adopt.bridge.logged_sql import ONE_WRITE, check_depth, is_write, statement_in
 from relay.adopt.libraries.sql_text import (
     code_matches,
     code_tokens,
@@ -29,7 +29,11 @@ _QUERY_KEYWORDS: Final = ("select", "order", "limit", "offset", "fetch", "for")
 _CTE: Final = re.compile(r"(?i)with (?P<name>\S+) as ?(?:(?:not )?materialized ?)?\((?P<query>.*)\)")
 _JOINED_QUERY: Final = re.compile(r"(?i) (?:from|using) ?\( ?(?P<query>select .*)\) ?(?:as )?(?P<name>\S+)$")
 _MEMBERSHIP: Final = re.compile(r"""(?i)(?P<columns>[\w".]+|\([\w"., ]+\)) ?(?:\bin|= ?any|=) ?(?P<set>\(.*\))""")
+_COLUMN: Final = re.compile(r"""(?i)(?:[\w".]+\.)?(?P<name>[\w"]+|\*)(?: as (?P=name))?""")
 _EQUAL_COLUMNS: Final = re.compile(r"""[\w".]+?\.(?P<column>[\w"]+) ?= ?[\w".]+\.(?P=column)""")
+
+IsKey = Callable[[Collection[str]], bool]
+"""Returns whether these columns identify one row of the table."""
 
 
 def without_outer_quotes(source: str, columns: Collection[str] = ()) -> str:
@@ -59,22 +63,24 @@ def _has_stray_quote(source: str) -> bool:
     return False
 
 
-def query_clauses(source: str, relation: tuple[str, str]) -> dict[str, str]:
+def query_clauses(source: str, relation: tuple[str, str], is_key: IsKey) -> dict[str, str]:
     """Return the clauses with which a condition, a query or a claim selects the table's rows, by keyword."""
     statement = statement_in(source)
     name, query, statement = _split_cte(statement)
     if is_write(statement):
-        return _claim_clauses(statement, relation, name, query)
+        return _claim_clauses(statement, relation, is_key, name, query)
     if not name:
         return _clauses(statement, relation, "where", *_QUERY_KEYWORDS)
     if _selects_all_of(name, split_at(statement, "order")[0][1]):
-        return query_clauses(query, relation)
+        return query_clauses(query, relation, is_key)
     raise UsageError("expected a query on the table itself, or only its WHERE clause")
 
 
 def update_clauses(source: str, relation: tuple[str, str]) -> dict[str, str]:
     """Return the clauses of a list of assignments, or of an UPDATE or a DELETE, by keyword."""
     _, query, statement = _split_cte(statement_in(source))
+    if is_write(statement) and query and not query.lower().startswith(("select", "values")):
+        raise UsageError(ONE_WRITE)
     if query and not is_write(statement):
         statement = query
     parts = _clauses(statement, relation, "set", "delete", "update", "where", "returning")
@@ -94,23 +100,26 @@ def _split_cte(statement: str) -> tuple[str, str, str]:
     return name_of(match["name"]) or "", match["query"].strip(), statement.removeprefix(head).strip()
 
 
-def _claim_clauses(claim: str, relation: tuple[str, str], name: str, query: str) -> dict[str, str]:
+def _claim_clauses(claim: str, relation: tuple[str, str], is_key: IsKey, name: str, query: str) -> dict[str, str]:
     """Return the clauses of the query by which an UPDATE or a DELETE picks its rows. `name` is that query's CTE."""
     (_, head), *rest = split_at(claim, "where", "returning")
     if joined := _JOINED_QUERY.search(head):
         name, query = name_of(joined["name"]) or "", joined["query"]
     elif other_tables := _other_tables(head) - {name}:
         raise UsageError(f"expected a statement on {relation[1]} alone, got {min(other_tables)} too. Use EXISTS")
-    own_terms = []
+    own_terms, joins = [], []
     for term in terms_of(dict(rest).get("where") or "true"):
-        subquery = _picking_subquery(term)
+        columns, subquery = _picking_subquery(term)
         if name and name in names_in(term):
-            if not (_EQUAL_COLUMNS.fullmatch(term) or _selects_all_of(name, subquery)):
-                raise UsageError(f"expected {name} to be joined by the table's key alone, or only the WHERE clause")
-        elif subquery and not query and relation[1] in names_in(_source_tables(subquery)):
+            joins.append(_joined_columns(term, name))
+        elif not query and is_key(columns) and relation[1] in names_in(_source_tables(subquery)):
             query = subquery
         else:
             own_terms.append(term)
+    # A join by other columns also selects rows that the query does not.
+    joined_columns = set[str]().union(*joins)
+    if name and not (all(joins) and is_key(joined_columns) and _passes_on(query, joined_columns)):
+        raise UsageError(f"expected {name} to be joined by the table's key alone, or only the WHERE clause")
     target = split_at(split_at(head, "set", "using")[0][1], "update", "from")[-1][1]
     own_parts = _resolve_alias({"select": target, "where": conjunction(own_terms) or "true"}, relation, "where")
     if not query:
@@ -129,18 +138,36 @@ def _source_tables(query: str) -> str:
     return dict(split_at(split_at(query, "where", "order")[0][1], "from")).get("from", "")
 
 
-def _picking_subquery(term: str) -> str:
-    """Return the query of a term such as `id in (select id ...)`; an empty text for any other term."""
+def _joined_columns(term: str, name: str) -> set[str]:
+    """Return the columns by which a term joins all rows of the query `name`; none if the term does anything else."""
+    if match := _EQUAL_COLUMNS.fullmatch(term):
+        return names_in(match["column"])
+    columns, subquery = _picking_subquery(term)
+    return columns if _selects_all_of(name, subquery) else set()
+
+
+def _picking_subquery(term: str) -> tuple[set[str], str]:
+    """Return the columns and the query of a term such as `id in (select id ...)`. Both are empty for other terms."""
     if not (match := _MEMBERSHIP.fullmatch(term)):
-        return ""
+        return set(), ""
     query = match["set"]
     while query[:1] + query[-1:] == "()" and is_one_expression(query[1:-1]):
         query = re.sub(r"(?i)^array ?", "", query[1:-1].strip())
-    selected = split_at(query, "from")[0][1]
-    if split_at(selected, "select")[0][1] or "(" in selected:
-        return ""
-    compared_columns = {name_of(code_tokens(column)[-1]) for column in match["columns"].strip("()").split(",")}
-    return query if compared_columns <= names_in(selected) else ""
+    columns = {_column_name(text) for _, text in split_at(match["columns"].strip("()"), ",")}
+    return (columns, query) if _passes_on(query, columns) else (set(), "")
+
+
+def _passes_on(query: str, columns: set[str]) -> bool:
+    """Return whether a query selects these columns as they are, and under their own names."""
+    select_list = dict(split_at(query, "select", "from")).get("select", "")
+    selected_columns = {_column_name(text) for _, text in split_at(select_list, ",")}
+    return "" not in columns and ("*" in selected_columns or columns <= selected_columns)
+
+
+def _column_name(source: str) -> str:
+    """Return the name of a column, which may be qualified or be `*`; an empty text for any other expression."""
+    match = _COLUMN.fullmatch(source)
+    return (name_of(match["name"]) or match["name"]) if match else ""
 
 
 def _selects_all_of(name: str, query: str) -> bool:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from typing import Final
 
 import psycopg
 
 from relay.adopt.bridge.draft import BridgeDraft
-from relay.adopt.bridge.logged_sql import parameters_in
+from relay.adopt.bridge.logged_sql import parameters_in, silent_parameters_in
 from relay.adopt.libraries.custom_table.catalog import Column
 from relay.adopt.libraries.custom_table.checks import REFUSALS, schema_hint
 from relay.adopt.libraries.sql_text import code_tokens, name_of, quoted, unwrapped
@@ -38,14 +38,12 @@ def source_of(draft: BridgeDraft, text: str) -> str | dict[str, str]:
 def checked_type(draft: BridgeDraft, text: str, name: str = "", allowed_types: Collection[str] = ()) -> str:
     """Return the type of an expression without evaluating it. `name` is what the user has assigned it to."""
     prefix = f"{name}: " if name else ""
-    parameters = parameters_in(text)
-    # PostgreSQL would give such a parameter a value of the relay's own statement.
-    if numbered := [parameter for parameter in parameters if parameter[1:].isdecimal() and parameter[0] == "$"]:
-        raise ActionRequired(prefix + _parameter_advice(numbered[0]))
+    if parameters := silent_parameters_in(text):
+        raise ActionRequired(prefix + _parameter_advice(parameters[0]))
     try:
         type_name = draft.trial.type_of(text)
     except (*REFUSALS, psycopg.errors.ReadOnlySqlTransaction) as error:
-        raise ActionRequired(prefix + _explanation(text, parameters, error)) from None
+        raise ActionRequired(prefix + _explanation(text, error)) from None
     if allowed_types and type_name not in allowed_types:
         raise ActionRequired(f"{prefix}expected SQL of type {' or '.join(allowed_types)}, got {type_name}")
     return type_name
@@ -56,10 +54,10 @@ def _parameter_advice(parameter: str) -> str:
     return f"replace the parameter {parameter.removeprefix('@')} with its value. For the current time, write now()"
 
 
-def _explanation(text: str, parameters: Sequence[str], error: psycopg.Error) -> str:
+def _explanation(text: str, error: psycopg.Error) -> str:
     message = error.diag.message_primary or ""
     # Some placeholders are also operators, so they are blamed only if the error can be theirs.
-    for parameter in parameters:
+    for parameter in parameters_in(text):
         name = parameter.removeprefix("@").lower() if parameter[0] == "@" else parameter[0]
         if isinstance(error, psycopg.errors.SyntaxError) or name in message:
             return _parameter_advice(parameter)

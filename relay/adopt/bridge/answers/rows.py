@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
+from functools import partial
 from typing import Any
 
 from psycopg.sql import Literal
@@ -10,7 +12,7 @@ from psycopg.sql import Literal
 from relay.adopt.bridge.answers.expressions import CURRENT_TIME, checked_type, column_in, source_of
 from relay.adopt.bridge.answers.time_zone import keep_meaning
 from relay.adopt.bridge.checks.condition import differs, zone_dependent_comparisons
-from relay.adopt.bridge.checks.trial import Probe, Session, as_sql, check_sql
+from relay.adopt.bridge.checks.trial import Probe, Session, as_sql, check_sql, without_locks
 from relay.adopt.bridge.draft import BridgeDraft, Doubt, PollerCondition
 from relay.adopt.bridge.poller_sql import query_clauses
 from relay.adopt.libraries.custom_table.catalog import Column
@@ -39,7 +41,7 @@ from relay.errors import UsageError
 
 def answer_rows(draft: BridgeDraft, source: str) -> None:
     """Replace the condition for the rows to send, or their order, or both."""
-    parts = query_clauses(source, draft.relation)
+    parts = query_clauses(source, draft.relation, partial(_is_key, draft))
     if "order" in parts:
         sort_keys = split_at(re.sub(r"(?i)^by\b", "", parts["order"]), ",")
         draft.answer("order", [key for _, text in sort_keys for key in _sort_keys(draft, _unqualified(text))])
@@ -47,6 +49,11 @@ def answer_rows(draft: BridgeDraft, source: str) -> None:
         answer_condition(draft, parts.get("where", "true"))
     elif "order" not in parts:
         raise UsageError("expected a condition, as in: sent_at is null")
+
+
+def _is_key(draft: BridgeDraft, names: Collection[str]) -> bool:
+    # The key of a partitioned table includes the partition key, which a poller may leave out.
+    return "ctid" in names or "id" in names or draft.definition.is_unique(names)
 
 
 def confirm_rows(draft: BridgeDraft) -> None:
@@ -126,7 +133,8 @@ def _ask_about_dropped_delay(draft: BridgeDraft, condition: str) -> None:
     due_time = draft.sql_of(draft.first_due_time)
     test = "is_in_future_local" if draft.trial.type_of(due_time) == LOCAL else "is_in_future"
     zone = Literal(draft.keys.get("time_zone", "UTC"))
-    has_delayed_rows = draft.trial.any_row(check_sql(test, value=as_sql(due_time), time_zone=zone)) is True
+    is_delayed = check_sql(test, value=as_sql(due_time), time_zone=zone).as_string(draft.trial.conn)
+    has_delayed_rows = draft.trial.any_row(as_sql(conjunction([is_delayed, without_locks(condition)]))) is True
     question = (
         f"The condition ignores {columns[0].name}. Should jobs run at once, whatever their time? If your poller passes "
         f"it to Sidekiq, the answer is: at = {due_time}"

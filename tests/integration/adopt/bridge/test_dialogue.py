@@ -55,6 +55,7 @@ def test_errors_name_what_the_user_has_typed(team, sidekiq):
             for name in parameters
         ),
         ("--where=status = @p0", "--where ... replace the parameter p0 with its value"),
+        ("--where=id = @id", "--where ... replace the parameter id with its value"),
         ("--done=status = 'done', finished_at = $2", "--done ... finished_at ... parameter $2"),
         ("--where=status = 'new' order by ?", "--where ... parameter ?"),
         ("--send=class = Billing::Charge", "--send ... class ... 'Billing::Charge'"),
@@ -70,9 +71,9 @@ def test_errors_name_what_the_user_has_typed(team, sidekiq):
         assert (message, re.findall(r"\b(?:waiting|kind|body|empty|adopt)\b", message)) == (Facts(fact), []), option
 
 
-def test_a_question_mark_can_still_be_an_operator(team, sidekiq):
+def test_the_sign_of_a_parameter_can_still_be_an_operator(team, sidekiq):
     team.sql(JOBS + ADD_JOBS)
-    assert team.init(*sidekiq, f"--where={DUE} and not args ? 'skip'")[1]["due"] == 20
+    assert team.init(*sidekiq, f"--where={DUE} and not args ? 'skip' and '[]' <@args")[1]["due"] == 20
 
 
 def test_a_dialogue_with_one_correction_is_short_and_repeats_nothing(new_team, kafka):
