@@ -99,13 +99,14 @@ length(convert_from({value}, 'UTF8')) < 0
 ({value}) at time zone {time_zone} > now() + interval '1 min'
 
 -- name: local_zones
--- The time zones other than UTC that sessions of this database get by default.
+-- The time zones other than UTC that a poller may get by default. A role that cannot change the table is no poller's.
 select z.name
   from (select s.reset_val from pg_settings s where s.name = 'TimeZone'
          union
         select o.option_value
-          from pg_db_role_setting s cross join pg_options_to_table(s.setconfig) o
+          from ({adopt/bridge/table}) t, pg_db_role_setting s, pg_options_to_table(s.setconfig) o
          where lower(o.option_name) = 'timezone'
+           and (s.setrole = 0 or has_any_column_privilege(s.setrole, t.oid, 'update') or has_table_privilege(s.setrole, t.oid, 'delete'))
            and s.setdatabase in (0, (select d.oid from pg_database d where d.datname = current_database()))) z (name)
  where z.name !~* '^(etc/)?(utc|uct|gmt|gmt[+-]?0|greenwich|universal|zulu)$'
  order by 1

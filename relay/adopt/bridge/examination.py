@@ -119,7 +119,9 @@ class Examination:
             condition.check_meaning(trial, poller.sql, poller.zone, relays_condition)
         self._add_problem(ROWS, "fixed_time", condition.fixed_time_problem(trial, options), *FILTER_SETTINGS)
         zone_warning = None if "time_zone" in self.draft.doubts else condition.zone_warning(trial, options)
-        self._warnings[ROWS] += filter(None, [zone_warning, condition.session_warning(options)])
+        self._warnings[ROWS] += filter(
+            None, [zone_warning, condition.offset_warning(options), condition.session_warning(options)]
+        )
 
     def _check_time_zone(self) -> None:
         """Ask about a zone that affects only the times that the relay writes or reports, unless all is in UTC."""
@@ -129,8 +131,8 @@ class Examination:
             return
         if zone_in_rows(draft, draft.columns_in(draft.keys.get("created_at"))) is None:
             question = (
-                f"The relay would read and write the table's times in {draft.keys['time_zone']}, and the database's "
-                f"default is {zones[0]}. In which zone does your application write them?"
+                f"The relay would read and write the table's times in {draft.keys['time_zone']}, but a session may "
+                f"get {zones[0]} by default. In which zone does your application write them?"
             )
             self._doubts["time_zone"] = Doubt(question, stops_script=False)
 

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, Self
 from relay.adopt.bridge.answers.rows import confirm_rows
 from relay.adopt.bridge.answers.settings import answer_settings
 from relay.adopt.bridge.config_file import ConfigFile
-from relay.adopt.bridge.draft import FILTER_SETTINGS, SINK_PREFIX, BridgeDraft
+from relay.adopt.bridge.draft import SINK_PREFIX, BridgeDraft
 from relay.adopt.bridge.facts import ROWS, Fact
 from relay.adopt.bridge.install import OwnerNeeded, table_steps
 from relay.adopt.bridge.names import Names, choose_names
@@ -112,7 +112,8 @@ def _new_table(
     for setting, value in request.answers.items():
         if setting.startswith(SINK_PREFIX):
             draft.answer(setting, value)
-    draft.infers_mark = ROWS not in request.facts and request.answers.keys().isdisjoint(FILTER_SETTINGS)
+    # A poller that deletes its rows leaves no finished ones.
+    draft.infers_mark = not (request.states_condition or request.states_deletion)
     draft.infer(request.answers.get("key"))
 
     def text_of(version: BridgeDraft) -> str:

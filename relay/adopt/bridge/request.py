@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Set
 from dataclasses import dataclass
 from typing import Any
 
-from relay.adopt.bridge.facts import Fact, fact_of
+from relay.adopt.bridge.draft import FILTER_SETTINGS
+from relay.adopt.bridge.facts import DONE, ROWS, Fact, fact_of
 
 
 @dataclass(frozen=True)
@@ -25,6 +27,14 @@ class Request:
     """The facts, settings and problems that --accept names."""
     migrates: bool
     force: bool
+
+    @property
+    def states_condition(self) -> bool:
+        return ROWS in self.facts or not self.answers.keys().isdisjoint(FILTER_SETTINGS)
+
+    @property
+    def states_deletion(self) -> bool:
+        return re.search(r"(?i)\bdelete\b", str(self.answers.get("done") or self.facts.get(DONE))) is not None
 
     def unanswered(self, questions: Mapping[str, str]) -> dict[str, str]:
         """Return the questions that are accepted neither by their own name nor by that of their fact."""

@@ -17,6 +17,7 @@ from relay.adopt.libraries.custom_table.fragments import LOCAL, ZONED
 from relay.adopt.libraries.custom_table.options import NOW, NULL
 from relay.adopt.libraries.sql_text import conjuncts
 from relay.adopt.planning.drafts.draft import TEXTS, sql
+from relay.adopt.planning.drafts.time_zone import zone_in_rows
 from relay.config.key_paths import nearest
 from relay.errors import UsageError
 
@@ -34,8 +35,8 @@ def answer_done(draft: BridgeDraft, source: str) -> None:
     draft.update = source
     if not draft.is_as_in_file("done"):
         _ask_about_logged_times(draft, pairs)
-    if "time_zone" in draft.answered and not draft.is_as_in_file("done", "time_zone"):
-        _write_local_times(draft, str(draft.keys.get("time_zone", "UTC")))
+    if not draft.is_as_in_file("done", "time_zone"):
+        _write_local_times(draft, _known_zone(draft))
 
 
 def _ask_about_logged_times(draft: BridgeDraft, pairs: Sequence[tuple[str, str]]) -> None:
@@ -53,6 +54,13 @@ def _has_recent_time(source: str) -> bool:
     if isinstance(number := constant(source), int):
         times_s += [number, number / 1000]
     return any(abs(time_s - time.time()) < YEAR_S for time_s in times_s)
+
+
+def _known_zone(draft: BridgeDraft) -> str:
+    """Return the zone that the user has stated, or that the rows show; otherwise UTC, in which the relay connects."""
+    if "time_zone" in draft.answered:
+        return str(draft.keys.get("time_zone", "UTC"))
+    return zone_in_rows(draft, draft.columns_in(draft.keys.get("created_at"))) or "UTC"
 
 
 def _write_local_times(draft: BridgeDraft, zone: str) -> None:

@@ -100,11 +100,18 @@ def _answer_delay(draft: BridgeDraft, text: str) -> None:
         draft.delay = sql(f"to_timestamp({text})")
     draft.answered.add("at")
     draft.doubts.pop("at", None)
+    former_time = draft.keys.get("run_at") if "run_at" in draft.answered else None
     if draft.delay or draft.keys.get("run_at") == former_delay:
         draft.answer("run_at", draft.delay or "")
         propose_order(draft)
     if draft.condition:
         answer_condition(draft, draft.condition.sql)
+    elif former_time not in (None, former_delay, draft.keys.get("run_at")):
+        question = (
+            f"The new delay replaces {draft.sql_of(former_time)}. Can rows be sent before that time? If not, state the "
+            "whole condition again"
+        )
+        draft.doubts["run_at"] = Doubt(question, stops_script=True)
 
 
 def _answer_jid(draft: BridgeDraft, text: str) -> None:

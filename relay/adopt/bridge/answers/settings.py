@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from relay.adopt.bridge import kafka_parts
 from relay.adopt.bridge.answers.done import answer_done
 from relay.adopt.bridge.answers.rows import answer_condition
 from relay.adopt.bridge.draft import FILTER_SETTINGS, SINK_PREFIX, BridgeDraft
@@ -17,6 +18,10 @@ from relay.errors import UsageError
 
 def answer_settings(draft: BridgeDraft, answers: Mapping[str, Any]) -> None:
     """Give settings the user's values. Stated SQL is read again in a new time zone."""
+    changed_settings = {setting for setting, value in answers.items() if value != draft.value_of(setting)}
+    # A tombstone is spread over the body and the headers, and depends on the key.
+    affects_tombstones = not changed_settings.isdisjoint(("key", "body", "headers"))
+    had_tombstones = affects_tombstones and kafka_parts.remove_tombstones(draft.keys)
     for setting, value in answers.items():
         draft.answer(setting, value)
         draft.given_settings.add(setting)
@@ -26,6 +31,8 @@ def answer_settings(draft: BridgeDraft, answers: Mapping[str, Any]) -> None:
             draft.condition = None
         if setting == "run_at":
             draft.doubts.pop("at", None)
+    if had_tombstones and "body" not in answers:
+        kafka_parts.add_tombstones(draft, draft.sink)
 
 
 def _answer_again(draft: BridgeDraft) -> None:

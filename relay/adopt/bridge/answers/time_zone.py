@@ -51,7 +51,7 @@ def _poller_zone(draft: BridgeDraft, comparisons: Sequence[str], *, is_in_settin
         keys["time_zone"] = zone
         return zone
     zones = local_zones(draft.trial)
-    default = f" The database's default is {zones[0]}, but Rails and Django connect in UTC." if zones else ""
+    default = f" A session may get {zones[0]} by default, but Rails and Django connect in UTC." if zones else ""
     question = (
         f"The result of {comparisons[0]} depends on the time zone, and is now that of UTC.{default} In which zone does "
         "your poller connect?"

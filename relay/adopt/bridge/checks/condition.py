@@ -20,14 +20,16 @@ DISTANT_ZONE: Final = "Etc/GMT-14"
 LONG_AGO: Final = datetime(2002, 1, 1, tzinfo=UTC)
 _TIME_CONSTANT: Final = re.compile(r"(?i)'[^']*20\d\d|\d{10}|'(now|today|tomorrow|yesterday)'")
 """Matches a constant that may be a time. Without one, a limit comes from a function or a table, and can advance."""
+_OFFSET: Final = re.compile(r"(?i)(?:utc|gmt)?[+-](?=.*[1-9])[\d:]+")
 _SESSION_FUNCTIONS: Final = frozenset(
     {"current_user", "session_user", "current_role", "current_setting", "current_schema", "pg_backend_pid"}
 )
 
 
 def local_zones(trial: Trial) -> list[str]:
-    """Return the time zones other than UTC that the database gives its sessions."""
-    return [name for (name,) in trial.conn.execute(statement("adopt/bridge_checks/local_zones"))]
+    """Return the time zones other than UTC that the database may give the poller's session."""
+    params = {"schema": trial.table[0], "table": trial.table[1]}
+    return [name for (name,) in trial.conn.execute(statement("adopt/bridge_checks/local_zones"), params)]
 
 
 def zone_dependent_comparisons(trial: Trial, condition: str) -> list[str]:
@@ -101,6 +103,17 @@ def zone_warning(trial: Trial, options: TableOptions) -> str | None:
                 "are sent hours early or late: state their zone with AT TIME ZONE"
             )
     return None
+
+
+def offset_warning(options: TableOptions) -> str | None:
+    """Describe a zone that is given as an offset, whose sign PostgreSQL reads in the opposite way to ISO 8601."""
+    if not _OFFSET.fullmatch(options.time_zone or ""):
+        return None
+    direction = "west" if "+" in str(options.time_zone) else "east"
+    return (
+        f"PostgreSQL takes the time zone {options.time_zone} to be {direction} of UTC. Give a name instead, as in: "
+        "--set time_zone=Europe/Oslo"
+    )
 
 
 def session_warning(options: TableOptions) -> str | None:

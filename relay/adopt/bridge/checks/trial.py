@@ -15,7 +15,7 @@ from relay.adopt.bridge.checks.clock import with_clock
 from relay.adopt.libraries.custom_table.catalog import Definition
 from relay.adopt.libraries.custom_table.checks import expression_type
 from relay.adopt.libraries.custom_table.options import Expression
-from relay.adopt.libraries.sql_text import Reference, substitute
+from relay.adopt.libraries.sql_text import Reference, is_one_expression, substitute
 from relay.basics.statements import statement
 from relay.database.failures import is_row_error
 
@@ -152,7 +152,7 @@ def without_locks(source: str) -> str:
     def grant(reference: Reference) -> str | None:
         return "true" if reference.is_call and reference.name.startswith("pg_try_advisory") else None
 
-    return substitute(source, grant) if "advisory" in source.lower() else source
+    return substitute(source, grant) if "advisory" in source.lower() and is_one_expression(source) else source
 
 
 def as_sql(source: str) -> Composable:

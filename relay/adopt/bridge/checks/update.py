@@ -62,8 +62,8 @@ def _plan(trial: Trial, table: Table) -> None:
     """Let PostgreSQL check the types of the real update. Planning it fires no trigger."""
     query = SQL(statement("adopt/bridge/plan")).format(statement=table.statement("update"))
     try:
-        # The setup grants the privilege, or says who must.
-        with suppress(psycopg.errors.InsufficientPrivilege), trial.conn.transaction():
+        # The setup grants the privilege, or says who must. The rollback releases the update's lock on the table.
+        with suppress(psycopg.errors.InsufficientPrivilege), trial.conn.transaction(force_rollback=True):
             trial.conn.execute(query, {**table.values(), "ids": []}, prepare=False)
     except REFUSALS as error:
         raise ActionRequired(f"done: {error.diag.message_primary}") from error

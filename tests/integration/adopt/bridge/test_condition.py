@@ -74,11 +74,23 @@ def test_a_script_on_a_database_in_utc_needs_no_zone(team, sidekiq, redis_client
     assert (team.settings()["where"], sent_of_two(team, redis_client, "UTC")) == ("now() >= run_at", [-2])
 
 
-def test_the_zone_of_a_role_is_a_reason_to_ask(team, sidekiq):
+@pytest.mark.parametrize("privilege", ["select", "update (finished_at)", "delete"])
+def test_the_zone_of_a_role_that_could_poll_is_a_reason_to_ask(team, sidekiq, privilege):
     create(team, "UTC")
-    team.sql(f"alter role {team.new_role()[0]} in database {team.conn.info.dbname} set timezone = 'Asia/Tokyo'")
+    role = team.new_role()[0]
+    team.sql(f"alter role {role} in database {team.conn.info.dbname} set timezone = 'Asia/Tokyo'")
+    team.sql(f"grant {privilege} on jobs to {role}")
     document = team.init(*sidekiq, "--where=finished_at is null and now() >= run_at")[1]
-    assert document["questions"] == {"time_zone": Facts("Asia/Tokyo")}
+    assert document["questions"] == ({} if privilege == "select" else {"time_zone": Facts("Asia/Tokyo")})
+
+
+@pytest.mark.parametrize(("zone", "direction"), [("+02:00", "west"), ("UTC-3", "east"), ("+00:00", None)])
+def test_an_offset_gets_a_warning_about_its_sign(team, sidekiq, zone, direction):
+    create(team)
+    ((is_west,),) = team.sql(f"select now() at time zone '{zone}' < now() at time zone 'utc'")
+    warnings = team.init(*sidekiq, f"--set=time_zone={zone}")[1]["warnings"]
+    expected = [Facts(f"{direction} of UTC")] if direction else []
+    assert ([text for text in warnings if " of UTC" in text], is_west) == (expected, direction == "west")
 
 
 @pytest.mark.parametrize("zone", ["UTC", NEW_YORK])
@@ -139,6 +151,15 @@ def test_the_times_that_the_relay_writes_get_the_typed_zone(team, sidekiq):
     team.relay("run", "--drain")
     times = f"(finished_at at time zone '{NEW_YORK}') at time zone 'utc' = utc, seen_at - finished_at = '1 min'"
     assert team.sql(f"select distinct {times} from jobs") == [(True, True)]
+
+
+def test_the_times_that_the_relay_writes_get_the_zone_that_the_rows_show(team, sidekiq):
+    create(team, further_columns=", alter finished_at type timestamp, add seen_at timestamp, add created_at timestamp")
+    time = f"now() at time zone '{NEW_YORK}'"
+    team.sql(f"insert into jobs (job_class, args, run_at, created_at) values ('Note', '[]', {time}, {time})")
+    team.init(*sidekiq, "--done=finished_at = now(), seen_at = now() + interval '1 min'", "--accept=rows,message")
+    team.relay("run", "--drain")
+    assert team.sql("select seen_at - finished_at = '1 min' from jobs") == [(True,)]
 
 
 def test_an_existing_file_keeps_its_meaning_and_the_doctor_names_it(team, sidekiq):
@@ -224,6 +245,7 @@ def test_an_advisory_lock_stays_in_the_condition_but_is_not_taken(team, sidekiq)
         document = team.init(*sidekiq, "--where=finished_at is null and pg_try_advisory_xact_lock(id)")[1]
     lock = Facts("pg_try_advisory_xact_lock(id)")
     assert (document["due"], document["facts"]["rows"], team.settings()["where"]) == (20, lock, lock)
+    assert team.init("--set=where=pg_try_advisory_lock(id")[1]["error"]["message"] == Facts("where ... parentheses")
 
 
 def test_values_of_the_connection_get_a_warning(team, sidekiq):

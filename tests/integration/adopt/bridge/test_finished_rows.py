@@ -64,8 +64,10 @@ def test_what_sets_the_older_rows_apart_is_the_mark(team, sidekiq, redis_client,
     assert team.sql(f"select count({name}), count(distinct {name}::text) < 3 from jobs") == [(203, True)]
 
 
-@pytest.mark.parametrize(("rows", "options"), [("id % 3 > 0", ()), ("id <= 200", ("--where=true",))])
-def test_scattered_values_are_no_mark_and_a_stated_condition_needs_none(team, sidekiq, rows, options):
+@pytest.mark.parametrize(
+    ("rows", "options"), [("id % 3 > 0", ()), ("id <= 200", ("--where=true",)), ("id <= 200", ("--done=delete",))]
+)
+def test_scattered_values_are_no_mark_and_a_stated_condition_or_deletion_needs_none(team, sidekiq, rows, options):
     team.sql(UNMARKED.format("expires_at timestamptz"))
     add_jobs(team, 201)
     team.sql(f"update jobs set expires_at = now() where {rows}")

@@ -108,6 +108,15 @@ def test_a_stated_null_value_is_a_tombstone_if_the_row_has_a_key(outbox, team, v
     assert team.sql("select count(*) from relay.dead") == [(1,)]
 
 
+def test_a_tombstone_survives_a_setting_for_the_headers(outbox, team):
+    outbox.create("message_key text, value jsonb, meta jsonb", """('a', null, '{"x": "y"}')""")
+    options = ("--send=value = value", "--set=headers=meta")
+    assert outbox.init(*options)[0] == 0
+    written = team.file.read_text()
+    assert (outbox.init(*options)[0], team.file.read_text()) == (0, written)
+    assert [(record.value, record.headers["x"]) for record in outbox.delivered()] == [(None, b"y")]
+
+
 def test_the_proposal_sends_no_tombstone_but_asks_if_the_topic_has_some(outbox):
     outbox.create("message_key text, value jsonb")
     outbox.produce(None)
@@ -153,6 +162,20 @@ def test_a_due_time_is_not_dropped_without_a_question(team, sidekiq, redis_clien
     assert (team.init(UNSENT, f"--send=at = {time}")[0], team.file.read_text()) == (0, written)
     team.relay("run", "--drain")
     assert [job["args"] for job in jobs(redis_client)] == [[1]]
+
+
+def test_the_due_time_of_a_row_that_the_condition_excludes_stops_no_script(team, sidekiq):
+    team.sql(f"{JOBS}{ADD_JOBS}; update jobs set run_at = now() + '1 day', job_class = 'Later' where id > 1")
+    assert team.init(*sidekiq, f"{UNSENT} and job_class = 'Note'")[0] == 0
+
+
+def test_a_delay_does_not_replace_the_due_time_of_a_file_without_a_question(team, sidekiq):
+    team.sql(f"{JOBS} alter table jobs add perform_at timestamptz")
+    where, send = f"{UNSENT} and run_at <= now()", "--send=at = perform_at"
+    assert team.init(*sidekiq, where)[0] == 0
+    code, document = team.init(send)
+    assert (code, document["questions"]) == (2, {"run_at": Facts("run_at ... condition")})
+    assert team.init(where, send)[1]["facts"]["rows"] == Facts("run_at <= now() ... perform_at")
 
 
 def test_a_terminal_asks_about_the_due_time_of_an_empty_table_and_keeps_it(team, sidekiq, redis_client):
