@@ -8,7 +8,8 @@ from typing import Final
 
 from relay.admin.apply_plan import difference
 from relay.admin.drift import drift_problems
-from relay.adopt.bridge.checks.condition import fixed_time_problem, zone_warning
+from relay.adopt.bridge.checks.condition import zone_warning
+from relay.adopt.bridge.checks.fixed_times import fixed_time_problem
 from relay.adopt.bridge.checks.trial import Trial
 from relay.adopt.bridge.install import gets_bridge_steps
 from relay.adopt.cutover import faults

@@ -156,7 +156,3 @@ select s.name, s.shards > 0, s.paused_reason
    and not exists (select from relay.routes r where r.sink = s.name)
    and not exists (select from relay.source_tables t where t.sink = s.name and t.name <> %(table)s)
    and not exists (select from relay.live_relays r where r.sinks ? s.name)
-
--- name: plan
--- Checks a statement without running it.
-explain {statement}

@@ -33,13 +33,14 @@ begin
 {tests}
     exit when clock_timestamp() > relay_deadline;
   end loop;
-  perform set_config('relay.trial', relay_outcomes::text, true);
+  perform pg_catalog.set_config('relay.trial', relay_outcomes::text, true);
 end
 
 -- name: test
+-- A poller's search_path can have a schema with other roles' functions, so a test and its columns qualify each of their own calls.
     begin
-      perform set_config('TimeZone', {time_zone}, true), set_config('IntervalStyle', {interval_style}, true),
-              set_config('search_path', {search_path}, true);
+      perform pg_catalog.set_config('TimeZone', {time_zone}, true), pg_catalog.set_config('IntervalStyle', {interval_style}, true),
+              pg_catalog.set_config('search_path', {search_path}, true);
       select (({test}) is true)::text into relay_outcome from (select {columns} offset 0) t;
     exception
       when others then
@@ -63,7 +64,18 @@ case when relay_row.relay_values ? {name} then {value} else relay_row.{column} e
 (relay_row.relay_values ->> {name})::{type}
 
 -- name: generated_label
-(select l from unnest(enum_range(relay_row.{column})) l where concat(l) = relay_row.relay_values ->> {name})
+(select l from pg_catalog.unnest(pg_catalog.enum_range(relay_row.{column})) l
+  where pg_catalog.concat(l) = relay_row.relay_values ->> {name})
+
+-- name: parse
+-- Unlike EXPLAIN, this calls no function, not even an immutable one in the check of a domain.
+prepare relay_update as {statement}
+
+-- name: forget_parsed
+deallocate relay_update
+
+-- name: application_schemas
+select n.nspname from pg_namespace n where n.nspname <> 'pg_catalog'
 
 -- name: after_update
 -- Whether a condition holds for the updated copy of the row t.

@@ -56,7 +56,9 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
             "if False and draft.is_as_in_file(",
         )
     ],
-    "a fixed time goes unnoticed": [("relay/adopt/bridge/checks/condition.py", "if is_fixed and ", "if False and ")],
+    "a fixed time goes unnoticed": [
+        ("relay/adopt/bridge/checks/fixed_times.py", "if (is_suspect or ", "if (False or ")
+    ],
     "a check takes the poller's advisory locks": [
         ("relay/adopt/bridge/checks/trial.py", 'if "advisory" in source.lower()', "if False")
     ],

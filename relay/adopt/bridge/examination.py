@@ -9,7 +9,9 @@ from functools import cached_property
 from typing import Final, NamedTuple, Self
 
 from relay.adopt.bridge.answers.message import PARTS
+from relay.adopt.bridge.answers.time_zone import zone_of_written_times
 from relay.adopt.bridge.checks import condition, finished_rows, message, privileges
+from relay.adopt.bridge.checks.fixed_times import fixed_time_problem
 from relay.adopt.bridge.checks.trial import without_locks
 from relay.adopt.bridge.checks.update import check_update, row_condition
 from relay.adopt.bridge.draft import FILTER_SETTINGS, BridgeDraft, Doubt
@@ -24,12 +26,12 @@ from relay.adopt.inventory.row_counts import count_done, passed_over_question
 from relay.adopt.libraries.custom_table.readable import waiting_terms
 from relay.adopt.libraries.table import Table
 from relay.adopt.planning.drafts.drafting import sends_bytes
-from relay.adopt.planning.drafts.time_zone import zone_in_rows
 from relay.config.adoptions import AdoptionSettings
 from relay.config.load import load
 from relay.config.settings import Settings, SinkSettings
 from relay.database.connection import Database
 from relay.errors import ActionRequired, ConfigError, RelayError
+from relay.runtime.terminal import counted
 from sinks.contract.takeover import Comparable, Habits
 from sinks.doctor import Finding
 
@@ -105,7 +107,7 @@ class Examination:
             self._check_condition()
             self._check_time_zone()
             self._check_update()
-            self._check_record()
+            self._check_message()
             is_counted = previous and _counted_settings(previous.draft) == _counted_settings(self.draft)
             self.counts: Counts = previous.counts if previous and is_counted else count_rows(conn, self._adoption)
             self._check_finished_rows()
@@ -117,11 +119,14 @@ class Examination:
         if poller:
             relays_condition = row_condition(trial, self.table, with_due_time=poller.has_due_time)
             condition.check_meaning(trial, poller.sql, poller.zone, relays_condition)
-        self._add_problem(ROWS, "fixed_time", condition.fixed_time_problem(trial, options), *FILTER_SETTINGS)
-        zone_warning = None if "time_zone" in self.draft.doubts else condition.zone_warning(trial, options)
-        self._warnings[ROWS] += filter(
-            None, [zone_warning, condition.offset_warning(options), condition.session_warning(options)]
-        )
+        self._add_problem(ROWS, "fixed_time", fixed_time_problem(trial, options), *FILTER_SETTINGS)
+        zone_warning = condition.zone_warning(trial, options)
+        if "time_zone" not in self.draft.doubts:
+            self._warnings[ROWS] += filter(None, [zone_warning])
+        elif zone_warning and options.time_zone:
+            # Accepting the guesses would confirm two zones that contradict each other.
+            self._problems[ROWS]["utc_condition"] = f"{zone_warning}, or pass your poller's with --set time_zone=ZONE"
+        self._warnings[ROWS] += filter(None, [condition.offset_warning(options), condition.session_warning(options)])
 
     def _check_time_zone(self) -> None:
         """Ask about a zone that affects only the times that the relay writes or reports, unless all is in UTC."""
@@ -129,7 +134,7 @@ class Examination:
         is_settled = "time_zone" in (*draft.answered, *self._guesses, *self._doubts)
         if "time_zone" not in draft.keys or is_settled or not (zones := condition.local_zones(draft.trial)):
             return
-        if zone_in_rows(draft, draft.columns_in(draft.keys.get("created_at"))) is None:
+        if zone_of_written_times(draft) is None:
             question = (
                 f"The relay would read and write the table's times in {draft.keys['time_zone']}, but a session may "
                 f"get {zones[0]} by default. In which zone does your application write them?"
@@ -139,10 +144,11 @@ class Examination:
     def _check_update(self) -> None:
         self._add_problem(DONE, "repeated_rows", check_update(self.draft.trial, self.table), *FILTER_SETTINGS, "done")
 
-    def _check_record(self) -> None:
+    def _check_message(self) -> None:
+        trial = self.draft.trial
+        self._warnings[MESSAGE] += filter(None, [message.deleted_row_warning(trial, self.table.options)])
         if self.sink.type != "kafka":
             return
-        trial = self.draft.trial
         for code, text in message.binary_problems(trial, self.table, self._messages):
             self._add_problem(MESSAGE, code, text, code.removeprefix("binary_"))
         self._warnings[MESSAGE] += filter(None, [message.partition_warning(trial, self.table)])
@@ -151,12 +157,18 @@ class Examination:
         conn = self.draft.trial.conn
         if "done" in self.draft.answered and not self.draft.is_as_in_file("done"):
             self._warnings[DONE] += filter(None, [finished_rows.other_mark_warning(conn, self._adoption, self.counts)])
-        if not self.proposal.is_new or "where" in self.draft.answered:
+        if not self.proposal.is_new:
+            return
+        passed_over = passed_over_question(self.counts.passed_over) if self.counts.passed_over else None
+        if "where" in self.draft.answered:
+            # A poller can also skip rows in its code, which its query does not show.
+            if passed_over:
+                self._doubts["where"] = Doubt(passed_over, stops_script=False)
             return
         is_proposed = self.draft.answered.isdisjoint(("waiting", "empty"))
         questions = [
             self._guesses.get("where"),
-            passed_over_question(self.counts.passed_over) if self.counts.passed_over else None,
+            passed_over,
             finished_rows.unmet_term_question(conn, self._adoption) if is_proposed else None,
         ]
         if any(questions):
@@ -298,9 +310,15 @@ class Examination:
         """The warnings that depend on all three facts. Finding them may take a scan of the table."""
         with self.draft.sampling() as conn:
             return [
-                *abandoned_warnings(conn, self._adoption),
+                *(abandoned_warnings(conn, self._adoption) or self._claim_warnings()),
                 *filter(None, [privileges.code_warning(conn, self.table)]),
             ]
+
+    def _claim_warnings(self) -> list[str]:
+        if not (self.counts.running and self.table.options.key):
+            return []
+        claimed_rows = counted(self.counts.running, "row")
+        return [f"your poller has claimed {claimed_rows}. Until a claim ends, later rows with the same key wait"]
 
     @property
     def may_be_active_job(self) -> bool:

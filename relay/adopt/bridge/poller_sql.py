@@ -105,8 +105,10 @@ def _claim_clauses(claim: str, relation: tuple[str, str], is_key: IsKey, name: s
     (_, head), *rest = split_at(claim, "where", "returning")
     if joined := _JOINED_QUERY.search(head):
         name, query = name_of(joined["name"]) or "", joined["query"]
-    elif other_tables := _other_tables(head) - {name}:
-        raise UsageError(f"expected a statement on {relation[1]} alone, got {min(other_tables)} too. Use EXISTS")
+    elif other_tables := _other_tables(head):
+        if other_tables[0] != name or len(other_tables) > 2:
+            raise UsageError(f"expected a statement on {relation[1]} alone. For a join, use EXISTS")
+        name = other_tables[-1]
     own_terms, joins = [], []
     for term in terms_of(dict(rest).get("where") or "true"):
         columns, subquery = _picking_subquery(term)
@@ -128,10 +130,11 @@ def _claim_clauses(claim: str, relation: tuple[str, str], is_key: IsKey, name: s
     return parts | {"where": conjunction([parts.get("where", "true"), own_parts["where"]])}
 
 
-def _other_tables(head: str) -> set[str]:
-    """Return the names in the FROM clause of an UPDATE, or in the USING clause of a DELETE."""
+def _other_tables(head: str) -> list[str]:
+    """Return the names, aliases and signs in the FROM clause of an UPDATE, or in the USING clause of a DELETE."""
     own_part = split_at(head, "using")[0][1] if head.lower().startswith("delete") else _without_from(head)
-    return names_in(head.removeprefix(own_part)) - {"from", "using"}
+    tokens = code_tokens(head.removeprefix(own_part))[1:]
+    return [name_of(token) or token for token in tokens if token.lower() != "as"]
 
 
 def _source_tables(query: str) -> str:

@@ -11,7 +11,7 @@ from relay.adopt.bridge.answers.rows import confirm_rows
 from relay.adopt.bridge.answers.settings import answer_settings
 from relay.adopt.bridge.config_file import ConfigFile
 from relay.adopt.bridge.draft import SINK_PREFIX, BridgeDraft
-from relay.adopt.bridge.facts import ROWS, Fact
+from relay.adopt.bridge.facts import DONE, ROWS, Fact
 from relay.adopt.bridge.install import OwnerNeeded, table_steps
 from relay.adopt.bridge.names import Names, choose_names
 from relay.adopt.bridge.new_sink import sink_for_library, with_answers, with_readable_codec
@@ -115,6 +115,13 @@ def _new_table(
     # A poller that deletes its rows leaves no finished ones.
     draft.infers_mark = not (request.states_condition or request.states_deletion)
     draft.infer(request.answers.get("key"))
+    states_done = DONE in request.facts or "done" in request.answers
+    # The proposal depends on today's rows, so the user may have meant to accept their deletion.
+    if draft.inferred_mark and DONE.name in request.accepted and not states_done:
+        raise UsageError(
+            f"--accept done: only the newest rows differ in {draft.inferred_mark}, so the older ones may be finished. "
+            "Pass your poller's update with --done, or --done delete if all rows are to be sent and deleted"
+        )
 
     def text_of(version: BridgeDraft) -> str:
         sink_name = request.sink_name or names.sink(version.sink)

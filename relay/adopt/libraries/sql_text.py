@@ -71,6 +71,16 @@ def names_in(source: str) -> set[str]:
     return {name for token in code_tokens(source) if (name := name_of(token))}
 
 
+def qualified_names(source: str) -> Iterator[tuple[str, str]]:
+    """Yield each pair of names that a dot joins, such as a schema and a function."""
+    tokens = code_tokens(source)
+    for first, dot, second in zip(tokens, tokens[1:], tokens[2:], strict=False):
+        qualifier = name_of(first)
+        name = name_of(second)
+        if dot == "." and qualifier and name:
+            yield qualifier, name
+
+
 def name_of(token: str) -> str | None:
     """Return a word or a quoted name as the system catalog spells it; None for any other token."""
     if len(token) > 1 and token.startswith('"'):

@@ -92,7 +92,9 @@ def _on_single_lines(questions: Mapping[str, str]) -> dict[str, str]:
 
 def _unanswered_error(draft: BridgeDraft, questions: Mapping[str, str], console: Console) -> UsageError:
     console.report(questions=questions)
-    values = {name: f" = {toml_value(value)}" for name in questions if (value := draft.value_of(name))}
+    # A doubt says by itself what accepting it means, which need not be the setting's value.
+    guessed_names = questions.keys() - draft.doubts
+    values = {name: f" = {toml_value(value)}" for name in guessed_names if (value := draft.value_of(name))}
     console.print_section("Questions", [f"{name}{values.get(name, '')}: {text}" for name, text in questions.items()])
     options = (
         f"--set {name}=VALUE" if name in HIDDEN_SETTINGS else f"{fact_of(name).option} SQL" for name in questions

@@ -20,6 +20,7 @@ def clauses_of(source):
         f"UPDATE public.jobs AS j SET owner = 1 WHERE j.tries < 5 AND j.id = ANY(ARRAY({QUERY}))",
         f"delete from jobs where id = ({QUERY}) and jobs.tries < 5 returning *",
         f"with n as materialized ({QUERY}) update jobs set owner = 1 from n where jobs.id = n.id and tries < 5",
+        f"WITH next AS ({QUERY}) UPDATE jobs AS j SET owner = 1 FROM next AS n WHERE j.id = n.id AND j.tries < 5",
         f"with next as ({QUERY}) delete from jobs where id in (select id from next) and tries < 5",
         f"update jobs j set owner = 1 from ({QUERY}) as s where j.id = s.id and j.tries < 5",
         f"with c as (delete from jobs where id in ({QUERY}) and tries < 5 returning *) select * from c order by id",

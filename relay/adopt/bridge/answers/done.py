@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any
 
 from relay.adopt.bridge.answers.expressions import CURRENT_TIME, checked_type, column_in
+from relay.adopt.bridge.answers.time_zone import zone_of_written_times
 from relay.adopt.bridge.checks.clock import as_local_times
-from relay.adopt.bridge.checks.generated_rows import times_in
+from relay.adopt.bridge.checks.fixed_times import has_logged_time
 from relay.adopt.bridge.draft import BridgeDraft, Doubt
 from relay.adopt.bridge.poller_sql import assignments, constant, update_clauses
 from relay.adopt.libraries.custom_table.checks import TIMES
@@ -17,11 +17,8 @@ from relay.adopt.libraries.custom_table.fragments import LOCAL, ZONED
 from relay.adopt.libraries.custom_table.options import NOW, NULL
 from relay.adopt.libraries.sql_text import conjuncts
 from relay.adopt.planning.drafts.draft import TEXTS, sql
-from relay.adopt.planning.drafts.time_zone import zone_in_rows
 from relay.config.key_paths import nearest
 from relay.errors import UsageError
-
-YEAR_S: Final = 365 * 86_400
 
 
 def answer_done(draft: BridgeDraft, source: str) -> None:
@@ -36,31 +33,16 @@ def answer_done(draft: BridgeDraft, source: str) -> None:
     if not draft.is_as_in_file("done"):
         _ask_about_logged_times(draft, pairs)
     if not draft.is_as_in_file("done", "time_zone"):
-        _write_local_times(draft, _known_zone(draft))
+        _write_local_times(draft, zone_of_written_times(draft) or "UTC")
 
 
 def _ask_about_logged_times(draft: BridgeDraft, pairs: Sequence[tuple[str, str]]) -> None:
-    """Ask about a constant that is a recent time, which is how a log shows `now()`."""
-    if names := [name for name, source in pairs if _has_recent_time(source)]:
+    """Ask about a constant with which a log may have shown `now()`."""
+    if names := [name for name, source in pairs if has_logged_time(source)]:
         question = (
             f"Should every sent row get the same fixed time in {', '.join(names)}? For the current time, write now()"
         )
         draft.doubts["done"] = Doubt(question, stops_script=False)
-
-
-def _has_recent_time(source: str) -> bool:
-    """Return whether SQL has a time within a year of now: as a string, or as Unix time in seconds or milliseconds."""
-    times_s = [moment.timestamp() for moment in times_in(source)]
-    if isinstance(number := constant(source), int):
-        times_s += [number, number / 1000]
-    return any(abs(time_s - time.time()) < YEAR_S for time_s in times_s)
-
-
-def _known_zone(draft: BridgeDraft) -> str:
-    """Return the zone that the user has stated, or that the rows show; otherwise UTC, in which the relay connects."""
-    if "time_zone" in draft.answered:
-        return str(draft.keys.get("time_zone", "UTC"))
-    return zone_in_rows(draft, draft.columns_in(draft.keys.get("created_at"))) or "UTC"
 
 
 def _write_local_times(draft: BridgeDraft, zone: str) -> None:
@@ -81,7 +63,9 @@ def _new_value(draft: BridgeDraft, name: str, source: str) -> Any:
     if column is None:
         raise UsageError(f'expected a column ({nearest(name, draft.definition.columns)}), got "{name}"')
     # PostgreSQL reads `a = true and b = 1` as one assignment.
-    if any(column_in(draft, term.partition("=")[0]) for term in conjuncts(source)[1:] if "=" in term):
+    first_term, *other_terms = map(str.strip, conjuncts(source))
+    has_assignment = any(column_in(draft, term.partition("=")[0]) for term in other_terms if "=" in term)
+    if has_assignment and (constant(first_term) is not None or not draft.trial.has_type(first_term, "boolean")):
         raise UsageError(f"{name}: expected a comma between two assignments, got AND")
     if column.type in TIMES and now and not now[1]:
         return NOW

@@ -34,7 +34,7 @@ JID_END = f" from {quoted(JID_PATTERN)}) || '00000000'"
 """The SQL around a jid that makes it the start of a message id. Any other value becomes null, and gets a derived id."""
 _SIDEKIQ_PARTS: Final = ("retry", "at", "jid", "active_job", "job (a column)")
 _IGNORED_ATTRIBUTES: Final = {
-    "wrapped": "class = the wrapped class, attributes = jsonb_build_object('class', the wrapper)",
+    "wrapped": "class = coalesce(its column, {kind}), attributes = jsonb_build_object('class', {kind})",
     "jid": "jid = its column",
     "at": "at = its column",
 }
@@ -150,8 +150,9 @@ def _ask_about_ignored_attributes(draft: BridgeDraft) -> None:
     """Ask if `attributes` names one that the sink sets by itself."""
     draft.doubts.pop("attributes", None)
     headers = draft.sql_of(draft.keys.get("headers")) if "headers" in draft.given_parts else ""
-    for name, answer in _IGNORED_ATTRIBUTES.items():
+    for name, template in _IGNORED_ATTRIBUTES.items():
         if re.search(rf"[(,]\s*'{name}'\s*,", headers):
+            answer = template.format(kind=draft.sql_of(draft.keys.get("kind")))
             question = (
                 f"The relay ignores the attribute {name}. Can jobs do without it? To keep it, the answer is: {answer}"
             )

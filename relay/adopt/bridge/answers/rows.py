@@ -176,22 +176,31 @@ def _passed_time(draft: BridgeDraft, term: str) -> tuple[str, str | None, bool] 
     match = re.fullmatch(r'(\w+|"[^"]+"|(?i:coalesce|greatest|least|to_timestamp|)\((.*)\)) ?<=? ?(.+)', comparison)
     if not (match and (now := CURRENT_TIME.fullmatch(unwrapped(match[3])))):
         return None
-    # The setting `time_zone` cannot hold both the poller's zone and another one that the term states.
-    if now[1] and "time_zone" in draft.given_settings and now[1].lower() != str(draft.keys.get("time_zone")).lower():
-        return None
     column = column_in(draft, match[1])
     types = (LOCAL,) if now[1] else TIMES
     is_time = column.type in types if column else is_one_expression(match[2] or "") and "select" not in names_in(term)
     if not (is_time and all(_null_operand(test) == match[1] for test in null_tests)):
         return None
-    if column is None and not _fits_setting(draft, comparison, match[1], now[1]):
+    if not (_is_setting_in_file(draft, match[1]) or _fits_setting(draft, comparison, match[1], now[1])):
         return None
     return match[1], now[1], bool(null_tests)
 
 
+def _is_setting_in_file(draft: BridgeDraft, time: str) -> bool:
+    """Return whether the file has this time as a setting already, whose meaning a repeated answer must keep."""
+    times = [(draft.file_keys or {}).get(name) for name in ("run_at", "locked_until")]
+    return draft.is_as_in_file("time_zone") and source_of(draft, time) in times
+
+
 def _fits_setting(draft: BridgeDraft, comparison: str, time: str, stated_zone: str | None) -> bool:
     """Return whether a setting such as `run_at` keeps the meaning of a comparison, whose `time` may mix two types."""
-    poller_zone = str(draft.keys.get("time_zone", "UTC")) if "time_zone" in draft.given_settings else "UTC"
+    is_zone_given = "time_zone" in draft.given_settings
+    poller_zone = str(draft.keys.get("time_zone", "UTC")) if is_zone_given else "UTC"
+    # The setting `time_zone` cannot hold both the poller's zone and another one that the term states.
+    if stated_zone and is_zone_given and stated_zone.lower() != poller_zone.lower():
+        return False
+    if column_in(draft, time):
+        return True
     conversion = f" at time zone {quoted(stated_zone or poller_zone)}" if draft.trial.type_of(time) == LOCAL else ""
     return not differs(draft.trial, Probe(comparison, Session(poller_zone)), f"{time} <= now(){conversion}")
 

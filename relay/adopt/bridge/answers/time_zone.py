@@ -33,6 +33,13 @@ def keep_meaning(draft: BridgeDraft, comparisons: Sequence[str]) -> str:
     return zone
 
 
+def zone_of_written_times(draft: BridgeDraft) -> str | None:
+    """Return the zone of the creation time and of the times in `done`; None unless it is stated, or rows show it."""
+    if "time_zone" in draft.answered:
+        return str(draft.keys.get("time_zone", "UTC"))
+    return zone_in_rows(draft, draft.columns_in([draft.keys.get("created_at"), list(draft.changes)]))
+
+
 def _poller_zone(draft: BridgeDraft, comparisons: Sequence[str], *, is_in_setting: bool) -> str:
     """Return the zone that the user has stated, or that the rows show. Otherwise ask.
 

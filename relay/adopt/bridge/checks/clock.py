@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from relay.adopt.libraries.sql_text import Reference, quoted, substitute
+from relay.adopt.libraries.sql_text import Reference, quoted, split_at, substitute
 
 _FUNCTIONS: Final = ("now", "clock_timestamp", "statement_timestamp", "transaction_timestamp")
 _CASTS_OF_KEYWORDS: Final = {
@@ -20,7 +20,15 @@ _CASTS_OF_KEYWORDS: Final = {
 
 def with_clock(source: str, clock: str) -> str:
     """Return SQL that takes the current time from the expression `clock`."""
-    return substitute(source, lambda reference: None if (cast := _cast_of(reference)) is None else clock + cast)
+
+    def replace(reference: Reference) -> str | None:
+        if reference.name == "age" and reference.is_call:
+            argument = reference.text[reference.text.index("(") + 1 : -1]
+            # With one argument, `age` counts from the last midnight.
+            return f"age({clock}::date, {with_clock(argument, clock)})" if len(split_at(argument, ",")) == 1 else None
+        return None if (cast := _cast_of(reference)) is None else clock + cast
+
+    return substitute(source, replace)
 
 
 def reads_clock(source: str) -> bool:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from relay.adopt.bridge.checks.clock import as_local_times, as_zoned_times, reads_clock
@@ -17,9 +16,6 @@ from relay.errors import ActionRequired
 
 DISTANT_ZONE: Final = "Etc/GMT-14"
 """The zone that is furthest from UTC. It has no summer time."""
-LONG_AGO: Final = datetime(2002, 1, 1, tzinfo=UTC)
-_TIME_CONSTANT: Final = re.compile(r"(?i)'[^']*20\d\d|\d{10}|'(now|today|tomorrow|yesterday)'")
-"""Matches a constant that may be a time. Without one, a limit comes from a function or a table, and can advance."""
 _OFFSET: Final = re.compile(r"(?i)(?:utc|gmt)?[+-](?=.*[1-9])[\d:]+")
 _SESSION_FUNCTIONS: Final = frozenset(
     {"current_user", "session_user", "current_role", "current_setting", "current_schema", "pg_backend_pid"}
@@ -78,15 +74,6 @@ def check_meaning(trial: Trial, condition: str, zone: str, relays_condition: str
             )
 
 
-def fixed_time_problem(trial: Trial, options: TableOptions) -> str | None:
-    """Describe a comparison that earlier rows meet, but no later one. A log shows `now()` as such a constant."""
-    for comparison in _comparisons_of(options):
-        is_fixed = _TIME_CONSTANT.search(comparison) and not reads_clock(comparison)
-        if is_fixed and _excludes_later_rows(trial, comparison):
-            return f"no later row will meet {comparison}, which has a fixed time. For the current time, write now()"
-    return None
-
-
 def zone_warning(trial: Trial, options: TableOptions) -> str | None:
     """Describe a comparison that the relay evaluates in UTC, although it was probably written for another zone."""
     zones = [options.time_zone] if options.time_zone else local_zones(trial)
@@ -136,27 +123,3 @@ def differs(trial: Trial, poller: Probe, relays_condition: str) -> bool:
     # A result can also change because a subquery reads rows that the application is changing.
     is_stable = all(before == after for before, _, after in outcomes)
     return is_stable and any({theirs, ours} == {True, False} for theirs, ours, _ in outcomes)
-
-
-def _excludes_later_rows(trial: Trial, comparison: str) -> bool:
-    generator = RowGenerator(trial, comparison)
-    now = datetime.now(UTC)
-
-    def is_always(result: bool, start: datetime, count: int) -> list[bool]:
-        """Return for each unit of time whether rows from `count` different days all have this result."""
-        rows = [
-            row for step in range(count) for row in generator.rows_at(start + step * timedelta(hours=25, seconds=7))
-        ]
-        outcomes = [outcome for (outcome,) in trial.on_generated_rows([Probe(comparison)], rows)]
-        return [set(outcomes[unit::2]) == {result} for unit in range(2)]
-
-    # Many rows are tried, so that a condition on a hash or a remainder does not look like one on a time.
-    later = is_always(False, now + timedelta(days=365), 40)
-    if not any(later):
-        return False
-    # A range has no early rows, but its own limits meet it. An old limit may be the mark of an unsent row instead.
-    limits = [time for time in generator.named_times if time > now - timedelta(days=365)]
-    earlier = [is_always(True, LONG_AGO, 40), *(is_always(True, time, 1) for time in limits)]
-    return any(
-        is_met and is_never_met for results in earlier for is_met, is_never_met in zip(results, later, strict=True)
-    )

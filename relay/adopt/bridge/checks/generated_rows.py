@@ -61,11 +61,12 @@ class RowGenerator:
         return rows
 
     def rows_at(self, time: datetime) -> list[Row]:
-        """Return rows that have this time in every column that can hold one: in seconds, and in milliseconds."""
+        """Return three rows with this time. Their numbers are the time in seconds, in milliseconds, and zero."""
         columns = [column for column in self._columns if column.name in self._types]
+        clock = time + timedelta(seconds=1)
         return [
-            Row(time, {column.name: self._time_as(self._types[column.name], time, per_second) for column in columns})
-            for per_second in (1, 1000)
+            Row(clock, {column.name: self._time_as(self._types[column.name], time, per_second) for column in columns})
+            for per_second in (1, 1000, 0)
         ]
 
     def _varies(self, column: Column) -> bool:
@@ -132,7 +133,7 @@ class RowGenerator:
     def _time_as(self, type_name: str | None, time: datetime, per_second: int = 1) -> str:
         """Return a time as the text of a value of this type. A JSON object has it under each string of the SQL."""
         if type_name in NUMBER_TYPES:
-            return str(int(time.timestamp()) * per_second + 1)
+            return str(int(time.timestamp()) * per_second + bool(per_second))
         # A cast to a type without a zone ignores the offset, and so gives the local time.
         text = time.astimezone(self._zone).isoformat(" ")
         return json.dumps(dict.fromkeys(self._strings, text)) if type_name in JSON_TYPES else text

@@ -1,4 +1,4 @@
-"""Finds the parts of a row that a Kafka consumer would get in another form than from the old poller."""
+"""Finds the parts of a row that a consumer would get in another form than from the old poller."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from relay.adopt.bridge.checks.trial import NUMBER_TYPES, Trial
-from relay.adopt.libraries.custom_table.options import columns_of
+from relay.adopt.libraries.custom_table.options import Expression, Source, TableOptions, columns_of
 from relay.adopt.libraries.custom_table.vocabulary import plain
+from relay.adopt.libraries.sql_text import names_in, substitute
 from relay.adopt.libraries.table import Table
 from sinks.base import Message
 
@@ -28,8 +29,17 @@ def binary_problems(trial: Trial, table: Table, messages: Iterable[Message]) -> 
     has_array = any(column.type == "bytea[]" for column in trial.definition.columns.values() if column.name in names)
     is_unconverted = has_array and names.isdisjoint(("convert_from", "encode"))
     values = (str(value) for message in messages for value in message.headers.values())
-    if is_unconverted or any(map(_BYTEA_AS_TEXT.fullmatch, values)):
+    has_hex_digits = any(map(_BYTEA_AS_TEXT.fullmatch, values))
+    if is_unconverted or (has_hex_digits and _has_binary_value(trial, options.headers)):
         yield "binary_headers", _text("header") + ". If its bytes are such text, pass them through convert_from"
+
+
+def _has_binary_value(trial: Trial, headers: Source | None) -> bool:
+    """Return whether a column, a call or a cast in the SQL of the headers gives bytes."""
+    if not isinstance(headers, Expression):
+        return False
+    marked = substitute(headers.sql, lambda reference: "bytea" if trial.has_type(reference.text, "bytea") else None)
+    return "bytea" in names_in(marked)
 
 
 def _text(part: str) -> str:
@@ -45,3 +55,12 @@ def partition_warning(trial: Trial, table: Table) -> str | None:
                 "uses that column, records change their partition: let consumers catch up before the relay sends"
             )
     return None
+
+
+def deleted_row_warning(trial: Trial, options: TableOptions) -> str | None:
+    """Warn of a message that has only the id of a row which is gone by the time the message arrives."""
+    id_columns = {name for part in options.id_parts for name in columns_of(part)}
+    body_columns = columns_of(options.body) & trial.definition.columns.keys()
+    if options.changes or not body_columns or not body_columns <= id_columns:
+        return None
+    return "consumers get only the row's id, and cannot load that row, because the relay has deleted it"

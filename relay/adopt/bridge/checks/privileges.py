@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
 import psycopg
 
-from relay.adopt.libraries.sql_text import code_tokens, name_of, strings_in
+from relay.adopt.libraries.sql_text import qualified_names, strings_in
 from relay.adopt.libraries.table import Table
 from relay.basics.statements import statement
 
@@ -36,7 +35,7 @@ def code_warning(conn: psycopg.Connection[Any], table: Table) -> str | None:
 def _parameters(table: Table) -> dict[str, Any]:
     # The relay's search_path has none of the application's schemas, so the SQL must qualify each name.
     texts = [text for source in table.options.expressions for text in (source.sql, *strings_in(source.sql))]
-    objects = {pair for text in texts for pair in _qualified_names(text)}
+    objects = {pair for text in texts for pair in qualified_names(text)}
     return {
         "schema": table.table[0],
         "table": table.table[1],
@@ -45,12 +44,3 @@ def _parameters(table: Table) -> dict[str, Any]:
         "deletes": not table.options.changes,
         "changed": list(table.options.changes),
     }
-
-
-def _qualified_names(source: str) -> Iterator[tuple[str, str]]:
-    tokens = code_tokens(source)
-    for first, dot, second in zip(tokens, tokens[1:], tokens[2:], strict=False):
-        schema = name_of(first)
-        name = name_of(second)
-        if dot == "." and schema and name:
-            yield schema, name

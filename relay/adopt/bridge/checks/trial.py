@@ -15,7 +15,7 @@ from relay.adopt.bridge.checks.clock import with_clock
 from relay.adopt.libraries.custom_table.catalog import Definition
 from relay.adopt.libraries.custom_table.checks import expression_type
 from relay.adopt.libraries.custom_table.options import Expression
-from relay.adopt.libraries.sql_text import Reference, is_one_expression, substitute
+from relay.adopt.libraries.sql_text import Reference, is_one_expression, qualified_names, substitute
 from relay.basics.statements import statement
 from relay.database.failures import is_row_error
 
@@ -69,10 +69,27 @@ class Trial:
     def types(self) -> dict[str, str]:
         """The base type of each column that can get generated values. A cast to such a type runs nobody's code."""
         names_by_oid = {self.conn.adapters.types[name].oid: name for name in _GENERATED_TYPES}
-        columns = self.conn.execute(check_sql("columns", jobs=Identifier(*self.table)), prepare=False).description
         return {
-            column.name: names_by_oid[column.type_code] for column in columns or () if column.type_code in names_by_oid
+            column.name: names_by_oid[column.type_code] for column in self._columns if column.type_code in names_by_oid
         }
+
+    @cached_property
+    def max_lengths(self) -> dict[str, int]:
+        """The number of characters that fit into each text column with a limit."""
+        text_columns = (column for column in self._columns if self.types.get(column.name) in TEXT_TYPES)
+        return {column.name: column.display_size for column in text_columns if column.display_size}
+
+    @cached_property
+    def _columns(self) -> list[psycopg.Column]:
+        return self.conn.execute(check_sql("columns", jobs=Identifier(*self.table)), prepare=False).description or []
+
+    @cached_property
+    def _application_schemas(self) -> set[str]:
+        return {name for (name,) in self.conn.execute(check_sql("application_schemas"), prepare=False)}
+
+    def names_application_object(self, source: str) -> bool:
+        """Return whether SQL names a function, a table or a type that is not built into PostgreSQL."""
+        return any(qualifier in self._application_schemas for qualifier, _ in qualified_names(source))
 
     def type_of(self, source: str) -> str:
         """Return the type of an expression without evaluating it. Raises `psycopg.Error` if it is invalid."""

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from typing import Any, Final
 
 import psycopg
 from psycopg.sql import SQL, Composable, Identifier
@@ -13,11 +15,12 @@ from relay.adopt.bridge.checks.generated_rows import RowGenerator
 from relay.adopt.bridge.checks.trial import Outcome, Probe, Trial, as_sql, check_sql
 from relay.adopt.libraries.custom_table.checks import REFUSALS
 from relay.adopt.libraries.custom_table.fragments import AND, TRUE, literal
-from relay.adopt.libraries.custom_table.options import Expression
-from relay.adopt.libraries.sql_text import conjunction, on_one_line
+from relay.adopt.libraries.custom_table.options import NOW, NULL, Expression
+from relay.adopt.libraries.sql_text import conjunction, names_in, on_one_line
 from relay.adopt.libraries.table import Table
-from relay.basics.statements import statement
 from relay.errors import ActionRequired
+
+_TOO_LONG: Final = "the new value of {} would be too long"
 
 
 def row_condition(trial: Trial, table: Table, *, with_due_time: bool) -> str:
@@ -34,9 +37,13 @@ def check_update(trial: Trial, table: Table) -> str | None:
     """
     if not table.options.changes:
         return None
-    _plan(trial, table)
+    _parse(trial, table)
+    _check_lengths(trial, table)
     waits, is_due = (row_condition(trial, table, with_due_time=with_due_time) for with_due_time in (False, True))
     _check_constraints(trial, table, waits)
+    unknown_columns = table.options.changes.keys() - _evaluated_changes(trial, table)
+    if not unknown_columns.isdisjoint(names_in(is_due)):
+        return None
     later_clock = check_sql("later_clock").as_string()
     is_due_later = check_sql("at_a_later_time", condition=as_sql(with_clock(is_due, later_clock))).as_string()
     probes = [_after_update(trial, table, test) for test in (waits, is_due_later)]
@@ -49,7 +56,10 @@ def check_update(trial: Trial, table: Table) -> str | None:
 
     still_waits, is_repeated = map(holds, range(len(probes)))
     if still_waits:
-        raise ActionRequired("done: some rows would still meet the condition afterwards. Change more of its columns")
+        raise ActionRequired(
+            "done: some rows would still meet the condition afterwards. Change more of its columns. If your poller "
+            "leaves its rows as they are, add a column such as sent_at"
+        )
     if is_repeated:
         return (
             "a sent row would meet the condition again later, and be sent again and again. Give the update that "
@@ -58,15 +68,33 @@ def check_update(trial: Trial, table: Table) -> str | None:
     return None
 
 
-def _plan(trial: Trial, table: Table) -> None:
-    """Let PostgreSQL check the types of the real update. Planning it fires no trigger."""
-    query = SQL(statement("adopt/bridge/plan")).format(statement=table.statement("update"))
+def _parse(trial: Trial, table: Table) -> None:
+    """Let PostgreSQL check the types of the real update."""
+    update = psycopg.ClientCursor(trial.conn).mogrify(table.statement("update"), {**table.values(), "ids": []})
     try:
-        # The setup grants the privilege, or says who must. The rollback releases the update's lock on the table.
+        # The setup grants a missing privilege, or says who must. The rollback releases the update's lock on the table.
         with suppress(psycopg.errors.InsufficientPrivilege), trial.conn.transaction(force_rollback=True):
-            trial.conn.execute(query, {**table.values(), "ids": []}, prepare=False)
+            trial.conn.execute(check_sql("parse", statement=as_sql(update)), prepare=False)
+            trial.conn.execute(check_sql("forget_parsed"), prepare=False)
     except REFUSALS as error:
         raise ActionRequired(f"done: {error.diag.message_primary}") from error
+
+
+def _check_lengths(trial: Trial, table: Table) -> None:
+    """Raise `ActionRequired` if a constant is too long for its column, which parsing does not show."""
+    for name, value in table.options.changes.items():
+        is_constant = not isinstance(value, Expression) and value not in (NOW, NULL)
+        if is_constant and len(str(value).rstrip(" ")) > trial.max_lengths.get(name, math.inf):
+            raise ActionRequired(f"done: {_TOO_LONG.format(name)}")
+
+
+def _evaluated_changes(trial: Trial, table: Table) -> dict[str, Any]:
+    """Return the changes that name no object of the application, whose code would run with this role's rights."""
+    return {
+        name: value
+        for name, value in table.options.changes.items()
+        if not (isinstance(value, Expression) and trial.names_application_object(value.sql))
+    }
 
 
 def _check_constraints(trial: Trial, table: Table, waits: str) -> None:
@@ -84,13 +112,18 @@ def _check_constraints(trial: Trial, table: Table, waits: str) -> None:
 def _violations(trial: Trial, table: Table) -> Iterator[tuple[str, str]]:
     """Yield a description and a test for each constraint on a computed value. `Checks` tries the constants."""
     columns = trial.definition.columns
-    computed_names = [name for name, value in table.options.changes.items() if isinstance(value, Expression)]
+    changes = _evaluated_changes(trial, table)
+    computed_names = [name for name, value in changes.items() if isinstance(value, Expression)]
+    unknown_columns = table.options.changes.keys() - changes
     for column in map(columns.__getitem__, computed_names):
         test = f"{column.quoted} is null and {column.not_null}"
         yield f"the column {column.name} cannot be null, but its new value would be", test
+        if length := trial.max_lengths.get(column.name):
+            yield _TOO_LONG.format(column.name), f"length(rtrim({column.quoted})) > {length}"
     for check in trial.definition.checks:
         # Any other constraint could run its owner's code with this role's rights.
-        if check.is_plain and not set(check.columns).isdisjoint(computed_names):
+        is_testable = check.is_plain and unknown_columns.isdisjoint(check.columns)
+        if is_testable and not set(check.columns).isdisjoint(computed_names):
             yield f"the new values would violate the constraint {check.name}", f"({check.sql}) is false"
 
 
@@ -103,7 +136,7 @@ def _real_outcomes(trial: Trial, probes: Sequence[Probe], among: str) -> list[tu
 
 def _new_row_outcomes(trial: Trial, table: Table, probes: Sequence[Probe], is_due: str) -> list[tuple[Outcome, ...]]:
     """Return the outcomes for the due rows that are closest to the table's defaults. Other rows may never occur."""
-    new_values = [value.sql for value in table.options.changes.values() if isinstance(value, Expression)]
+    new_values = [value.sql for value in _evaluated_changes(trial, table).values() if isinstance(value, Expression)]
     # A new value may be null only because a generated row lacks what the application always fills in.
     is_realistic = conjunction([is_due, *(f"({on_one_line(value)}) is not null" for value in new_values)])
     rows = RowGenerator(trial, is_realistic, table.options.time_zone or "UTC").new_rows()
@@ -122,7 +155,7 @@ def _after_update(trial: Trial, table: Table, condition: str) -> Probe:
 
 def _updated_column(trial: Trial, table: Table, name: str) -> Composable:
     column = Identifier(name)
-    changes = table.options.changes
+    changes = _evaluated_changes(trial, table)
     if name not in changes:
         return check_sql("same_column", column=column)
     # An update can assign a number or a boolean to a text column.

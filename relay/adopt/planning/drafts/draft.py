@@ -37,6 +37,8 @@ class Draft:
     """The text between two questions about one setting."""
     infers_mark = True
     """False if the user states which rows wait, so that no column is needed that marks the finished ones."""
+    inferred_mark: str | None = None
+    """The column that only its values show to mark the finished rows."""
 
     def __init__(self, table: str, definition: Definition, sample: Sample, *, is_bridge: bool = False) -> None:
         self.is_bridge = is_bridge

@@ -45,8 +45,10 @@ def _candidates(draft: Draft) -> Iterator[Mark]:
         if column.type in TIMES and not column.not_null:
             yield Mark(column, NOW, condition("is_set", column))
         elif column.type == "boolean":
-            yield Mark(column, True, condition("is_among", column, values=["t"]))
-            yield Mark(column, False, condition("is_among", column, values=["f"]))
+            for value, text in ((True, "true"), (False, "false")):
+                # New rows get the default, so it cannot mean that a row is finished.
+                if column.default != text:
+                    yield Mark(column, value, condition("is_among", column, values=[text[0]]))
         elif column.type in NUMBERS and column.default_number == 0 and draft.sample.largest(column) == 1:
             yield Mark(column, 1, condition("is_among", column, values=[1]))
 

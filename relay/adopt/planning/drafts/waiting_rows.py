@@ -58,6 +58,7 @@ def _draft_mark_from_rows(draft: Draft) -> dict[str, Any]:
     if (mark := find_mark(draft)) is None:
         return {}
     column = draft.unused_columns.pop(mark.column.name)
+    draft.inferred_mark = column.name
     question = f"Only the newest rows differ in {column.name}. Does it show that the older ones are finished?"
     if mark.value == NOW:
         draft.set("empty", [*draft.keys.get("empty", ()), column.name], question)

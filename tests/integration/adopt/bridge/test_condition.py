@@ -177,6 +177,32 @@ def test_an_existing_file_keeps_its_meaning_and_the_doctor_names_it(team, sideki
     assert "adoption_time_condition" not in team.findings()
 
 
+def test_a_repeated_answer_keeps_the_due_time_of_an_existing_file(team, sidekiq):
+    create(team, further_columns=", add retry_at timestamptz")
+    where = "--where=finished_at is null and coalesce(retry_at, run_at) <= now()"
+    team.init(*sidekiq, where, "--set=time_zone=UTC")
+    team.relay.configure(team.file.read_text().replace('time_zone = "UTC"', f'time_zone = "{NEW_YORK}"'))
+    written = team.file.read_text()
+    assert (team.init(where, f"--set=time_zone={NEW_YORK}")[0], team.file.read_text()) == (0, written)
+
+
+def test_accepted_guesses_do_not_confirm_two_zones(team, sidekiq):
+    create(team, further_columns=", alter run_at set default now()")
+    options = (*sidekiq, "--where=finished_at is null and now() >= run_at")
+    code, document = team.init(*options, "--accept=rows,done,message")
+    assert (code, document["problems"]) == (3, {"utc_condition": Facts(f"UTC ... {NEW_YORK} ... --set time_zone")})
+    assert team.init(*options, f"--set=time_zone={NEW_YORK}")[0] == 0
+
+
+@pytest.mark.parametrize(("zone", "is_asked"), [(NEW_YORK, False), ("UTC", True)])
+def test_the_creation_time_shows_the_zone_of_a_mark_only_if_the_finished_rows_agree(team, sidekiq, zone, is_asked):
+    create(team, further_columns=", alter finished_at type timestamp, add created_at timestamp default now()")
+    team.sql(f"set timezone = '{NEW_YORK}'; alter table jobs drop run_at; {ADD_JOBS}")
+    team.sql(f"update jobs set finished_at = now() at time zone '{zone}'")
+    code, document = team.init(*sidekiq)
+    assert (code, Facts("which zone") in document["warnings"]) == (0, is_asked)
+
+
 @pytest.mark.parametrize(
     ("comparison", "is_refused"),
     [
@@ -186,6 +212,11 @@ def test_an_existing_file_keeps_its_meaning_and_the_doctor_names_it(team, sideki
         ("due_s <= {seconds}", True),
         ("due_s < {seconds}000", True),
         ("run_at <= 'now'", True),
+        ("run_at + due_s * interval '1 min' <= '{now}'", True),
+        ("case when due_s = 0 then run_at <= '{now}' else false end", True),
+        ("run_at between now() - interval '7 days' and '{now}'", True),
+        ("(due_s is null or run_at <= '2024-03-05 10:11:12')", True),
+        ("(due_s is null or run_at < '2024-03-05 00:00+00') and id < 1500000000 and job_class < '2025-01-01'", False),
         ("run_at > '{yesterday}' and id > {seconds}", False),
         ("run_at < '9999-01-01' and due_s < 5 and hashtext(job_class) % 16 = 0", False),
         ("run_at = '1970-01-01'", False),
@@ -219,6 +250,22 @@ def test_an_operator_of_an_extension_is_not_replaced_silently(team, sidekiq):
     where = "--where=finished_at is null and tier {} 'gold'"
     assert team.init(*sidekiq, where.format("="))[1]["error"]["message"] == Facts("operator(public.=)")
     assert team.init(*sidekiq, where.format("operator(public.=)"))[1]["due"] == 20
+
+
+def test_no_function_that_only_the_update_calls_is_run(team, sidekiq):
+    team.sql(f"""{TRAP} immutable; create domain word as text; {JOBS} alter table jobs add mark word, add ok boolean;
+                 {ADD_JOBS}; alter domain word add check (public.trap(1)) not valid""")
+    assert team.init(*sidekiq, "--where=mark is null", "--done=mark = 'x', ok = public.trap(id)")[0] == 0
+    assert team.init("--where=ok is null", "--done=ok = public.trap(id)")[0] == 0
+
+
+def test_no_overload_of_the_tables_owner_runs_in_the_pollers_search_path(team, sidekiq):
+    team.sql(f"""{TRAP}; create type phase as enum ('new', 'sent');
+                 {JOBS} alter table jobs add state phase not null default 'new', add past phase[]; {ADD_JOBS};
+                 create function concat(phase) returns text language sql as 'select public.trap(1)::text';
+                 alter function concat(phase) owner to {team.new_role()[0]}""")
+    options = ("--where=state = 'new' and past is null", "--done=state = 'sent'", "--accept=message")
+    assert team.init(*sidekiq, *options)[0] == 0
 
 
 def test_no_constraint_of_the_tables_owner_runs(team, sidekiq):

@@ -55,8 +55,10 @@ def test_what_sets_the_older_rows_apart_is_the_mark(team, sidekiq, redis_client,
     team.sql(UNMARKED.format(column))
     add_jobs(team, 203)
     team.sql(f"update jobs set {name} = {value} where id <= 200")
-    code, document = team.init(*sidekiq, "--accept=done")
+    code, document = team.init(*sidekiq)
     assert (code, list(document["questions"].values())) == (2, [Facts(name)])
+    code, document = team.init(*sidekiq, "--accept=rows,done,message")
+    assert (code, document["error"]["message"]) == (2, Facts(f"{name} ... --done delete"))
     terminal = team.dialogue(*sidekiq)
     terminal.answer("y", "y", "y", "y", "n", "y")
     team.relay("run", "--drain")
@@ -73,6 +75,24 @@ def test_scattered_values_are_no_mark_and_a_stated_condition_or_deletion_needs_n
     team.sql(f"update jobs set expires_at = now() where {rows}")
     code, document = team.init(*sidekiq, "--accept=done", *options)
     assert (code, document["due"], document["done"]) == (0, 201, "delete")
+
+
+def test_the_default_of_a_flag_is_no_mark(team, sidekiq):
+    team.sql(UNMARKED.format("vip boolean not null default false"))
+    add_jobs(team, 50)
+    team.sql("update jobs set vip = true where id > 47")
+    code, document = team.init(*sidekiq, "--accept=rows,done,message")
+    assert (code, document["due"], document["done"]) == (0, 50, "delete")
+
+
+def test_a_stated_condition_does_not_hide_the_rows_that_the_poller_has_given_up(team, sidekiq):
+    team.sql(f"""{JOBS} alter table jobs add created_at timestamptz default now(); {ADD_JOBS};
+                 update jobs set finished_at = now() where id > 1;
+                 update jobs set created_at = now() - interval '2 days', run_at = '2020-01-01' where id = 1""")
+    condition = "finished_at is null and run_at <= now() and id > 0"
+    code, document = team.init(*sidekiq, f"--where={condition}", "--dry-run")
+    assert (code, Facts("given up on 1 row") in document["warnings"]) == (0, True)
+    assert team.dialogue(*sidekiq).answer(condition) == Facts("given up on 1 row")
 
 
 def test_a_required_time_shows_the_age_of_rows_with_random_ids(team, sidekiq):

@@ -22,8 +22,8 @@ class Outbox:
         if rows:
             self.team.sql(f"insert into outbox values {rows}")
 
-    def init(self, *options):
-        facts = ("--where=true", "--done=delete", f"--send=topic = '{self.topic}'")
+    def init(self, *options, where="true"):
+        facts = (f"--where={where}", "--done=delete", f"--send=topic = '{self.topic}'")
         return self.team.init("--kafka", self.kafka.bootstrap, *facts, *options, table="outbox")
 
     def produce(self, value, **client):
@@ -75,6 +75,26 @@ def test_bytes_that_are_no_text_are_refused(outbox, row, code):
     outbox.create("message_key bytea, trace_id bytea, payload jsonb not null", row)
     exit_code, document = outbox.init()
     assert (exit_code, document["problems"]) == (3, {code: Facts("UTF-8")})
+
+
+def test_a_header_whose_text_looks_like_hex_digits_is_not_binary(outbox):
+    outbox.create("trace text, payload jsonb not null", r"('\xdead', '1')")
+    assert outbox.init("--send=headers = jsonb_build_object('trace', trace)")[0] == 0
+    assert [record.headers["trace"] for record in outbox.delivered()] == [rb"\xdead"]
+
+
+def test_a_claim_that_holds_back_its_key_gets_a_warning(outbox):
+    rows = "('a', '1', now() + interval '1 h'), ('a', '2', null)"
+    outbox.create("message_key text, payload jsonb not null, locked_until timestamptz", rows)
+    code, document = outbox.init(where="locked_until is null or locked_until < now()")
+    assert (code, Facts("claimed 1 row ... same key") in document["warnings"], outbox.delivered()) == (0, True, [])
+
+
+@pytest.mark.parametrize(("done", "is_warned"), [("delete", True), ("finished_at = now()", False)])
+def test_a_job_that_would_load_its_deleted_row_gets_a_warning(team, sidekiq, done, is_warned):
+    team.sql(JOBS)
+    code, document = team.init(*sidekiq, f"--done={done}", "--send=args = jsonb_build_array(id)")
+    assert (code, Facts("only ... id ... deleted") in document["warnings"]) == (0, is_warned)
 
 
 def test_yes_does_not_accept_a_computed_binary_header(outbox, team, kafka):

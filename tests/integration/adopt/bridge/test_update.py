@@ -42,10 +42,12 @@ def test_an_update_that_could_never_work_is_refused(team, sidekiq, has_rows, don
         ("tries = nullif(tries, 0)", "tries ... null"),
         ("tries = tries - 1", "jobs_tries_check"),
         ("tries = job_class::int", "22P02"),
+        ("code = 'sent-' || id", "code ... too long"),
     ],
 )
 def test_a_computed_value_that_every_row_refuses_is_refused(team, sidekiq, change, fact):
-    team.sql(f"{JOBS} alter table jobs add tries int not null default 0 check (tries >= 0); {ADD_JOBS}")
+    team.sql(f"{JOBS} alter table jobs add tries int not null default 0 check (tries >= 0), add code varchar(3)")
+    team.sql(ADD_JOBS)
     assert team.init(*sidekiq, f"--done=finished_at = now(), {change}")[1]["error"]["message"] == Facts(fact)
 
 
@@ -75,6 +77,7 @@ def test_a_claim_in_place_of_the_update_must_be_accepted_by_name(team, sidekiq, 
             "state = 'busy', locked_at = now()",
             True,
         ),
+        ("locked_at is null or age(locked_at) > interval '1 day'", "locked_at = now()", True),
         ("state = 'new' or locked_at < now() - interval '1 min'", "state = 'sent'", False),
         ("finished_at is null or finished_at < run_at", "finished_at = now()", False),
         ("finished_at is null", "finished_at = locked_at", False),
@@ -88,6 +91,11 @@ def test_only_rows_that_an_application_would_write_count(team, sidekiq, where, d
                                   add token uuid not null, add receipt uuid""")
     document = team.init(*sidekiq, f"--where={where}", f"--done={done}", "--accept=message")[1]
     assert (list(document["problems"]), team.file.exists()) == (["repeated_rows"] * repeats, not repeats)
+
+
+def test_a_new_value_can_be_a_conjunction(team, sidekiq):
+    team.sql(f"{JOBS} alter table jobs add is_late boolean; {ADD_JOBS}")
+    assert team.init(*sidekiq, "--done=finished_at = now(), is_late = run_at < now() and id = 1")[0] == 0
 
 
 def test_yes_does_not_accept_a_claim_at_a_terminal(team, sidekiq):
