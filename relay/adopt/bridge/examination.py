@@ -136,8 +136,9 @@ class Examination:
             return
         if zone_of_written_times(draft) is None:
             question = (
-                f"The relay would read and write the table's times in {draft.keys['time_zone']}, but a session may "
-                f"get {zones[0]} by default. In which zone does your application write them?"
+                f"The relay would read and write the table's times in {draft.keys['time_zone']}. A session may get "
+                f"{zones[0]} by default, but Rails and Django connect in UTC. In which zone does your application "
+                "write them?"
             )
             self._doubts["time_zone"] = Doubt(question, stops_script=False)
 

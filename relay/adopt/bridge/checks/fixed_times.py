@@ -16,6 +16,7 @@ RECENT: Final = timedelta(days=30)
 YEAR: Final = timedelta(days=365)
 _UNIX_TIME: Final = re.compile(r"\b(\d{10})(?:\d{3})?\b")
 """Matches a number that may be a time in seconds or milliseconds. The group is the seconds."""
+_YEAR_NUMBER: Final = re.compile(r"20\d\d")
 _SPECIAL_TIMES: Final = frozenset({"now", "today", "tomorrow", "yesterday"})
 """The strings that PostgreSQL turns into a fixed time when it reads a statement."""
 
@@ -39,7 +40,8 @@ def fixed_time_problem(trial: Trial, options: TableOptions) -> str | None:
             has_special_time = not _SPECIAL_TIMES.isdisjoint(map(str.lower, strings_in(comparison)))
             # Any other constant may be a deliberate limit for old rows, or no time at all.
             is_required_limit = comparison in required_terms and not time_columns.isdisjoint(names_in(comparison))
-            is_suspect = has_logged_time(comparison) or (is_required_limit and any(times_in(comparison)))
+            has_year = any(map(_YEAR_NUMBER.search, strings_in(comparison)))
+            is_suspect = has_logged_time(comparison) or (is_required_limit and has_year)
             if (is_suspect or has_special_time) and _excludes_later_rows(trial, comparison):
                 return f"no later row will meet {comparison}, which has a fixed time. For the current time, write now()"
     return None

@@ -212,6 +212,7 @@ def test_the_creation_time_shows_the_zone_of_a_mark_only_if_the_finished_rows_ag
         ("due_s <= {seconds}", True),
         ("due_s < {seconds}000", True),
         ("run_at <= 'now'", True),
+        ("run_at <= 'Mar 5 2024 10:00'", True),
         ("run_at + due_s * interval '1 min' <= '{now}'", True),
         ("case when due_s = 0 then run_at <= '{now}' else false end", True),
         ("run_at between now() - interval '7 days' and '{now}'", True),
