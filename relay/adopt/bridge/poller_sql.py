@@ -104,12 +104,14 @@ def _claim_clauses(claim: str, relation: tuple[str, str], is_key: IsKey, name: s
     """Return the clauses of the query by which an UPDATE or a DELETE picks its rows. `name` is that query's CTE."""
     (_, head), *rest = split_at(claim, "where", "returning")
     if joined := _JOINED_QUERY.search(head):
-        name, query = name_of(joined["name"]) or "", joined["query"]
+        name = name_of(joined["name"]) or ""
+        query = joined["query"]
     elif other_tables := _other_tables(head):
         if other_tables[0] != name or len(other_tables) > 2:
             raise UsageError(f"expected a statement on {relation[1]} alone. For a join, use EXISTS")
         name = other_tables[-1]
-    own_terms, joins = [], []
+    own_terms = []
+    joins = []
     for term in terms_of(dict(rest).get("where") or "true"):
         columns, subquery = _picking_subquery(term)
         if name and name in names_in(term):

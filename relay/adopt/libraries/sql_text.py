@@ -46,7 +46,8 @@ def substitute(source: str, replacement_of: Callable[[Reference], str | None]) -
     matches = code_matches(source)
     tokens = [match[0] for match in matches]
     depths = depths_after(tokens)
-    pieces, copied_up_to = [], 0
+    pieces = []
+    copied_up_to = 0
     for index, token in enumerate(tokens):
         name = name_of(token)
         is_qualified = [*map(str.lower, tokens[max(index - 2, 0) : index])] in (["t", "."], ["pg_catalog", "."])
@@ -58,7 +59,8 @@ def substitute(source: str, replacement_of: Callable[[Reference], str | None]) -
             continue
         is_call = next_token == ["("]
         last = depths.index(depths[index], index + 1) if is_call else index
-        start, end = matches[first].start(), matches[last].end()
+        start = matches[first].start()
+        end = matches[last].end()
         replacement = replacement_of(Reference(name, source[start:end], is_call, before, tokens[last + 1 : last + 4]))
         if replacement is not None:
             pieces += [source[copied_up_to:start], replacement]
