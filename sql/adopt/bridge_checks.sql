@@ -110,6 +110,10 @@ length(convert_from({value}, 'UTF8')) < 0
 -- name: is_in_future_local
 ({value}) at time zone {time_zone} > now() + interval '1 min'
 
+-- name: is_morning
+-- A trial compares conditions. For two times that differ by a zone's offset, this one differs at some hour of the day.
+extract(hour from ({value})::timestamp) < 12
+
 -- name: local_zones
 -- The time zones other than UTC that a poller may get by default. A role that cannot change the table is no poller's.
 select z.name

@@ -50,14 +50,10 @@ CHANGES = {name: plant.changes for name, plant in PLANTS.items()} | {
         ("relay/adopt/bridge/answers/time_zone.py", 'return str(keys["time_zone"])', 'return "UTC"')
     ],
     "a repeated answer changes what a file means": [
-        (
-            "relay/adopt/bridge/answers/rows.py",
-            "if comparisons and draft.is_as_in_file(",
-            "if False and draft.is_as_in_file(",
-        )
+        ("relay/adopt/bridge/answers/rows.py", "if comparisons and follows_file(", "if False and follows_file(")
     ],
     "a fixed time goes unnoticed": [
-        ("relay/adopt/bridge/checks/fixed_times.py", "if (is_suspect or ", "if (False or ")
+        ("relay/adopt/bridge/checks/fixed_times.py", "if _is_suspect(", "if False and _is_suspect(")
     ],
     "a check takes the poller's advisory locks": [
         ("relay/adopt/bridge/checks/trial.py", 'if "advisory" in source.lower()', "if False")

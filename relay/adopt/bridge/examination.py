@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, Self
 from relay.adopt.bridge.answers.message import PARTS
 from relay.adopt.bridge.answers.time_zone import zone_of_written_times
 from relay.adopt.bridge.checks import condition, finished_rows, message, privileges
-from relay.adopt.bridge.checks.fixed_times import fixed_time_problem
+from relay.adopt.bridge.checks.fixed_times import fixed_time_problem, logged_time_warning
 from relay.adopt.bridge.checks.trial import without_locks
 from relay.adopt.bridge.checks.update import check_update, row_condition
 from relay.adopt.bridge.draft import FILTER_SETTINGS, BridgeDraft, Doubt
@@ -119,14 +119,19 @@ class Examination:
         if poller:
             relays_condition = row_condition(trial, self.table, with_due_time=poller.has_due_time)
             condition.check_meaning(trial, poller.sql, poller.zone, relays_condition)
-        self._add_problem(ROWS, "fixed_time", fixed_time_problem(trial, options), *FILTER_SETTINGS)
-        zone_warning = condition.zone_warning(trial, options)
-        if "time_zone" not in self.draft.doubts:
-            self._warnings[ROWS] += filter(None, [zone_warning])
-        elif zone_warning and options.time_zone:
-            # Accepting the guesses would confirm two zones that contradict each other.
-            self._problems[ROWS]["utc_condition"] = f"{zone_warning}, or pass your poller's with --set time_zone=ZONE"
-        self._warnings[ROWS] += filter(None, [condition.offset_warning(options), condition.session_warning(options)])
+        fixed_time = fixed_time_problem(trial, options)
+        self._add_problem(ROWS, "fixed_time", fixed_time, *FILTER_SETTINGS)
+        warnings = [
+            condition.offset_warning(options),
+            condition.session_warning(options),
+            condition.former_zone_warning(options, (self.draft.file_keys or {}).get("time_zone")),
+        ]
+        if poller and not fixed_time:
+            warnings.append(logged_time_warning(poller.sql))
+        # The question about the zone says the same, unless the setting contradicts the condition.
+        if options.time_zone or "time_zone" not in self.draft.doubts:
+            warnings.append(condition.zone_warning(trial, options))
+        self._warnings[ROWS] += filter(None, warnings)
 
     def _check_time_zone(self) -> None:
         """Ask about a zone that affects only the times that the relay writes or reports, unless all is in UTC."""

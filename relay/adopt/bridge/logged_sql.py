@@ -28,6 +28,7 @@ _LOG_HEAD: Final = re.compile(r"[^'\n]*?\b(?:TRACE|DEBUG|INFO)\s+(?:\d+\s+)?---?
 _OTHER_WRITE: Final = re.compile(r'(?i)(?:insert|merge)\s+into\b|call\s+[\w".]+\s*\(')
 _BEFORE_SUBQUERY: Final = ("in", "exists", "any", "all", "=", "<", ">", "union", "except", "intersect")
 """The tokens after which a query is a part of a condition. No log's prefix ends with one."""
+_PSQL_PROMPT: Final = "=>"
 _STARTS: Final = (r"select\b", r"delete\s+from\b", r'update\s+([\w".]+\s+){1,3}?set\b', r"with\s+\S+\s+as\b")
 _STATEMENT: Final = re.compile("|".join(_STARTS), re.IGNORECASE)
 """Matches the start of a statement. One word is not enough, because Rails logs labels such as `Job Update`."""
@@ -71,7 +72,8 @@ def statement_in(source: str) -> str:
         raise UsageError(ONE_WRITE)
     start = next((start for start in starts if _STATEMENT.match(text, start)), None)
     if start is not None:
-        if any(token.lower() in _BEFORE_SUBQUERY for token in code_tokens(text[:start])[-1:]):
+        prefix = text[:start].rstrip().removesuffix(_PSQL_PROMPT)
+        if any(token.lower() in _BEFORE_SUBQUERY for token in code_tokens(prefix)[-1:]):
             raise UsageError("expected parentheses around the subquery")
         (_, text), *rest = split_at(text[start:], ";")
         if any(_STATEMENT.match(other) for _, other in rest):

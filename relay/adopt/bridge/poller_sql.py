@@ -122,7 +122,7 @@ def _claim_clauses(claim: str, relation: tuple[str, str], is_key: IsKey, name: s
             own_terms.append(term)
     # A join by other columns also selects rows that the query does not.
     joined_columns = set[str]().union(*joins)
-    if name and not (all(joins) and is_key(joined_columns) and _passes_on(query, joined_columns)):
+    if name and not (all(joins) and is_key(joined_columns) and _passes_on(_select_list(query), joined_columns)):
         raise UsageError(f"expected {name} to be joined by the table's key alone, or only the WHERE clause")
     target = split_at(split_at(head, "set", "using")[0][1], "update", "from")[-1][1]
     own_parts = _resolve_alias({"select": target, "where": conjunction(own_terms) or "true"}, relation, "where")
@@ -159,13 +159,19 @@ def _picking_subquery(term: str) -> tuple[set[str], str]:
     while query[:1] + query[-1:] == "()" and is_one_expression(query[1:-1]):
         query = re.sub(r"(?i)^array ?", "", query[1:-1].strip())
     columns = {_column_name(text) for _, text in split_at(match["columns"].strip("()"), ",")}
-    return (columns, query) if _passes_on(query, columns) else (set(), "")
+    # Such a term ignores the subquery's aliases. Django calls the key "pk" there.
+    items = [split_at(item, "as")[0][1] for item in _select_list(query)]
+    return (columns, query) if _passes_on(items, columns) else (set(), "")
 
 
-def _passes_on(query: str, columns: set[str]) -> bool:
-    """Return whether a query selects these columns as they are, and under their own names."""
-    select_list = dict(split_at(query, "select", "from")).get("select", "")
-    selected_columns = {_column_name(text) for _, text in split_at(select_list, ",")}
+def _select_list(query: str) -> list[str]:
+    source = dict(split_at(query, "select", "from")).get("select", "")
+    return [item for _, item in split_at(source, ",")]
+
+
+def _passes_on(select_list: list[str], columns: set[str]) -> bool:
+    """Return whether a select list has these columns as they are, and under their own names."""
+    selected_columns = set(map(_column_name, select_list))
     return "" not in columns and ("*" in selected_columns or columns <= selected_columns)
 
 

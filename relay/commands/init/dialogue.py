@@ -39,7 +39,7 @@ YES: Final = ("y", "yes")
 ACTIVE_JOB_QUESTION: Final = (
     "Are the classes Active Job classes (subclasses of ApplicationJob), and not plain Sidekiq jobs?"
 )
-SILENT_PROBLEMS: Final = ("fixed_time", "utc_condition", "repeated_rows", "binary_key", "binary_headers")
+SILENT_PROBLEMS: Final = ("fixed_time", "repeated_rows", "binary_key", "binary_headers")
 """The problems that cause no error later. The user accepts them by name, because a yes may be only a habit."""
 _ZONE_NAME: Final = re.compile(r"[\w/+:-]+")
 

@@ -18,6 +18,7 @@ def clauses_of(source):
     [
         f"update jobs set owner = 1 where id in ({QUERY}) and tries < 5 returning *",
         f"UPDATE public.jobs AS j SET owner = 1 WHERE j.tries < 5 AND j.id = ANY(ARRAY({QUERY}))",
+        f"update jobs set owner = 1 where id in ({QUERY.replace('id', 'id AS pk', 1)}) and tries < 5",
         f"delete from jobs where id = ({QUERY}) and jobs.tries < 5 returning *",
         f"with n as materialized ({QUERY}) update jobs set owner = 1 from n where jobs.id = n.id and tries < 5",
         f"WITH next AS ({QUERY}) UPDATE jobs AS j SET owner = 1 FROM next AS n WHERE j.id = n.id AND j.tries < 5",
@@ -96,6 +97,7 @@ def test_a_deletion_does_not_lose_the_write_that_archives_its_row(statement):
     [
         "D, [2026-05-04T10:00:00.1 #12] DEBUG -- :   Job Load (0.4ms)  {}\n  ↳ app/jobs/poller.rb:7:in 'call'",
         "2026-05-04T10:00:00.1Z DEBUG 4711 --- [scheduling-1] org.hibernate.SQL : {}",
+        "shop=> {};",
         "{} -- select only the unsent rows",
     ],
 )

@@ -9,7 +9,9 @@ from typing import Any
 from relay.adopt.bridge.answers.expressions import CURRENT_TIME, checked_type, column_in
 from relay.adopt.bridge.answers.time_zone import zone_of_written_times
 from relay.adopt.bridge.checks.clock import as_local_times
+from relay.adopt.bridge.checks.condition import differs
 from relay.adopt.bridge.checks.fixed_times import has_logged_time
+from relay.adopt.bridge.checks.trial import Probe, Session, Trial, as_sql, check_sql
 from relay.adopt.bridge.draft import BridgeDraft, Doubt
 from relay.adopt.bridge.poller_sql import assignments, constant, update_clauses
 from relay.adopt.libraries.custom_table.checks import TIMES
@@ -52,9 +54,20 @@ def _write_local_times(draft: BridgeDraft, zone: str) -> None:
     for name, value in draft.changes.items():
         if isinstance(value, dict) and columns[name].type == LOCAL and zone.upper() != "UTC":
             local_time = as_local_times(value["sql"], zone, zoned_columns)
-            # A call such as `timezone('utc', now())` has its own zone, and gets another type by the conversion.
-            if draft.trial.has_type(local_time, LOCAL):
+            if _is_same_time(draft.trial, value["sql"], zone, local_time):
                 value["sql"] = local_time
+
+
+def _is_same_time(trial: Trial, source: str, zone: str, local_time: str) -> bool:
+    """Return whether `local_time` is the value of `source` in `zone`. It is not for `timezone('utc', now())`."""
+    if not trial.has_type(local_time, LOCAL):
+        return False
+    # The application's functions must not run with this role's rights, so the type alone decides.
+    if trial.names_application_object(source):
+        return True
+    pollers_test = check_sql("is_morning", value=as_sql(source)).as_string()
+    relays_test = check_sql("is_morning", value=as_sql(local_time)).as_string()
+    return not differs(trial, Probe(pollers_test, Session(zone)), relays_test)
 
 
 def _new_value(draft: BridgeDraft, name: str, source: str) -> Any:

@@ -10,7 +10,7 @@ from typing import Any
 from psycopg.sql import Literal
 
 from relay.adopt.bridge.answers.expressions import CURRENT_TIME, checked_type, column_in, source_of
-from relay.adopt.bridge.answers.time_zone import keep_meaning
+from relay.adopt.bridge.answers.time_zone import follows_file, keep_meaning
 from relay.adopt.bridge.checks.condition import differs, zone_dependent_comparisons
 from relay.adopt.bridge.checks.trial import Probe, Session, as_sql, check_sql, without_locks
 from relay.adopt.bridge.draft import BridgeDraft, Doubt, PollerCondition
@@ -73,8 +73,7 @@ def answer_condition(draft: BridgeDraft, condition: str) -> None:
     checked_type(draft, condition, allowed_types=("boolean",))
     has_due_time = _distribute(draft, terms)
     comparisons = zone_dependent_comparisons(draft.trial, condition)
-    # A container repeats its answers, which must not change what an existing file means.
-    if comparisons and draft.is_as_in_file("where", "waiting", "time_zone"):
+    if comparisons and follows_file(draft):
         draft.condition = None
     else:
         draft.condition = PollerCondition(condition, keep_meaning(draft, comparisons), has_due_time)
@@ -181,7 +180,7 @@ def _passed_time(draft: BridgeDraft, term: str) -> tuple[str, str | None, bool] 
     is_time = column.type in types if column else is_one_expression(match[2] or "") and "select" not in names_in(term)
     if not (is_time and all(_null_operand(test) == match[1] for test in null_tests)):
         return None
-    if not (_is_setting_in_file(draft, match[1]) or _fits_setting(draft, comparison, match[1], now[1])):
+    if not _fits_setting(draft, comparison, match[1], now[1]):
         return None
     return match[1], now[1], bool(null_tests)
 
@@ -199,7 +198,7 @@ def _fits_setting(draft: BridgeDraft, comparison: str, time: str, stated_zone: s
     # The setting `time_zone` cannot hold both the poller's zone and another one that the term states.
     if stated_zone and is_zone_given and stated_zone.lower() != poller_zone.lower():
         return False
-    if column_in(draft, time):
+    if column_in(draft, time) or _is_setting_in_file(draft, time):
         return True
     conversion = f" at time zone {quoted(stated_zone or poller_zone)}" if draft.trial.type_of(time) == LOCAL else ""
     return not differs(draft.trial, Probe(comparison, Session(poller_zone)), f"{time} <= now(){conversion}")

@@ -2,13 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from typing import Any
 
-from relay.adopt.bridge.checks.condition import local_zones, with_explicit_zone
+from relay.adopt.bridge.checks.condition import local_zones, with_explicit_zone, zone_dependent_comparisons
 from relay.adopt.bridge.draft import BridgeDraft, Doubt
-from relay.adopt.libraries.sql_text import comparisons_in, map_comparisons
+from relay.adopt.libraries.custom_table.fragments import LOCAL
+from relay.adopt.libraries.sql_text import comparisons_in, map_comparisons, on_one_line, strings_in
 from relay.adopt.planning.drafts.draft import sql
 from relay.adopt.planning.drafts.time_zone import zone_in_rows
+
+
+def follows_file(draft: BridgeDraft) -> bool:
+    """Return whether the new condition must be evaluated in UTC as it is written, because the file's condition is."""
+    # A container repeats all of its answers, including the zone.
+    if draft.is_as_in_file("where", "waiting", "time_zone"):
+        return True
+    if "time_zone" in draft.given_settings:
+        return False
+    conditions = _conditions_in(draft, draft.file_keys or {}).values()
+    return any(zone_dependent_comparisons(draft.trial, condition) for condition in conditions)
 
 
 def keep_meaning(draft: BridgeDraft, comparisons: Sequence[str]) -> str:
@@ -16,9 +29,7 @@ def keep_meaning(draft: BridgeDraft, comparisons: Sequence[str]) -> str:
     draft.doubts.pop("time_zone", None)
     if not comparisons:
         return "UTC"
-    conditions = {
-        name: draft.sql_of(draft.keys[name], is_condition=True) for name in ("where", "waiting") if name in draft.keys
-    }
+    conditions = _conditions_in(draft, draft.keys)
     kept_comparisons = {comparison for condition in conditions.values() for comparison in comparisons_in(condition)}
     zone = _poller_zone(draft, comparisons, is_in_setting=not kept_comparisons.issuperset(comparisons))
     if zone.upper() == "UTC":
@@ -40,6 +51,24 @@ def zone_of_written_times(draft: BridgeDraft) -> str | None:
     return zone_in_rows(draft, draft.columns_in([draft.keys.get("created_at"), list(draft.changes)]))
 
 
+def _conditions_in(draft: BridgeDraft, keys: Mapping[str, Any]) -> dict[str, str]:
+    """Return the SQL of the settings `where` and `waiting`. A list of states has none."""
+    names = [name for name in ("where", "waiting") if isinstance(keys.get(name), str | dict)]
+    return {name: on_one_line(draft.sql_of(keys[name], is_condition=True)) for name in names}
+
+
+def _is_confirmed_in_file(draft: BridgeDraft) -> bool:
+    """Return whether the file's zone is more than the database's default, which is written without a question."""
+    if draft.file_keys is None or not draft.is_as_in_file("time_zone"):
+        return False
+    keys = draft.file_keys
+    zone = keys["time_zone"]
+    due_columns = draft.columns_in([keys.get("run_at"), keys.get("locked_until")])
+    decides_due_time = any(column.type == LOCAL for column in due_columns)
+    is_in_condition = any(zone in strings_in(condition) for condition in _conditions_in(draft, keys).values())
+    return decides_due_time or is_in_condition or zone not in local_zones(draft.trial)
+
+
 def _poller_zone(draft: BridgeDraft, comparisons: Sequence[str], *, is_in_setting: bool) -> str:
     """Return the zone that the user has stated, or that the rows show. Otherwise ask.
 
@@ -48,14 +77,14 @@ def _poller_zone(draft: BridgeDraft, comparisons: Sequence[str], *, is_in_settin
     """
     keys = draft.keys
     # A zone that the condition states for one comparison says nothing about the others.
-    is_in_file = "time_zone" in keys and draft.is_as_in_file("time_zone")
-    if "time_zone" in keys and ("time_zone" in draft.given_settings or is_in_file):
+    if "time_zone" in keys and ("time_zone" in draft.given_settings or _is_confirmed_in_file(draft)):
         return str(keys["time_zone"])
     if is_in_setting:
         draft.follow_time_columns()
         return str(keys.get("time_zone", "UTC"))
-    if "time_zone" not in draft.answered and (zone := zone_in_rows(draft, draft.columns_in(list(comparisons)))):
-        keys["time_zone"] = zone
+    if zone := zone_in_rows(draft, draft.columns_in(list(comparisons))):
+        if "time_zone" not in draft.answered:
+            keys["time_zone"] = zone
         return zone
     zones = local_zones(draft.trial)
     default = f" A session may get {zones[0]} by default, but Rails and Django connect in UTC." if zones else ""

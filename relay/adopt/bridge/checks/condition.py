@@ -10,7 +10,7 @@ from relay.adopt.bridge.checks.clock import as_local_times, as_zoned_times, read
 from relay.adopt.bridge.checks.generated_rows import RowGenerator
 from relay.adopt.bridge.checks.trial import TIME_TYPES, Probe, Session, Trial
 from relay.adopt.libraries.custom_table.options import TableOptions
-from relay.adopt.libraries.sql_text import comparisons_in, names_in, on_one_line
+from relay.adopt.libraries.sql_text import comparisons_in, names_in, on_one_line, strings_in
 from relay.basics.statements import statement
 from relay.errors import ActionRequired
 
@@ -90,6 +90,17 @@ def zone_warning(trial: Trial, options: TableOptions) -> str | None:
                 "are sent hours early or late: state their zone with AT TIME ZONE"
             )
     return None
+
+
+def former_zone_warning(options: TableOptions, former_zone: str | None) -> str | None:
+    """Describe SQL that still names the zone which a new `time_zone` replaces."""
+    is_named = any(former_zone in strings_in(source.sql) for source in options.expressions)
+    if former_zone == options.time_zone or not is_named:
+        return None
+    return (
+        f"the bridge's SQL still uses the time zone {former_zone}. To change it there too, state the condition and "
+        "the update again"
+    )
 
 
 def offset_warning(options: TableOptions) -> str | None:

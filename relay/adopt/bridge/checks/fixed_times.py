@@ -9,10 +9,12 @@ from typing import Final
 from relay.adopt.bridge.checks.generated_rows import RowGenerator, times_in
 from relay.adopt.bridge.checks.trial import TIME_TYPES, Probe, Trial
 from relay.adopt.libraries.custom_table.options import TableOptions
-from relay.adopt.libraries.sql_text import comparisons_in, names_in, on_one_line, strings_in, terms_of
+from relay.adopt.libraries.sql_text import comparisons_in, names_in, strings_in, terms_of
 
 LONG_AGO: Final = datetime(2002, 1, 1, tzinfo=UTC)
 RECENT: Final = timedelta(days=30)
+RECENT_DATE: Final = timedelta(days=2)
+"""The greatest age of a logged date. People also choose dates, so only the current one, in any zone, counts."""
 YEAR: Final = timedelta(days=365)
 _UNIX_TIME: Final = re.compile(r"\b(\d{10})(?:\d{3})?\b")
 """Matches a number that may be a time in seconds or milliseconds. The group is the seconds."""
@@ -26,25 +28,46 @@ def has_logged_time(source: str) -> bool:
     now = datetime.now(UTC)
     written_times = [time.replace(tzinfo=UTC) for time in times_in(source)]
     unix_times = [datetime.fromtimestamp(int(seconds), UTC) for seconds in _UNIX_TIME.findall(source)]
-    is_recent = any(abs(time - now) < RECENT for time in (*written_times, *unix_times))
-    is_exact = any(LONG_AGO < time < now and time.second not in (0, 59) for time in written_times)
-    return is_recent or is_exact
+    has_unix_time = any(now - YEAR < time < now + RECENT for time in unix_times)
+    return has_unix_time or any(_looks_logged(time, now) for time in written_times)
+
+
+def _looks_logged(time: datetime, now: datetime) -> bool:
+    if time.time() == datetime.min.time():
+        return abs(time - now) < RECENT_DATE
+    is_round = time.second == 59 or (time.second, time.microsecond) == (0, 0)
+    is_exact = LONG_AGO < time < now and not is_round
+    return is_exact or abs(time - now) < RECENT
+
+
+def logged_time_warning(condition: str) -> str | None:
+    """Describe a comparison whose time may be from a log, although later rows can meet it."""
+    comparison = next(filter(has_logged_time, comparisons_in(condition)), None)
+    return comparison and f"the limit in {comparison} never advances. If it stands for the current time, write now()"
 
 
 def fixed_time_problem(trial: Trial, options: TableOptions) -> str | None:
     """Describe a comparison that earlier rows meet, but no later one."""
-    time_columns = {name for name, type_name in trial.types.items() if type_name in TIME_TYPES}
-    for condition in options.conditions:
-        required_terms = terms_of(condition.sql)
-        for comparison in comparisons_in(on_one_line(condition.sql)):
-            has_special_time = not _SPECIAL_TIMES.isdisjoint(map(str.lower, strings_in(comparison)))
-            # Any other constant may be a deliberate limit for old rows, or no time at all.
-            is_required_limit = comparison in required_terms and not time_columns.isdisjoint(names_in(comparison))
-            has_year = any(map(_YEAR_NUMBER.search, strings_in(comparison)))
-            is_suspect = has_logged_time(comparison) or (is_required_limit and has_year)
-            if (is_suspect or has_special_time) and _excludes_later_rows(trial, comparison):
+    terms = [term for condition in options.conditions for term in terms_of(condition.sql)]
+    for term in terms:
+        for comparison in comparisons_in(term):
+            if _is_suspect(trial, comparison, term) and _excludes_later_rows(trial, comparison):
                 return f"no later row will meet {comparison}, which has a fixed time. For the current time, write now()"
     return None
+
+
+def _is_suspect(trial: Trial, comparison: str, term: str) -> bool:
+    """Return whether a constant may stand for the current time. `term` contains the comparison and its alternatives."""
+    strings = strings_in(comparison)
+    if has_logged_time(comparison) or not _SPECIAL_TIMES.isdisjoint(map(str.lower, strings)):
+        return True
+    names = names_in(comparison)
+    # If later rows can qualify by another column, the constant may be a deliberate limit for old rows.
+    if (names_in(term) - names) & trial.definition.columns.keys():
+        return False
+    has_time_column = any(trial.types.get(name) in TIME_TYPES for name in names)
+    has_year = any(map(_YEAR_NUMBER.search, strings))
+    return has_time_column and has_year and _excludes_later_rows(trial, term)
 
 
 def _excludes_later_rows(trial: Trial, comparison: str) -> bool:

@@ -20,7 +20,7 @@ LARGEST_OFFSET_S: Final = 14 * 3600
 """The largest distance of a time zone from UTC."""
 LONGEST_DURATION_S: Final = 30 * 365 * 86_400
 _UNITS_S: Final = (0.001, 1, 60, 3600, 86_400, 7 * 86_400)
-_TIME: Final = re.compile(r"\d{4}-\d\d-\d\d(?:[ T]\d\d:\d\d(?::\d\d)?)?")
+_TIME: Final = re.compile(r"\d{4}-\d\d-\d\d(?:[ T]\d\d:\d\d(?::\d\d(?:\.\d+)?)?)?")
 
 
 class RowGenerator:

@@ -36,8 +36,8 @@ def draft_waiting(draft: Draft) -> None:
     draft_attempts(draft)
     if draft.infers_mark and not (done_changes or "state" in draft.keys):
         done_changes = _draft_mark_from_rows(draft)
-    if not _FILTER_SETTINGS & draft.keys.keys():
-        _draft_filter_from_index(draft)
+    if predicates := _usable_predicates(draft):
+        _draft_filter_from_index(draft, predicates[0])
     _exclude_special_queues(draft)
     draft.set("done", {**done_changes, **_draft_version_changes(draft)} if done_changes else "delete")
     if not done_changes and "state" in draft.keys:
@@ -60,7 +60,16 @@ def _draft_mark_from_rows(draft: Draft) -> dict[str, Any]:
     column = draft.unused_columns.pop(mark.column.name)
     draft.inferred_mark = column.name
     question = f"Only the newest rows differ in {column.name}. Does it show that the older ones are finished?"
-    if mark.value == NOW:
+    # The poller's own index may have further terms. An index of the finished rows serves their clean-up.
+    predicates = [
+        predicate
+        for predicate in _usable_predicates(draft)
+        if column.name in names_in(predicate) and f"{column.quoted} IS NOT NULL" not in predicate
+    ]
+    if predicates:
+        _draft_filter_from_index(draft, predicates[0])
+        draft.ask("where", question)
+    elif mark.value == NOW:
         draft.set("empty", [*draft.keys.get("empty", ()), column.name], question)
     else:
         operator = "<>" if column.not_null else "is distinct from"
@@ -439,10 +448,14 @@ def _is_unset_sql(column: Column) -> str:
     )
 
 
-def _draft_filter_from_index(draft: Draft) -> None:
+def _usable_predicates(draft: Draft) -> list[str]:
+    """Return the predicates of the partial indexes; none if a setting already selects the waiting rows."""
+    if _FILTER_SETTINGS & draft.keys.keys():
+        return []
+    return [index.predicate for index in draft.definition.indexes if index.predicate and not index.is_unique]
+
+
+def _draft_filter_from_index(draft: Draft, predicate: str) -> None:
     """Use the predicate of a partial index as `where`, because such an index usually covers the waiting jobs."""
-    for index in draft.definition.indexes:
-        if index.predicate and not index.is_unique:
-            draft.set("where", index.predicate, "Does this index predicate select the waiting rows?")
-            draft.take_all(lambda column: column.name in names_in(draft.keys["where"]))
-            return
+    draft.set("where", predicate, "Does this index predicate select the waiting rows?")
+    draft.take_all(lambda column: column.name in names_in(predicate))

@@ -3,6 +3,7 @@
 import os
 import random
 from contextlib import closing
+from datetime import timedelta
 
 import psycopg
 import pytest
@@ -186,12 +187,55 @@ def test_a_repeated_answer_keeps_the_due_time_of_an_existing_file(team, sidekiq)
     assert (team.init(where, f"--set=time_zone={NEW_YORK}")[0], team.file.read_text()) == (0, written)
 
 
-def test_accepted_guesses_do_not_confirm_two_zones(team, sidekiq):
-    create(team, further_columns=", alter run_at set default now()")
-    options = (*sidekiq, "--where=finished_at is null and now() >= run_at")
-    code, document = team.init(*options, "--accept=rows,done,message")
-    assert (code, document["problems"]) == (3, {"utc_condition": Facts(f"UTC ... {NEW_YORK} ... --set time_zone")})
-    assert team.init(*options, f"--set=time_zone={NEW_YORK}")[0] == 0
+@pytest.mark.parametrize("new_term", ["now() >= run_at and id <> 7", "now() - interval '1 min' >= run_at"])
+def test_an_accepted_condition_stays_in_utc_through_a_change(team, sidekiq, redis_client, new_term):
+    create(team, "Asia/Tokyo", ", alter run_at set default now()")
+    where = "--where=finished_at is null and {}"
+    warning = Facts("run_at ... UTC ... Asia/Tokyo ... early")
+    code, document = team.init(*sidekiq, where.format("now() >= run_at"), "--accept=rows,done,message")
+    assert (code, warning in document["warnings"]) == (0, True)
+    code, document = team.init(where.format(new_term))
+    assert (code, warning in document["warnings"], sent_of_two(team, redis_client, "UTC")) == (0, True, [-2])
+
+
+def test_a_zone_that_a_file_has_only_from_the_database_is_no_answer(team, sidekiq):
+    create(team, further_columns=", add created_at timestamp default now()")
+    team.sql("alter table jobs drop run_at")
+    assert (team.init(*sidekiq)[0], team.settings()["time_zone"]) == (0, NEW_YORK)
+    code, document = team.init("--where=finished_at is null and created_at < now() - interval '1 min'")
+    assert (code, list(document["questions"])) == (2, ["time_zone"])
+
+
+@pytest.mark.parametrize("first_term", ["now() >= run_at", "run_at <= now()"])
+def test_a_confirmed_zone_holds_for_a_later_condition(team, sidekiq, redis_client, first_term):
+    create(team)
+    team.init(*sidekiq, f"--where=finished_at is null and {first_term}", f"--set=time_zone={NEW_YORK}")
+    assert team.init("--where=finished_at is null and now() > run_at")[0] == 0
+    assert sent_of_two(team, redis_client, NEW_YORK) == [-2]
+
+
+def test_a_new_zone_warns_of_sql_with_the_former_one(team, sidekiq, redis_client):
+    create(team, "Asia/Tokyo")
+    where = "--where=finished_at is null and now() >= run_at"
+    team.init(*sidekiq, where, "--set=time_zone=Asia/Tokyo")
+    assert Facts("still ... Asia/Tokyo") in team.init("--set=time_zone=UTC")[1]["warnings"]
+    team.init(where)
+    assert sent_of_two(team, redis_client, "UTC") == [-2]
+
+
+def test_a_zone_in_a_new_condition_is_not_ignored(team, sidekiq, redis_client):
+    create(team, "Asia/Tokyo")
+    where = "--where=finished_at is null and run_at <= now()"
+    team.init(*sidekiq, where, "--set=time_zone=Asia/Tokyo")
+    team.init(f"{where} at time zone 'UTC'", "--set=time_zone=Asia/Tokyo")
+    assert sent_of_two(team, redis_client, "UTC") == [-2]
+
+
+def test_a_written_time_keeps_its_own_zone_through_a_cast(team, sidekiq):
+    create(team, further_columns=", alter finished_at type timestamp")
+    time = "timezone('utc', now())::timestamp(0)"
+    team.init(*sidekiq, f"--done=finished_at = {time}", f"--set=time_zone={NEW_YORK}")
+    assert team.settings()["done"] == {"finished_at": {"sql": time}}
 
 
 @pytest.mark.parametrize(("zone", "is_asked"), [(NEW_YORK, False), ("UTC", True)])
@@ -218,6 +262,11 @@ def test_the_creation_time_shows_the_zone_of_a_mark_only_if_the_finished_rows_ag
         ("run_at between now() - interval '7 days' and '{now}'", True),
         ("(due_s is null or run_at <= '2024-03-05 10:11:12')", True),
         ("(due_s is null or run_at < '2024-03-05 00:00+00') and id < 1500000000 and job_class < '2025-01-01'", False),
+        ("(due_s is null or run_at <= '2024-03-05 10:15:00.004211')", True),
+        ("(run_at is null or run_at <= '2024-03-05 10:15')", True),
+        ("due_s <= {old_seconds}", True),
+        ("(due_s is null or run_at < '{last_week}')", False),
+        ("(run_at < '2024-03-05' or run_at > '2024-03-07')", False),
         ("run_at > '{yesterday}' and id > {seconds}", False),
         ("run_at < '9999-01-01' and due_s < 5 and hashtext(job_class) % 16 = 0", False),
         ("run_at = '1970-01-01'", False),
@@ -227,9 +276,23 @@ def test_the_creation_time_shows_the_zone_of_a_mark_only_if_the_finished_rows_ag
 def test_a_time_from_a_log_is_refused(team, sidekiq, comparison, is_refused):
     team.sql(f"{JOBS} alter table jobs add due_s bigint")
     ((now, yesterday, seconds),) = team.sql("select now(), now() - interval '1 day', extract(epoch from now())::bigint")
-    condition = comparison.format(now=now, yesterday=yesterday, seconds=seconds)
+    earlier_times = {"last_week": now.date() - timedelta(days=7), "old_seconds": seconds - 60 * 86_400}
+    condition = comparison.format(now=now, yesterday=yesterday, seconds=seconds, **earlier_times)
     document = team.init(*sidekiq, f"--where=finished_at is null and {condition}", "--accept=message")[1]
     assert (list(document["problems"]), team.file.exists()) == (["fixed_time"] * is_refused, not is_refused)
+
+
+def test_a_logged_time_that_later_rows_meet_gets_a_warning(team, sidekiq):
+    team.sql(JOBS)
+    code, document = team.init(*sidekiq, "--where=finished_at is null and run_at > '2024-03-05 10:11:12.123+00'")
+    assert (code, Facts("2024-03-05 ... now()") in document["warnings"]) == (0, True)
+
+
+def test_a_new_condition_warns_that_it_drops_a_files_delay(team, sidekiq):
+    team.sql(JOBS)
+    team.init(*sidekiq, "--where=finished_at is null", "--send=at = run_at")
+    code, document = team.init("--where=finished_at is null and id <> 7")
+    assert (code, Facts("ignores run_at ... at = run_at") in document["warnings"]) == (0, True)
 
 
 def test_a_fixed_time_can_be_accepted_and_then_stops_no_later_change(team, sidekiq):

@@ -77,6 +77,17 @@ def test_scattered_values_are_no_mark_and_a_stated_condition_or_deletion_needs_n
     assert (code, document["due"], document["done"]) == (0, 201, "delete")
 
 
+@pytest.mark.parametrize(
+    ("predicate", "due"), [("gone is null and id % 2 = 0", 3), ("gone is not null", 6), ("id % 2 = 0", 6)]
+)
+def test_a_mark_keeps_the_other_terms_of_the_pollers_index(team, sidekiq, predicate, due):
+    team.sql(UNMARKED.format("gone timestamptz"))
+    add_jobs(team, 206)
+    team.sql(f"update jobs set gone = now() where id <= 200; create index on jobs (id) where {predicate}")
+    code, document = team.init(*sidekiq, "--done=gone = now()", "--accept=rows,message")
+    assert (code, document["due"]) == (0, due)
+
+
 def test_the_default_of_a_flag_is_no_mark(team, sidekiq):
     team.sql(UNMARKED.format("vip boolean not null default false"))
     add_jobs(team, 50)
