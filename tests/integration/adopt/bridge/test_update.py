@@ -93,6 +93,35 @@ def test_only_rows_that_an_application_would_write_count(team, sidekiq, where, d
     assert (list(document["problems"]), team.file.exists()) == (["repeated_rows"] * repeats, not repeats)
 
 
+def test_one_row_that_would_still_wait_is_found_behind_the_finished_rows(team, sidekiq):
+    team.sql(f"""{JOBS} alter table jobs add resend boolean not null default false; {ADD_JOBS.replace("20", "200")};
+                 update jobs set finished_at = now(); {ADD_JOBS}; update jobs set resend = true where id = 220""")
+    options = (*sidekiq, "--where=finished_at is null or resend", "--accept=message")
+    code, document = team.init(*options, "--done=finished_at = now()")
+    assert (code, document["error"]["message"]) == (1, Facts("done ... still"))
+    assert team.init(*options, "--done=finished_at = now(), resend = false")[0] == 0
+
+
+def test_a_computed_value_that_only_one_row_refuses_is_accepted(team, sidekiq):
+    team.sql(f"{JOBS} alter table jobs add tries int not null default 3 check (tries >= 0); {ADD_JOBS}")
+    team.sql("update jobs set tries = 0 where id = 7")
+    assert team.init(*sidekiq, "--where=finished_at is null", "--done=finished_at = now(), tries = tries - 1")[0] == 0
+
+
+def test_a_claim_does_not_replace_the_update_of_an_existing_file(team, sidekiq):
+    team.sql(f"{JOBS} alter table jobs add locked_at timestamptz")
+    assert team.init(*sidekiq, LEASE, "--done=finished_at = now()")[0] == 0
+    written = team.file.read_text()
+    code, document = team.init("--done=locked_at = now()")
+    assert (code, list(document["problems"]), team.file.read_text()) == (3, ["repeated_rows"], written)
+
+
+def test_the_update_is_not_tried_on_rows_that_are_not_due(team, sidekiq):
+    team.sql(f"{JOBS}{ADD_JOBS}; update jobs set run_at = now() + '1 day' where id > 15")
+    where = "--where=run_at <= now() and (finished_at is null or finished_at < run_at)"
+    assert team.init(*sidekiq, where, "--done=finished_at = now()")[0] == 0
+
+
 def test_a_new_value_can_be_a_conjunction(team, sidekiq):
     team.sql(f"{JOBS} alter table jobs add is_late boolean; {ADD_JOBS}")
     assert team.init(*sidekiq, "--done=finished_at = now(), is_late = run_at < now() and id = 1")[0] == 0
@@ -175,3 +204,9 @@ def test_a_trigger_that_needs_a_grant_is_named_by_init_and_by_the_relay(team, si
     team.sql("grant insert on audit to relay_worker")
     relay("run", "--drain")
     assert len(jobs(redis_client)) == 20
+
+
+def test_a_bridge_that_deletes_its_rows_names_only_the_trigger_on_delete(team, sidekiq):
+    team.sql(f"{JOBS}{AUDIT} create trigger archive after delete on jobs for each row execute function note()")
+    (warning,) = (text for text in team.init(*sidekiq, "--done=delete")[1]["warnings"] if "trigger" in text)
+    assert (warning, warning.count("trigger")) == (Facts("archive ... relay_worker"), 1)
