@@ -26,10 +26,10 @@ class Outbox:
         facts = (f"--where={where}", "--done=delete", f"--send=topic = '{self.topic}'")
         return self.team.init("--kafka", self.kafka.bootstrap, *facts, *options, table="outbox")
 
-    def produce(self, value, **client):
-        """Send a record for each of 20 keys, as the old poller did."""
+    def produce(self, value, keys=20, **client):
+        """Send a record for each key, as the old poller did."""
         producer = Producer(self.kafka.client | {"partitioner": "murmur2"} | client)
-        for key in range(20):
+        for key in range(keys):
             producer.produce(self.topic, value, str(key))
         assert producer.flush(60) == 0
 
@@ -105,6 +105,18 @@ def test_yes_does_not_accept_a_computed_binary_header(outbox, team, kafka):
     assert terminal.answer("binary_headers") == Facts("Is this right?")
 
 
+def test_yes_does_not_accept_a_binary_key(outbox, team, kafka):
+    outbox.create("topic text, message_key bytea, payload jsonb not null", rf"('{outbox.topic}', '\xff00', '1')")
+    terminal = team.dialogue("--kafka", kafka.bootstrap, "--where=true", "--done=delete", table="outbox")
+    assert terminal.answer("y") == Facts("UTF-8 ... binary_key")
+
+
+def test_an_array_of_binary_headers_is_refused_even_without_rows(outbox):
+    outbox.create("names text[], contents bytea[], payload jsonb not null")
+    code, document = outbox.init("--send=headers = jsonb_object(names, contents::text[])")
+    assert (code, list(document["problems"])) == (3, ["binary_headers"])
+
+
 def test_an_existing_file_keeps_its_key_and_its_value(outbox, team):
     outbox.create("message_key bytea, payload jsonb")
     assert outbox.init("--set=key=message_key", "--set=body=payload", "--accept=binary_key")[0] == 0
@@ -157,6 +169,28 @@ def test_keys_keep_their_partition_although_the_poller_has_deleted_its_rows(outb
     assert (len(records), len({(record.key, record.partition) for record in records})) == (40, 20)
 
 
+def test_a_terminal_proposes_the_partitioner_of_the_records(outbox, team, kafka):
+    outbox.create("topic text, message_key text, payload jsonb not null", f"('{outbox.topic}', 'new', '2')")
+    outbox.produce(b"1", partitioner="consistent_random")
+    team.dialogue("--kafka", kafka.bootstrap, "--where=true", "--done=delete", table="outbox").answer("y", "y")
+    assert outbox.client()["partitioner"] == "consistent_random"
+
+
+def test_an_existing_file_keeps_its_partitioner(outbox):
+    outbox.create("message_key text, payload jsonb not null")
+    outbox.init()
+    client = outbox.client()
+    outbox.produce(b"1", partitioner="consistent_random")
+    assert (outbox.init("--send=headers = jsonb_build_object('n', id)")[0], outbox.client()) == (0, client)
+
+
+def test_a_few_keys_do_not_decide_the_partitioner(outbox):
+    outbox.create("message_key text, payload jsonb not null")
+    outbox.produce(b"1", keys=3, partitioner="consistent_random")
+    warnings = outbox.init()[1]["warnings"]
+    assert (Facts("few keys") in warnings, "partitioner" in outbox.client()) == (True, False)
+
+
 def test_a_partitioner_that_cannot_be_seen_or_matched_gets_a_warning(outbox, team, kafka):
     outbox.create("topic text, message_key text, payload jsonb not null")
     document = team.init("--kafka", kafka.bootstrap, "--accept=done", "--dry-run", table="outbox")[1]
@@ -182,6 +216,13 @@ def test_a_due_time_is_not_dropped_without_a_question(team, sidekiq, redis_clien
     assert (team.init(UNSENT, f"--send=at = {time}")[0], team.file.read_text()) == (0, written)
     team.relay("run", "--drain")
     assert [job["args"] for job in jobs(redis_client)] == [[1]]
+
+
+def test_a_dropped_due_time_is_read_in_the_pollers_zone(team, sidekiq):
+    team.sql(f"""{JOBS} alter table jobs alter run_at type timestamp; {ADD_JOBS};
+                 update jobs set run_at = (now() + '2 hours') at time zone 'America/New_York'""")
+    code, document = team.init(*sidekiq, UNSENT, "--set=time_zone=America/New_York")
+    assert (code, list(document["questions"])) == (2, ["at"])
 
 
 def test_the_due_time_of_a_row_that_the_condition_excludes_stops_no_script(team, sidekiq):
