@@ -46,6 +46,12 @@ def test_a_statement_is_accepted_as_a_log_has_it(team, sidekiq, where, done):
     assert {name: team.settings().get(name) for name in WANTED} == WANTED
 
 
+def test_a_claim_by_a_column_that_is_not_unique_keeps_all_its_rows(team, sidekiq):
+    team.sql(f"{JOBS} alter table jobs add batch int; {ADD_JOBS}; update jobs set batch = id % 2")
+    claim = "delete from jobs where batch in (select batch from public.jobs p where p.id = 20)"
+    assert team.init(*sidekiq, f"--where={claim}", "--done=delete")[1]["due"] == 10
+
+
 def test_errors_name_what_the_user_has_typed(team, sidekiq):
     team.sql(f"{JOBS} alter table jobs add status text default 'new' check (status in ('new', 'done')); {ADD_JOBS}")
     parameters = ("?", "?1", "$1", "%s", "%(status)s", ":status", "#{status}")
