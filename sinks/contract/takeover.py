@@ -93,6 +93,9 @@ class Habits(NamedTuple):
     partition_warning: str | None = None
     """Why keys would change their partition with any value of that option."""
     has_tombstones: bool = False
+    has_keys: bool = False
+    has_binary_keys: bool = False
+    """True if a key has bytes that PostgreSQL cannot store as UTF-8 text."""
 
 
 class Comparable(ABC):

@@ -10,22 +10,20 @@ from typing import Final, NamedTuple, Self
 
 from relay.adopt.bridge.answers.message import PARTS
 from relay.adopt.bridge.answers.time_zone import zone_of_written_times
-from relay.adopt.bridge.checks import condition, finished_rows, message, privileges
+from relay.adopt.bridge.checks import condition, finished_rows, message, privileges, topic
 from relay.adopt.bridge.checks.fixed_times import fixed_time_problem, logged_time_warning
 from relay.adopt.bridge.checks.trial import without_locks
-from relay.adopt.bridge.checks.update import check_update, row_condition
+from relay.adopt.bridge.checks.update import STILL_WAITS, check_update, row_condition, unindexed_id_warning
 from relay.adopt.bridge.draft import FILTER_SETTINGS, BridgeDraft, Doubt
 from relay.adopt.bridge.facts import DONE, MESSAGE, ROWS, Fact, fact_of
 from relay.adopt.bridge.proposal import LibraryProposal, TableProposal
 from relay.adopt.bridge.records import Records, compare_records, read_habits
 from relay.adopt.bridge.review import Counts, count_rows, review_bridge
 from relay.adopt.cutover.new_workers import next_destinations
-from relay.adopt.inventory import sample
 from relay.adopt.inventory.report import Inventory, abandoned_warnings, read_inventory
 from relay.adopt.inventory.row_counts import count_done, passed_over_question
 from relay.adopt.libraries.custom_table.readable import waiting_terms
 from relay.adopt.libraries.table import Table
-from relay.adopt.planning.drafts.drafting import sends_bytes
 from relay.config.adoptions import AdoptionSettings
 from relay.config.load import load
 from relay.config.settings import Settings, SinkSettings
@@ -102,7 +100,7 @@ class Examination:
         self._warnings: dict[Fact, list[str]] = {ROWS: [], DONE: [], MESSAGE: []}
         self._guesses = dict(self.draft.guesses)
         self._doubts = dict(self.draft.doubts)
-        self._habits_by_topics: dict[tuple[object, ...], Habits | None] = previous._habits_by_topics if previous else {}
+        self._habits_by_topics: dict[tuple[object, ...], Habits] = previous._habits_by_topics if previous else {}
         with self.draft.sampling() as conn:
             self._check_condition()
             self._check_time_zone()
@@ -152,7 +150,8 @@ class Examination:
 
     def _check_message(self) -> None:
         trial = self.draft.trial
-        self._warnings[MESSAGE] += filter(None, [message.deleted_row_warning(trial, self.table.options)])
+        if question := message.deleted_row_question(trial, self.table.options):
+            self._doubts["deleted_row"] = Doubt(question, stops_script=False)
         if self.sink.type != "kafka":
             return
         for code, text in message.binary_problems(trial, self.table, self._messages):
@@ -190,8 +189,8 @@ class Examination:
     def following_records(self) -> Self:
         """Return the examination of a proposal that has the partitioner of the topic's records, if that differs."""
         draft = self.draft
-        is_open = self.proposal.is_new and draft.owns_sink and PARTITIONER not in draft.given_settings
-        if not (is_open and self._habits and self._habits.partitioner):
+        is_open = draft.owns_sink and PARTITIONER not in draft.given_settings
+        if not (is_open and self.table.options.key and self._habits.partitioner):
             return self
         partitioner = self._habits.partitioner
         proposal = self.proposal.changed_by(lambda changed: changed.answer(PARTITIONER, partitioner))
@@ -212,13 +211,13 @@ class Examination:
         return self.review.destinations or list(filter(None, [template and template.constant]))
 
     @property
-    def _habits(self) -> Habits | None:
-        """What the topics show about the old poller; None if that is unknown, or does not matter without a key."""
-        if not (self.table.options.key and self._topics and self._can_read_records):
-            return None
+    def _habits(self) -> Habits:
+        """What the topics show about the old poller. It is empty for an existing bridge, whose records are ours."""
+        if not (self.proposal.is_new and self._topics and self._can_read_records):
+            return Habits()
         cache_key = (self.draft.value_of(PARTITIONER), *self._topics)
         if cache_key not in self._habits_by_topics:
-            self._habits_by_topics[cache_key] = read_habits(self.sink, self._topics)
+            self._habits_by_topics[cache_key] = read_habits(self.sink, self._topics) or Habits()
         return self._habits_by_topics[cache_key]
 
     @cached_property
@@ -240,33 +239,26 @@ class Examination:
         return {name: text for name, text in self._guesses.items() if fact_of(name) is fact}
 
     def doubts(self, fact: Fact) -> dict[str, Doubt]:
-        doubts = self._doubts | (self._null_value_doubts if fact is MESSAGE else {})
+        doubts = dict(self._doubts)
+        if fact is MESSAGE:
+            doubts |= self._topic_doubts
         return {name: doubt for name, doubt in doubts.items() if fact_of(name) is fact}
 
     @cached_property
-    def _null_value_doubts(self) -> dict[str, Doubt]:
-        """Ask whether null values stand for tombstones, if the table or the topic has some."""
-        draft = self.draft
-        column = self.draft.payload
-        is_open = column and not column.not_null and "body" not in draft.answered and "key" in draft.keys
-        if not (column and is_open and sends_bytes(draft.sink)):
-            return {}
-        has_tombstones = bool(self._habits and self._habits.has_tombstones)
-        with draft.sampling():
-            if not (has_tombstones or draft.sample.has_rows(sample.condition("is_null", column))):
-                return {}
-        evidence = "The topic has tombstones" if has_tombstones else f"Some rows have a null {column.name}"
-        question = (
-            f"{evidence}. Should a null value be sent as an empty one? To send a tombstone, which deletes its key, the "
-            f"answer is: value = {column.quoted}"
-        )
-        return {"tombstones": Doubt(question, stops_script=has_tombstones)}
+    def _topic_doubts(self) -> dict[str, Doubt]:
+        doubts = {
+            "key": topic.missing_key_doubt(self.draft, self._habits),
+            "tombstones": topic.null_value_doubt(self.draft, self._habits),
+        }
+        return {name: doubt for name, doubt in doubts.items() if doubt}
 
     def problems(self, fact: Fact) -> dict[str, str]:
         """Return the problems that affect delivery, by their code for `--accept`."""
         if fact is not MESSAGE:
             return self._problems[fact]
         problems = broker_problems(self.findings) | self._problems[fact]
+        if binary_key := topic.binary_key_problem(self.draft, self._habits):
+            problems["binary_key"] = binary_key
         if self.review.dropped_headers:
             problems["dropped_headers"] = f"consumers would not receive {', '.join(self.review.dropped_headers)}"
         if self.review.refused:
@@ -285,7 +277,8 @@ class Examination:
     def warnings(self, fact: Fact) -> list[str]:
         if fact is not MESSAGE:
             return self._warnings[fact]
-        texts = [self.draft.warning, *self.review.warnings, *self._warnings[fact], self._partitioner_warning()]
+        texts = [self.draft.warning, *self.review.warnings, *self._warnings[fact]]
+        texts += [self._partitioner_warning(), topic.tombstone_warning(self.draft, self._habits)]
         return list(filter(None, texts))
 
     def _partitioner_warning(self) -> str | None:
@@ -297,7 +290,7 @@ class Examination:
                 f"librdkafka: --set {PARTITIONER}=consistent_random"
             )
         habits = self._habits
-        if habits is None or any(difference.code == "partition" for difference in self.records.differences):
+        if any(difference.code == "partition" for difference in self.records.differences):
             return None
         advice = (
             f'the records fit the partitioner "{habits.partitioner}"'
@@ -317,7 +310,7 @@ class Examination:
         with self.draft.sampling() as conn:
             return [
                 *(abandoned_warnings(conn, self._adoption) or self._claim_warnings()),
-                *filter(None, [privileges.code_warning(conn, self.table)]),
+                *filter(None, [privileges.code_warning(conn, self.table), unindexed_id_warning(self.table)]),
             ]
 
     def _claim_warnings(self) -> list[str]:
@@ -361,5 +354,5 @@ def _load_for_reading(proposal: TableProposal) -> Settings:
         return proposal.file.load(replace(proposal, draft=draft).text, load)
     except ConfigError as error:
         if any("would still wait" in problem for problem in error.problems) and "done" not in draft.given_settings:
-            raise ConfigError(["done: a sent row would still meet the condition. Change one of its columns"]) from error
+            raise ConfigError([STILL_WAITS]) from error
         raise

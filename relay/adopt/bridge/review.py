@@ -14,6 +14,7 @@ from psycopg.sql import SQL
 from relay.adopt.inventory.examples import Example, examples, sampled_job
 from relay.adopt.inventory.report import read_counts, read_inventory
 from relay.adopt.inventory.row_counts import count_excluded, read_progress
+from relay.adopt.jobs import Job
 from relay.adopt.libraries.custom_table.fragments import TRUE
 from relay.adopt.libraries.custom_table.unsent_columns import (
     KAFKA_HEADERS,
@@ -119,6 +120,7 @@ def review_bridge(
     refusals = [*map(_describe, inventory.problems)]
     refusals = refusals or [f"row {example.id}: {example.refusal}" for example in inventory.examples if example.refusal]
     key_warning = None if sink.ordered else unordered_key_warning(table.options, sink.name)
+    queue_warning = _replaced_queue_warning(rows) if reserved_headers else None
     review = Review(
         example=example,
         received=_received(sink.type, sendable_examples[0], example) if sendable_examples else {},
@@ -129,9 +131,18 @@ def review_bridge(
             set(filter(None, [*destinations, *(example.destination for example in sendable_examples)]))
         ),
         refused=refusals,
-        warnings=[*inventory.warnings, *inventory.unknown, *filter(None, [key_warning])],
+        warnings=[*inventory.warnings, *inventory.unknown, *filter(None, [key_warning, queue_warning])],
     )
     return review, [message for _, message in messages]
+
+
+def _replaced_queue_warning(rows: list[dict[str, Any]]) -> str | None:
+    for job in map(sampled_job, rows):
+        if not isinstance(job, Job) or job.queue is None:
+            continue
+        if job.headers.get("queue", job.queue) != job.queue:
+            return "the setting queue replaces the rows' own header queue. To keep that header: --set queue="
+    return None
 
 
 def _received(sink_type: str, example: Example, rendered: dict[str, Any]) -> dict[str, str | None]:

@@ -101,7 +101,7 @@ class Dialogue:
         former_blocks = _blocks(self._screens.get(fact, []))
         changed_lines = [line for block in _blocks(lines) if block not in former_blocks for line in block]
         if fact is self._current_fact:
-            _print(*indented(changed_lines or ["That changes nothing here."]))
+            _print(*indented(changed_lines or ["Accepted. That changes nothing in the lines above."]))
         else:
             remark = " (your answer affects this)" if fact in self._confirmed else ""
             _print("", fact.title + remark, *indented(changed_lines))

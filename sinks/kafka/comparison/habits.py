@@ -21,7 +21,11 @@ def read_habits(reader: TopicReader, topics: Sequence[str], our_partitioner: str
     partitions = reader.partition_counts()
     existing_topics = [topic for topic in topics if topic in partitions][:MAX_TOPICS]
     records = [record for topic in existing_topics for record in _newest_keyed_records(reader, topic)]
-    habits = Habits(has_tombstones=any(record.value is None for record in records))
+    habits = Habits(
+        has_tombstones=any(record.value is None for record in records),
+        has_keys=bool(records),
+        has_binary_keys=any(_is_binary(record.key or b"") for record in records),
+    )
     partitioner = their_partitioner(records, partitions, our_partitioner)
     if partitioner == our_partitioner:
         return habits
@@ -32,6 +36,13 @@ def read_habits(reader: TopicReader, topics: Sequence[str], our_partitioner: str
         _, advice = unknown_partitioner(records, partitions, our_partitioner)
         return habits._replace(partition_warning=advice)
     return habits._replace(partitioner=partitioner)
+
+
+def _is_binary(key: bytes) -> bool:
+    try:
+        return "\0" in key.decode()
+    except UnicodeDecodeError:
+        return True
 
 
 def _newest_keyed_records(reader: TopicReader, topic: str) -> list[ConsumerRecord]:

@@ -45,7 +45,8 @@ def checked_type(draft: BridgeDraft, text: str, name: str = "", allowed_types: C
     except (*REFUSALS, psycopg.errors.ReadOnlySqlTransaction) as error:
         raise ActionRequired(prefix + _explanation(text, error)) from None
     if allowed_types and type_name not in allowed_types:
-        raise ActionRequired(f"{prefix}expected SQL of type {' or '.join(allowed_types)}, got {type_name}")
+        hint = f"; for a single argument, write jsonb_build_array({text})" if name == "args" else ""
+        raise ActionRequired(f"{prefix}expected SQL of type {' or '.join(allowed_types)}, got {type_name}{hint}")
     return type_name
 
 

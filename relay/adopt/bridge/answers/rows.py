@@ -11,7 +11,7 @@ from psycopg.sql import Literal
 
 from relay.adopt.bridge.answers.expressions import CURRENT_TIME, checked_type, column_in, source_of
 from relay.adopt.bridge.answers.time_zone import follows_file, keep_meaning
-from relay.adopt.bridge.checks.condition import differs, zone_dependent_comparisons
+from relay.adopt.bridge.checks.condition import differs, looks_ahead, zone_dependent_comparisons
 from relay.adopt.bridge.checks.trial import Probe, Session, as_sql, check_sql, without_locks
 from relay.adopt.bridge.draft import BridgeDraft, Doubt, PollerCondition
 from relay.adopt.bridge.poller_sql import query_clauses
@@ -22,6 +22,7 @@ from relay.adopt.libraries.custom_table.options import NOW
 from relay.adopt.libraries.custom_table.readable import state_condition
 from relay.adopt.libraries.sql_text import (
     code_tokens,
+    comparisons_in,
     conjunction,
     is_one_expression,
     name_of,
@@ -123,22 +124,29 @@ def _distribute(draft: BridgeDraft, terms: list[str]) -> bool:
 
 
 def _ask_about_dropped_delay(draft: BridgeDraft, condition: str) -> None:
-    """Ask if the condition ignores the due time that was proposed, because the poller may pass it to Sidekiq."""
+    """Ask if the condition does not wait for the proposed due time, because the poller may pass it to Sidekiq."""
     draft.doubts.pop("at", None)
     columns = draft.columns_in(draft.first_due_time)
-    is_used = any(column in draft.columns_in([condition, draft.keys.get("run_at")]) for column in columns)
-    if draft.sink["type"] != "sidekiq" or is_used or not columns or "at" in draft.answered:
+    is_kept = any(column in draft.columns_in(draft.keys.get("run_at")) for column in columns)
+    if draft.sink["type"] != "sidekiq" or is_kept or not columns or "at" in draft.answered:
         return
     due_time = draft.sql_of(draft.first_due_time)
+    advice = f"If your poller passes it to Sidekiq, the answer is: at = {due_time}"
+    names = {column.name for column in columns}
+    comparisons = [comparison for comparison in comparisons_in(condition) if names & names_in(comparison)]
+    if not comparisons:
+        question = f"The condition ignores {columns[0].name}. Should jobs run at once, whatever their time? {advice}"
+        draft.doubts["at"] = Doubt(question, stops_script=_has_delayed_rows(draft, condition, due_time))
+    elif any(looks_ahead(draft.trial, comparison) for comparison in comparisons):
+        question = f"The condition takes rows before their {columns[0].name}. Should jobs run that early? {advice}"
+        draft.doubts["at"] = Doubt(question, stops_script=False)
+
+
+def _has_delayed_rows(draft: BridgeDraft, condition: str, due_time: str) -> bool:
     test = "is_in_future_local" if draft.trial.type_of(due_time) == LOCAL else "is_in_future"
     zone = Literal(draft.keys.get("time_zone", "UTC"))
     is_delayed = check_sql(test, value=as_sql(due_time), time_zone=zone).as_string(draft.trial.conn)
-    has_delayed_rows = draft.trial.any_row(as_sql(conjunction([is_delayed, without_locks(condition)]))) is True
-    question = (
-        f"The condition ignores {columns[0].name}. Should jobs run at once, whatever their time? If your poller passes "
-        f"it to Sidekiq, the answer is: at = {due_time}"
-    )
-    draft.doubts["at"] = Doubt(question, stops_script=has_delayed_rows)
+    return draft.trial.any_row(as_sql(conjunction([is_delayed, without_locks(condition)]))) is True
 
 
 def _answer_states(draft: BridgeDraft, condition: str) -> None:

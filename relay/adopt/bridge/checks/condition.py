@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from relay.adopt.bridge.checks.clock import as_local_times, as_zoned_times, reads_clock
@@ -16,6 +17,8 @@ from relay.errors import ActionRequired
 
 DISTANT_ZONE: Final = "Etc/GMT-14"
 """The zone that is furthest from UTC. It has no summer time."""
+CLOCK_SKEW: Final = timedelta(seconds=20)
+"""A poller that looks ahead by less than this probably only allows for clocks that differ."""
 _OFFSET: Final = re.compile(r"(?i)(?:utc|gmt)?[+-](?=.*[1-9])[\d:]+")
 _SESSION_FUNCTIONS: Final = frozenset(
     {"current_user", "session_user", "current_role", "current_setting", "current_schema", "pg_backend_pid"}
@@ -72,6 +75,20 @@ def check_meaning(trial: Trial, condition: str, zone: str, relays_condition: str
                 f"the condition would select other rows in the relay, whose search_path lacks the schema {schema}. "
                 f"Name the schema of a type's own operators, as in: status operator({schema}.=) 'new'"
             )
+
+
+def looks_ahead(trial: Trial, comparison: str) -> bool:
+    """Return whether a row starts to meet a comparison some time before its own times are reached."""
+    # The generated times are in UTC, so the offset of a stated zone would look like a lead.
+    states_zone = not names_in(comparison).isdisjoint(("zone", "timezone"))
+    if states_zone and "UTC" not in map(str.upper, strings_in(comparison)):
+        return False
+    time = datetime.now(UTC).replace(hour=12)
+    for row in RowGenerator(trial, comparison).rows_at(time):
+        earlier_rows = [row._replace(clock=time - lead) for lead in (timedelta(days=365), CLOCK_SKEW)]
+        if trial.on_generated_rows([Probe(comparison)], earlier_rows) == [(False,), (True,)]:
+            return True
+    return False
 
 
 def zone_warning(trial: Trial, options: TableOptions) -> str | None:

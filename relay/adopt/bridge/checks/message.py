@@ -57,10 +57,13 @@ def partition_warning(trial: Trial, table: Table) -> str | None:
     return None
 
 
-def deleted_row_warning(trial: Trial, options: TableOptions) -> str | None:
-    """Warn of a message that has only the id of a row which is gone by the time the message arrives."""
+def deleted_row_question(trial: Trial, options: TableOptions) -> str | None:
+    """Ask about a message that has only the id of a row which is gone by the time the message arrives."""
     id_columns = {name for part in options.id_parts for name in columns_of(part)}
     body_columns = columns_of(options.body) & trial.definition.columns.keys()
     if options.changes or not body_columns or not body_columns <= id_columns:
         return None
-    return "consumers get only the row's id, and cannot load that row, because the relay has deleted it"
+    return (
+        "Consumers get only the id of a row that the relay has deleted. Can they do without that row? If they load it, "
+        "mark a sent row instead of deleting it"
+    )

@@ -20,6 +20,10 @@ from relay.adopt.libraries.sql_text import conjunction, names_in, on_one_line
 from relay.adopt.libraries.table import Table
 from relay.errors import ActionRequired
 
+STILL_WAITS: Final = (
+    "done: a sent row would still meet the condition afterwards. Give the update that finishes a row, and not the one "
+    "that claims it. If your poller leaves its rows as they are, add a column such as sent_at"
+)
 _TOO_LONG: Final = "the new value of {} would be too long"
 
 
@@ -56,16 +60,21 @@ def check_update(trial: Trial, table: Table) -> str | None:
 
     still_waits, is_repeated = map(holds, range(len(probes)))
     if still_waits:
-        raise ActionRequired(
-            "done: some rows would still meet the condition afterwards. Change more of its columns. If your poller "
-            "leaves its rows as they are, add a column such as sent_at"
-        )
+        raise ActionRequired(STILL_WAITS)
     if is_repeated:
         return (
             "a sent row would meet the condition again later, and be sent again and again. Give the update that "
             "finishes a row, and not the one that claims it"
         )
     return None
+
+
+def unindexed_id_warning(table: Table) -> str | None:
+    """Warn if the relay would scan the table to find a row that it marks or deletes."""
+    id_columns = table.sql.id_columns()
+    if table.definition is None or not id_columns or table.definition.is_indexed(id_columns):
+        return None
+    return f"no index finds a row by {', '.join(sorted(id_columns))}, which makes a large table very slow. Create one"
 
 
 def _parse(trial: Trial, table: Table) -> None:

@@ -103,6 +103,20 @@ def test_new_rows_show_the_zone(team, sidekiq, redis_client, zone):
     assert sent_of_two(team, redis_client, zone) == [-2]
 
 
+def test_a_comparison_beside_a_state_gets_the_zone(team, sidekiq, redis_client):
+    create(team, further_columns=", add status text default 'retry' check (status in ('new', 'retry', 'sent'))")
+    options = ("--where=status = 'new' or (status = 'retry' and run_at <= now())", "--done=status = 'sent'")
+    assert team.init(*sidekiq, *options, f"--set=time_zone={NEW_YORK}")[0] == 0
+    assert sent_of_two(team, redis_client, NEW_YORK) == [-2]
+
+
+def test_a_time_in_another_table_gets_a_warning(team, sidekiq):
+    team.sql(f"{JOBS} create table pauses (ends_at timestamp)")
+    where = "--where=finished_at is null and not exists (select from public.pauses where ends_at > now())"
+    document = team.init(*sidekiq, where, f"--set=time_zone={NEW_YORK}")[1]
+    assert Facts(f"ends_at ... UTC ... {NEW_YORK}") in document["warnings"]
+
+
 def test_a_zone_in_one_comparison_does_not_stand_for_the_others(team, sidekiq):
     create(team, further_columns=", add locked_at timestamp")
     condition = "run_at <= now() at time zone 'utc' and (locked_at is null or locked_at < now() - interval '5 min')"
@@ -288,6 +302,22 @@ def test_a_logged_time_that_later_rows_meet_gets_a_warning(team, sidekiq):
     assert (code, Facts("2024-03-05 ... now()") in document["warnings"]) == (0, True)
 
 
+@pytest.mark.parametrize(
+    ("comparison", "is_asked"),
+    [
+        ("run_at <= now() + interval '5 min'", True),
+        ("run_at - interval '1 h' < now() at time zone 'utc'", True),
+        ("run_at <= now() + interval '5 s'", False),
+        ("now() >= run_at and run_at > now() - interval '1 day'", False),
+        ("now() at time zone 'Asia/Tokyo' >= run_at", False),
+    ],
+)
+def test_a_condition_that_looks_ahead_gets_a_question_about_the_delay(team, sidekiq, comparison, is_asked):
+    create(team, "UTC")
+    code, document = team.init(*sidekiq, f"--where=finished_at is null and {comparison}")
+    assert (code, Facts("before ... at = run_at") in document["warnings"]) == (0, is_asked)
+
+
 def test_a_new_condition_warns_that_it_drops_a_files_delay(team, sidekiq):
     team.sql(JOBS)
     team.init(*sidekiq, "--where=finished_at is null", "--send=at = run_at")
@@ -300,6 +330,19 @@ def test_a_fixed_time_can_be_accepted_and_then_stops_no_later_change(team, sidek
     assert team.init(*sidekiq, "--where=finished_at is null and run_at < '2026-01-01Z'", "--accept=fixed_time")[0] == 0
     assert team.init("--send=queue = 'mail'")[0] == 0
     assert team.findings()["adoption_time_condition"]["what"] == Facts("2026-01-01Z")
+
+
+def test_a_fixed_time_does_not_replace_the_condition_of_an_existing_file(team, sidekiq):
+    team.sql(JOBS)
+    assert team.init(*sidekiq)[0] == 0
+    code, document = team.init("--where=finished_at is null and run_at < '2026-01-01Z'")
+    assert (code, list(document["problems"])) == (3, ["fixed_time"])
+
+
+def test_yes_does_not_accept_a_fixed_time(team, sidekiq):
+    team.sql(JOBS)
+    terminal = team.dialogue(*sidekiq)
+    assert terminal.answer("finished_at is null and run_at < '2026-01-01Z'", "y") == Facts("fixed_time")
 
 
 def test_the_text_of_an_interval_is_compared_in_the_pollers_style(team, sidekiq):

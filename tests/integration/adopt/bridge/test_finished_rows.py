@@ -150,3 +150,10 @@ def test_an_update_that_the_finished_rows_lack_gets_a_warning(team, sidekiq, sta
     team.sql(f"{JOBS} alter table jobs add status text default 'sent'; {ADD_JOBS}")
     code, document = team.init(*sidekiq, "--where=status = 'new'", f"--done=status = '{state}'")
     assert (code, Facts("other values ... claim") in document["warnings"]) == (0, is_warned)
+
+
+def test_a_time_that_the_newest_rows_have_too_is_no_mark(team, sidekiq):
+    team.sql(UNMARKED.format("ordered timestamptz"))
+    add_jobs(team, 50)
+    team.sql("update jobs set ordered = now()")
+    assert team.init(*sidekiq)[1]["due"] == 50

@@ -281,3 +281,43 @@ def test_an_ignored_attribute_gets_a_warning_whose_advice_keeps_it(team, sidekiq
     team.init("--send=class = coalesce(wrapped, job_class), attributes = jsonb_build_object('class', job_class)")
     team.relay("run", "--drain")
     assert {job["class"]: job.get("wrapped") for job in jobs(redis_client)} == {wrapper: "Mail", "Note": None}
+
+
+def test_a_proposal_without_a_key_is_questioned_if_the_topic_has_keys(outbox):
+    outbox.create("customer text, payload jsonb not null")
+    question = Facts("records have keys ... key =")
+    assert question not in outbox.init("--dry-run")[1]["warnings"]
+    outbox.produce(b"1", partitioner="fnv1a")
+    assert question not in outbox.init("--dry-run", "--send=key = null")[1]["warnings"]
+    code, document = outbox.init("--accept=left_behind")
+    assert (code, question in document["warnings"], "partitioner" in outbox.client()) == (0, True, False)
+
+
+@pytest.mark.parametrize(("key", "problems"), [(b"\xff", ["binary_key"]), (b"\0", ["binary_key"]), ("ü", [])])
+def test_the_topic_shows_the_binary_keys_of_an_empty_table(outbox, kafka, key, problems):
+    outbox.create("message_key bytea, payload jsonb not null")
+    producer = Producer(kafka.client)
+    producer.produce(outbox.topic, b"1", key)
+    assert producer.flush(60) == 0
+    assert list(outbox.init()[1]["problems"]) == problems
+
+
+@pytest.mark.parametrize(("value", "is_warned"), [("value::text", True), ("value", False)])
+def test_a_computed_value_gets_a_warning_if_the_topic_has_tombstones(outbox, value, is_warned):
+    outbox.create("message_key text, value jsonb")
+    outbox.produce(None)
+    code, document = outbox.init(f"--send=value = {value}")
+    assert (code, Facts("topic has tombstones") in document["warnings"]) == (0, is_warned)
+
+
+def test_a_replaced_queue_header_gets_a_warning_whose_advice_keeps_it(outbox):
+    row = f"""('{outbox.topic}', 'Paid', '1', '{{"queue": "billing"}}')"""
+    outbox.create("topic text, event_type text, payload jsonb not null, metadata jsonb", row)
+    assert Facts("--set queue=") in outbox.init("--send=headers = metadata", "--dry-run")[1]["warnings"]
+    assert Facts("--set queue=") not in outbox.init("--send=headers = metadata", "--set=queue=")[1]["warnings"]
+    assert [record.headers["queue"] for record in outbox.delivered()] == [b"billing"]
+
+
+def test_a_number_as_the_arguments_gets_the_sql_that_sends_it(team, sidekiq):
+    team.sql(JOBS)
+    assert team.init(*sidekiq, "--send=args = id")[1]["error"]["message"] == Facts("jsonb_build_array(id)")

@@ -210,3 +210,10 @@ def test_a_bridge_that_deletes_its_rows_names_only_the_trigger_on_delete(team, s
     team.sql(f"{JOBS}{AUDIT} create trigger archive after delete on jobs for each row execute function note()")
     (warning,) = (text for text in team.init(*sidekiq, "--done=delete")[1]["warnings"] if "trigger" in text)
     assert (warning, warning.count("trigger")) == (Facts("archive ... relay_worker"), 1)
+
+
+@pytest.mark.parametrize("has_index", [True, False])
+def test_an_id_without_an_index_gets_a_warning(team, sidekiq, has_index):
+    team.sql(JOBS if has_index else f"{JOBS} alter table jobs drop constraint jobs_pkey")
+    code, document = team.init(*sidekiq, "--set=id=id")
+    assert (code, Facts("no index ... id") not in document["warnings"]) == (0, has_index)

@@ -1,0 +1,50 @@
+"""Compares a proposal with the keys and tombstones in its topics. If a poller deletes its rows, only these remain."""
+
+from __future__ import annotations
+
+from relay.adopt.bridge.draft import BridgeDraft, Doubt
+from relay.adopt.inventory import sample
+from relay.adopt.planning.drafts.drafting import sends_bytes
+from sinks.contract.takeover import Habits
+
+
+def missing_key_doubt(draft: BridgeDraft, habits: Habits) -> Doubt | None:
+    """Ask about a proposal without a key if the topic's records have keys."""
+    if not habits.has_keys or "key" in draft.keys or "key" in draft.answered:
+        return None
+    question = "The topic's records have keys. Should new ones have none? If not, the answer is: key = its column"
+    return Doubt(question, stops_script=False)
+
+
+def binary_key_problem(draft: BridgeDraft, habits: Habits) -> str | None:
+    """Describe a `bytea` key that is sent as text, although the topic's keys have other bytes."""
+    is_converted = draft.sql_of(draft.keys.get("key")).startswith("convert_from(")
+    if not (is_converted and habits.has_binary_keys):
+        return None
+    return "the topic has keys that are not UTF-8 text. The relay cannot send a row with such a key"
+
+
+def null_value_doubt(draft: BridgeDraft, habits: Habits) -> Doubt | None:
+    """Ask whether null values stand for tombstones, if the table or the topic has some."""
+    column = draft.payload
+    if column is None or column.not_null or "body" in draft.answered:
+        return None
+    if "key" not in draft.keys or not sends_bytes(draft.sink):
+        return None
+    with draft.sampling():
+        if not (habits.has_tombstones or draft.sample.has_rows(sample.condition("is_null", column))):
+            return None
+    evidence = "The topic has tombstones" if habits.has_tombstones else f"Some rows have a null {column.name}"
+    question = (
+        f"{evidence}. Should a null value be sent as an empty one? To send a tombstone, which deletes its key, the "
+        f"answer is: value = {column.quoted}"
+    )
+    return Doubt(question, stops_script=habits.has_tombstones)
+
+
+def tombstone_warning(draft: BridgeDraft, habits: Habits) -> str | None:
+    """Warn of a stated value that sends no tombstones to a topic which has some."""
+    sends_tombstones = "kafka.tombstone" in draft.sql_of(draft.keys.get("headers"))
+    if sends_tombstones or not habits.has_tombstones or "body" not in draft.answered:
+        return None
+    return "the topic has tombstones. To send them too, state a key, and a nullable column as the value"
