@@ -278,7 +278,11 @@ class Examination:
         if fact is not MESSAGE:
             return self._warnings[fact]
         texts = [self.draft.warning, *self.review.warnings, *self._warnings[fact]]
-        texts += [self._partitioner_warning(), topic.tombstone_warning(self.draft, self._habits)]
+        texts += [
+            self._partitioner_warning(),
+            topic.tombstone_warning(self.draft, self._habits),
+            topic.text_key_warning(self.draft, self._habits),
+        ]
         return list(filter(None, texts))
 
     def _partitioner_warning(self) -> str | None:

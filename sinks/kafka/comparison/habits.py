@@ -21,10 +21,11 @@ def read_habits(reader: TopicReader, topics: Sequence[str], our_partitioner: str
     partitions = reader.partition_counts()
     existing_topics = [topic for topic in topics if topic in partitions][:MAX_TOPICS]
     records = [record for topic in existing_topics for record in _newest_keyed_records(reader, topic)]
+    binary_key_count = sum(_is_binary(record.key or b"") for record in records)
     habits = Habits(
         has_tombstones=any(record.value is None for record in records),
         has_keys=bool(records),
-        has_binary_keys=any(_is_binary(record.key or b"") for record in records),
+        has_binary_keys=2 * binary_key_count > len(records),
     )
     partitioner = their_partitioner(records, partitions, our_partitioner)
     if partitioner == our_partitioner:

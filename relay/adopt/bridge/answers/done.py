@@ -8,7 +8,7 @@ from typing import Any
 
 from relay.adopt.bridge.answers.expressions import CURRENT_TIME, checked_type, column_in
 from relay.adopt.bridge.answers.time_zone import zone_of_written_times
-from relay.adopt.bridge.checks.clock import as_local_times
+from relay.adopt.bridge.checks.clock import as_local_times, in_zone
 from relay.adopt.bridge.checks.condition import differs
 from relay.adopt.bridge.checks.fixed_times import has_logged_time
 from relay.adopt.bridge.checks.trial import Probe, Session, Trial, as_sql, check_sql
@@ -53,9 +53,10 @@ def _write_local_times(draft: BridgeDraft, zone: str) -> None:
     zoned_columns = [name for name, column in columns.items() if column.type == ZONED]
     for name, value in draft.changes.items():
         if isinstance(value, dict) and columns[name].type == LOCAL and zone.upper() != "UTC":
-            local_time = as_local_times(value["sql"], zone, zoned_columns)
-            if _is_same_time(draft.trial, value["sql"], zone, local_time):
-                value["sql"] = local_time
+            source = value["sql"]
+            # Across a change to summer time, an interval of days needs the first form, and one of hours the second.
+            candidates = (as_local_times(source, zone, zoned_columns), in_zone(f"({source})", zone))
+            value["sql"] = next((time for time in candidates if _is_same_time(draft.trial, source, zone, time)), source)
 
 
 def _is_same_time(trial: Trial, source: str, zone: str, local_time: str) -> bool:

@@ -10,7 +10,7 @@ from typing import Any
 from psycopg.sql import Literal
 
 from relay.adopt.bridge.answers.expressions import CURRENT_TIME, checked_type, column_in, source_of
-from relay.adopt.bridge.answers.time_zone import follows_file, keep_meaning
+from relay.adopt.bridge.answers.time_zone import ask_about_files_zone, follows_file, keep_meaning
 from relay.adopt.bridge.checks.condition import differs, looks_ahead, zone_dependent_comparisons
 from relay.adopt.bridge.checks.trial import Probe, Session, as_sql, check_sql, without_locks
 from relay.adopt.bridge.draft import BridgeDraft, Doubt, PollerCondition
@@ -74,6 +74,8 @@ def answer_condition(draft: BridgeDraft, condition: str) -> None:
     checked_type(draft, condition, allowed_types=("boolean",))
     has_due_time = _distribute(draft, terms)
     comparisons = zone_dependent_comparisons(draft.trial, condition)
+    draft.doubts.pop("time_zone", None)
+    ask_about_files_zone(draft, comparisons)
     if comparisons and follows_file(draft):
         draft.condition = None
     else:

@@ -26,12 +26,10 @@ def follows_file(draft: BridgeDraft) -> bool:
 
 def keep_meaning(draft: BridgeDraft, comparisons: Sequence[str]) -> str:
     """Rewrite the zone-dependent `comparisons` in the settings `where` and `waiting`. Returns the poller's zone."""
-    draft.doubts.pop("time_zone", None)
     if not comparisons:
         return "UTC"
     conditions = _conditions_in(draft, draft.keys)
-    kept_comparisons = {comparison for condition in conditions.values() for comparison in comparisons_in(condition)}
-    zone = _poller_zone(draft, comparisons, is_in_setting=not kept_comparisons.issuperset(comparisons))
+    zone = _poller_zone(draft, comparisons)
     if zone.upper() == "UTC":
         return zone
 
@@ -42,6 +40,27 @@ def keep_meaning(draft: BridgeDraft, comparisons: Sequence[str]) -> str:
         text = map_comparisons(condition, rewrite)
         draft.keys[name] = text if name == "where" else sql(text)
     return zone
+
+
+def ask_about_files_zone(draft: BridgeDraft, comparisons: Sequence[str]) -> None:
+    """Ask if a new due time would be read in a zone that the file has only from the database's default."""
+    is_from_file = "time_zone" in draft.keys.keys() - draft.given_settings and draft.is_as_in_file("time_zone")
+    if not is_from_file or not _is_in_setting(draft, comparisons) or _is_confirmed_in_file(draft):
+        return
+    zone = draft.keys["time_zone"]
+    if zone_in_rows(draft, draft.columns_in(list(comparisons))) != zone:
+        question = (
+            f"The due time would be read in {zone}, which is the database's default. Rails and Django connect in UTC. "
+            "In which zone does your poller connect?"
+        )
+        draft.doubts["time_zone"] = Doubt(question, stops_script=True)
+
+
+def _is_in_setting(draft: BridgeDraft, comparisons: Sequence[str]) -> bool:
+    """Return whether one of the comparisons has become `run_at` or `locked_until`, which use `time_zone`."""
+    conditions = _conditions_in(draft, draft.keys).values()
+    kept_comparisons = {comparison for condition in conditions for comparison in comparisons_in(condition)}
+    return not kept_comparisons.issuperset(comparisons)
 
 
 def zone_of_written_times(draft: BridgeDraft) -> str | None:
@@ -69,17 +88,13 @@ def _is_confirmed_in_file(draft: BridgeDraft) -> bool:
     return decides_due_time or is_in_condition or zone not in local_zones(draft.trial)
 
 
-def _poller_zone(draft: BridgeDraft, comparisons: Sequence[str], *, is_in_setting: bool) -> str:
-    """Return the zone that the user has stated, or that the rows show. Otherwise ask.
-
-    Args:
-        is_in_setting: a comparison has become `run_at` or `locked_until`, which use the setting `time_zone`.
-    """
+def _poller_zone(draft: BridgeDraft, comparisons: Sequence[str]) -> str:
+    """Return the zone that the user has stated, or that the rows show. Otherwise ask."""
     keys = draft.keys
     # A zone that the condition states for one comparison says nothing about the others.
     if "time_zone" in keys and ("time_zone" in draft.given_settings or _is_confirmed_in_file(draft)):
         return str(keys["time_zone"])
-    if is_in_setting:
+    if _is_in_setting(draft, comparisons):
         draft.follow_time_columns()
         return str(keys.get("time_zone", "UTC"))
     if zone := zone_in_rows(draft, draft.columns_in(list(comparisons))):

@@ -41,9 +41,9 @@ def as_local_times(source: str, zone: str, zoned_columns: Collection[str]) -> st
     def convert(reference: Reference) -> str | None:
         cast = _cast_of(reference)
         if cast:
-            return _in_zone("now()", zone) + cast.removeprefix("::timestamp").removesuffix("tz")
+            return in_zone("now()", zone) + cast.removeprefix("::timestamp").removesuffix("tz")
         is_zoned = cast == "" or (reference.name in zoned_columns and not reference.is_call)
-        return _in_zone(reference.text, zone) if is_zoned and not _has_zone(reference) else None
+        return in_zone(reference.text, zone) if is_zoned and not _has_zone(reference) else None
 
     return substitute(source, convert)
 
@@ -53,7 +53,7 @@ def as_zoned_times(source: str, zone: str, local_columns: Collection[str]) -> st
 
     def convert(reference: Reference) -> str | None:
         is_local = reference.name in local_columns and not reference.is_call
-        return _in_zone(reference.text, zone) if is_local and not _has_zone(reference) else None
+        return in_zone(reference.text, zone) if is_local and not _has_zone(reference) else None
 
     return substitute(source, convert)
 
@@ -69,5 +69,6 @@ def _has_zone(reference: Reference) -> bool:
     return [token.lower() for token in reference.after] == ["at", "time", "zone"]
 
 
-def _in_zone(time: str, zone: str) -> str:
+def in_zone(time: str, zone: str) -> str:
+    """Return SQL that converts between a `timestamptz` and the local time of `zone`."""
     return f"({time} at time zone {quoted(zone)})"

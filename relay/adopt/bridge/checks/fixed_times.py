@@ -16,6 +16,8 @@ RECENT: Final = timedelta(days=30)
 RECENT_DATE: Final = timedelta(days=2)
 """The greatest age of a logged date. People also choose dates, so only the current one, in any zone, counts."""
 YEAR: Final = timedelta(days=365)
+ROUND_NUMBER: Final = 1_000_000
+"""A multiple of this is a limit that a person has chosen, even if it would be a recent Unix time."""
 _UNIX_TIME: Final = re.compile(r"\b(\d{10})(?:\d{3})?\b")
 """Matches a number that may be a time in seconds or milliseconds. The group is the seconds."""
 _YEAR_NUMBER: Final = re.compile(r"20\d\d")
@@ -27,7 +29,8 @@ def has_logged_time(source: str) -> bool:
     """Return whether SQL has a time that is recent, or that is too exact for a person to have chosen it."""
     now = datetime.now(UTC)
     written_times = [time.replace(tzinfo=UTC) for time in times_in(source)]
-    unix_times = [datetime.fromtimestamp(int(seconds), UTC) for seconds in _UNIX_TIME.findall(source)]
+    exact_numbers = [number for number in map(int, _UNIX_TIME.findall(source)) if number % ROUND_NUMBER]
+    unix_times = [datetime.fromtimestamp(seconds, UTC) for seconds in exact_numbers]
     has_unix_time = any(now - YEAR < time < now + RECENT for time in unix_times)
     return has_unix_time or any(_looks_logged(time, now) for time in written_times)
 

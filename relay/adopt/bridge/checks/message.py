@@ -65,5 +65,5 @@ def deleted_row_question(trial: Trial, options: TableOptions) -> str | None:
         return None
     return (
         "Consumers get only the id of a row that the relay has deleted. Can they do without that row? If they load it, "
-        "mark a sent row instead of deleting it"
+        "go back, and mark a sent row instead of deleting it"
     )

@@ -18,10 +18,20 @@ def missing_key_doubt(draft: BridgeDraft, habits: Habits) -> Doubt | None:
 
 def binary_key_problem(draft: BridgeDraft, habits: Habits) -> str | None:
     """Describe a `bytea` key that is sent as text, although the topic's keys have other bytes."""
-    is_converted = draft.sql_of(draft.keys.get("key")).startswith("convert_from(")
-    if not (is_converted and habits.has_binary_keys):
+    if not (habits.has_binary_keys and _sends_bytes_as_key(draft)):
         return None
     return "the topic has keys that are not UTF-8 text. The relay cannot send a row with such a key"
+
+
+def text_key_warning(draft: BridgeDraft, habits: Habits) -> str | None:
+    """Warn of a key of another type than `bytea`, which the poller seems to encode as bytes."""
+    if not habits.has_binary_keys or "key" not in draft.keys or _sends_bytes_as_key(draft):
+        return None
+    return "the topic's keys are binary, but the relay sends a key as text. Keys and their partitions would change"
+
+
+def _sends_bytes_as_key(draft: BridgeDraft) -> bool:
+    return draft.sql_of(draft.keys.get("key")).startswith("convert_from(")
 
 
 def null_value_doubt(draft: BridgeDraft, habits: Habits) -> Doubt | None:

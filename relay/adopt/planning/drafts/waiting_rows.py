@@ -14,14 +14,14 @@ from relay.adopt.inventory.sample import condition
 from relay.adopt.libraries.custom_table import vocabulary as words
 from relay.adopt.libraries.custom_table.catalog import Column
 from relay.adopt.libraries.custom_table.checks import NUMBERS, TIMES
-from relay.adopt.libraries.custom_table.fragments import ZONED
-from relay.adopt.libraries.custom_table.options import NOW
+from relay.adopt.libraries.custom_table.fragments import ZONED, raw
+from relay.adopt.libraries.custom_table.options import NOW, Expression
 from relay.adopt.libraries.custom_table.versions import next_version, version_columns
-from relay.adopt.libraries.sql_text import names_in, quoted, strings_in
+from relay.adopt.libraries.sql_text import names_in, quoted, strings_in, terms_of
 from relay.adopt.planning.discovery import result_only_column
 from relay.adopt.planning.drafts.attempts import draft_attempts
 from relay.adopt.planning.drafts.draft import EPOCH_S, TEXTS, TIME_LIKE_TYPES, Draft, sql
-from relay.adopt.planning.drafts.marks import find_mark
+from relay.adopt.planning.drafts.marks import Mark, find_mark
 
 _FILTER_SETTINGS: Final = frozenset(("state", "empty", "where", "locked_until"))
 """The settings that select the waiting rows."""
@@ -60,14 +60,9 @@ def _draft_mark_from_rows(draft: Draft) -> dict[str, Any]:
     column = draft.unused_columns.pop(mark.column.name)
     draft.inferred_mark = column.name
     question = f"Only the newest rows differ in {column.name}. Does it show that the older ones are finished?"
-    # The poller's own index may have further terms. An index of the finished rows serves their clean-up.
-    predicates = [
-        predicate
-        for predicate in _usable_predicates(draft)
-        if column.name in names_in(predicate) and f"{column.quoted} IS NOT NULL" not in predicate
-    ]
-    if predicates:
-        _draft_filter_from_index(draft, predicates[0])
+    # The poller's own index may have further terms. A narrower index serves only some of its queries.
+    if predicates := [predicate for predicate in _usable_predicates(draft) if _excludes(draft, predicate, mark)]:
+        _draft_filter_from_index(draft, min(predicates, key=lambda predicate: len(terms_of(predicate))))
         draft.ask("where", question)
     elif mark.value == NOW:
         draft.set("empty", [*draft.keys.get("empty", ()), column.name], question)
@@ -75,6 +70,13 @@ def _draft_mark_from_rows(draft: Draft) -> dict[str, Any]:
         operator = "<>" if column.not_null else "is distinct from"
         draft.add_condition(f"{column.quoted} {operator} {str(mark.value).lower()}", question)
     return {column.name: mark.value}
+
+
+def _excludes(draft: Draft, predicate: str, mark: Mark) -> bool:
+    """Return whether an index leaves out the marked rows. One that has them serves their clean-up."""
+    if mark.column.name not in names_in(predicate) or draft.definition.runs_untrusted_code(predicate):
+        return False
+    return not draft.sample.has_rows(mark.test, raw(Expression(sql=predicate)))
 
 
 def _draft_version_changes(draft: Draft) -> dict[str, Any]:

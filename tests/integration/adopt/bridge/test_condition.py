@@ -212,12 +212,17 @@ def test_an_accepted_condition_stays_in_utc_through_a_change(team, sidekiq, redi
     assert (code, warning in document["warnings"], sent_of_two(team, redis_client, "UTC")) == (0, True, [-2])
 
 
-def test_a_zone_that_a_file_has_only_from_the_database_is_no_answer(team, sidekiq):
-    create(team, further_columns=", add created_at timestamp default now()")
+@pytest.mark.parametrize("comparison", ["created_at < now() - interval '1 min'", "later <= now()"])
+@pytest.mark.parametrize("first_term", ["true", "now() >= later"])
+def test_a_zone_that_a_file_has_only_from_the_database_is_no_answer(team, sidekiq, first_term, comparison):
+    create(team, further_columns=", add created_at timestamp default now(), add later timestamp not null")
     team.sql("alter table jobs drop run_at")
-    assert (team.init(*sidekiq)[0], team.settings()["time_zone"]) == (0, NEW_YORK)
-    code, document = team.init("--where=finished_at is null and created_at < now() - interval '1 min'")
-    assert (code, list(document["questions"])) == (2, ["time_zone"])
+    assert team.init(*sidekiq, f"--where=finished_at is null and {first_term}", "--accept=rows,message")[0] == 0
+    assert team.settings()["time_zone"] == NEW_YORK
+    where = f"--where=finished_at is null and {comparison}"
+    stays_in_utc = "later" in first_term and "later" not in comparison
+    assert list(team.init(where, "--dry-run")[1]["questions"]) == ([] if stays_in_utc else ["time_zone"])
+    assert team.init(where, "--set=time_zone=UTC")[0] == 0
 
 
 @pytest.mark.parametrize("first_term", ["now() >= run_at", "run_at <= now()"])
@@ -243,6 +248,19 @@ def test_a_zone_in_a_new_condition_is_not_ignored(team, sidekiq, redis_client):
     team.init(*sidekiq, where, "--set=time_zone=Asia/Tokyo")
     team.init(f"{where} at time zone 'UTC'", "--set=time_zone=Asia/Tokyo")
     assert sent_of_two(team, redis_client, "UTC") == [-2]
+
+
+@pytest.mark.parametrize("interval", ["2160 hours", "90 days"])
+def test_a_written_time_gets_the_zone_across_summer_time(team, sidekiq, interval):
+    create(team, further_columns=", add purge_at timestamp")
+    team.sql("alter table jobs drop run_at")
+    team.sql(ADD_JOBS)
+    done = f"--done=finished_at = now(), purge_at = now() + interval '{interval}'"
+    assert team.init(*sidekiq, done, f"--set=time_zone={NEW_YORK}", "--accept=message")[0] == 0
+    team.relay("run", "--drain")
+    team.sql(f"set timezone = '{NEW_YORK}'")
+    is_same = f"purge_at = (finished_at + interval '{interval}')::timestamp"
+    assert team.sql(f"select distinct {is_same} from jobs") == [(True,)]
 
 
 def test_a_written_time_keeps_its_own_zone_through_a_cast(team, sidekiq):
@@ -284,6 +302,7 @@ def test_the_creation_time_shows_the_zone_of_a_mark_only_if_the_finished_rows_ag
         ("run_at > '{yesterday}' and id > {seconds}", False),
         ("run_at < '9999-01-01' and due_s < 5 and hashtext(job_class) % 16 = 0", False),
         ("run_at = '1970-01-01'", False),
+        ("due_s < {round_number}", False),
         ("run_at <= (select max(backend_start) from pg_stat_activity) and age(run_at) > '0'", False),
     ],
 )
@@ -291,7 +310,8 @@ def test_a_time_from_a_log_is_refused(team, sidekiq, comparison, is_refused):
     team.sql(f"{JOBS} alter table jobs add due_s bigint")
     ((now, yesterday, seconds),) = team.sql("select now(), now() - interval '1 day', extract(epoch from now())::bigint")
     earlier_times = {"last_week": now.date() - timedelta(days=7), "old_seconds": seconds - 60 * 86_400}
-    condition = comparison.format(now=now, yesterday=yesterday, seconds=seconds, **earlier_times)
+    numbers = {"seconds": seconds | 1, "round_number": round(seconds, -6)}
+    condition = comparison.format(now=now, yesterday=yesterday, **numbers, **earlier_times)
     document = team.init(*sidekiq, f"--where=finished_at is null and {condition}", "--accept=message")[1]
     assert (list(document["problems"]), team.file.exists()) == (["fixed_time"] * is_refused, not is_refused)
 

@@ -88,6 +88,17 @@ def test_a_mark_keeps_the_other_terms_of_the_pollers_index(team, sidekiq, predic
     assert (code, document["due"]) == (0, due)
 
 
+@pytest.mark.parametrize("predicates", [["gone"], ["not gone and id > 205", "not gone"]])
+def test_an_index_of_other_rows_does_not_select_the_waiting_ones(team, sidekiq, predicates):
+    team.sql(UNMARKED.format("gone boolean not null default false"))
+    add_jobs(team, 206)
+    team.sql("update jobs set gone = true where id <= 200")
+    for predicate in predicates:
+        team.sql(f"create index on jobs (id) where {predicate}")
+    code, document = team.init(*sidekiq, "--done=gone = true", "--accept=rows,message")
+    assert (code, document["due"]) == (0, 6)
+
+
 def test_the_default_of_a_flag_is_no_mark(team, sidekiq):
     team.sql(UNMARKED.format("vip boolean not null default false"))
     add_jobs(team, 50)

@@ -302,6 +302,24 @@ def test_the_topic_shows_the_binary_keys_of_an_empty_table(outbox, kafka, key, p
     assert list(outbox.init()[1]["problems"]) == problems
 
 
+def test_one_binary_key_of_another_producer_stops_no_script(outbox, kafka):
+    outbox.create("message_key bytea, payload jsonb not null")
+    outbox.produce(b"1")
+    producer = Producer(kafka.client)
+    producer.produce(outbox.topic, b"1", b"\xff")
+    assert producer.flush(60) == 0
+    assert outbox.init()[0] == 0
+
+
+def test_a_number_as_the_key_gets_a_warning_if_the_topics_keys_are_binary(outbox, kafka):
+    outbox.create("aggregate_id bigint, payload jsonb not null")
+    producer = Producer(kafka.client)
+    producer.produce(outbox.topic, b"1", (42).to_bytes(8))
+    assert producer.flush(60) == 0
+    code, document = outbox.init()
+    assert (code, Facts("binary ... text") in document["warnings"]) == (0, True)
+
+
 @pytest.mark.parametrize(("value", "is_warned"), [("value::text", True), ("value", False)])
 def test_a_computed_value_gets_a_warning_if_the_topic_has_tombstones(outbox, value, is_warned):
     outbox.create("message_key text, value jsonb")
