@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 from relay.adopt.bridge.answers.expressions import CURRENT_TIME, checked_type, column_in
 from relay.adopt.bridge.answers.time_zone import zone_of_written_times
@@ -22,6 +22,11 @@ from relay.adopt.planning.drafts.draft import TEXTS, sql
 from relay.config.key_paths import nearest
 from relay.errors import UsageError
 
+_EXAMPLES: Final = (
+    "status = 'sent', sent_at = now(); or else: delete. If your poller leaves its rows as they are, add a column such "
+    "as sent_at"
+)
+
 
 def answer_done(draft: BridgeDraft, source: str) -> None:
     """Replace what happens to a sent row. A statement's own WHERE clause only finds the row, so it is ignored."""
@@ -29,7 +34,7 @@ def answer_done(draft: BridgeDraft, source: str) -> None:
     if "delete" in parts and "set" not in parts:
         draft.answer("done", "delete")
         return
-    pairs = assignments(parts.get("set", ""), "status = 'sent', sent_at = now(); or else: delete")
+    pairs = assignments(parts.get("set", ""), _EXAMPLES)
     draft.answer("done", {name: _new_value(draft, name, value) for name, value in pairs})
     draft.update = source
     if not draft.is_as_in_file("done"):

@@ -27,6 +27,7 @@ AUDIT = """
         ("processed = true and finished_at = now()", "comma ... AND"),
         ("processed = true, state = 'published'", "too long"),
         ("processed = id < 0", "still"),
+        ("nothing", "add a column"),
     ],
 )
 def test_an_update_that_could_never_work_is_refused(team, sidekiq, has_rows, done, fact):
