@@ -95,7 +95,7 @@ class Habits(NamedTuple):
     has_tombstones: bool = False
     has_keys: bool = False
     has_binary_keys: bool = False
-    """True if most keys have bytes that PostgreSQL cannot store as UTF-8 text. A few may be another producer's."""
+    """True if most keys of a topic have bytes that PostgreSQL cannot store as UTF-8 text."""
 
 
 class Comparable(ABC):

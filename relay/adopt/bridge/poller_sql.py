@@ -233,7 +233,8 @@ def _alias(parts: dict[str, str], schema: str, table: str) -> str:
         return table
     tokens = code_tokens(split_at(split_at(head, "using")[0][1], "from")[-1][1])
     has_schema = tokens[1:2] == ["."] and name_of(tokens[0]) == schema
-    words = [name_of(token) for token in tokens[2 * has_schema :] if token.lower() != "as"]
+    unqualified_tokens = tokens[2:] if has_schema else tokens
+    words = [name_of(token) for token in unqualified_tokens if token.lower() != "as"]
     if words[:1] != [table] or len(words) > 2:
         raise UsageError(f"expected a statement on {table} alone. For a join, use EXISTS, and name each table's schema")
     if "distinct" in names_in(head):

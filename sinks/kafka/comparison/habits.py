@@ -21,11 +21,10 @@ def read_habits(reader: TopicReader, topics: Sequence[str], our_partitioner: str
     partitions = reader.partition_counts()
     existing_topics = [topic for topic in topics if topic in partitions][:MAX_TOPICS]
     records = [record for topic in existing_topics for record in _newest_keyed_records(reader, topic)]
-    binary_key_count = sum(_is_binary(record.key or b"") for record in records)
     habits = Habits(
         has_tombstones=any(record.value is None for record in records),
         has_keys=bool(records),
-        has_binary_keys=2 * binary_key_count > len(records),
+        has_binary_keys=any(_has_binary_keys(records, topic) for topic in existing_topics),
     )
     partitioner = their_partitioner(records, partitions, our_partitioner)
     if partitioner == our_partitioner:
@@ -37,6 +36,11 @@ def read_habits(reader: TopicReader, topics: Sequence[str], our_partitioner: str
         _, advice = unknown_partitioner(records, partitions, our_partitioner)
         return habits._replace(partition_warning=advice)
     return habits._replace(partitioner=partitioner)
+
+
+def _has_binary_keys(records: Sequence[ConsumerRecord], topic: str) -> bool:
+    keys = [record.key or b"" for record in records if record.topic == topic]
+    return 2 * sum(map(_is_binary, keys)) > len(keys)
 
 
 def _is_binary(key: bytes) -> bool:

@@ -59,8 +59,10 @@ def _write_local_times(draft: BridgeDraft, zone: str) -> None:
     for name, value in draft.changes.items():
         if isinstance(value, dict) and columns[name].type == LOCAL and zone.upper() != "UTC":
             source = value["sql"]
-            # Across a change to summer time, an interval of days needs the first form, and one of hours the second.
-            candidates = (as_local_times(source, zone, zoned_columns), in_zone(f"({source})", zone))
+            candidates = [as_local_times(source, zone, zoned_columns)]
+            # Across a change to summer time, only this form keeps the meaning of an interval of hours.
+            if draft.trial.has_type(source, ZONED):
+                candidates.append(in_zone(f"({source})", zone))
             value["sql"] = next((time for time in candidates if _is_same_time(draft.trial, source, zone, time)), source)
 
 

@@ -10,6 +10,8 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
+from psycopg.sql import SQL
+
 from relay.adopt.inventory.sample import condition
 from relay.adopt.libraries.custom_table import vocabulary as words
 from relay.adopt.libraries.custom_table.catalog import Column
@@ -17,7 +19,7 @@ from relay.adopt.libraries.custom_table.checks import NUMBERS, TIMES
 from relay.adopt.libraries.custom_table.fragments import ZONED, raw
 from relay.adopt.libraries.custom_table.options import NOW, Expression
 from relay.adopt.libraries.custom_table.versions import next_version, version_columns
-from relay.adopt.libraries.sql_text import names_in, quoted, strings_in, terms_of
+from relay.adopt.libraries.sql_text import conjunction, names_in, quoted, strings_in, terms_of
 from relay.adopt.planning.discovery import result_only_column
 from relay.adopt.planning.drafts.attempts import draft_attempts
 from relay.adopt.planning.drafts.draft import EPOCH_S, TEXTS, TIME_LIKE_TYPES, Draft, sql
@@ -73,10 +75,15 @@ def _draft_mark_from_rows(draft: Draft) -> dict[str, Any]:
 
 
 def _excludes(draft: Draft, predicate: str, mark: Mark) -> bool:
-    """Return whether an index leaves out the marked rows. One that has them serves their clean-up."""
-    if mark.column.name not in names_in(predicate) or draft.definition.runs_untrusted_code(predicate):
+    """Return whether an index's terms on the mark's column select just the unmarked rows, as a poller's do."""
+    terms = [term for term in terms_of(predicate) if _columns_in(draft, term) == {mark.column.name}]
+    if not terms:
         return False
-    return not draft.sample.has_rows(mark.test, raw(Expression(sql=predicate)))
+    # Such a predicate must not be evaluated. If the draft takes it, the caller refuses the draft.
+    if draft.definition.runs_untrusted_code(predicate):
+        return f"{mark.column.quoted} IS NOT NULL" not in predicate
+    test = raw(Expression(sql=conjunction(terms)))
+    return not draft.sample.has_rows(SQL("({} is true) = ({})").format(test, mark.test))
 
 
 def _draft_version_changes(draft: Draft) -> dict[str, Any]:

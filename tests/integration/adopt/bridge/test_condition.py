@@ -263,6 +263,13 @@ def test_a_written_time_gets_the_zone_across_summer_time(team, sidekiq, interval
     assert team.sql(f"select distinct {is_same} from jobs") == [(True,)]
 
 
+def test_a_written_date_is_not_shifted(team, sidekiq):
+    create(team, further_columns=", add purge_at timestamp")
+    team.init(*sidekiq, "--done=finished_at = now(), purge_at = current_date + 30", "--set=time_zone=Europe/Berlin")
+    value = team.settings()["done"]["purge_at"]["sql"]
+    assert team.sql(f"select ({value})::timestamp::time::text") == [("00:00:00",)]
+
+
 def test_a_written_time_keeps_its_own_zone_through_a_cast(team, sidekiq):
     create(team, further_columns=", alter finished_at type timestamp")
     time = "timezone('utc', now())::timestamp(0)"

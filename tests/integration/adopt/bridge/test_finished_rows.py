@@ -88,7 +88,7 @@ def test_a_mark_keeps_the_other_terms_of_the_pollers_index(team, sidekiq, predic
     assert (code, document["due"]) == (0, due)
 
 
-@pytest.mark.parametrize("predicates", [["gone"], ["not gone and id > 205", "not gone"]])
+@pytest.mark.parametrize("predicates", [["gone"], ["gone and id < 0"], ["not gone and id > 205", "not gone"]])
 def test_an_index_of_other_rows_does_not_select_the_waiting_ones(team, sidekiq, predicates):
     team.sql(UNMARKED.format("gone boolean not null default false"))
     add_jobs(team, 206)
@@ -97,6 +97,14 @@ def test_an_index_of_other_rows_does_not_select_the_waiting_ones(team, sidekiq, 
         team.sql(f"create index on jobs (id) where {predicate}")
     code, document = team.init(*sidekiq, "--done=gone = true", "--accept=rows,message")
     assert (code, document["due"]) == (0, 6)
+
+
+def test_the_terms_of_an_index_with_a_function_are_not_dropped_silently(team, sidekiq):
+    team.sql(UNMARKED.format("gone timestamptz"))
+    add_jobs(team, 206)
+    team.sql("update jobs set gone = now() where id <= 200")
+    team.sql("create index on jobs (id) where gone is null and lower(job_class) = 'a'")
+    assert team.init(*sidekiq, "--done=gone = now()", "--accept=rows,message")[0] == 1
 
 
 def test_the_default_of_a_flag_is_no_mark(team, sidekiq):
