@@ -63,7 +63,8 @@ def _draft_mark_from_rows(draft: Draft) -> dict[str, Any]:
     draft.inferred_mark = column.name
     question = f"Only the newest rows differ in {column.name}. Does it show that the older ones are finished?"
     # The poller's own index may have further terms. A narrower index serves only some of its queries.
-    if predicates := [predicate for predicate in _usable_predicates(draft) if _excludes(draft, predicate, mark)]:
+    predicates = [predicate for predicate in _usable_predicates(draft) if _selects_unmarked(draft, predicate, mark)]
+    if predicates:
         _draft_filter_from_index(draft, min(predicates, key=lambda predicate: len(terms_of(predicate))))
         draft.ask("where", question)
     elif mark.value == NOW:
@@ -74,7 +75,7 @@ def _draft_mark_from_rows(draft: Draft) -> dict[str, Any]:
     return {column.name: mark.value}
 
 
-def _excludes(draft: Draft, predicate: str, mark: Mark) -> bool:
+def _selects_unmarked(draft: Draft, predicate: str, mark: Mark) -> bool:
     """Return whether an index's terms on the mark's column select just the unmarked rows, as a poller's do."""
     terms = [term for term in terms_of(predicate) if _columns_in(draft, term) == {mark.column.name}]
     if not terms:

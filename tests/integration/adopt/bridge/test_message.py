@@ -311,6 +311,17 @@ def test_one_binary_key_of_another_producer_stops_no_script(outbox, kafka):
     assert outbox.init()[0] == 0
 
 
+def test_the_text_keys_of_one_topic_do_not_hide_the_binary_keys_of_another(outbox, kafka):
+    other_topic = kafka.new_topic()
+    rows = f"('{outbox.topic}', 'a', '1'), ('{other_topic}', 'b', '1')"
+    outbox.create("topic text, message_key bytea, payload jsonb not null", rows)
+    outbox.produce(b"1")
+    producer = Producer(kafka.client)
+    producer.produce(other_topic, b"1", b"\xff")
+    assert producer.flush(60) == 0
+    assert list(outbox.init("--set=sink.topic=")[1]["problems"]) == ["binary_key"]
+
+
 def test_a_number_as_the_key_gets_a_warning_if_the_topics_keys_are_binary(outbox, kafka):
     outbox.create("aggregate_id bigint, payload jsonb not null")
     producer = Producer(kafka.client)
