@@ -1,5 +1,5 @@
 # frozen_string_literal: true
 
 module OutboxRelay
-  VERSION = "1.21.2"
+  VERSION = "1.21.3"
 end
