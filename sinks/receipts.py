@@ -3,7 +3,7 @@
 During a cut-over a batch has `Receipts`, and the relay keeps them in its ledger. `relay verify` compares the ledger
 with the broker if the sink is `Readable` or `Counting`. A hand-over can wait for the consumers of a `Consumed` sink.
 A sink with a history always gets `Receipts`, and `relay trace` asks a `Traceable` one about their positions.
-A ramp asks a `Tracked` sink which of the ledger's jobs have finished.
+A cut-over asks a `Tracked` sink which of the ledger's jobs have finished.
 The methods of these classes are called on an object that was not opened and sends nothing; it is closed afterwards.
 """
 
@@ -28,7 +28,10 @@ class Receipt:
     destination: str | None
     """Topic, queue or stream."""
     digest: int
-    """The `digest` of the payload. A `Readable` sink hashes the bytes that it reads back, including the envelope."""
+    """The `digest` of the payload. A `Readable` sink hashes the bytes that it reads back, including the envelope.
+
+    A sink that `KnowsWorkers` may instead hash what the job has in common with its retries: see `Failure.digest`.
+    """
     position: str | None = None
     """The broker's identifier of this copy: `partition:offset`, a stream entry's id, an SQS message id or a job id.
 
@@ -171,6 +174,8 @@ class Tracker(ABC):
 
     loses_jobs: ClassVar[bool] = False
     """True if a job can leave the broker without having finished. The subclass then overrides `gone`."""
+    recorder: ClassVar[str] = ""
+    """The name of the code that consumers must load to record their results; empty if the broker shows them."""
 
     def begin(self) -> None:
         """Record the consumers' positions before a ramp's first step.
@@ -188,6 +193,10 @@ class Tracker(ABC):
     def results(self, destination: str, jobs: Sequence[SentJob]) -> Sequence[JobResult]:
         """Return one result for each job. If the sink has a `sole_destination`, a ramp's first call has no jobs."""
 
+    def absent_groups(self, destination: str) -> Sequence[str]:
+        """Return the consumer groups that should read `destination`, but of whose consumers the broker has no trace."""
+        return ()
+
     def gone(self, destination: str, jobs: Sequence[SentJob]) -> Sequence[SentJob]:
         """Return the jobs that the broker will not give to a consumer again. This is rarely called, and may be slow."""
         return ()
@@ -198,7 +207,7 @@ class Tracker(ABC):
 
 
 class Tracked(ABC):
-    """A mixin for a sink that can tell a ramp which jobs its consumers have finished."""
+    """A mixin for a sink that can tell a cut-over which jobs its consumers have finished."""
 
     @abstractmethod
     def tracker(self, ledger: str, notes: dict[str, Any]) -> Tracker:

@@ -74,6 +74,19 @@ class FailedJob(NamedTuple):
     error: str
 
 
+class Failure(NamedTuple):
+    """A `FailedJob` of any producer, with the values that find its receipts if a relay has sent it."""
+
+    kind: str
+    error: str
+    position: str | None = None
+    """The `Receipt.position` that this job would have; None if it is known to come from a relay."""
+    digest: int | None = None
+    """The `Receipt.digest` of the job of which this one may be a retry."""
+    has_run: bool = True
+    """False if this job is scheduled. It then only shows that an earlier job with this `digest` has failed."""
+
+
 class UnreadQueue(NamedTuple):
     """A queue to which no running worker listens."""
 
@@ -93,6 +106,10 @@ class KnowsWorkers(ABC):
     @abstractmethod
     def failed_relay_jobs(self, since: float) -> Iterator[FailedJob]:
         """As `KeepsFailures.failed_jobs`, but without the jobs that applications have enqueued directly."""
+
+    def failures(self, since: float) -> Iterator[Failure]:
+        """As `failed_relay_jobs`, but also with the retries that workers have enqueued as new jobs."""
+        return (Failure(*job) for job in self.failed_relay_jobs(since))
 
 
 class KeepsFailures(ABC):

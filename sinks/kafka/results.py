@@ -76,6 +76,14 @@ class KafkaTracker(Tracker):
             return [JobResult("unknown", "no consumer group has committed in this topic")] * len(jobs)
         return [self._result(names, destination, *map(int, job.position.split(":"))) for job in jobs]
 
+    def absent_groups(self, destination: str) -> Sequence[str]:
+        # Consumers that are scaled to zero have left their offsets.
+        return [
+            name
+            for name in self._groups
+            if not (self._snapshot.groups[name].members or self._snapshot.groups[name].commits)
+        ]
+
     def _result(self, names: Sequence[str], topic: str, partition: int, offset: int) -> JobResult:
         topic_partition = topic, partition
         for name in names:

@@ -110,7 +110,7 @@ class Plan:
     """
 
     def __init__(self, batch: Batch, push: Callable[[Message], Push], *, ordered: bool, ledger: str) -> None:
-        self._ledger = ledger
+        self.ledger = ledger
         self.positions: dict[int, str] = {}
         """The id of each message's stream entry, by `Message.id`. `outcomes` fills it in, if the batch has receipts."""
         self.refused: dict[int, Outcome] = {}
@@ -126,7 +126,7 @@ class Plan:
         self._key_numbers = _number_keys(messages) if ordered else None
 
     def whole(self) -> Part:
-        return Part(self._groups, list(self.refused), self._key_numbers, self._ledger)
+        return Part(self._groups, list(self.refused), self._key_numbers, self.ledger)
 
     def parts(self, slot_of: Callable[[str], int]) -> dict[int, Part]:
         """Split the plan by cluster slot.
@@ -140,7 +140,7 @@ class Plan:
         for message_id, key in self._withdrawn.items():
             withdrawn[slot_of(key)].append(message_id)
         slots = groups | withdrawn
-        return {slot: Part(groups[slot], withdrawn[slot], self._key_numbers, self._ledger) for slot in slots}
+        return {slot: Part(groups[slot], withdrawn[slot], self._key_numbers, self.ledger) for slot in slots}
 
     def outcomes(self, statuses: Mapping[int, str]) -> dict[int, Outcome]:
         """Convert the statuses that `run_script` returns into outcomes, both by `Message.id`.

@@ -15,7 +15,7 @@ import re
 from abc import abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import count, groupby
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 
 from sinks.receipts import FINISHED, JobResult, SentJob, Tracker
 from sinks.redis.connection import RedisConnection, request
@@ -50,8 +50,6 @@ class WorkerRecords(Tracker):
     """A tracker that reads the results that workers have recorded. `prefix` is the job library's key prefix."""
 
     loses_jobs = True
-    recorder: ClassVar[str]
-    """The name of the code that workers must load."""
 
     def __init__(self, connect: Callable[[], RedisConnection], ledger: str, prefix: str) -> None:
         self._connect, self._ledger, self._prefix = connect, ledger, prefix

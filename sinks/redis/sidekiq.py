@@ -15,23 +15,26 @@ from pydantic import AfterValidator, BeforeValidator, Field, TypeAdapter
 
 from sinks.base import SHADOW, Batch, Message, SinkConfig, read_headers
 from sinks.doctor import NOT_A_CLASS, Backlog, Finding
-from sinks.receipts import Tracked, Tracker
+from sinks.receipts import Receipt, Tracked, Tracker
 from sinks.redis.connection import bulk
 from sinks.redis.doctor import UNKNOWN_CLASS, Write
 from sinks.redis.fence import SAMPLE_JOBS, JobSink, extrapolate
-from sinks.redis.plan import Command, Push, check_size
+from sinks.redis.plan import Command, Plan, Push, check_size
 from sinks.redis.results import SidekiqTracker
 from sinks.redis.sidekiq_job import EXPECTED_QUEUE, KIND, RESERVED_ATTRIBUTES, JobWriter, attributes, is_queue_name
 from sinks.redis.sidekiq_workers import examine_workers, unread_queues
 from sinks.redis.url import RedisOptions, RedisUrl, no_cluster
+from sinks.shared.active_job import id_digest, retried_error
 from sinks.shared.names import NamingOptions, is_ruby_class, listed
 from sinks.shared.preview import Preview, Previewed, Rendered
 from sinks.template import Template
-from sinks.window import FailedJob, KeepsFailures, KnowsWorkers, Load, UnreadQueue, Wanted
+from sinks.window import FailedJob, Failure, KeepsFailures, KnowsWorkers, Load, UnreadQueue, Wanted
 from sinks.wire import DUE_AT, destination_of, digits_kept, due_at, replay_of
 
 FAILED_PAGE_SIZE = 500
 """The number of failed jobs that one request reads."""
+RETRY_PATTERN = '*"exception_executions":{"*'
+"""Matches the Active Jobs that `retry_on` has enqueued, so that Redis returns no other scheduled jobs."""
 
 
 def _check_queue(queue: Template) -> Template:
@@ -159,6 +162,37 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, KnowsWorkers, Tracked,
     def failed_relay_jobs(self, since: float) -> Iterator[FailedJob]:
         return map(_failure_of, filter(_is_from_relay, self._read_failed(since)))
 
+    def failures(self, since: float) -> Iterator[Failure]:
+        for job in self._read_failed(since):
+            yield Failure(*_failure_of(job), str(_field(job, "jid")), id_digest(_active_job_data(job)))
+        for job in self._read_scheduled_retries():
+            data = _active_job_data(job)
+            if error := retried_error(data):
+                yield Failure(_failure_of(job).kind, error, str(_field(job, "jid")), id_digest(data), has_run=False)
+
+    def receipt(self, message: Message, plan: Plan) -> Receipt:
+        # Nothing reads a job back from Sidekiq, so the digest is free to identify an Active Job across its retries.
+        if plan.ledger and (job_digest := id_digest(self._data_of(message))) is not None:
+            return Receipt(plan.destination(message.id), job_digest, self.job_id(message))
+        return super().receipt(message, plan)
+
+    def _data_of(self, message: Message) -> Any:
+        """Return the Active Job data of a message, with at least its `job_id`; None for a plain job."""
+        overrides = attributes(message.headers)
+        if "class" in overrides:
+            data = _parsed(message.payload)
+            return data[0] if isinstance(data, list) and data else data
+        is_wrapped = self.config.options.active_job and "wrapped" not in overrides
+        return {"job_id": str(message.message_id)} if is_wrapped else None
+
+    def _read_scheduled_retries(self) -> Iterator[bytes]:
+        cursor = None
+        while cursor != b"0":
+            cursor, page = self._read(
+                "ZSCAN", self._key("schedule"), cursor or 0, "MATCH", RETRY_PATTERN, "COUNT", 10 * FAILED_PAGE_SIZE
+            )
+            yield from page[::2]
+
     def _read_failed(self, since: float) -> Iterator[bytes]:
         if not self._is_open:
             self.open()
@@ -277,12 +311,22 @@ def _unknown_class(job: bytes) -> str | None:
     return f"{name} ({_field(job, 'error_class')})" if _is_from_relay(job) and is_missing else None
 
 
+def _active_job_data(job: bytes) -> Any:
+    arguments = _field(job, "args")
+    return arguments[0] if _field(job, "wrapped") and isinstance(arguments, list) and arguments else None
+
+
+def _parsed(text: bytes | None) -> Any:
+    try:
+        return json.loads(text or b"")
+    except (ValueError, RecursionError):
+        return None
+
+
 def _field(job: bytes | None, name: str) -> Any:
     """Return a field of a job's JSON, or None if the field is missing or the job is not a JSON object."""
-    try:
-        return json.loads(job or b"")[name]
-    except (ValueError, TypeError, KeyError, RecursionError):
-        return None
+    fields = _parsed(job)
+    return fields.get(name) if isinstance(fields, dict) else None
 
 
 def _time_field(job: bytes | None, name: str) -> float | None:

@@ -79,6 +79,14 @@ class StreamTracker(Tracker):
                     )
         return results
 
+    def absent_groups(self, destination: str) -> Sequence[str]:
+        groups = self._read_groups(destination)
+        # Redis lists a consumer until somebody deletes it, even if its process has ended.
+        used_names = [name for name, group in groups.items() if group[b"consumers"]]
+        if self._groups:
+            return [name for name in self._groups if name not in used_names]
+        return [] if used_names else list(groups)
+
     def _read_groups(self, stream: str) -> dict[str, dict[bytes, Any]]:
         if stream not in self._group_cache:
             try:
