@@ -122,6 +122,17 @@ def check_not_replaced(query: Query, settings: Settings, changes: Difference) ->
         raise FileReplaced("a later relay apply has replaced this configuration (see relay audit)")
 
 
+def check_keeps_cutovers(query: Query, settings: Settings) -> None:
+    """Raise `ActionRequired` if the configuration lacks a cut-over whose jobs only the relays take."""
+    params = {"configured": list(settings.sources.at("adopt") or ())}
+    for (name,) in query(statement("admin/apply/dropped_cutovers"), params):
+        raise ActionRequired(
+            f'the cut-over "{name}" is at 100%, but this configuration has no [adopt.{name}]. If your existing workers '
+            f"are stopped, nobody would run its jobs. First run relay cutover rollback {name} with the previous "
+            "configuration, and start those workers. To apply this one anyway, pass --drop-cutover"
+        )
+
+
 def apply(
     database: Database,
     settings: Settings,

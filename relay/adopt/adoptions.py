@@ -121,7 +121,7 @@ class Adoptions:
         """Wait for up to `seconds` until the stopping movers have ended their head starts."""
         deadline = time.monotonic() + seconds
         for mover in self._movers.values():
-            if mover.mode.may_return and mover.adoption.head_start:
+            if mover.adoption.head_start and (mover.mode.may_return or mover.adoption.workers_remain):
                 mover.ended.wait(max(deadline - time.monotonic(), 0.0))
 
     def _run_counts(self) -> None:

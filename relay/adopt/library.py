@@ -39,6 +39,8 @@ Optional statements:
 
 `skipped`: counts the unfinished rows that `take` and `sample` always leave out, due or not, filtered by `queues` and
     `kinds`: schedules, members of batches, and other rows that are not ordinary jobs. Returns the columns of `SKIPPED`.
+`history`: counts the newest `limit` finished jobs, filtered by `queues` and `kinds`. Returns the columns of `SKIPPED`,
+    where `reason` is null for jobs that could have moved. It shows what a table whose workers keep up will get.
 `restored`: repairs the library's other tables after a rollback has put the jobs with these `ids` back into the main
     table, as they were before `finish`. It also gets `their_kinds` and `their_queues` (text[]).
 `lock`: takes the table locks that keep the library's clean-up away from jobs during a rollback. The rollback waits
@@ -262,6 +264,10 @@ class Library:
         """
         return []
 
+    def has_steps_for(self, sink_type: str | None) -> bool:
+        """Return whether the steps on the library's page in the manual apply to a sink of this type."""
+        return True
+
     def cautions(self) -> list[str]:
         """Return the risks that only the user can rule out. The plan and the start of a cut-over print them."""
         return []
@@ -372,6 +378,13 @@ class Library:
     def statement(self, name: str, **instead: Composable) -> Composed:
         """Return the statement `name` with its placeholders filled from `names`, overridden by `instead`."""
         return SQL(self._text(name)).format(**{**self.names(), **instead})
+
+    def sample_with_staying(self) -> Composed:
+        """Return the statement `sample`, without its condition that leaves out the jobs which `skipped` counts.
+
+        The default turns off the placeholders `{ordinary}` and `{free}`, which are conditions, and `{reason}`.
+        """
+        return self.statement("sample", ordinary=SQL("true"), free=SQL("true"), reason=SQL("null::text"))
 
     def has(self, name: str) -> bool:
         """Return whether the library has the optional statement `name`."""

@@ -13,7 +13,7 @@ from relay.commands.adopt_plan import STATEMENT_TIMEOUT_S, plan
 from relay.commands.adoptions import skipped_line
 from relay.commands.connection import database_of, open_database
 from relay.commands.options import reason, show_options
-from relay.commands.output import age, print_fields, print_json, print_result
+from relay.commands.output import age, print_fields, print_json, print_notice, print_result
 from relay.config.key_paths import nearest
 from relay.errors import CheckFailed, ConfigError, UsageError
 from relay.runtime.terminal import counted, one_line, print_table
@@ -97,12 +97,15 @@ def inventory(options: Globals, name: str, payload: bool, as_json: bool, databas
 def forget(options: Globals, table: str, as_json: bool) -> None:
     """Stop monitoring a source table.
 
-    Use this command after you have deliberately removed the trigger or the adoption of TABLE.
+    Use this command after you have deliberately removed the trigger or the adoption of TABLE. It also drops the trigger
+    that a finished cut-over has kept for its head start.
     """
     from relay.admin import source_tables
+    from relay.adopt.cutover import head_start
 
     with database_of(options, "relay adopt forget") as (database, _):
         name = source_tables.forget(database, table)
+        head_start.drop_unused(database, name, print_notice)
     print_result(f"{name} is no longer expected to feed the relay", {"forgotten": name}, as_json=as_json)
 
 

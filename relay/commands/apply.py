@@ -57,6 +57,13 @@ if TYPE_CHECKING:
     cls=VariableOption,
     help="First install or upgrade the schema, and give adopted tables their grants, indexes and triggers.",
 )
+@click.option(
+    "--drop-cutover",
+    is_flag=True,
+    envvar="OUTBOX_RELAY_APPLY_DROP_CUTOVER",
+    cls=VariableOption,
+    help="Accept a configuration that lacks the adoption of an unfinished cut-over at 100%.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def apply(
@@ -68,6 +75,7 @@ def apply(
     drain: float | None,
     unless_replaced: bool,
     setup: bool,
+    drop_cutover: bool,
     as_json: bool,
 ) -> None:
     """Write the configured sinks, routes and schedules into the database, then route the messages that had no route.
@@ -90,6 +98,8 @@ def apply(
             if unless_replaced:
                 raise
             print_notice(f"Warning: {error}, so this is a rollback. In startup scripts, use --unless-replaced")
+        if not drop_cutover:
+            apply_admin.check_keeps_cutovers(database.query, settings)
         _check_expressions(database, settings)
         if settings.adopt and (dry_run or not setup):
             warn_of_missing_steps(options, database)

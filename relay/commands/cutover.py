@@ -11,6 +11,7 @@ import click
 from relay.commands import Globals
 from relay.commands.adoptions import adoption_of, sink_settings, skipped_line, utc
 from relay.commands.connection import database_of
+from relay.commands.migration_steps import FIRST_STEPS, FULL_SHARE_STEPS, LAST_STEPS, print_steps
 from relay.commands.options import Percent, reason
 from relay.commands.output import age, confirm, print_json, print_notice, print_result
 from relay.commands.ramp import print_tallies, ramp
@@ -62,6 +63,8 @@ def start(options: Globals, name: str, as_json: bool) -> None:
         step = f"relays send no rows yet. Stop the table's old reader, and then run: relay cutover set {name} 100"
     text = f'the cut-over "{name}" has started: {step}'
     print_result(text, {"adoption": name, "share": 0}, as_json=as_json)
+    if not as_json:
+        print_steps(adoption, FIRST_STEPS)
 
 
 @cutover.command()
@@ -193,7 +196,7 @@ def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool)
 
 @cutover.command()
 @click.argument("name")
-@click.option("--ignore-workers", is_flag=True, help="Finish even if moved jobs are unread or failing in the broker.")
+@click.option("--ignore-workers", is_flag=True, help="Finish even if jobs lack a worker, or fail in the new ones.")
 @reason()
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
@@ -210,7 +213,8 @@ def finish(options: Globals, name: str, ignore_workers: bool, as_json: bool) -> 
         _verify_waiting_period(options, database, adoption)
         cutover_status = read_status(database, adoption, options.usable().sinks.get(sink), sample=None)
         failed_gates = [f"{gate.name}: {gate.found}" for gate in cutover_status.gates if not gate.holds]
-        for concern in _check_new_workers(options, database, adoption, thorough=True):
+        concerns = _check_new_workers(options, database, adoption, thorough=True)
+        for concern in [*concerns, *_check_old_workers(options, database, adoption)]:
             if concern.blocks and not ignore_workers:
                 failed_gates.append(one_line(f"workers: {concern.text}; correct that, or pass --ignore-workers"))
             else:
@@ -220,13 +224,17 @@ def finish(options: Globals, name: str, ignore_workers: bool, as_json: bool) -> 
         if failed_gates:
             raise CheckFailed(f'the cut-over "{name}" is not finished: ' + "\n".join(failed_gates))
         steps.finish(database, name, cutover_status.state, log_details(cutover_status))
-        head_start.turn_off(database, adoption, print_notice)
+        # Without the head start, the remaining workers would take most new jobs.
+        if not (adoption.workers_remain and adoption.head_start):
+            head_start.turn_off(database, adoption, print_notice)
         if jobs := stranded.count_still_reserved(database, name):
             raise CheckFailed(f"the cut-over is finished, but there are {stranded.still_reserved_message(name, jobs)}")
     text = f'the cut-over "{name}" is finished. Keep the relay and [adopt.{name}] while its table has or gets jobs'
     if adoption.workers_remain:
-        text += ". Keep an existing worker for the jobs that stay"
+        text += f". Keep an existing worker for the jobs that stay, and [cutover.{name}] for the head start"
     print_result(text, {"adoption": name, "finished": True}, as_json=as_json)
+    if not as_json:
+        print_steps(adoption, LAST_STEPS)
 
 
 @cutover.command()
@@ -285,8 +293,10 @@ def _status(options: Globals, name: str, as_json: bool) -> dict[str, Any]:
         if adoption.cutover and adoption.cutover.auto_start and read_state(database, name) is None:
             return _not_started(options, name, as_json)
         cutover_status = read_status(database, adoption, options.usable().sinks.get(sink))
-        if cutover_status.state.finished_at is None:
-            cutover_status = replace(cutover_status, new_workers=_check_new_workers(options, database, adoption))
+        is_running = cutover_status.state.finished_at is None
+        concerns = _check_new_workers(options, database, adoption) if is_running else []
+        concerns += _check_old_workers(options, database, adoption)
+        cutover_status = replace(cutover_status, new_workers=concerns)
     if not as_json:
         _print(name, sink, adoption, cutover_status)
     return {"adoption": name, "sink": sink, "next": cutover_status.next_step(name), **cutover_status.document()}
@@ -341,7 +351,10 @@ def _change_share(options: Globals, name: str, share: int, step: str, result_tex
     for concern in concerns:
         print_notice(one_line(f"warning: {concern.text}"))
     if not adoption.is_bridge and not as_json:
-        click.echo(f"next: {'check the new workers. Then ' * bool(concerns)}{_next_step(adoption, share)}")
+        precondition = "check the new workers. Then " if concerns else ""
+        click.echo(f"next: {precondition}{_next_step(adoption, share)}")
+        if share == 100:
+            print_steps(adoption, FULL_SHARE_STEPS)
 
 
 def _next_step(adoption: AdoptionSettings, share: int) -> str:
@@ -358,13 +371,21 @@ def _next_step(adoption: AdoptionSettings, share: int) -> str:
 def _check_new_workers(
     options: Globals, database: Database, adoption: AdoptionSettings, *, thorough: bool = False
 ) -> list[Concern]:
-    from relay.adopt.cutover.new_workers import Concern, check_new_workers
+    from relay.adopt.cutover.new_workers import check_new_workers, not_checked
 
     try:
         sink = sink_settings(options, str(adoption.sink))
         return list(check_new_workers(database, adoption, sink, thorough=thorough))
     except RelayError as error:
-        return [Concern(f"the new workers were not checked: {error}", blocks=False)]
+        return [not_checked(error)]
+
+
+def _check_old_workers(options: Globals, database: Database, adoption: AdoptionSettings) -> list[Concern]:
+    from relay.adopt.cutover.new_workers import Concern
+    from relay.adopt.cutover.staying import late_jobs
+
+    late = late_jobs(database, adoption, options.usable().sinks.get(str(adoption.sink)))
+    return [Concern(late.text, blocks=not late.has_worker)] if late else []
 
 
 def _verify_waiting_period(options: Globals, database: Database, adoption: AdoptionSettings) -> None:
@@ -463,3 +484,7 @@ def _print(name: str, sink: str, adoption: AdoptionSettings, cutover_status: Cut
     print_table(("AT", "STEP", "ROLLOUT", "BY"), steps)
     if command := cutover_status.next_step(name):
         click.echo(f"next: {command}")
+    if state.finished_at is not None:
+        print_steps(adoption, LAST_STEPS)
+    elif state.share == 100:
+        print_steps(adoption, FULL_SHARE_STEPS)

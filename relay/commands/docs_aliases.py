@@ -66,6 +66,11 @@ ALIASES: Final = {
     ),
     "migrating/libraries/table#bridge-the-table-permanently": "start/bridge",
     "migrating/libraries/table#what-changes-for-your-table": "reference/table#how-your-workers-must-claim",
+    "migrating/libraries/delayed_job#keep-the-transactional-enqueue": (
+        "migrating/tutorial#keep-the-transactional-enqueue"
+    ),
+    "migrating/libraries/delayed_job#what-changes-in-sidekiq": "migrating/tutorial#what-changes-in-sidekiq",
+    "migrating/libraries/solid_queue#switch-the-adapter": "migrating/libraries/solid_queue#after-the-finish",
     "migrating/overview#configure-an-adoption": "reference/table#describe-the-table",
     "migrating/overview#how-a-job-moves": "migrating/cutover#how-a-job-moves",
     "migrating/overview#inventory": "reference/table#describe-the-table",

@@ -77,6 +77,7 @@ def status(
     - schedules that fail to write their messages
     - a source table that has stopped feeding the relay
     - cut-overs that a schema migration has broken, and stranded jobs
+    - late jobs that a cut-over leaves to existing workers, if none is alive
     - publications, row security or a restore that stop or slow delivery
     - a configuration, here or in a running relay, that was not applied
 
@@ -108,7 +109,7 @@ def status(
             # Imported here because only a check needs the adapters of job libraries.
             from relay.adopt.cutover.faults import problem_lines
 
-            check_problems += problem_lines(database, settings, sinks)
+            check_problems += problem_lines(database, settings, sinks, max_age)
             if any(sink.known for sink in snapshot.sinks):
                 check_problems += drift_problems(database, settings, sinks)
             # Other checks may have given the cause already.
@@ -282,7 +283,10 @@ def _table_line(table: SourceTable) -> str:
     if table.returned_rows:
         oldest += f", {table.returned_rows:,} due for your existing workers (oldest: {age(table.returned_seconds)})"
     excluded = f", {table.excluded_text}" if table.excluded_rows else ""
-    return f"{table.title}: {table.state}{backlog}{oldest}{excluded}" + (f": {table.reasons}" if table.reasons else "")
+    share = "" if table.share is None else f", relays take {table.share}%"
+    return f"{table.title}: {table.state}{share}{backlog}{oldest}{excluded}" + (
+        f": {table.reasons}" if table.reasons else ""
+    )
 
 
 def _schedule_line(schedule: ScheduleStatus) -> str:

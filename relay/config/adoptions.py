@@ -71,8 +71,8 @@ class AdoptKeys(Frozen):
     """Whether the existing workers stop or remain after the cut-over. `"none"` is for a bridge: see
     docs/start/bridge.md.
 
-    If they remain, skipped jobs do not block `relay cutover finish`. With `"remain"` and `"none"`, the gates `quiet`
-    and `deployed` are off.
+    If they remain, skipped jobs do not block `relay cutover finish`, and the head start outlasts it. With `"remain"`
+    and `"none"`, the gates `quiet` and `deployed` are off.
     """
     shared_rate: CountOrZero = 500
     """The maximum number of jobs that each relay moves per second while existing workers are running.

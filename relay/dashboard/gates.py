@@ -44,6 +44,9 @@ def quick_gates(viewer: PanelReader, adoption: AdoptionSettings, share: int) -> 
         GateResult(*gates.share_gate(share)),
         *_check(viewer, "shadow", lambda database: gates.shadow_gates(database, adoption)),
         *_check(viewer, "verified, quiet, deployed", lambda database: gates.recorded_gates(database, adoption)),
+        GateResult(
+            "workers", None, f"the dashboard does not ask the broker; run: relay cutover status {adoption.name}"
+        ),
     ]
 
 

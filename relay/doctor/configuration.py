@@ -12,7 +12,7 @@ from relay.adopt.bridge.checks.condition import zone_warning
 from relay.adopt.bridge.checks.fixed_times import fixed_time_problem
 from relay.adopt.bridge.checks.trial import Trial
 from relay.adopt.bridge.install import gets_bridge_steps
-from relay.adopt.cutover import faults
+from relay.adopt.cutover import faults, staying
 from relay.adopt.inventory.backlog import current_source_tables
 from relay.adopt.inventory.report import kind_warnings, read_kinds, read_unknown
 from relay.adopt.libraries import table_checks
@@ -102,7 +102,13 @@ def cutovers(database: Database, settings: Settings) -> Iterator[Finding]:
             database, settings.adopt[name], reading_jobs=False
         ):
             yield KINDS[fault.code].found(f'cut-over "{name}": {fault.text()}', fault.command)
-    params = {"configured": list(settings.sources.at("cutover") or ())}
+    for name, adoption in settings.adopt.items():
+        for fault in filter(None, [faults.lost_head_start(database, adoption), staying.fault(database, adoption)]):
+            yield KINDS[fault.code].found(f'cut-over "{name}": {fault.text()}', fault.command)
+    params = {
+        "configured": list(settings.sources.at("cutover") or ()),
+        "workers_remain": [name for name, adoption in settings.adopt.items() if adoption.workers_remain],
+    }
     for trigger, table, removal in database.query(statement("adopt/cutover/faults/unused_triggers"), params):
         yield KINDS["cutover_trigger_unused"].found(f"nothing uses the trigger {trigger} on {table}", removal)
 

@@ -81,6 +81,8 @@ class SourceTable(BaseModel):
     """True if the relay is the table's only reader. None unless a running relay or the configuration tells."""
     sink: str | None = None
     """None if the routes choose."""
+    share: int | None = None
+    """The rollout percentage of its cut-over; None without one."""
     backlog: int | None = None
     """The number of due rows that have yet to move, up to `MOST_COUNTED`. None if that is unknown."""
     oldest_seconds: float | None = None
@@ -226,7 +228,10 @@ def read_source_tables(database: Database) -> list[SourceTable]:
 
 def read_adopted(database: Database) -> list[SourceTable]:
     """Return the tables that a relay adopts or has adopted, as the running relays report them."""
-    return [_table_from_reports(*row) for row in database.query(statement("admin/source_tables/adoptions"))]
+    return [
+        _table_from_reports(*row).model_copy(update={"share": share})
+        for *row, share in database.query(statement("admin/source_tables/adoptions"))
+    ]
 
 
 def read_triggered(database: Database) -> Iterator[SourceTable]:

@@ -121,3 +121,12 @@ select * from unnest(%(kind)s::text[], %(sink)s::text[], %(lo)s::smallint[], %(h
 
 -- name: delete_sinks
 delete from relay.sinks where name = any(%(name)s)
+
+-- name: dropped_cutovers
+-- The unfinished cut-overs at 100 percent that a relay runs, and that are not `configured`. A bridge has no workers to return to.
+select c.adoption
+  from relay.cutovers c
+ where c.share = 100 and c.finished_at is null and c.adoption <> all (%(configured)s::text[])
+   and exists (select from relay.live_relays r
+                where r.adoptions ? c.adoption and r.adoptions -> c.adoption ->> 'native_workers' is distinct from 'none')
+ order by 1

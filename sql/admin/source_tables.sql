@@ -40,7 +40,7 @@ with reports as materialized (
 )
 select k.name, k.adoption, k.sink,
        exists (select from relay.sinks s where s.name = k.sink and s.paused_at is not null) or c.share is not distinct from 0,
-       coalesce(r.reports, '[]')::text
+       coalesce(r.reports, '[]')::text, c.share
   from adopted_tables k
   left join relay.cutovers c on c.adoption = k.adoption
  cross join lateral (select jsonb_agg(r.report) as reports from reports r

@@ -31,8 +31,8 @@ TABLES: dict[str, Any] = {
 }
 
 
-def test_delayed_jobs_page_ends_on_the_gem_with_the_sink_that_it_has_configured() -> None:
-    page = (PAGES / "delayed_job.md").read_text()
+def test_the_guide_ends_on_the_gem_with_the_sink_that_it_has_configured() -> None:
+    page = (PAGES.parent / "tutorial.md").read_text()
     assert re.findall(r"queue_adapter = :(\w+)", page)[-1] == "outbox_relay"
     assert re.findall(r'job_sink = "(\w+)"', page) == init_options("delayed_job")[1:]
 

@@ -20,6 +20,7 @@ from relay.adopt.bridge.proposal import LibraryProposal, TableProposal
 from relay.adopt.bridge.records import Records, compare_records, read_habits
 from relay.adopt.bridge.review import Counts, count_rows, review_bridge
 from relay.adopt.cutover.new_workers import next_destinations
+from relay.adopt.inventory.history import FinishedJobs, read_history
 from relay.adopt.inventory.report import Inventory, abandoned_warnings, read_inventory
 from relay.adopt.inventory.row_counts import count_done, passed_over_question
 from relay.adopt.libraries.custom_table.readable import waiting_terms
@@ -63,6 +64,7 @@ def is_refusal_of_done(error: RelayError) -> bool:
 class LibraryExamination(NamedTuple):
     adoption: AdoptionSettings
     inventory: Inventory
+    history: list[FinishedJobs]
     findings: list[Finding]
 
 
@@ -72,7 +74,7 @@ def examine_library(database: Database, proposal: LibraryProposal, inspector: In
     sink = settings.sinks[str(adoption.sink)]
     inventory = read_inventory(database, adoption, sink, payload=inspector.shows_payload)
     findings = inspector.examine_broker(sink, next_destinations(database, adoption, sink))
-    return LibraryExamination(adoption, inventory, findings)
+    return LibraryExamination(adoption, inventory, read_history(database, adoption), findings)
 
 
 class Examination:

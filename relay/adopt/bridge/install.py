@@ -16,8 +16,8 @@ from psycopg.sql import SQL, Identifier
 from relay.admin import apply
 from relay.admin.apply_plan import difference
 from relay.adopt.bridge.index_build import LOCK_WAIT_S, IndexBuild
-from relay.adopt.cutover import head_start
-from relay.adopt.cutover.stages import has_active_cutover, runs_as_bridge
+from relay.adopt.cutover import faults, head_start
+from relay.adopt.cutover.stages import has_active_cutover, keeps_head_start, runs_as_bridge
 from relay.adopt.cutover.steps import read_state
 from relay.adopt.libraries import table_checks
 from relay.adopt.libraries.custom_table.indexes import needed_indexes
@@ -194,6 +194,10 @@ class Setup:
         """
         for adoption in filter(self._needs_head_start, self.adoptions):
             head_start.turn_on(self.database, adoption, self.on_notice, keep_reserving=True)
+            # `relay cutover set` does this for a running cut-over.
+            if keeps_head_start(self.database, adoption):
+                faults.recompile_trigger(self.database, adoption)
+                faults.note_table(self.database, adoption)
         for adoption in self.adoptions:
             steps = [step for step in self._steps_of(adoption) if step.is_automatic and not step.is_grant]
             self._run(adoption, [step for step in steps if not step.is_concurrent], is_patient=is_patient)
@@ -206,7 +210,11 @@ class Setup:
         return [step.sql for step in self._steps_of(adoption) if step.is_concurrent and step.is_automatic]
 
     def _needs_head_start(self, adoption: AdoptionSettings) -> bool:
-        if adoption.name in self.problems or not has_active_cutover(self.database, adoption):
+        if adoption.name in self.problems:
+            return False
+        if keeps_head_start(self.database, adoption):
+            return adoption.head_start > 0
+        if not has_active_cutover(self.database, adoption):
             return False
         state = read_state(self.database, adoption.name)
         # A rollback removes the trigger, and a deployment must not bring it back.

@@ -7,6 +7,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, NamedTuple, Self
 
+import tomlkit
+
 from relay.adopt.bridge.answers.rows import confirm_rows
 from relay.adopt.bridge.answers.settings import answer_settings
 from relay.adopt.bridge.config_file import ConfigFile
@@ -102,6 +104,16 @@ def propose(
     if library_keys:
         return _new_library(file, names, library_keys, sink, request)
     return _new_table(database, file, names, table, sink, request)
+
+
+def with_consumer_group(proposal: Proposal, sink: str, group: str) -> Proposal:
+    """Return a proposal whose new sink has this consumer group."""
+    groups = escaped({"consumer_groups": [group]})
+    if isinstance(proposal, TableProposal):
+        return proposal.changed_by(lambda draft: draft.answer("sink.consumer_groups", groups["consumer_groups"]))
+    document: Any = tomlkit.parse(proposal.text)
+    document["sinks"][sink].update(groups)
+    return proposal._replace(text=document.as_string())
 
 
 def _new_table(

@@ -12,7 +12,8 @@ from typing import Any, NamedTuple
 
 from psycopg.sql import SQL, Identifier
 
-from relay.adopt.cutover import head_start, shadow, stranded
+from relay.adopt.cutover import head_start, shadow, staying, stranded
+from relay.adopt.cutover.stages import keeps_head_start
 from relay.adopt.cutover.stranded import Fault
 from relay.adopt.libraries import table_checks
 from relay.adopt.libraries.sql_text import code_tokens, name_of, names_in, strings_in
@@ -21,7 +22,7 @@ from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings, usable_adoption
 from relay.config.settings import BaseSettings
 from relay.database.connection import Database
-from relay.errors import ActionRequired, ConfigError, DatabaseUnavailable, RelayError
+from relay.errors import SETUP_COMMAND, ActionRequired, ConfigError, DatabaseUnavailable, RelayError
 
 
 class InstalledTrigger(NamedTuple):
@@ -56,7 +57,9 @@ def recompile_trigger(database: Database, adoption: AdoptionSettings) -> None:
                 conn.execute(_ddl(database, "recompile", adoption).encode(conn.info.encoding))
 
 
-def problem_lines(database: Database, settings: BaseSettings, sinks: Collection[str] = ()) -> list[str]:
+def problem_lines(
+    database: Database, settings: BaseSettings, sinks: Collection[str] = (), max_age_s: float = 0.0
+) -> list[str]:
     """Return the lines of `relay status --check`. With `sinks`, the adoptions of other sinks are left out.
 
     Raises `DatabaseUnavailable` if the database cannot be reached.
@@ -67,9 +70,13 @@ def problem_lines(database: Database, settings: BaseSettings, sinks: Collection[
         with suppress(ConfigError):
             adoptions[name] = usable_adoption(settings.sources, name)
     try:
+        faults = list(find_all(database, adoptions))
+        for name, adoption in adoptions.items():
+            if unattended_jobs := staying.fault(database, adoption, max_age_s):
+                faults.append((name, unattended_jobs))
         return [
             f'cut-over "{name}": {fault.text()}'
-            for name, fault in find_all(database, adoptions)
+            for name, fault in faults
             if not sinks or name not in adoptions or adoptions[name].sink in sinks
         ]
     except DatabaseUnavailable:
@@ -123,6 +130,26 @@ def of_table(database: Database, adoption: AdoptionSettings, share: int, *, has_
         cause = f"{subject} is outdated, so existing workers can take the relays' jobs: {reason}; as its owner, run"
         return [Fault("cutover_trigger_unfit", cause, command)]
     return []
+
+
+def lost_head_start(database: Database, adoption: AdoptionSettings) -> Fault | None:
+    """Return the fault of a finished cut-over whose remaining native workers can take the relays' jobs."""
+    if not keeps_head_start(database, adoption):
+        return None
+    code = "cutover_head_start_lost"
+    effect = "so the remaining workers take the relays' jobs"
+    if adoption.cutover is None:
+        cause = f"without [cutover.{adoption.name}] there is no head start, {effect}; add that section, and run"
+        return Fault(code, cause, SETUP_COMMAND)
+    faults = of_table(database, adoption, 100)
+    if any(fault.code == "adoption_unfit" for fault in faults):
+        return None
+    for fault in faults:
+        is_set_command = fault.command == _set_command(adoption.name, 100)
+        return Fault(code, fault.cause, SETUP_COMMAND if is_set_command else fault.command)
+    if head_start.missing(database, adoption):
+        return Fault(code, f"the table has no trigger for a head start, {effect}; as its owner, run", SETUP_COMMAND)
+    return None
 
 
 def _read_trigger(database: Database, params: dict[str, Any]) -> InstalledTrigger | None:

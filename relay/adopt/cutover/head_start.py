@@ -8,7 +8,8 @@ it passes: native workers run the jobs, and the trigger changes no more of them.
 The time column of a custom table may be too coarse for this, so such a table uses the trigger in `delays`. Its setting
 `head_start_by` can choose a `claim_condition` or `reservations` instead.
 
-A cut-over works without the trigger, so a failure to create or drop it is a warning, and fails no step.
+The head start ends with the cut-over, unless native workers remain. A cut-over works without the trigger, so a failure
+to create or drop it is a warning, and fails no step.
 """
 
 from __future__ import annotations
@@ -301,6 +302,19 @@ def turn_off(database: Database, adoption: AdoptionSettings, on_notice: NoticeCa
             conn.execute(statement("adopt/polling/transfer/begin"), names(adoption))
             ended_delays = delays.Delays(adoption).end_late(conn, 0)
     _return_reserved(database, adoption)
+
+
+def drop_unused(database: Database, table: str, on_notice: NoticeCallback) -> None:
+    """Drop the triggers that finished cut-overs have left on `table`, a name with its schema, unless a relay uses them.
+
+    If that fails, `on_notice` gets a warning and the SQL to run.
+    """
+    for name, schema in database.query(statement("adopt/cutover/head_start/of_former_adoptions"), {"table": table}):
+        drop = SQL(statement("adopt/cutover/head_start/drop")).format(
+            function=Identifier(schema, f"relay_head_start_{name}"),
+            gate_function=Identifier(schema, f"relay_gate_{name}"),
+        )
+        _run_ddl_or_warn(database, [drop.as_string().strip()], on_notice, "the head start's trigger was not dropped")
 
 
 def _return_reserved(database: Database, adoption: AdoptionSettings) -> None:

@@ -1,33 +1,46 @@
-"""Asks the broker whether the new workers run the jobs that a cut-over moves."""
+"""Asks the broker whether the new workers run the jobs that a cut-over moves.
+
+Unlike a ramp, this needs no proof of success. A concern blocks only on evidence that jobs are not being done.
+"""
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing, suppress
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from relay.adopt.cutover.moved_failures import MovedFailure, failures_in_table, of_moved_jobs
+from relay.adopt.cutover.ramp.jobs import MovedJobs, database_now, ledger_name
 from relay.adopt.inventory.examples import examples
 from relay.adopt.libraries import table_checks
 from relay.adopt.libraries.table_locks import begin_reading
 from relay.adopt.polling.skipped import sampled
 from relay.basics.statements import statement
+from relay.claims.outcomes import describe_error
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
-from relay.errors import ActionRequired
+from relay.errors import ActionRequired, RelayError
 from relay.runtime.terminal import counted
-from sinks.base import SinkUnavailable
+from sinks.base import BadOption, SinkUnavailable
+from sinks.receipts import Tracked, Tracker
 from sinks.window import KeepsFailures, KnowsWorkers
 
 SAMPLE_JOBS: Final = 1000
-"""The number of waiting jobs whose destinations are checked."""
+"""The number of waiting jobs that are examined."""
 SAMPLE_DELIVERIES: Final = 100_000
+SAMPLE_RESULTS: Final = 10_000
+"""The number of deliveries whose results are read one by one. A thorough check reads `SAMPLE_DELIVERIES`."""
+LATE_S: Final = 60.0
+"""Seconds after its delivery from which a job without a result is reported."""
 RECENT_S: Final = 3600.0
 RECENT_FAILURES: Final = 10
 """The number of failures in the last `RECENT_S` seconds from which that period is also judged by itself."""
 CLOCK_MARGIN_S: Final = 60.0
 """Seconds by which a job's failure may precede the record of its delivery."""
+ROUNDING_S: Final = 0.001
+"""Seconds by which a time of the ledger may differ from its value as a float."""
 
 
 class Deliveries(NamedTuple):
@@ -39,65 +52,158 @@ class Deliveries(NamedTuple):
 
 
 class Concern(NamedTuple):
-    """A sign that moved jobs are not being done. The field names are JSON keys."""
+    """A sign that jobs are not being done. The field names are JSON keys."""
 
     text: str
     blocks: bool
     """True if the cut-over must not finish."""
 
 
+def not_checked(reason: object) -> Concern:
+    return Concern(f"the new workers were not checked: {reason}", blocks=False)
+
+
 def check_new_workers(
     database: Database, adoption: AdoptionSettings, sink: SinkSettings, *, thorough: bool = False
 ) -> Iterator[Concern]:
-    """Yield the unread queues and the failing kinds among this adoption's. `thorough` covers all of its deliveries."""
-    if not issubclass(sink.sink_class, KnowsWorkers):
-        if thorough and not sink.runs_jobs:
-            yield Concern(f"the consumers of a {sink.type} sink are not checked, so check them yourself", blocks=False)
+    """Yield the concerns about the consumers of this adoption's jobs. `thorough` covers more of its deliveries."""
+    if sink.runs_jobs:
         return
-    limit = None if thorough else SAMPLE_DELIVERIES
-    deliveries = _read_deliveries(database, adoption, limit)
-    destinations = {row.destination for row in deliveries if row.destination}
+    if not issubclass(sink.sink_class, KnowsWorkers | Tracked):
+        yield not_checked(f"a {sink.type} sink does not show its consumers, so watch them yourself")
+        return
     try:
         with closing(sink.sink_class(sink.config)) as broker:
-            for queue in broker.unread_queues(destinations | next_destinations(database, adoption, sink)):
-                text = f'no new worker reads the queue "{queue.name}", which has {counted(queue.jobs, "job")}'
-                yield Concern(text, queue.jobs > 0 and not queue.may_be_scaled_down)
-            if isinstance(broker, KeepsFailures) and not broker.keeps_failures():
-                yield Concern("failures are not checked, because jobs without retries leave no trace", blocks=False)
-            # Earlier successes must not hide a kind that has begun to fail.
-            recent = _failing_kinds(broker, _read_deliveries(database, adoption, limit, RECENT_S), RECENT_FAILURES)
-            for kind, concern in _failing_kinds(broker, deliveries, 1).items():
-                yield recent[kind] if kind in recent and recent[kind].blocks else concern
+            if isinstance(broker, KnowsWorkers):
+                yield from _Check(database, adoption, sink, None if thorough else SAMPLE_DELIVERIES).of_workers(broker)
+            elif isinstance(broker, Tracked):
+                tracker = broker.tracker(ledger_name(database, adoption.name), {})
+                check = _Check(database, adoption, sink, SAMPLE_DELIVERIES if thorough else SAMPLE_RESULTS)
+                yield from check.of_results(tracker, broker.sole_destination)
+    except BadOption as error:
+        yield not_checked(f"set {error.name} in [sinks.{sink.name}] to {error.expected}")
     except SinkUnavailable as error:
-        yield Concern(f"the new workers were not checked: {error.reason}", blocks=False)
+        yield not_checked(error.reason)
+    except RelayError:
+        raise
+    except Exception as error:  # noqa: BLE001 - a sink may raise anything
+        yield not_checked(describe_error(error))
 
 
-def _read_deliveries(
-    database: Database, adoption: AdoptionSettings, limit: int | None, max_age_s: float | None = None
-) -> list[Deliveries]:
-    params = {"adoption": adoption.name, "sink": adoption.sink, "limit": limit, "max_age": max_age_s}
-    return [Deliveries(*row) for row in database.query(statement("adopt/cutover/status/delivered"), params)]
+class _Check:
+    """One check of the newest `limit` deliveries, or of all."""
+
+    def __init__(self, database: Database, adoption: AdoptionSettings, sink: SinkSettings, limit: int | None) -> None:
+        self._database = database
+        self._adoption = adoption
+        self._sink = sink
+        self._limit = limit
+        self._deliveries = self._read_deliveries()
+        self._now = database_now(database)
+        self._since = min((row.first_at for row in self._deliveries), default=self._now) - ROUNDING_S
+
+    def of_workers(self, broker: KnowsWorkers) -> Iterator[Concern]:
+        """Yield the unread queues and the failing kinds of a broker in which workers register."""
+        waiting_jobs = _waiting_jobs(self._database, self._adoption)
+        destinations = {row.destination for row in self._deliveries if row.destination}
+        for queue in broker.unread_queues(destinations | _destinations_of(self._adoption, self._sink, waiting_jobs)):
+            text = f'no new worker reads the queue "{queue.name}", which has {counted(queue.jobs, "job")}'
+            yield Concern(text, queue.jobs > 0 and not queue.may_be_scaled_down)
+        if isinstance(broker, KeepsFailures) and not broker.keeps_failures():
+            yield Concern("failures are not checked, because jobs without retries leave no trace", blocks=False)
+        if self._deliveries:
+            failures = [
+                *failures_in_table(self._adoption, waiting_jobs),
+                *broker.failures(self._since - CLOCK_MARGIN_S),
+            ]
+            yield from self._failing_kinds(of_moved_jobs(self._database, self._adoption, failures, self._since))
+
+    def of_results(self, tracker: Tracker, sole_destination: str | None) -> Iterator[Concern]:
+        """Yield the absent groups, the failing kinds and the late jobs of a broker that shows each job's result."""
+        jobs = MovedJobs(self._database, self._adoption.name, self._sink.name, self._since)
+        jobs.read(tracker, self._now, self._now)
+        unfinished = list(jobs.unfinished.values())
+        absent_groups = list(self._absent_groups(tracker, sole_destination, jobs))
+        yield from absent_groups
+        failures = [
+            MovedFailure(job.kind, job.result.detail, job.at) for job in unfinished if job.result.state == "failed"
+        ]
+        yield from self._failing_kinds(failures)
+        if absent_groups:
+            return
+        if tracker.recorder and not (failures or jobs.finished):
+            yield not_checked(f"no result was recorded yet. The workers must load {tracker.recorder}")
+        elif not self._deliveries:
+            # This raises the reason if no consumer can be seen.
+            tracker.begin()
+        else:
+            yield from self._late_jobs(jobs)
+
+    def _absent_groups(self, tracker: Tracker, sole_destination: str | None, jobs: MovedJobs) -> Iterator[Concern]:
+        delivered = Counter[str | None]()
+        for row in self._deliveries:
+            delivered[row.destination] += row.jobs
+        unfinished = Counter(job.destination for job in jobs.unfinished.values())
+        for destination in sorted(filter(None, {sole_destination, *delivered})):
+            # A finished job shows that the consumers have run, even if they have since left their group.
+            if unfinished[destination] < delivered[destination]:
+                continue
+            for group in tracker.absent_groups(destination):
+                unread_jobs = counted(unfinished[destination], "moved job")
+                text = f'the group "{group}" has no consumer, and has not read "{destination}", which has {unread_jobs}'
+                yield Concern(text, unfinished[destination] > 0)
+
+    def _late_jobs(self, jobs: MovedJobs) -> Iterator[Concern]:
+        awaited_jobs = [job for job in jobs.unfinished.values() if job.is_awaited and not job.result.is_settling]
+        if late_jobs := [job for job in awaited_jobs if self._now - job.at > LATE_S]:
+            text = (
+                f"{len(late_jobs):,} of the last {counted(jobs.delivered.total(), 'moved job')} are not known to have "
+                f"finished, the oldest after {self._now - late_jobs[0].at:,.0f} seconds: {late_jobs[0].result.detail}"
+            )
+            yield Concern(text, blocks=False)
+
+    def _failing_kinds(self, failures: Collection[MovedFailure]) -> Iterator[Concern]:
+        """Yield a concern for each kind with failures. Earlier successes must not hide one that has begun to fail."""
+        recent_deliveries = self._read_deliveries(RECENT_S) if failures else []
+        for kind in dict.fromkeys(failure.kind for failure in failures):
+            failures_of_kind = [failure for failure in failures if failure.kind == kind]
+            recent_failures = [failure for failure in failures_of_kind if failure.at >= self._now - RECENT_S]
+            recent = _failure_concern(kind, recent_failures, recent_deliveries)
+            if recent and recent.blocks and len(recent_failures) >= RECENT_FAILURES:
+                yield recent
+            elif concern := _failure_concern(kind, failures_of_kind, self._deliveries):
+                yield concern
+
+    def _read_deliveries(self, max_age_s: float | None = None) -> list[Deliveries]:
+        params = {"adoption": self._adoption.name, "sink": self._sink.name, "limit": self._limit, "max_age": max_age_s}
+        return [Deliveries(*row) for row in self._database.query(statement("adopt/cutover/status/delivered"), params)]
 
 
-def _failing_kinds(broker: KnowsWorkers, deliveries: list[Deliveries], min_failures: int) -> dict[str, Concern]:
-    """Return a concern for each delivered kind with at least `min_failures`. It blocks if most jobs have failed."""
-    errors_by_kind, concerns = defaultdict[str, list[str]](list), {}
-    if deliveries:
-        for kind, error in broker.failed_relay_jobs(min(row.first_at for row in deliveries) - CLOCK_MARGIN_S):
-            errors_by_kind[kind].append(error)
-    for kind, errors in errors_by_kind.items():
-        if len(errors) >= min_failures and (jobs := sum(row.jobs for row in deliveries if row.kind == kind)):
-            failures = f"{counted(len(errors), 'job')} of {kind} failed with {', '.join(sorted({*errors}))}"
-            concerns[kind] = Concern(f"{failures}, while {jobs:,} moved", 2 * len(errors) > jobs)
-    return concerns
+def _failure_concern(kind: str, failures: Sequence[MovedFailure], deliveries: Sequence[Deliveries]) -> Concern | None:
+    """Return the concern about the failed jobs of one kind. It blocks if they are most of its moved jobs."""
+    delivered = sum(row.jobs for row in deliveries if row.kind == kind)
+    if not (failures and delivered):
+        return None
+    jobs = max(delivered - sum(failure.moves - 1 for failure in failures), len(failures))
+    errors = ", ".join(sorted({failure.error for failure in failures}))
+    text = f"{counted(len(failures), 'job')} of {kind} failed with {errors}, while {jobs:,} moved"
+    return Concern(text, 2 * len(failures) > jobs)
 
 
 def next_destinations(database: Database, adoption: AdoptionSettings, sink: SinkSettings) -> set[str]:
     """Return the destinations of the jobs that are next in the table."""
-    rows = {}
+    return _destinations_of(adoption, sink, _waiting_jobs(database, adoption))
+
+
+def _waiting_jobs(database: Database, adoption: AdoptionSettings) -> list[dict[str, Any]]:
     with suppress(ActionRequired), database.transaction() as conn:  # The status reports a table that cannot be read.
         begin_reading(conn, adoption.adapter)
         table_checks.check(conn, adoption, thorough=False)
-        rows = {(row["queue"], row["kind"]): row for page in sampled(conn, adoption, SAMPLE_JOBS) for row in page}
-    jobs = (job for row in rows.values() for job in examples(adoption, sink, [row], payload=False))
+        return [row for page in sampled(conn, adoption, SAMPLE_JOBS) for row in page]
+    return []
+
+
+def _destinations_of(adoption: AdoptionSettings, sink: SinkSettings, rows: Sequence[dict[str, Any]]) -> set[str]:
+    distinct_rows = {(row["queue"], row["kind"]): row for row in rows}
+    jobs = (job for row in distinct_rows.values() for job in examples(adoption, sink, [row], payload=False))
     return {job.destination for job in jobs if job.destination}

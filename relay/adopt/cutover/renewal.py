@@ -55,6 +55,7 @@ class HeadStart:
             params = {
                 "at_insert": method == "delay",
                 "at_commit": method in ("delay", "reservation") or may_inherit,
+                "workers_remain": adoption.workers_remain,
                 "checks": head_start.checks_of(adoption),
                 "condition": claim_condition.digest(adoption) if method == "condition" else None,
                 # An id that is not valid UTF-8 cannot be a parameter.

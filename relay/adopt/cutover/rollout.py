@@ -106,6 +106,12 @@ class CutoverRollout:
     def shown(self) -> Mapping[str, Any]:
         return {"shared_rate": self._throttle.rate, "slow_poll_seconds": self._slow_poll_s}
 
+    @property
+    def _has_competing_workers(self) -> bool:
+        """True during a cut-over, and after one whose native workers remain."""
+        has_cutover = bool(self._state.rollout_version)
+        return self._state.mode.may_return or (has_cutover and self._adoption.workers_remain)
+
     def _poll(self, conn: psycopg.Connection[Any], limit: int, ended: EndedDelays | None) -> Batch:
         """Poll the table. `ended` has the delays that this transaction has ended; those jobs are not throttled."""
         mode, throttle = self._state.mode, self._throttle
@@ -118,7 +124,8 @@ class CutoverRollout:
         batch = self._poller.poll(conn, limit, mode, is_alone=throttle.is_alone, generation=generation)
         hidden_jobs = batch.moved if method_of(self._adoption) == "condition" else batch.reserved + ended.jobs
         batch.reserved = min(batch.moved, hidden_jobs)
-        released_jobs = self._head_start.release(conn, [job.id for job in batch.skipped]) if mode.may_return else 0
+        skipped_ids = [job.id for job in batch.skipped]
+        released_jobs = self._head_start.release(conn, skipped_ids) if self._has_competing_workers else 0
         if batch.moved or ended.jobs or released_jobs:
             throttle.note_move(conn)
         return batch
@@ -126,11 +133,12 @@ class CutoverRollout:
     def _update_head_start(self, result: Round, idle_poll_s: float) -> None:
         """Keep new jobs from native workers only while the mover is about to take them."""
         mode = self._state.mode
-        is_too_slow = mode.may_return and method_of(self._adoption) and not self._head_start.is_in_time(idle_poll_s)
+        needs_head_start = self._has_competing_workers
+        is_too_slow = needs_head_start and method_of(self._adoption) and not self._head_start.is_in_time(idle_poll_s)
         self._slow_poll_s = round(idle_poll_s, 2) if is_too_slow else None
         if self._state.is_paused or not mode.share or is_too_slow:
             self.leave()
-        elif mode.may_return and result.outcome in (Outcome.MOVED, Outcome.IDLE):
+        elif needs_head_start and result.outcome in (Outcome.MOVED, Outcome.IDLE):
             self._head_start.renew([*self._poller.skip_list.ids(), *self._adoption.adapter.left_out()])
 
     def _detect_workers(self, conn: psycopg.Connection[Any]) -> None:

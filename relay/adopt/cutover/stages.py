@@ -32,6 +32,12 @@ def has_active_cutover(database: Database, adoption: AdoptionSettings) -> bool:
     return adoption.cutover.auto_start if state is None else state.finished_at is None
 
 
+def keeps_head_start(database: Database, adoption: AdoptionSettings) -> bool:
+    """Return whether the cut-over is finished, but native workers remain, so that relays still need a head start."""
+    state = _state_of(database, adoption) if adoption.workers_remain else None
+    return state is not None and state.finished_at is not None
+
+
 def with_auto_start(adoption: AdoptionSettings) -> AdoptionSettings:
     """Return the settings under which to prepare the table for a cut-over that the caller is about to start."""
     if adoption.cutover is None:

@@ -133,7 +133,7 @@ class CutoverStatus:
         if self.problems:
             return self.problems[0].command
         if any(concern.blocks for concern in self.new_workers):
-            return f"relay cutover status {name}, after you have started or corrected the new workers"
+            return f"relay cutover status {name}, after you have started or corrected the workers"
         if self.ramp and self.ramp.is_active:
             return f"relay cutover ramp {name}" if self.ramp.state != "running" else None
         if self.state.shadow:
@@ -197,6 +197,8 @@ def read_status(
     stop_reasons = [line for (line,) in database.query(statement("adopt/cutover/status/warnings"), params)]
     warnings = [*stop_reasons, *(missing_grants(database, adoption) if state.shadow else [])]
     warnings += head_start.missing(database, adoption) if state.share and is_running and not table_faults else []
+    if not is_running and (lost_head_start := faults.lost_head_start(database, adoption)):
+        warnings.append(lost_head_start.text())
     warnings += head_start.delay_warnings(adoption) if is_running else []
     obstacles = reported_obstacles(database, adoption, skipped)
     warnings += [*(text for _, text in obstacles), *(fault.text() for fault in problems), *kind_warnings]

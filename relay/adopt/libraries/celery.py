@@ -47,6 +47,9 @@ class Celery(Library):
     Options = CeleryOptions
     options: CeleryOptions
 
+    def has_steps_for(self, sink_type: str | None) -> bool:
+        return sink_type == "celery"
+
     def privileges(self) -> Mapping[tuple[str, str], str]:
         return {**super().privileges(), self.table: "select, insert, update"}
 

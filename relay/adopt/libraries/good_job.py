@@ -96,9 +96,8 @@ class GoodJob(ActiveJobLibrary):
     changes = (
         "Cron needs a process of GoodJob until you move its entries. Their jobs move like any other.",
         "Jobs of batches and jobs with a concurrency key stay: keep an existing worker for them.",
-        'A concurrency rule by label is not in the row, so its jobs move. With stay_if = ["labels"] they stay.',
-        "Sidekiq's process needs queue_adapter = :sidekiq. With :good_job, retry_on of a moved job fails on its row.",
-        "Then jobs that a moved job enqueues have no concurrency limit, unless their class sets :good_job itself.",
+        "Every job of a class that includes GoodJob's Concurrency module has such a key, even with a rule by label.",
+        "Jobs that a moved job enqueues have no concurrency limit, unless their class sets the adapter :good_job.",
         "With retry = 0 a failed job goes to Sidekiq's dead set. With retry = false it would be in neither system.",
         *IN_SIDEKIQ,
     )

@@ -15,7 +15,7 @@ from relay.adopt.bridge.config_file import ConfigFile, locked
 from relay.adopt.bridge.examination import Examination, Inspector, broker_problems, examine_library
 from relay.adopt.bridge.installation import Installation, install, plan_installation
 from relay.adopt.bridge.names import Names
-from relay.adopt.bridge.proposal import LibraryProposal, Proposal, TableProposal, propose
+from relay.adopt.bridge.proposal import LibraryProposal, Proposal, TableProposal, propose, with_consumer_group
 from relay.adopt.bridge.records import TIME_LIMIT_S
 from relay.adopt.bridge.request import Request
 from relay.adopt.cutover import head_start
@@ -26,6 +26,7 @@ from relay.commands.init.console import Console, fitted
 from relay.commands.init.dialogue import Dialogue
 from relay.commands.init.screens import Screens
 from relay.commands.init.setup import connector, report_remaining, setup_database
+from relay.commands.migration_steps import FIRST_STEPS, print_steps
 from relay.commands.output import confirm, print_notice
 from relay.config.load import load, load_base
 from relay.config.settings import Settings, SinkSettings
@@ -73,7 +74,7 @@ class Flow:
                 proposal = self._confirmed(database, propose(database, file, base.sources, self.request, print_notice))
                 if proposal.names:
                     _report_former_sink(proposal.names, proposal.text)
-                self._install(database, proposal)
+                self._install(database, self._with_consumer_group(proposal))
 
     @property
     def _console(self) -> Console:
@@ -82,6 +83,10 @@ class Flow:
     @property
     def _inspector(self) -> Inspector:
         return Inspector(_examine_broker, _open_for_comparison, self.shows_payload)
+
+    @property
+    def _is_interactive(self) -> bool:
+        return sys.stdin.isatty() and not (self.has_consent or self.dry_run)
 
     def _migrates(self, proposal: Proposal) -> bool:
         return self.request.migrates or isinstance(proposal, LibraryProposal)
@@ -94,7 +99,7 @@ class Flow:
         # A container that restarts must not wait for a count of the table, or for its broker.
         if self.has_consent and proposal.text == proposal.file.text:
             return proposal
-        if sys.stdin.isatty() and not (self.has_consent or self.dry_run):
+        if self._is_interactive:
             return self._confirm_in_terminal(proposal)
         return script.confirm_by_options(proposal, self.request, self._inspector, self._console).proposal
 
@@ -109,11 +114,27 @@ class Flow:
         return examination.proposal
 
     def _preview_library(self, database: Database, proposal: LibraryProposal) -> None:
-        adoption, inventory, findings = examine_library(database, proposal, self._inspector)
-        self._console.report(**inventory.document())
-        for title, lines in migration.sections(adoption, inventory, findings):
+        examination = examine_library(database, proposal, self._inspector)
+        history = [group._asdict() for group in examination.history]
+        self._console.report(**examination.inventory.document(), finished=history)
+        for title, lines in migration.sections(examination):
             self._console.print_section(title, lines)
-        script.refuse(self.request.unaccepted(broker_problems(findings)))
+        script.refuse(self.request.unaccepted(broker_problems(examination.findings)))
+
+    def _with_consumer_group(self, proposal: Proposal) -> Proposal:
+        """Offer to record the consumer group of a new migration's sink, without which `finish` cannot check it."""
+        if not (self._migrates(proposal) and proposal.names):
+            return proposal
+        settings = proposal.file.load(proposal.text, load)
+        sink = settings.sinks[str(settings.adopt[proposal.name].sink)]
+        if self.request.sink_name or not migration.needs_consumer_group(sink):
+            return proposal
+        topic = getattr(sink.options, "topic", None)
+        if not (self._is_interactive and topic and topic.constant):
+            print_notice(migration.GROUP_ADVICE)
+            return proposal
+        group = migration.ask_for_consumer_group(topic.constant)
+        return with_consumer_group(proposal, sink.name, group) if group else proposal
 
     def _install(self, database: Database, proposal: Proposal) -> None:
         """Write the file and prepare the database, if the user agrees."""
@@ -131,6 +152,8 @@ class Flow:
             setup = install(database, installation, connector(installation.settings), _print_progress)
             self._console.report(file=file.path, adoption=proposal.name, owner_sql=report_remaining(setup))
             self._print_next_steps(database, proposal, is_revised=proposal.names is None and installation.changes_file)
+            if proposal.names and not self.options.as_json:
+                print_steps(installation.adoption, FIRST_STEPS)
 
     def _preview_installation(self, database: Database, proposal: Proposal, installation: Installation) -> None:
         adoption = installation.adoption

@@ -50,12 +50,13 @@ select exists (select from pg_proc p where p.proname = %(trigger)s::name),
        (select min(t.tgrelid::regclass::text) from pg_trigger t where t.tgname = %(trigger)s::name and t.tgparentid = 0)
 
 -- name: unused_triggers
--- The head start triggers that no running or planned cut-over needs, each with its table and the SQL that removes it.
+-- The head start triggers that no cut-over needs, each with its table and the SQL that removes it.
 select t.tgname::text, t.tgrelid::regclass::text,
        format('begin; set local lock_timeout = ''1s''; drop function if exists %%s, %%s.%%I() cascade; commit;',
               p.oid::regprocedure, p.pronamespace::regnamespace, replace(t.tgname, 'relay_head_start_', 'relay_gate_'))
   from pg_trigger t join pg_proc p on p.oid = t.tgfoid and p.proname = t.tgname
  where starts_with(t.tgname, 'relay_head_start_') and t.tgparentid = 0
    and not exists (select from relay.cutovers c full join unnest(%(configured)s::text[]) planned (adoption) using (adoption)
-                    where c.finished_at is null and t.tgname = ('relay_head_start_' || adoption)::name)
+                    where (c.finished_at is null or adoption = any (%(workers_remain)s::text[]))
+                      and t.tgname = ('relay_head_start_' || adoption)::name)
  order by 1

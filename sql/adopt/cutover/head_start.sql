@@ -46,6 +46,16 @@ select p.prosrc, t.tgdeferrable, t.tgqual is not null
 -- name: drop
 drop function if exists {function}(), {gate_function}() cascade
 
+-- name: of_former_adoptions
+-- The adoptions whose cut-over is finished, which no relay runs, and whose trigger is still on `table`. Each has the table's schema.
+select c.adoption, n.nspname::text
+  from relay.cutovers c
+  join pg_trigger t on t.tgname = ('relay_head_start_' || c.adoption)::name
+  join pg_class r on r.oid = t.tgrelid
+  join pg_namespace n on n.oid = r.relnamespace
+ where n.nspname || '.' || r.relname = %(table)s and c.finished_at is not null
+   and not exists (select from relay.live_relays l where l.adoptions ? c.adoption)
+
 -- name: function
 create function {function}() returns trigger
 language plpgsql set search_path = pg_catalog, pg_temp set lock_timeout = '50ms' set timezone = 'UTC'
@@ -135,7 +145,7 @@ with installed_trigger as (
 ), active_cutover as (
   select c.adoption, c.share
     from relay.cutovers c
-   where c.adoption = %(adoption)s and c.share > 0 and c.finished_at is null
+   where c.adoption = %(adoption)s and c.share > 0 and (c.finished_at is null or %(workers_remain)s)
      and (%(condition)s::text is not null or exists (table installed_trigger))
 ), renewed as (
   insert into relay.head_starts as h (adoption, share, ends, claim_condition, skipped)

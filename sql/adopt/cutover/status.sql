@@ -123,3 +123,11 @@ select l.kind, l.destination, count(*), extract(epoch from min(l.at))::float8
                           from relay.cutovers c where c.adoption = %(adoption)s)
          order by l.at desc limit %(limit)s::bigint) l
  group by 1, 2
+
+-- name: deliveries_of
+-- The deliveries that have one of these positions or digests, the oldest first.
+select l.kind, l.position, l.digest, extract(epoch from l.at)::float8
+  from relay.ledger l
+ where l.adoption = %(adoption)s and l.sink = %(sink)s and l.at >= to_timestamp(%(since)s)
+   and (l.position in (select unnest(%(positions)s::text[])) or l.digest in (select unnest(%(digests)s::bigint[])))
+ order by l.at

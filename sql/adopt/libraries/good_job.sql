@@ -145,6 +145,13 @@ select {kind} as kind, j.queue_name as queue, {reason} as reason, count(*) as jo
    and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
  group by 1, 2, 3
 
+-- name: history
+select {kind} as kind, j.queue_name as queue, {reason} as reason, count(*) as jobs, min(j.id::text) as example
+  from (select * from {jobs} where finished_at is not null order by finished_at desc limit %(limit)s) j
+ where (%(queues)s::text[] is null or j.queue_name = any (%(queues)s::text[]))
+   and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
+ group by 1, 2, 3
+
 -- name: workers
 -- A process whose record is older than EXPIRED_INTERVAL counts as dead: app/models/good_job/process.rb.
 select coalesce(p.state ->> 'hostname' || ' pid ' || (p.state ->> 'pid'), p.id::text) as name,

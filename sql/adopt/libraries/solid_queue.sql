@@ -150,6 +150,13 @@ select j.class_name::text as kind, j.queue_name::text as queue, {reason} as reas
    and (%(kinds)s::text[] is null or j.class_name like any (%(kinds)s::text[]))
  group by 1, 2, 3
 
+-- name: history
+select j.class_name::text as kind, j.queue_name::text as queue, {reason} as reason, count(*) as jobs, min(j.id)::text as example
+  from (select * from {jobs} where finished_at is not null order by id desc limit %(limit)s) j
+ where (%(queues)s::text[] is null or j.queue_name = any (%(queues)s::text[]))
+   and (%(kinds)s::text[] is null or j.class_name like any (%(kinds)s::text[]))
+ group by 1, 2, 3
+
 -- name: workers
 -- Processes write a heartbeat every minute; without one for `process_alive_threshold`, 5 minutes, they count as dead.
 select p.name::text as name, extract(epoch from now() - p.last_heartbeat_at {zone_processes_last_heartbeat_at})::float8 as seconds

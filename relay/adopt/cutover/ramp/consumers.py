@@ -21,7 +21,7 @@ WAIVER: Final = "To ramp without proof that jobs finish, pass --without finished
 def overdue_jobs(jobs: Collection[MovedJob], progress: Progress, now: float) -> Check:
     """Return the check `consumers` for the unfinished `jobs`, and update `progress` accordingly."""
     plan = progress.plan
-    awaited_jobs = [job for job in jobs if job.result.state == "unknown" and job.result.is_expected]
+    awaited_jobs = [job for job in jobs if job.is_awaited]
     progress.caught_up_at = min((job.at for job in awaited_jobs), default=now)
     progress.settling = sum(job.result.is_settling and job.step == len(progress.tallies) - 1 for job in awaited_jobs)
     awaited_jobs = [job for job in awaited_jobs if not job.result.is_settling]

@@ -34,6 +34,11 @@ class MovedJob:
     has_left_broker: bool = False
     """True once the tracker has reported the job as finished. A consumer may still have stored it as a failure."""
 
+    @property
+    def is_awaited(self) -> bool:
+        """True if the job should have a result soon, but has none yet."""
+        return self.result.state == "unknown" and self.result.is_expected
+
     def document(self) -> dict[str, Any]:
         names = {"id": self.id, "message_id": str(self.message_id), "kind": self.kind}
         return {**names, "destination": self.destination, "state": self.result.state, "detail": self.result.detail}

@@ -22,7 +22,7 @@ MAX_DEPTH: Final = 98
 IN_SIDEKIQ: Final = (
     "Sidekiq must run the application's code and listen to every queue whose jobs move.",
     "A priority counts only while the job waits in the outbox: Sidekiq has none.",
-    "A job whose Sidekiq process is killed is lost, unless Sidekiq Pro's super_fetch is used.",
+    "Without Sidekiq Pro's super_fetch, a killed process or a stalled Redis loses the jobs that were fetched.",
 )
 """The entries of `Library.changes` that apply to every library whose jobs move to Sidekiq."""
 

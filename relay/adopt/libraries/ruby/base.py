@@ -62,6 +62,9 @@ class RubyLibrary(Library):
         """Return the rules for rows that are always skipped."""
         return ()
 
+    def has_steps_for(self, sink_type: str | None) -> bool:
+        return sink_type == "sidekiq"
+
     def expected(self) -> Mapping[tuple[str, str], Mapping[str, str]]:
         return {
             relation: {
